@@ -1,8 +1,8 @@
 //! The deterministic simulation: production nodes on a simulated network, clock, disk and entropy, all from one seed.
 //!
 //! ```text
-//! seed ─► plan ─► run ─┬─► clients ─┬─► cluster: nodes (production) ─► world (simulated)
-//!                      └─► nemesis ─┘      └──► checks: history ─► invariants
+//! seed ─► plan ─► run ─┬─► clients ─┬─► cluster: nodes (production) ─► driver ─► world (simulated)
+//!                      └─► nemesis ─┘      └──► checks: history ─► invariants, model
 //! ```
 //!
 //! `cargo xtask sim --seed N` repeats the run of a seed, and with `--twice` checks that both runs are the same. A
@@ -25,10 +25,14 @@ pub mod clients;
 pub mod cluster;
 
 mod checks;
+pub mod features;
+
 pub mod plan;
 pub mod reached;
 
 pub mod database;
+
+pub mod driver;
 
 pub mod world;
 

@@ -8,6 +8,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use mimalloc::MiMalloc;
+use sim::features;
 use sim::plan::options::Options;
 use sim::plan::scenarios::{self, Scenario};
 use sim::random::Random;
@@ -46,9 +47,6 @@ struct Arguments {
     /// Keep the faults, but vary the timing of clients, nodes and network
     #[arg(long, value_name = "N", default_value_t = 0)]
     luck: u64,
-    /// Run nothing, but print the traits of this many seeds, each in a line
-    #[arg(long, value_name = "COUNT")]
-    traits: Option<u64>,
 }
 
 fn scenario(name: &str) -> Result<&'static Scenario, String> {
@@ -67,10 +65,6 @@ fn error(name: &str) -> Result<Error, String> {
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let seed = arguments.seed;
-    if let Some(count) = arguments.traits {
-        (seed..seed.saturating_add(count)).for_each(|seed| println!("{}", Options::draw(seed).traits().join(" ")));
-        return ExitCode::SUCCESS;
-    }
     let mut options = match (arguments.fail_at, arguments.scenario) {
         (Some(nth), _) => Options::failing_at(seed, nth, arguments.error),
         (None, Some(scenario)) => Options::directed(seed, scenario),
@@ -82,10 +76,7 @@ fn main() -> ExitCode {
     }
     println!("{options:#?}");
     match run::run(&options, &Manner { trace: arguments.trace.as_deref(), is_seeded: !arguments.no_entropy }) {
-        Ok(report) => {
-            println!("traits {}", options.traits().join(" "));
-            print(seed, &report)
-        }
+        Ok(report) => print(seed, &options, &report),
         Err(error) => {
             println!("seed {seed} FAILED: {error:#}");
             ExitCode::FAILURE
@@ -94,7 +85,7 @@ fn main() -> ExitCode {
 }
 
 /// Prints the results, which `xtask` reads. The last line is the verdict.
-fn print(seed: u64, report: &Report) -> ExitCode {
+fn print(seed: u64, options: &Options, report: &Report) -> ExitCode {
     let reached = &report.reached;
     report.parts.iter().for_each(|part| println!("part {part}"));
     for what in reached::ALL {
@@ -105,7 +96,9 @@ fn print(seed: u64, report: &Report) -> ExitCode {
     for (kind, times) in faults {
         println!("fault {times} {kind}");
     }
-    reached.pairs().for_each(|(fault, what)| println!("pair {fault}, then {what}"));
+    for (one, other, have_met) in features::pairs(options, reached) {
+        println!("pair {} {one} + {other}", u8::from(have_met));
+    }
     let seconds = report.simulated.as_secs();
     println!("simulated {seconds}");
     println!("changes {}", report.changes);

@@ -2,6 +2,9 @@
 //!
 //! They come from SplitMix64, which is written out here so that no update of a crate changes what a seed means.
 
+use std::ops::Range;
+use std::time::Duration;
+
 /// A stream of random numbers that depends only on its seed.
 #[derive(Clone, Debug, Default)]
 pub struct Random(u64);
@@ -58,6 +61,12 @@ impl Random {
             }
         }
         unreachable!("a number below the sum of all weights chooses an item")
+    }
+
+    /// In a third of all cases, a time of up to half a minute that begins within the next half minute.
+    pub fn outage(&mut self, now: Duration) -> Range<Duration> {
+        let [begins, lasts] = [(); 2].map(|()| Duration::from_millis(self.between(3_000, 30_000)));
+        now + begins..now + begins + if self.chance(1, 3) { lasts } else { Duration::ZERO }
     }
 
     pub fn shuffle<T>(&mut self, items: &mut [T]) {

@@ -2,21 +2,34 @@
 //!
 //! `xtask sim` adds up the counts of all runs. A sweep of two hundred seeds or more fails if one of [`ALL`] is still
 //! zero.
-//!
-//! Bugs often need a fault at a certain time. So a run also reports which events followed soon after which faults.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
-
-use crate::world::clock;
-
-/// An event and a fault are a pair if the event comes within this time after the fault.
-const SOON: Duration = Duration::from_secs(1);
+use std::collections::BTreeMap;
 
 /// Every kind of event that is counted, and that a sweep must reach.
 pub const ALL: &[&str] = &[
     "clusters",
     "clusters: encrypted",
+    "clusters: neighbours",
+    "clusters: began with inherited data",
+    "disasters",
+    "promises: backups are isolated",
+    "promises: followers forward or redirect",
+    "promises: a restore overwrites",
+    "promises: an unchanged database isn't uploaded again",
+    "model: claims",
+    "generated: writes",
+    "generated: reads",
+    "undo: writes",
+    "undo: tables",
+    "undo: databases",
+    "undo: rows stayed",
+    "undo: refused",
+    "writes: queued, and shared an entry",
+    "transactions: not committed",
+    "past: queried",
+    "past: queried by time",
+    "uploads: removed",
+    "changes: compared",
     "disks: nearly full throughout",
     "disks: full, and reads go on",
     "disks: too little space for writes",
@@ -74,7 +87,6 @@ pub const ALL: &[&str] = &[
     "reads: stale",
     "reads: kept for a slow client",
     "registers: calls",
-    "registers: judged",
     "backups",
     "backups: binary",
     "backups: delete",
@@ -155,10 +167,8 @@ const SCENARIOS: &[&str] = &[
 #[derive(Clone, Debug, Default)]
 pub struct Reached {
     counts: BTreeMap<&'static str, u64>,
-    /// The kinds of all faults that the nodes could notice, and when they happened.
-    faults: Vec<(Duration, String)>,
-    /// For each event, the kinds of faults that it has followed soon.
-    pairs: BTreeMap<&'static str, BTreeSet<String>>,
+    /// The kinds of all faults that the nodes could notice.
+    faults: Vec<String>,
 }
 
 impl Reached {
@@ -171,51 +181,25 @@ impl Reached {
     pub fn add(&mut self, what: &'static str, times: u64) {
         assert!(ALL.contains(&what) || SCENARIOS.contains(&what), "{what} is missing in `reached::ALL`");
         *self.counts.entry(what).or_default() += times;
-        let now = clock::elapsed();
-        for (at, fault) in self.faults.iter().rev() {
-            if *at + SOON < now {
-                break;
-            }
-            let faults = self.pairs.entry(what).or_default();
-            if !faults.contains(fault) {
-                faults.insert(fault.clone());
-            }
-        }
+    }
+
+    /// Adds what has happened to another cluster.
+    pub fn merge(&mut self, other: &Self) {
+        other.counts.iter().for_each(|(what, times)| self.add(what, *times));
+        self.faults.extend_from_slice(&other.faults);
     }
 
     /// Records a fault that the nodes could notice.
     pub fn fault(&mut self, kind: String) {
-        self.faults.push((clock::elapsed(), kind));
+        self.faults.push(kind);
     }
 
     /// The kinds of all faults that the nodes could notice.
     pub fn faults(&self) -> impl ExactSizeIterator<Item = &str> {
-        self.faults.iter().map(|(_, kind)| kind.as_str())
-    }
-
-    /// All pairs of a fault and an event that has followed it soon.
-    pub fn pairs(&self) -> impl Iterator<Item = (&str, &'static str)> {
-        self.pairs.iter().flat_map(|(what, faults)| faults.iter().map(|fault| (fault.as_str(), *what)))
+        self.faults.iter().map(String::as_str)
     }
 
     pub fn count(&self, what: &'static str) -> u64 {
         self.counts.get(what).copied().unwrap_or_default()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_event_and_the_faults_just_before_it_are_pairs() {
-        let mut reached = Reached::default();
-        reached.fault("Kill".into());
-        clock::publish(Duration::from_millis(1_500));
-        reached.fault("Stop".into());
-        clock::publish(Duration::from_millis(2_000));
-        reached.note("loads");
-        assert_eq!(reached.pairs().collect::<Vec<_>>(), [("Stop", "loads")]);
-        assert_eq!(reached.faults().collect::<Vec<_>>(), ["Kill", "Stop"]);
     }
 }

@@ -8,13 +8,14 @@ mod content;
 use std::path::PathBuf;
 use std::{env, fs};
 
+use generator::lines::Lines;
+use generator::undo::fault;
 use generator::{Generator, Schema};
 use harness::node::{Node, get};
 use serde_json::{Value, json};
 
 use crate::dumps::{file_of, load};
 use crate::system_sqlite;
-use content::Lines;
 
 /// Three queued requests share an entry.
 const FLAGS: [&str; 4] = ["-write-queue-batch-size", "3", "-write-queue-timeout", "1m"];
@@ -87,13 +88,13 @@ impl<'a> Case<'a> {
     fn state(&self, name: &str) -> Lines {
         let file = self.directory.join(name);
         fs::write(&file, file_of(self.node)).unwrap();
-        Lines::of(&file, "")
+        content::read(&file, "")
     }
 
     /// Lets stock SQLite make the file `name` of the file `from`.
     fn stock(&self, from: &str, statements: &[String], name: &str) -> Lines {
         fs::copy(self.directory.join(from), self.directory.join(name)).unwrap();
-        Lines::of(&self.directory.join(name), &self.script(statements))
+        content::read(&self.directory.join(name), &self.script(statements))
     }
 
     fn send(&self, path: &str, body: Value) -> Value {
@@ -192,9 +193,14 @@ impl<'a> Case<'a> {
         if answer["index"].is_null() {
             same(&result, &now, "nothing was written, but the database has changed");
         }
-        if let Some(why) = fault([&before, &after, &unvacuumed, &now, &result], &answer) {
+        if let Some(why) = fault([&before, &after, &unvacuumed, &now, &result], answer["complete"] == true) {
             panic!("{what}: {why:.1000}");
         }
+        let is_named = |table: &Value| table["kept"] == table["kept_rows"].as_array().map_or(0, Vec::len);
+        assert!(
+            answer["tables"].as_array().into_iter().flatten().all(is_named),
+            "{what}: a row that stays isn't named"
+        );
         if all_later.is_empty() && now == after {
             same(&result, &before, "without later writes, the database is not as it was");
         }
@@ -217,40 +223,4 @@ impl<'a> Case<'a> {
         }
         Some((is_free, answer))
     }
-}
-
-/// Returns what is wrong with the `result` of an undo, if anything is.
-fn fault([before, after, unvacuumed, now, result]: [&Lines; 5], answer: &Value) -> Option<String> {
-    let first = |lines: Lines, why: &str| lines.iter().next().map(|(line, _)| format!("{why}: {line}"));
-    let [old, new, present, got] = [before, after, now, result].map(Lines::visible);
-    let kept = answer["tables"].as_array().into_iter().flatten();
-    let unnamed = kept.filter(|table| table["kept"] != table["kept_rows"].as_array().map_or(0, Vec::len)).count();
-    let is_wrong = |(line, owed): &(String, i64)| {
-        // A later write may have done a part of it.
-        let done = (present.count(line) - new.count(line)) * owed.signum();
-        let undone = (got.count(line) - present.count(line)) * owed.signum();
-        !(owed.abs() - done.max(0)..=owed.abs()).contains(&undone)
-    };
-    let all = new.step_to(&old);
-    let extra = present.step_to(&got).iter().filter(|(line, _)| all.count(line) == 0).collect::<Lines>();
-    let missed = all.iter().filter(is_wrong).chain(extra.iter()).filter(|_| answer["complete"] == true).collect();
-    let orphans = |lines: &Lines| lines.only(&["orphans"]);
-    let sound = before.only(&["sound"]);
-    let known = orphans(before).size() + orphans(unvacuumed).without(&orphans(before)).size();
-    let has_rows_gone = present.without(&got).only(&["row"]).size() > got.without(&present).only(&["row"]).size();
-    let is_owing = old.without(&new).without(&got).only(&["row"]).size() > 0;
-    first(
-        present.without(&got).without(&after.without(before).visible()),
-        "gone, although the mistake hasn't written it",
-    )
-    .or_else(|| {
-        first(got.without(&present).without(&before.without(after).visible()), "added, although it wasn't there before")
-    })
-    .or_else(|| first(present.without(&new).without(&got), "a later write is lost"))
-    .or_else(|| first(missed, "the undo says that it is complete"))
-    .or_else(|| first(result.only(&["damage"]).without(now), "damaged"))
-    .or_else(|| first(sound.without(&sound.without(now)).without(result), "this index was sound"))
-    .or_else(|| (orphans(result).size() > known).then(|| "more rows refer to nothing".into()))
-    .or_else(|| (has_rows_gone && is_owing).then(|| "rows are removed, although others haven't come back".into()))
-    .or_else(|| (unnamed > 0).then(|| "a row that stays isn't named".into()))
 }

@@ -1,25 +1,43 @@
 //! The history of a run: everything that clients and nodes report. Each report is checked as it arrives. A client call
 //! that failed or timed out has an *unknown* outcome: it may have been applied.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use super::invariants;
+use super::invariants::changes::Deliveries;
 use super::invariants::elections::Leaders;
 use super::invariants::logs::{Appended, Entries};
 use super::invariants::metadata::{self, Metadata};
-use super::invariants::registers::Registers;
-use super::operations::{Answer, DatabaseState, Index, Operation, Operations, Outcome, Work};
+use super::operations::{Answer, Claim, DatabaseState, Index, Operation, Operations, Outcome, Work};
 use crate::database::backup_form::Form;
 use crate::database::content::Content;
 use crate::database::ops::{Mark, OpId};
-use crate::database::scratch::Scratch;
 use crate::reached::Reached;
 
 /// Everything that is known about a run. The first violation of an invariant ends the run.
 #[derive(Default)]
 pub struct History {
     operations: Operations,
+    /// The operations have the numbers after this one.
+    first_id: OpId,
+    /// Whether the cluster is to begin with the data of another one, and hasn't got it yet.
+    awaits_data: bool,
+    /// The index at which it got that data.
+    pub inherited_at: Option<Index>,
+    /// Whether even a read of a node's own data must wait for it.
+    pub hides_emptiness: bool,
+    /// Whether no file may replace that data yet. Without `adopt`, the cluster could then not continue the backups of its predecessor.
+    pub keeps_data: bool,
+    /// Whether the nodes have `-fk`.
+    pub has_foreign_keys: bool,
+    pub claims: Vec<Claim>,
+    pub deliveries: Deliveries,
+    pub promised: Promised,
+    /// The id of the cluster, once it has one.
+    pub cluster_ids: BTreeSet<String>,
     /// The highest index that any client has observed. No later answer may show an older state.
     baseline: Index,
     /// For each node, the highest index that reads of its own data (level `none`) have shown. A new process of the node
@@ -35,11 +53,39 @@ pub struct History {
     pub booted: BTreeMap<Index, String>,
     /// When the entry at an index was first applied: since the start of the run, and by the node's clock if that was right.
     pub applied_at: BTreeMap<Index, (Duration, Option<Duration>)>,
-    pub registers: Registers,
+    /// The value that a client has last written to each register, or read there.
+    pub registers: BTreeMap<u64, u64>,
     pub reached: Reached,
 }
 
+/// What the leaders have reported to be in the object store.
+#[derive(Default)]
+pub struct Promised {
+    /// The last change in a full backup.
+    pub full: Index,
+    /// The timeline and the index at the end of the log archive.
+    pub archived: Option<(String, Index)>,
+}
+
 impl History {
+    /// Sets the number after which operations begin, whether the cluster inherits its data, and whether it has `-fk`.
+    pub fn prepare(&mut self, first_id: OpId, inherits: bool, has_foreign_keys: bool) {
+        (self.first_id, self.awaits_data, self.has_foreign_keys) = (first_id, inherits, has_foreign_keys);
+    }
+
+    /// Whether a node may show its own data at `index`, although that is before the data that the cluster begins with.
+    pub fn may_be_empty(&self, index: Option<Index>) -> bool {
+        !self.hides_emptiness && (self.awaits_data || index < self.inherited_at)
+    }
+
+    pub fn may_replace_data(&self) -> bool {
+        !self.awaits_data && !self.keeps_data
+    }
+
+    pub fn awaits_data(&self) -> bool {
+        self.awaits_data
+    }
+
     /// Records that a client is about to call. Returns the number of the operation.
     pub fn call(&mut self, work: Work) -> OpId {
         let id = self.next_id();
@@ -48,12 +94,30 @@ impl History {
     }
 
     pub fn next_id(&self) -> OpId {
-        self.operations.by_id.len() as OpId + 1
+        self.first_id + self.operations.by_id.len() as OpId + 1
     }
 
     /// Records the result of each statement of the operation.
     pub fn answer(&mut self, id: OpId, answer: Answer) {
         self.operation(id).answer = Some(answer);
+        self.record_check(invariants::overwrite::check_served(self.awaits_data));
+    }
+
+    /// Records the answer to the restore `id`. If that has written, the answer names its index.
+    pub fn end_undo(&mut self, id: OpId, answer: Answer) {
+        let (index, operation) = (answer.index, self.operation(id));
+        operation.answer = Some(answer);
+        operation.outcome = if index.is_some() { Outcome::Acknowledged } else { Outcome::Refused };
+        if let Some(index) = index {
+            self.place(id, index);
+            self.baseline = self.baseline.max(index);
+        }
+    }
+
+    /// Records something that the model has to confirm at the end.
+    pub fn claim(&mut self, claim: Claim) {
+        self.reached.note("model: claims");
+        self.claims.push(claim);
     }
 
     /// Records that the operation was acknowledged, at `index` if the answer names one.
@@ -75,51 +139,77 @@ impl History {
         self.operations.by_id.get_mut(&id).expect("every answer belongs to an earlier call")
     }
 
-    /// Records the state after `node` applied the entry at `index`.
-    pub fn apply(&mut self, node: &str, index: Index, state: DatabaseState) {
-        self.record_check(invariants::replay::check(index, self.operations.states.get(&index).copied(), state));
-        if let Some((_, op)) = state.mark.last {
-            self.record_check(invariants::once::check_applied(op, index, state.mark, &self.operations));
-            if !self.operations.index_of.contains_key(&op) {
-                self.apply_first(node, index, op, state.content);
-            }
+    /// Whether `op` would be in this cluster's database for the first time.
+    pub fn is_new(&self, op: OpId) -> bool {
+        op > self.first_id && !self.operations.index_of.contains_key(&op)
+    }
+
+    /// Whether an entry that has no new operations has changed the database, and nobody has reported that before.
+    pub fn is_unexplained(&self, index: Index, state: DatabaseState) -> bool {
+        let Operations { states, by_index, .. } = &self.operations;
+        let is_same = self.operations.state_at(index).map(|before| before.content) == Some(state.content);
+        state.mark.count > 0 && !is_same && !states.contains_key(&index) && !by_index.contains_key(&index)
+    }
+
+    /// Records the database after such an entry.
+    pub fn record_change(&mut self, index: Index, file: Bytes) {
+        self.operations.changes.insert(index, file);
+        if std::mem::take(&mut self.awaits_data) {
+            self.inherited_at = Some(index);
+            self.reached.note("clusters: began with inherited data");
+            self.reached.note("promises: a restore overwrites");
         }
+    }
+
+    /// Records the state after `node` applied the entry at `index`, which has the operations `new` for the first time.
+    pub fn apply(&mut self, node: &str, index: Index, new: &[OpId], state: DatabaseState) {
+        self.record_check(invariants::replay::check(index, self.operations.states.get(&index).copied(), state));
+        self.apply_operations(node, index, new, state.mark, Some(state.content));
         self.operations.states.insert(index, state);
     }
 
-    /// Records that a deliberately corrupted node has applied the entry at `index`. `last` is its last operation.
-    pub fn apply_corrupted(&mut self, index: Index, last: Option<(i64, OpId)>) {
-        if let Some((_, op)) = last
-            && !self.operations.index_of.contains_key(&op)
-        {
-            self.operations.index_of.insert(op, index);
-            self.operations.by_index.insert(index, op);
+    /// Does the same without the `content`, if the node is deliberately corrupted.
+    pub fn apply_operations(&mut self, node: &str, index: Index, new: &[OpId], mark: Mark, content: Option<Content>) {
+        if !self.operations.marks.contains_key(&index) && self.inherited_at != Some(index) {
+            self.record_check(invariants::once::check(index, new, mark, &self.operations));
+        }
+        self.operations.marks.insert(index, mark);
+        self.reached.add("writes: queued, and shared an entry", new.len().saturating_sub(1) as u64);
+        for &op in new {
+            let operation = self.operations.by_id.get(&op);
+            let mut result = invariants::refused::check_applied(op, operation);
+            result = result.and_then(|()| invariants::overwrite::check_served(self.awaits_data));
+            if let (Some(Operation { work: Work::Load { hash, is_boot, .. }, .. }), Some(content)) =
+                (operation, content)
+            {
+                result = result.and_then(|()| invariants::overwrite::check(op, index, *hash, content.hash));
+                if *is_boot {
+                    self.booted.insert(index, node.into());
+                }
+                self.reached.note("promises: a restore overwrites");
+                if self.was_proposed_by_another(index) {
+                    self.reached.note("loads: committed under a new leader");
+                }
+            }
+            self.record_check(result);
+            self.place(op, index);
         }
     }
 
-    /// Records that the operation `op` is in a database for the first time.
-    fn apply_first(&mut self, node: &str, index: Index, op: OpId, content: Content) {
-        let operation = self.operations.by_id.get(&op);
-        let mut result = invariants::refused::check_applied(op, operation);
-        if let Some(Operation { work: Work::Load { hash, is_boot, .. }, .. }) = operation {
-            result = result.and_then(|()| invariants::loads::check(op, index, *hash, content.hash));
-            if *is_boot {
-                self.booted.insert(index, node.into());
-            }
-            if self.was_proposed_by_another(index) {
-                self.reached.note("loads: committed under a new leader");
-            }
-        }
-        self.record_check(result);
+    /// Records that `op` is the next operation in the entry at `index`.
+    pub fn place(&mut self, op: OpId, index: Index) {
         self.operations.index_of.insert(op, index);
-        self.operations.by_index.insert(index, op);
+        self.operations.by_index.entry(index).or_default().push(op);
+    }
+
+    /// The nodes that have proposed an entry at `index`.
+    pub fn proposers(&self, index: Index) -> impl DoubleEndedIterator<Item = &String> {
+        self.entries.range((index, 0)..=(index, u64::MAX)).filter_map(|((_, term), _)| self.leaders.get(term))
     }
 
     /// Whether the entry at `index` was proposed by another node than the present leader.
     fn was_proposed_by_another(&self, index: Index) -> bool {
-        let entries = self.entries.range((index, 0)..=(index, u64::MAX));
-        let proposer = entries.filter_map(|((_, term), _)| self.leaders.get(term)).next_back();
-        proposer.is_some_and(|proposer| Some(proposer.as_str()) != self.leader())
+        self.proposers(index).next_back().is_some_and(|proposer| Some(proposer.as_str()) != self.leader())
     }
 
     /// Records the replicated metadata that `node` has at `index`.
@@ -161,7 +251,8 @@ impl History {
     /// that node's log when it was asked. Returns the name of the node at `location`.
     pub fn redirect(&mut self, location: &str, term: u64) -> Option<String> {
         self.reached.note("writes: redirected");
-        self.record_check(invariants::elections::check_redirect(location, term, &self.leaders))
+        self.reached.note("promises: followers forward or redirect");
+        self.record_check(invariants::forwarding::check_redirect(location, term, &self.leaders))
     }
 
     /// Records that a new process of `node` begins. It may have lost what the last process has shown.
@@ -213,21 +304,12 @@ impl History {
     /// have applied entries that the leader hasn't applied yet, and that no client was told of.
     pub fn backup(&mut self, baseline: Option<Index>, index: Index, form: Form, content: Content) {
         self.reached.note("backups");
+        self.reached.note("promises: backups are isolated");
         form.names().into_iter().for_each(|name| self.reached.note(name));
         let state = self.operations.state_at(index);
-        self.record_check(invariants::backups::check(baseline.unwrap_or(0), index, form, content, state));
+        self.record_check(invariants::isolation::check(baseline.unwrap_or(0), index, form, content, state));
         if baseline.is_some() {
             self.baseline = self.baseline.max(self.operations.last_index(index));
-        }
-    }
-
-    /// Runs the final checks of the history. `ops` are the operations in the final database.
-    pub fn check_end(&mut self, ops: &[OpId], scratch: &Scratch) {
-        self.record_check(invariants::acknowledged::check_end(&self.operations, ops));
-        self.record_check(invariants::once::check_end(&self.operations, ops));
-        self.record_check(invariants::answers::check_end(&self.operations, scratch));
-        if self.record_check(self.registers.check()) == Some(true) {
-            self.reached.note("registers: judged");
         }
     }
 

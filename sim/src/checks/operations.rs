@@ -1,13 +1,18 @@
 //! The requests of clients, their answers, and what the nodes applied.
 
 use std::collections::BTreeMap;
+use std::fmt;
+use std::ops::RangeInclusive;
 
 use bytes::Bytes;
+use generator::lines::Lines;
+use rusqlite::Connection;
 use serde_json::Value;
 
 use crate::database::content::Content;
 use crate::database::execute::Statement;
-use crate::database::ops::{Mark, OpId};
+use crate::database::lines;
+use crate::database::ops::{self, Mark, OpId};
 
 /// Index in the Raft log.
 pub type Index = u64;
@@ -16,12 +21,17 @@ pub type Index = u64;
 #[derive(Default)]
 pub struct Operations {
     pub by_id: BTreeMap<OpId, Operation>,
-    /// The operations that were applied, in the order of the log.
-    pub by_index: BTreeMap<Index, OpId>,
+    /// The operations that were applied, in the order of the log. Queued writes can share an entry.
+    pub by_index: BTreeMap<Index, Vec<OpId>>,
     /// The same as `by_index`, the other way round.
     pub index_of: BTreeMap<OpId, Index>,
     /// The state after each applied entry.
     pub states: BTreeMap<Index, DatabaseState>,
+    /// The marks of these states, and of those that only a deliberately corrupted node has had so far.
+    pub marks: BTreeMap<Index, Mark>,
+    /// The database after each entry that has changed it without adding to `ops`: an undo, a VACUUM, or the data that the cluster began
+    /// with. The model has to find the reason.
+    pub changes: BTreeMap<Index, Bytes>,
 }
 
 /// A client's call that changes the database.
@@ -38,11 +48,94 @@ pub struct Operation {
 pub enum Work {
     /// SQL statements to execute, also those of a loaded SQL text.
     Execute { statements: Vec<Statement>, transaction: bool },
+    /// A transaction on a Hrana stream, with the stream's `foreign_keys` if it has set them. A statement that fails doesn't undo the others.
+    Stream { statements: Vec<Statement>, foreign_keys: Option<bool> },
+    /// A request to /db/restore.
+    Undo(Target),
     /// A valid database file that replaces the whole database, through /db/load or /boot. `hash` is the hash of its
     /// content.
     Load { file: Bytes, hash: u64, is_boot: bool },
     /// A load that must not change anything: it is invalid, or the client sent only a part of it.
     BadLoad,
+}
+
+impl fmt::Display for Work {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Execute { statements, .. } | Self::Stream { statements, .. } => {
+                statements.iter().try_for_each(|statement| write!(f, "{:?} ", statement.sql))
+            }
+            Self::Load { file, .. } => write!(f, "a load of {} bytes", file.len()),
+            other => write!(f, "{other:?}"),
+        }
+    }
+}
+
+/// What a restore takes back.
+#[derive(Clone, Debug)]
+pub enum Target {
+    Write(OpId),
+    /// Everything that has happened to this table after the entry at the first index. The request was sent after the second one.
+    Table([Index; 2], String),
+    Database(Index),
+}
+
+impl Target {
+    pub fn indexes(&self) -> &[Index] {
+        match self {
+            Self::Write(_) => &[],
+            Self::Table(indexes, _) => indexes,
+            Self::Database(index) => std::slice::from_ref(index),
+        }
+    }
+}
+
+/// What a client has seen. The model must show the same at one of the `indexes`.
+#[derive(Clone, Debug)]
+pub struct Claim {
+    /// The check, and what was seen.
+    pub what: String,
+    pub indexes: RangeInclusive<Index>,
+    /// Only states with this mark can fit.
+    pub mark: Option<Mark>,
+    pub seen: Seen,
+}
+
+#[derive(Clone, Debug)]
+pub enum Seen {
+    Database {
+        lines: Lines,
+        has_rowids: bool,
+    },
+    /// The results of statements that have changed nothing: reads, or a transaction that wasn't committed.
+    Results {
+        statements: Vec<Statement>,
+        foreign_keys: Option<bool>,
+        results: Vec<Value>,
+    },
+}
+
+impl Claim {
+    pub fn of_database(
+        what: String,
+        indexes: RangeInclusive<Index>,
+        database: &Connection,
+        has_rowids: bool,
+    ) -> rusqlite::Result<Self> {
+        let seen = Seen::Database { lines: lines::of(database)?, has_rowids };
+        Ok(Self { what, indexes, mark: Some(ops::mark(database)?), seen })
+    }
+
+    /// A query that begins with [`ops::MARK`] has had this `result`.
+    pub fn of_query(what: String, indexes: RangeInclusive<Index>, query: Statement, result: Value) -> Self {
+        let mark = ops::mark_in(&result["values"][0]);
+        Self {
+            what,
+            indexes,
+            mark,
+            seen: Seen::Results { statements: vec![query], foreign_keys: None, results: vec![result] },
+        }
+    }
 }
 
 /// What is certain about the outcome of an operation.
@@ -71,6 +164,11 @@ pub struct DatabaseState {
 }
 
 impl Operations {
+    /// The last index that any node has applied.
+    pub fn applied(&self) -> Index {
+        self.marks.last_key_value().map_or(0, |(index, _)| *index)
+    }
+
     /// The index of the last operation up to `index`, or 0.
     pub fn last_index(&self, index: Index) -> Index {
         self.by_index.range(..=index).next_back().map_or(0, |(index, _)| *index)
@@ -79,12 +177,5 @@ impl Operations {
     /// The state after all entries up to `index` were applied.
     pub fn state_at(&self, index: Index) -> Option<DatabaseState> {
         self.states.range(..=index).next_back().map(|(_, state)| *state)
-    }
-}
-
-impl Work {
-    /// Whether the operation replaces the whole database.
-    pub fn is_load(&self) -> bool {
-        matches!(self, Self::Load { .. })
     }
 }

@@ -24,6 +24,10 @@ pub async fn backup(client: &mut Client, random: &mut Random, shared: &Shared) -
     }
     match result {
         Ok(answer) if answer.status == 200 => {
+            // A node's own data is empty until the backup arrives that its cluster begins with.
+            if form.is_noleader && shared.history().may_be_empty(answer.index) {
+                return true;
+            }
             shared.check_backup(baseline, form, answer.index, &answer.body);
             if !options.pause.is_zero() {
                 shared.history().reached.note("backups: of a slow client");

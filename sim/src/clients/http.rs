@@ -3,6 +3,8 @@
 use std::io;
 use std::time::Duration;
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use futures::stream;
 use http_body_util::combinators::UnsyncBoxBody;
@@ -19,6 +21,9 @@ use crate::world::trace::{HASH_START, Trace, fold};
 
 /// The port at which nodes serve clients.
 pub const HTTP_PORT: u16 = 4001;
+
+/// Name and password of the user that all clients are. Nodes without `-auth` ignore them.
+pub const USER: (&str, &str) = ("ada", "secret");
 
 /// The result of a call. An error doesn't tell whether the server executed the request.
 pub type Reply = Result<Answer, String>;
@@ -198,6 +203,8 @@ impl Client {
         options: CallOptions,
     ) -> anyhow::Result<Answer> {
         let request = Request::builder().method(method).uri(path).header("host", &self.servers[self.at]);
+        let user = STANDARD.encode(format!("{}:{}", USER.0, USER.1));
+        let request = request.header("authorization", format!("Basic {user}"));
         // Without a content type, the node ignores the next leader that the body names.
         let names_leader = path.starts_with("/leader") && !body.is_empty();
         let request = if names_leader { request.header("content-type", "application/json") } else { request };

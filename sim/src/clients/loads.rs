@@ -9,30 +9,28 @@ use crate::checks::operations::Work;
 use crate::cluster::shared::Shared;
 use crate::database::images::{self, Bad};
 use crate::database::schema;
+use crate::plan::workload::{WRITES, Workload};
 use crate::random::Random;
-use crate::world::clock;
 
 const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Loads a valid file, or boots from it. Returns whether there was an answer.
-pub async fn load(client: &mut Client, random: &mut Random, filler_bytes: u64, shared: &Shared) -> bool {
+pub async fn load(client: &mut Client, random: &mut Random, workload: &Workload, shared: &Shared) -> bool {
     if random.chance(1, 8) {
         disconnect_during_load(client, random, shared).await;
         return true;
     }
-    let image = images::good(shared.history().next_id(), random, filler_bytes, &shared.scratch);
+    let image = images::good(shared.history().next_id(), random, workload, &shared.scratch);
     // A load goes through the log, a boot doesn't. Both replace the whole database.
     let is_boot = random.chance(1, 4);
     let (path, done) = if is_boot { ("/boot", "") } else { ("/db/load", r#"{"results":[]}"#) };
     let id = shared.history().call(Work::Load { file: image.file.clone(), hash: image.hash, is_boot });
-    let began = clock::elapsed();
     let pause = Duration::from_millis(if random.chance(1, 8) { random.below(50) } else { 0 });
     let result = client.post(path, image.file, CallOptions::new(TIMEOUT).slow(pause)).await;
     let mut history = shared.history();
     match result {
         Ok(answer) if answer.status == 200 && answer.body == done => {
             history.reached.note(if done.is_empty() { "boots" } else { "loads" });
-            history.registers.replace(began, Some(clock::elapsed()));
             history.acknowledge(id, None);
             true
         }
@@ -51,17 +49,16 @@ pub async fn load(client: &mut Client, random: &mut Random, filler_bytes: u64, s
         }
         _ => {
             history.reached.note("loads: unknown");
-            history.registers.replace(began, None);
             false
         }
     }
 }
 
 /// Sends two loads at once, of which only one can be in progress.
-pub async fn two_loads(clients: [&mut Client; 2], random: &mut Random, filler_bytes: u64, shared: &Shared) -> bool {
+pub async fn two_loads(clients: [&mut Client; 2], random: &mut Random, workload: &Workload, shared: &Shared) -> bool {
     let [first, second] = clients;
     let (mut of_first, mut of_second) = (random.fork("first"), random.fork("second"));
-    let both = (load(first, &mut of_first, filler_bytes, shared), load(second, &mut of_second, filler_bytes, shared));
+    let both = (load(first, &mut of_first, workload, shared), load(second, &mut of_second, workload, shared));
     let (first, second) = futures::join!(both.0, both.1);
     // `fork` doesn't advance `random`: without this, the next two loads would be the same as these.
     random.next();
@@ -88,7 +85,7 @@ pub async fn disconnect_during_load(client: &mut Client, random: &mut Random, sh
     let body: Bytes = if random.chance(1, 2) {
         schema::text(op, random, 100).text.into()
     } else {
-        images::good(op, random, 0, &shared.scratch).file
+        images::good(op, random, &WRITES, &shared.scratch).file
     };
     shared.history().call(Work::BadLoad);
     let (sent, length) = (random.below(body.len() as u64) as usize, body.len());

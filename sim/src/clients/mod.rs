@@ -10,13 +10,16 @@ pub mod reads;
 mod registers;
 mod stream;
 mod transactions;
+pub mod undo;
 pub mod writes;
 
 use std::time::Duration;
 
 use crate::cluster::shared::{Phase, Shared};
+use crate::database::generated;
 use crate::plan::workload::Workload;
 use crate::random::Random;
+use crate::world::clock;
 use http::Client;
 
 #[derive(Clone, Copy)]
@@ -28,19 +31,29 @@ enum Call {
     Load,
     Text,
     BadLoad,
+    Generated,
 }
 
-/// Runs one client until the chaos phase ends. The first client also creates the schema. A client has two connections,
+/// Runs one client until the chaos phase ends. If it `creates` the schema, it does that first. A client has two connections,
 /// so that it can send two loads at once.
-pub async fn run(number: u64, clients: [Client; 2], mut random: Random, options: Workload, shared: Shared) {
+pub async fn run(
+    number: u64,
+    creates: bool,
+    clients: [Client; 2],
+    mut random: Random,
+    options: Workload,
+    shared: Shared,
+) {
     let [mut client, mut second] = clients;
-    if number == 0 {
-        while !writes::create_schema(&mut client, options.filler_bytes, &shared).await {
+    let application = generated::schema(&options);
+    if creates {
+        while !writes::create_schema(&mut client, &options, &shared).await {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         shared.enter(Phase::Chaos);
     }
     shared.wait_for(Phase::Chaos).await;
+    let began = clock::elapsed();
     if number > 0 && number <= options.probes {
         reads::probe(&mut client, options.probe_levels, &mut random, &shared).await;
     }
@@ -55,6 +68,7 @@ pub async fn run(number: u64, clients: [Client; 2], mut random: Random, options:
         (Call::Text, options.texts),
         (Call::BadLoad, options.bad_loads),
         (Call::Transaction, options.transactions),
+        (Call::Generated, options.generated),
     ];
     while shared.phase() == Phase::Chaos {
         if client.servers() > 1 && random.chance(1, 8) {
@@ -64,18 +78,37 @@ pub async fn run(number: u64, clients: [Client; 2], mut random: Random, options:
             give_up_early(&mut client, &mut random, &options, &shared).await;
         }
         shared.history().reached.note("calls");
-        let call = if shared.lacks_writes() { Call::Write } else { random.weighted(&calls) };
+        let since_ms = (clock::elapsed() - began).as_millis() as u64;
+        let call = match options.lull_ms {
+            _ if shared.lacks_writes() => Call::Write,
+            Some((from, length)) if (from..from + length).contains(&since_ms) => Call::Read,
+            _ => random.weighted(&calls),
+        };
+        let call = if matches!(call, Call::Load | Call::Text) && !shared.history().may_replace_data() {
+            Call::Write
+        } else {
+            call
+        };
         let answered = match call {
             Call::Write => match random.below(6) {
-                0 => registers::call(number, &mut client, &mut random, &shared).await,
+                0 => registers::call(&mut client, &mut random, &shared).await,
                 _ => writes::write(&mut client, &mut random, &options, &shared).await,
             },
-            Call::Transaction => transactions::call(&mut client, &mut random, options.value_bytes, &shared).await,
+            Call::Generated => {
+                let application = application.as_ref().expect("these calls come with a schema");
+                match random.below(4) {
+                    0 => reads::query(&mut client, application, &mut random, &shared).await,
+                    _ => writes::generated(&mut client, application, &mut random, &options, &shared).await,
+                }
+            }
+            Call::Transaction => {
+                transactions::call(&mut client, application.as_ref(), &mut random, options.value_bytes, &shared).await
+            }
             Call::Read => reads::read(&mut client, &mut random, &shared).await,
             Call::Backup => backups::backup(&mut client, &mut random, &shared).await,
             Call::Load => match random.below(4) {
-                0 => loads::two_loads([&mut client, &mut second], &mut random, options.filler_bytes, &shared).await,
-                _ => loads::load(&mut client, &mut random, options.filler_bytes, &shared).await,
+                0 => loads::two_loads([&mut client, &mut second], &mut random, &options, &shared).await,
+                _ => loads::load(&mut client, &mut random, &options, &shared).await,
             },
             Call::Text => loads::text(&mut client, &mut random, options.value_bytes, &shared).await,
             Call::BadLoad => loads::bad_load(&mut client, &mut random, &shared).await,

@@ -1,31 +1,82 @@
-//! Time travel: backups of earlier states, from a node's recent past or from pages in the log archive.
+//! Time travel: queries and backups of earlier states, from a node's recent past or from the log archive.
 
 use std::time::Duration;
 
+use rqlite::go::time::rfc3339;
+use rqlite::world::Clock;
+use tokio::time::sleep;
+
 use super::http::Client;
+use super::reads;
+use crate::checks::operations::{Claim, Index};
 use crate::cluster::shared::{Phase, Shared};
 use crate::database::backup_form::Form;
+use crate::database::execute::statement;
+use crate::database::generated;
+use crate::database::ops::{MARK, OpId};
+use crate::plan::options::Options;
 use crate::random::Random;
+use crate::world::clock::SimClock;
 
-/// Asks for the state after random entries until the chaos phase ends. A node may refuse, but what it sends has to be right.
-pub async fn travel(mut client: Client, mut random: Random, shared: Shared) {
+/// Entries have their times in whole milliseconds.
+const MARGIN: Duration = Duration::from_millis(3);
+
+/// A time, with the index that clients had seen before it, and the first operation that was sent after it.
+struct Moment(Duration, Index, OpId);
+
+/// Asks for the state at random entries and times until the chaos phase ends. A node may refuse, but what it sends has to be right.
+pub async fn travel(mut client: Client, mut random: Random, options: &Options, shared: &Shared) {
+    let (application, clock) =
+        (generated::schema(&options.workload), SimClock::new(options.clock_offset_ms, options.clock_drift_ms));
     shared.wait_for(Phase::Chaos).await;
-    let first = shared.history().baseline();
-    loop {
-        tokio::time::sleep(Duration::from_millis(random.between(300, 4_000))).await;
-        if shared.phase() != Phase::Chaos {
-            return;
+    let mut moments = Vec::new();
+    while shared.phase() == Phase::Chaos {
+        sleep(Duration::from_millis(random.between(300, 3_000))).await;
+        let last = shared.history().baseline();
+        sleep(MARGIN).await;
+        let now = Duration::from_millis(clock.unix_now().as_millis() as u64);
+        sleep(MARGIN).await;
+        if last == 0 {
+            continue;
         }
+        moments.push(Moment(now, last, shared.history().next_id()));
         client.switch_to(random.below(client.servers() as u64) as usize);
-        let last = shared.history().baseline().max(first);
         let back = if random.chance(1, 2) { 20 } else { last };
-        let index = last.saturating_sub(random.below(back + 1)).max(first);
-        let form = Form::draw(&mut random);
+        let index = last.saturating_sub(random.below(back + 1)).max(moments[0].1);
+        let query =
+            application.as_ref().map_or(statement(MARK, vec![]), |schema| generated::query(schema, &mut random));
         shared.history().reached.note("past: asked for");
-        let answer = client.get(&format!("{}&at=recent/{index}&timeout=5s", form.path()), Duration::from_secs(8)).await;
-        if let Some(answer) = answer.ok().filter(|answer| answer.status == 200) {
-            shared.check_backup(None, form, Some(index), &answer.body);
-            shared.history().reached.note("past: read from a node");
+        match random.below(3) {
+            0 => back_up(&mut client, Form::draw(&mut random), index, shared).await,
+            1 => {
+                let Some(result) = reads::rows(&mut client, &format!("at=recent/{index}&timeout=5s"), &query).await
+                else {
+                    continue;
+                };
+                shared.history().reached.note("past: queried");
+                shared.history().claim(Claim::of_query("past: a query".into(), index..=index, query, result));
+            }
+            _ => {
+                let Moment(time, first, later) = moments[random.below(moments.len() as u64) as usize];
+                let at = format!("at={}&timeout=5s", rfc3339(Some(time)));
+                let Some(result) = reads::rows(&mut client, &at, &query).await else { continue };
+                let mut history = shared.history();
+                let end = history.operations().index_of.range(later..).map(|(_, index)| index - 1).min();
+                // An entry has the time of its leader's clock.
+                if !history.reached.faults().any(|fault| fault == "ClockJump") {
+                    history.reached.note("past: queried by time");
+                    let indexes = first..=end.unwrap_or(history.operations().applied());
+                    history.claim(Claim::of_query(format!("past: a query with {at}"), indexes, query, result));
+                }
+            }
         }
+    }
+}
+
+async fn back_up(client: &mut Client, form: Form, index: Index, shared: &Shared) {
+    let answer = client.get(&format!("{}&at=recent/{index}&timeout=5s", form.path()), Duration::from_secs(8)).await;
+    if let Some(answer) = answer.ok().filter(|answer| answer.status == 200) {
+        shared.check_backup(None, form, Some(index), &answer.body);
+        shared.history().reached.note("past: read from a node");
     }
 }

@@ -2,12 +2,15 @@
 
 use std::time::Duration;
 
-use serde_json::json;
+use generator::Schema;
+use serde_json::{Value, json};
 
 use super::http::{CallOptions, Client, Disconnect};
-use crate::checks::invariants::reads;
-use crate::checks::operations::Index;
+use crate::checks::invariants::{overwrite, reads};
+use crate::checks::operations::{Claim, Index};
 use crate::cluster::shared::{Phase, Shared};
+use crate::database::execute::Statement;
+use crate::database::generated;
 use crate::database::ops::{MANY_MARKS, MARK, Mark, mark_in};
 use crate::plan::workload::{FRESH, IN_SYNC};
 use crate::random::Random;
@@ -91,6 +94,25 @@ pub async fn read(client: &mut Client, random: &mut Random, shared: &Shared) -> 
 /// Reads the state of the database at a level. Returns whether there was an answer.
 pub async fn read_at(client: &mut Client, level: &str, timeout: Duration, shared: &Shared) -> bool {
     read_as(client, level, MARK, CallOptions::new(timeout), shared).await
+}
+
+/// Reads a table of the application, or searches it. Returns whether there was an answer.
+pub async fn query(client: &mut Client, application: &Schema, random: &mut Random, shared: &Shared) -> bool {
+    let (level, query) = (random.one_of(LEVELS), generated::query(application, random));
+    let first = if level == "none" { 0 } else { shared.history().baseline() };
+    let Some(result) = rows(client, &format!("level={level}"), &query).await else { return false };
+    let mut history = shared.history();
+    history.reached.note("generated: reads");
+    let indexes = first..=history.operations().applied();
+    history.claim(Claim::of_query(format!("reads: one at the level {level}"), indexes, query, result));
+    true
+}
+
+/// Returns the result of a query, if it has rows. A migration may have removed its table.
+pub async fn rows(client: &mut Client, parameters: &str, query: &Statement) -> Option<Value> {
+    let answer =
+        client.post(&format!("/db/query?{parameters}"), json!([query.sql]).to_string(), Duration::from_secs(8)).await;
+    Some(answer.ok()?.json()?["results"].get_mut(0)?.take()).filter(|result| result["values"].is_array())
 }
 
 /// Reads a node's own data, on the condition that it is fresh.
@@ -190,6 +212,11 @@ async fn read_as(client: &mut Client, level: &str, query: &str, options: CallOpt
         }
         None => {
             let is_before_schema = result["error"].as_str().is_some_and(|error| error.contains("no such table"));
+            if is_before_schema && (level != "none" || shared.history().hides_emptiness) {
+                let mut history = shared.history();
+                let served = overwrite::check_served(history.awaits_data() || history.inherited_at.is_some());
+                history.record_check(served);
+            }
             if is_before_schema && !is_local {
                 shared.history().read(level, baselines.cluster, Mark::default());
             }

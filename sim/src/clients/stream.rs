@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use super::http::Client;
 use crate::database::execute::Statement;
+use crate::world::trace::{HASH_START, fold};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -81,9 +82,19 @@ impl Failed {
 fn encode(statement: &Statement) -> Value {
     let argument = |value: &Value| match value {
         Value::String(_) => json!({"type": "text", "value": value}),
+        real if real.is_f64() => json!({"type": "float", "value": real}),
         number => json!({"type": "integer", "value": number.to_string()}),
     };
-    json!({"sql": statement.sql, "args": statement.parameters.iter().map(argument).collect::<Value>()})
+    let (sql, arguments) = (&statement.sql, statement.parameters.iter().map(argument));
+    // The same statement, as other applications write it.
+    match fold(HASH_START, json!([sql, statement.parameters]).to_string().as_bytes()) % 8 {
+        0 if !sql.contains("--") => json!({"sql": format!("{sql}; -- the end"), "args": arguments.collect::<Value>()}),
+        1 if statement.parameters.len() == 1 => {
+            let named = arguments.map(|value| json!({"name": ":_one", "value": value}));
+            json!({"sql": sql.replacen('?', ":_one", 1), "named_args": named.collect::<Value>()})
+        }
+        _ => json!({"sql": sql, "args": arguments.collect::<Value>()}),
+    }
 }
 
 fn decode(result: &Value) -> Value {

@@ -4,8 +4,11 @@
 //! one has a place in the log between its beginning and its answer, and there plain SQLite gives the answers that its client got,
 //! also to reads. One that only reads sees a single state, which is no older than what was seen before.
 
+mod habits;
+
 use std::time::Duration;
 
+use generator::Schema;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
@@ -13,11 +16,11 @@ use super::http::Client;
 use super::stream::{Failed, Stream};
 use crate::checks::invariants::answers::UNSEEN;
 use crate::checks::invariants::reads;
-use crate::checks::operations::{Answer, Work};
+use crate::checks::operations::{Answer, Claim, Seen, Work};
 use crate::cluster::shared::Shared;
 use crate::database::execute::{Statement, statement};
 use crate::database::ops::{MARK, OpId, append, mark_in};
-use crate::database::schema;
+use crate::database::{generated, schema};
 use crate::random::Random;
 
 /// The statements that begin a transaction, and those that commit it.
@@ -35,27 +38,40 @@ const TRIES: usize = 3;
 /// A client with its stream.
 struct Caller<'a> {
     stream: Stream<'a>,
+    /// What the stream has set its `foreign_keys` to.
+    foreign_keys: Option<bool>,
     random: &'a mut Random,
     shared: &'a Shared,
 }
 
 /// Runs a random transaction on a new stream. Returns whether it has ended with an answer.
-pub async fn call(client: &mut Client, random: &mut Random, value_bytes: u64, shared: &Shared) -> bool {
-    let mut caller = Caller { stream: Stream::new(client), random, shared };
+pub async fn call(
+    client: &mut Client,
+    application: Option<&Schema>,
+    random: &mut Random,
+    value_bytes: u64,
+    shared: &Shared,
+) -> bool {
+    let mut caller = Caller { stream: Stream::new(client), foreign_keys: None, random, shared };
     // If a pragma reached other clients, the model would differ.
     let pragma =
         caller.random.one_of(["foreign_keys=ON", "foreign_keys=OFF", "recursive_triggers=ON", "busy_timeout=300"]);
-    if caller.random.chance(1, 2) && caller.run(&format!("PRAGMA {pragma}")).await.is_none() {
-        return false;
+    if caller.random.chance(2, 3) {
+        let Some(ran) = caller.run(&format!("PRAGMA {pragma}")).await else { return false };
+        caller.foreign_keys = pragma.strip_prefix("foreign_keys=").filter(|_| ran.is_ok()).map(|value| value == "ON");
     }
-    let kind = caller.random.below(6);
-    if kind == 0 {
-        return caller.report().await.is_some();
+    let kind = caller.random.below(7);
+    match kind {
+        0 => return caller.report().await.is_some(),
+        6 => return caller.habit().await.is_some(),
+        _ => {}
     }
     let op = shared.history().next_id();
-    let statements = schema::transaction(op, caller.random, value_bytes);
-    // In the model, a statement that fails doesn't undo the others.
-    shared.history().call(Work::Execute { statements: statements.clone(), transaction: false });
+    let statements = match application.filter(|_| caller.foreign_keys.is_some()) {
+        Some(application) if caller.random.chance(2, 3) => generated::writes(op, application, caller.random),
+        _ => schema::transaction(op, caller.random, value_bytes),
+    };
+    shared.history().call(Work::Stream { statements: statements.clone(), foreign_keys: caller.foreign_keys });
     if kind < 3 { caller.whole(op, &statements).await } else { caller.step_by_step(op, &statements).await }
 }
 
@@ -119,15 +135,39 @@ impl Caller<'_> {
 
     async fn step_by_step(&mut self, op: OpId, statements: &[Statement]) -> bool {
         let (begin, commit) = self.random.one_of(FORMS);
-        let results = self.steps(begin, op, statements).await;
-        let Some(results) = results.filter(|_| !self.random.chance(1, 10)) else {
+        let (first, mut results) = (self.shared.history().baseline(), Vec::new());
+        let is_ready = self.steps(begin, op, statements, &mut results).await.is_some();
+        // A client may act on what it has read, even if the transaction isn't committed.
+        if !results.is_empty() {
+            let mut history = self.shared.history();
+            let (statements, foreign_keys) = (statements[..results.len()].to_vec(), self.foreign_keys);
+            let seen = Seen::Results { statements, foreign_keys, results: results.clone() };
+            let indexes = first..=history.operations().applied();
+            history.claim(Claim {
+                what: format!("answers: what transaction {op} has seen"),
+                indexes,
+                mark: None,
+                seen,
+            });
+        }
+        if !is_ready || self.random.chance(1, 10) {
+            self.shared.history().reached.note("transactions: not committed");
             self.shared.history().refuse(op);
             // Some clients vanish, and leave their transaction open.
             return self.random.chance(7, 8) && self.run("ROLLBACK").await.is_some();
-        };
+        }
         let baton = self.stream.baton.clone();
-        for _ in 0..TRIES {
+        for earlier in 0..TRIES {
             self.stream.baton.clone_from(&baton);
+            // A client that has no answer may give up instead. Nothing may then tell it that its commit was undone.
+            if earlier > 0 && self.random.chance(1, 2) {
+                let ran = self.run("SELECT 1").await;
+                if ran.is_some_and(|ran| ran.is_err_and(|failed| failed.message.contains("nothing of it has happened")))
+                {
+                    self.shared.history().refuse(op);
+                }
+                return false;
+            }
             match self.run(commit).await {
                 Some(Ok(_)) => {
                     self.committed(op, results, "transactions: committed");
@@ -145,10 +185,9 @@ impl Caller<'_> {
         false
     }
 
-    /// Runs a transaction up to its commit. Returns its results; `None` if it can't be committed.
-    async fn steps(&mut self, begin: &str, op: OpId, statements: &[Statement]) -> Option<Vec<Value>> {
+    /// Runs a transaction up to its commit. Adds to `results`, and returns `None` if it can't be committed.
+    async fn steps(&mut self, begin: &str, op: OpId, statements: &[Statement], results: &mut Vec<Value>) -> Option<()> {
         self.run(begin).await?.ok()?;
-        let mut results = Vec::new();
         for statement in statements {
             self.pause().await;
             // A client that learns the id of this row has a conflict with every other write.
@@ -162,11 +201,15 @@ impl Caller<'_> {
                 Err(Failed { code, message }) if code == "SQLITE_CONSTRAINT" && schema::may_fail(statement) => {
                     json!({"error": message})
                 }
+                Err(failed) if failed.code == "ARGS_INVALID" => {
+                    self.shared.history().record_violation(format!("answers: operation {op} gets {failed:?}"));
+                    return None;
+                }
                 Err(_) => return None,
             });
         }
         self.pause().await;
-        Some(results)
+        Some(())
     }
 
     async fn before_another_try(&mut self) {

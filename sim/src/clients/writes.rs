@@ -3,15 +3,17 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use generator::Schema;
 use serde_json::{Value, json};
 
 use super::http::{Answer, CallOptions, Client, Disconnect, Reply};
 use crate::checks::history::History;
-use crate::checks::operations::{self, Work};
+use crate::checks::invariants::forwarding;
+use crate::checks::operations::{self, Claim, Seen, Work};
 use crate::cluster::shared::{Phase, Shared};
 use crate::database::execute::{Statement, statement};
 use crate::database::ops::{self, OpId};
-use crate::database::schema;
+use crate::database::{generated, schema};
 use crate::plan::workload::Workload;
 use crate::random::Random;
 
@@ -19,8 +21,9 @@ use crate::random::Random;
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Creates the schema. Returns whether there was an answer.
-pub async fn create_schema(client: &mut Client, filler_bytes: u64, shared: &Shared) -> bool {
-    let statements = schema::create(shared.history().next_id(), filler_bytes);
+pub async fn create_schema(client: &mut Client, workload: &Workload, shared: &Shared) -> bool {
+    let statements =
+        schema::create(shared.history().next_id(), workload.filler_bytes, generated::schema(workload).as_ref());
     execute(client, statements, true, Duration::from_secs(2), shared).await.is_some()
 }
 
@@ -43,12 +46,37 @@ pub async fn write(client: &mut Client, random: &mut Random, options: &Workload,
     }
     match random.below(8) {
         // Only without a transaction: nobody would be told that a queued transaction failed.
-        kind if !transaction && (kind == 0 || options.are_queued) => queue(client, statements, timeout, shared).await,
+        kind if !transaction && (kind == 0 || options.are_queued) => {
+            let statements = if options.queue_is_transaction { schema::changes(op, random, 100) } else { statements };
+            queue(client, statements, timeout, shared).await
+        }
         1 => request(client, statements, transaction, timeout, shared).await,
         _ => {
             let more = if options.limits_forwarding { "&timeout=3s" } else { "" };
             execute_with(more, client, statements, transaction, timeout, shared).await.is_some()
         }
+    }
+}
+
+/// Sends writes that the generator has made. Returns whether there was an answer.
+pub async fn generated(
+    client: &mut Client,
+    application: &Schema,
+    random: &mut Random,
+    options: &Workload,
+    shared: &Shared,
+) -> bool {
+    let mut write = || generated::writes(shared.history().next_id(), application, random);
+    shared.history().reached.note("generated: writes");
+    let statements = write();
+    let kind = shared.history().next_id() % 6;
+    match kind {
+        // These share an entry, unless the queue is told otherwise.
+        0 if !options.queue_is_transaction => {
+            push(client, statements, false, CALL_TIMEOUT, shared).await;
+            push(client, write(), true, CALL_TIMEOUT, shared).await.is_some()
+        }
+        kind => execute(client, statements, kind < 3, CALL_TIMEOUT, shared).await.is_some(),
     }
 }
 
@@ -210,7 +238,7 @@ async fn execute_with(
     if wants_redirect {
         path += "&redirect";
     }
-    let term = shared.history().term(client.server());
+    let (mut node, term) = (client.server().to_string(), shared.history().term(client.server()));
     // Some clients send the head of a request first, or are slow.
     let call_options = match id % 16 {
         3 => CallOptions::new(timeout).delaying_body(Duration::from_millis(id % 900)),
@@ -220,13 +248,23 @@ async fn execute_with(
     let mut result = client.post(&path, body.clone(), call_options).await;
     if let Ok(Answer { status: 301, location, .. }) = &result {
         // A node that redirects has done nothing, so the client asks the leader.
-        let node = shared.history().redirect(location.as_deref().unwrap_or_default(), term)?;
-        if client.knows(&node) {
-            client.switch_to_machine(&node);
+        let leader = shared.history().redirect(location.as_deref().unwrap_or_default(), term)?;
+        if client.knows(&leader) {
+            client.switch_to_machine(&leader);
+            node = leader;
         } else {
             path = path.replace("&redirect", "");
         }
         result = client.post(&path, body, timeout).await;
+    }
+    if let Ok(answer) = &result
+        && let Some(index) =
+            answer.json().filter(|parsed| parsed["error"].is_null()).and_then(|parsed| parsed["raft_index"].as_u64())
+    {
+        let mut history = shared.history();
+        let has_proposed = history.proposers(index).any(|proposer| *proposer == node);
+        history.record_check(forwarding::check(&node, has_proposed, answer.is_forwarded, path.contains("&redirect")));
+        history.reached.add("promises: followers forward or redirect", answer.is_forwarded.into());
     }
     record_reply(id, transaction, result, timeout, shared)
 }
@@ -285,6 +323,18 @@ fn record_reply(id: OpId, transaction: bool, result: Reply, timeout: Duration, s
     let is_refused = if transaction { results.iter().any(failed) } else { failed(&results[0]) };
     if is_refused {
         history.reached.note("writes: refused");
+        // A failed transaction changed nothing, so only its answer gives its position in the log.
+        if let (Some(index), Work::Execute { statements, .. }) = (index, &history.operations().by_id[&id].work) {
+            let statements =
+                statements.iter().take(results.iter().position(failed).unwrap_or(0) + 1).cloned().collect();
+            let seen = Seen::Results { statements, foreign_keys: None, results: results.clone() };
+            history.claim(Claim {
+                what: format!("answers: that of operation {id}"),
+                indexes: index..=index,
+                mark: None,
+                seen,
+            });
+        }
         history.refuse(id);
     } else {
         history.reached.note("writes");

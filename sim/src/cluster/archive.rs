@@ -14,7 +14,7 @@ use rqlite::db::past::DatabaseFile;
 use rqlite::db::pin::Pins;
 use rqlite::world::{Lane, Look, World};
 
-use super::object_store::CONFIG;
+use super::object_store::{CONFIG, is_own};
 use super::shared::Shared;
 use crate::checks::invariants::fingerprints;
 use crate::checks::operations::{DatabaseState, Index};
@@ -58,7 +58,7 @@ impl Observer for RestoreObserver {
         }
         let (content, mark) = read.unwrap_or_else(|error| panic!("the restored database can't be read: {error}"));
         let mut history = self.shared.history();
-        history.apply("archive", entry.index, DatabaseState { content, mark });
+        history.apply("archive", entry.index, &[], DatabaseState { content, mark });
         history.reached.note("history: entries applied again");
     }
 
@@ -70,11 +70,12 @@ impl Observer for RestoreObserver {
 /// Waits until the last change, `changed`, is archived, and checks that this happened by the time `due`. Then restores
 /// recovery points of the timelines, each with the SQLite that it needs: `worlds` has the old one and the new one. If
 /// the nodes' clocks agree, a restore by time must have everything that was applied before that time, and nothing from
-/// long after it. Recovery points that need one of the `lost` objects may be gone, but the leader has to heal the newest one.
+/// long after it. `is_alone`: no other cluster uses the store. `is_unbroken`: nothing has happened that ends a timeline.
+/// Recovery points that need one of the `lost` objects may be gone, but the leader has to heal the newest one.
 pub async fn check(
     worlds: &[World; 2],
     (changed, due): (Index, Duration),
-    clocks_agree: bool,
+    [clocks_agree, is_alone, is_unbroken]: [bool; 3],
     lost: &[String],
     mut random: Random,
     shared: &Shared,
@@ -82,7 +83,7 @@ pub async fn check(
     let [world, _] = worlds;
     let mut tries = 0..600;
     let (found, archived) = loop {
-        let found = find(world, changed).await;
+        let found = find(world, changed, shared).await;
         match found {
             Ok((found, Some(archived))) => break (found, archived - EPOCH),
             _ if tries.next().is_some() => tokio::time::sleep(Duration::from_millis(100)).await,
@@ -106,6 +107,11 @@ pub async fn check(
     shared.history().reached.add("history: lines", found.len() as u64);
     shared.history().reached.add("history: ends", ranges::ends(&found).len() as u64);
     note_gaps(&found, shared);
+    // A leader that was deposed during its first base backup leaves a timeline that has nothing else.
+    if is_unbroken && found.iter().filter(|range| range.first.0 < range.last.0).count() > 1 {
+        let all: Vec<_> = found.iter().map(Range::describe).collect();
+        return shared.history().record_violation(format!("archive: it has a gap without a reason: {all:?}"));
+    }
     let mut points = Vec::new();
     for range in found.iter().rev().take(3) {
         for index in [range.last.0, random.between(range.first.0, range.last.0 + 1)] {
@@ -113,7 +119,7 @@ pub async fn check(
         }
     }
     for part in 0..TIMES {
-        points.extend(draw_time(&found, part, &mut random, shared).filter(|_| clocks_agree));
+        points.extend(draw_time(&found, part, is_alone, &mut random, shared).filter(|_| clocks_agree));
     }
     for (number, (wanted, point)) in points.into_iter().enumerate() {
         let range = found.iter().find(|range| range.has(&point)).expect("the point comes from a range");
@@ -127,7 +133,7 @@ pub async fn check(
             {
                 shared.history().reached.note("history: unclear times");
             }
-            Err(_) if has_expired(world, &point).await => {}
+            Err(_) if has_expired(world, &point, shared).await => {}
             Err(why) => {
                 return shared.history().record_violation(format!("archive: {point:?}, entries {wanted:?}: {why}"));
             }
@@ -140,13 +146,14 @@ pub async fn check(
             let restored = check_point(world, &(index..=index), &point, Path::new("/no-moment"), false, shared).await;
             // The leader may have archived another entry meanwhile.
             let is_there =
-                async || find(world, index).await.is_ok_and(|(found, _)| found.iter().any(|it| it.has(&point)));
+                async || find(world, index, shared).await.is_ok_and(|(found, _)| found.iter().any(|it| it.has(&point)));
             if restored.is_ok() && !is_there().await {
                 return shared.history().record_violation(format!("archive: {point:?} isn't there, but was restored"));
             }
         }
     }
-    for world in worlds {
+    // A proof replays the timelines of all clusters.
+    for world in worlds.iter().filter(|_| is_alone) {
         if found.iter().any(|range| range.timeline.bases.len() > 1) {
             match prove(world, shared).await {
                 Ok(()) => shared.history().reached.note("history: proved"),
@@ -161,7 +168,7 @@ pub async fn check(
 async fn wait_until_healed(worlds: &[World; 2], changed: Index, shared: &Shared) -> Result<(), String> {
     let mut restored = Ok(());
     for attempt in 0..HEALING_MAX.as_secs() / 10 {
-        let (found, _) = find(&worlds[0], changed).await?;
+        let (found, _) = find(&worlds[0], changed, shared).await?;
         let range = found.iter().max_by_key(|range| range.last.0).expect("the change is archived");
         let world = &worlds[usize::from(fingerprints::is_upgraded(&range.base.fingerprint))];
         let index = range.last.0;
@@ -179,10 +186,10 @@ async fn wait_until_healed(worlds: &[World; 2], changed: Index, shared: &Shared)
 
 /// Whether retention has just removed this recovery point. [`retention`](crate::checks::invariants::retention) checks
 /// what may be removed.
-async fn has_expired(world: &World, point: &RecoveryPoint) -> bool {
+async fn has_expired(world: &World, point: &RecoveryPoint, shared: &Shared) -> bool {
     let history = config::backup(world, Path::new(CONFIG)).ok().and_then(|backup| backup.history);
     history.is_some_and(|history| history.keep.is_some())
-        && find(world, Index::MAX).await.is_ok_and(|(found, _)| !found.iter().any(|range| range.has(point)))
+        && find(world, Index::MAX, shared).await.is_ok_and(|(found, _)| !found.iter().any(|range| range.has(point)))
 }
 
 /// Notes which entries around a change of SQLite can't be restored.
@@ -199,9 +206,10 @@ fn note_gaps(found: &[Range], shared: &Shared) {
 }
 
 /// Returns what can be restored, and when the entry at `index` was archived.
-async fn find(world: &World, index: Index) -> Result<(Vec<Range>, Option<Duration>), String> {
+async fn find(world: &World, index: Index, shared: &Shared) -> Result<(Vec<Range>, Option<Duration>), String> {
     let location = config::backup(world, Path::new(CONFIG)).map_err(|error| error.to_string())?.location;
-    let (bucket, ranges, _) = ranges(world, &location).await.map_err(|error| error.to_string())?;
+    let (bucket, mut ranges, _) = ranges(world, &location).await.map_err(|error| error.to_string())?;
+    ranges.retain(|range| is_own(&range.timeline.bases[0].1.name, shared));
     let mut archived = None;
     for range in ranges.iter().filter(|range| range.last.0 >= index) {
         let segment = timelines::segment_at(&mut range.timeline.segments(&*bucket, index), index).await;
@@ -217,6 +225,7 @@ async fn find(world: &World, index: Index) -> Result<(Vec<Range>, Option<Duratio
 fn draw_time(
     found: &[Range],
     part: u64,
+    is_alone: bool,
     random: &mut Random,
     shared: &Shared,
 ) -> Option<(RangeInclusive<Index>, RecoveryPoint)> {
@@ -228,7 +237,7 @@ fn draw_time(
     let (index, elapsed, time) = applied.find_map(|(index, elapsed, time)| Some((index, elapsed, time?)))?;
     let late =
         applied.find(|(_, later, _)| *later > elapsed + APPLY_DELAY_MAX).map_or(Index::MAX, |(late, ..)| late - 1);
-    let point = RecoveryPoint::Time { timeline: None, time };
+    let point = RecoveryPoint::Time { timeline: (!is_alone).then(|| newest.timeline.name.clone()), time };
     (ranges::meant(found, &point).len() == 1).then_some((index..=late, point))
 }
 

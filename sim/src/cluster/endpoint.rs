@@ -2,6 +2,7 @@
 //! requests with every status that web servers and proxies have for that, and loses answers.
 
 use std::convert::Infallible;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,12 +16,11 @@ use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use rqlite::world::Net;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::shared::{Phase, Shared};
-use crate::checks::invariants::changes::Replica;
-use crate::clients::http::Client;
 use crate::random::Random;
+use crate::world::clock;
 use crate::world::net::SimNet;
 
 /// Name of the endpoint's machine.
@@ -32,17 +32,22 @@ const ADDRESS: &str = "0.0.0.0:9100";
 const REFUSALS: [u16; 21] =
     [301, 302, 303, 307, 308, 400, 401, 403, 404, 405, 408, 409, 410, 413, 415, 422, 429, 500, 502, 503, 504];
 
-/// The endpoint. Clones share the received changes.
+/// The endpoint. It records what it gets in the history.
 #[derive(Clone)]
 pub struct Endpoint {
     shared: Shared,
     random: Arc<Mutex<Random>>,
-    copy: Arc<Mutex<Replica>>,
+    /// When it refuses everything.
+    outage: Range<Duration>,
 }
 
 impl Endpoint {
     pub fn new(random: Random, shared: &Shared) -> Self {
-        Self { shared: shared.clone(), random: Arc::new(Mutex::new(random)), copy: Arc::default() }
+        Self {
+            shared: shared.clone(),
+            outage: random.fork("outage").outage(clock::elapsed()),
+            random: Arc::new(Mutex::new(random)),
+        }
     }
 
     /// Answers requests until the run ends.
@@ -66,15 +71,22 @@ impl Endpoint {
         let (drawn, refusal) = {
             let mut random = self.random.lock();
             let is_disturbed = self.shared.phase() <= Phase::Chaos;
-            (if is_disturbed { random.below(10) } else { u64::MAX }, random.one_of(REFUSALS))
+            (
+                if is_disturbed {
+                    if self.outage.contains(&clock::elapsed()) { 0 } else { random.below(10) }
+                } else {
+                    u64::MAX
+                },
+                random.one_of(REFUSALS),
+            )
         };
         self.shared.trace.line(format_args!("{HOST} {drawn} {:?}", body.as_ref().map(|_| ())));
         match body.map(|body| serde_json::from_slice::<Value>(&body.to_bytes())) {
             Ok(Ok(envelope)) if drawn > 1 => {
                 let mut history = self.shared.history();
                 history.reached.note("changes: delivered");
-                let applied = history.operations().states.last_key_value().map_or(0, |(index, _)| *index);
-                let result = self.copy.lock().apply(&envelope, applied);
+                let applied = history.operations().applied();
+                let result = history.deliveries.add(&envelope, applied);
                 history.record_check(result);
             }
             _ => {
@@ -90,30 +102,5 @@ impl Endpoint {
             std::future::pending::<()>().await;
         }
         Ok(response)
-    }
-
-    /// Waits until the endpoint has received all changes. Then its copy must have the rows of the database.
-    pub async fn check(&self, client: &mut Client) {
-        let mut result = Err("changes: the database could not be read".to_string());
-        for _ in 0..120 {
-            for table in Replica::TABLES {
-                let query = json!([format!("SELECT rowid AS rowid, * FROM {table}")]).to_string();
-                let path = "/db/query?level=strong&associative";
-                let answer =
-                    client.post(path, query, Duration::from_secs(20)).await.ok().and_then(|answer| answer.json());
-                let Some(rows) = answer.as_ref().and_then(|answer| answer["results"][0]["rows"].as_array()) else {
-                    break;
-                };
-                result = self.copy.lock().check(table, rows);
-                if result.is_err() {
-                    break;
-                }
-            }
-            if result.is_ok() {
-                return;
-            }
-            tokio::time::sleep(Duration::from_millis(500)).await;
-        }
-        self.shared.history().record_check(result);
     }
 }

@@ -1,23 +1,24 @@
 //! One simulated machine and the node on it. The machine outlives the node's processes.
 
+mod command_line;
 mod observer;
 
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use generator::rqlite::Files;
 use parking_lot::{Mutex, MutexGuard};
-use rqlite::config::{self, Config};
 use rqlite::world::disk::replace_small;
 use rqlite::world::host::{Facts, Host};
 use rqlite::world::runtime::{run_gated, scope};
 use rqlite::world::{Disk, Entropy, Open, World};
 use tokio::sync::watch;
 
+use super::archive;
 use super::shared::Shared;
-use super::{archive, endpoint, object_store};
-use crate::checks::invariants::stops;
-use crate::clients::http::HTTP_PORT;
+use crate::checks::invariants::{stops, takeover};
+use crate::driver::Driver;
 use crate::plan::options::Options;
 use crate::random::Random;
 use crate::world::chaos::SimChaos;
@@ -31,14 +32,6 @@ use crate::world::vfs::{self, Registered};
 
 /// The node's data directory.
 const DATA: &str = "/data";
-/// The flags for TLS between nodes, with their files. All nodes share one certificate. Its signatures always have the
-/// same length, so that a run can be repeated.
-const TLS: [(&str, &str, &[u8]); 3] = [
-    ("-node-cert", "/node.crt", include_bytes!("../../../fixtures/tls/node.crt")),
-    ("-node-key", "/node.key", include_bytes!("../../../fixtures/tls/node.key")),
-    ("-node-ca-cert", "/ca.crt", include_bytes!("../../../fixtures/tls/node.crt")),
-];
-
 /// The machine on which copies of nodes are started. It is not a member of the cluster, and runs nothing until then.
 pub const SPARE: &str = "x1";
 
@@ -90,6 +83,8 @@ struct ProcessState {
     /// SQL that will corrupt this node's database alone, and whether the database is corrupt.
     spoil: Option<&'static str>,
     is_corrupted: bool,
+    /// See [`Machine::inherit`].
+    inherited: Files,
 }
 
 impl Machine {
@@ -117,19 +112,26 @@ impl Machine {
         machine
     }
 
-    /// Creates the data directory, and the files that the command line names. They are durable, because the root
-    /// directory is synced.
-    fn prepare_disk(&self) {
-        self.disk.create_dir(Path::new(DATA)).expect("a new disk doesn't fail");
-        if let Some(storage) = &self.options.storage {
-            object_store::configure(storage, &self.disk);
+    /// Returns this machine with other options for its next process.
+    pub fn with_options(&self, options: Options) -> Self {
+        Self { options: Arc::new(options), ..self.clone() }
+    }
+
+    /// Lets the driver start a process on this machine, and another one after each crash.
+    pub fn host(&self, driver: &Driver) {
+        let machine = self.clone();
+        driver.host(&self.name, move || machine.clone().run_node());
+    }
+
+    /// Puts the `files` of rqlite into the data directory. They must survive as long as the disk does.
+    pub fn inherit(&self, files: Files) {
+        for (name, bytes) in &files {
+            let path = Path::new(DATA).join(name);
+            let written = self.disk.create_dir(path.parent().expect("it is in the data directory"));
+            written.and_then(|()| replace_small(&self.disk, &path, bytes)).expect("a new disk doesn't fail");
+            path.ancestors().skip(1).for_each(|parent| self.disk.sync_dir(parent).expect("a new disk doesn't fail"));
         }
-        if self.options.cluster.is_encrypted {
-            for (_, file, content) in TLS {
-                replace_small(&self.disk, Path::new(file), content).expect("a new disk doesn't fail");
-            }
-        }
-        self.disk.sync_dir(Path::new("/")).expect("a new disk doesn't fail");
+        self.state().inherited = files;
     }
 
     /// Name of the machine, also in the network.
@@ -147,6 +149,9 @@ impl Machine {
             state.process
         };
         self.shared.history().begin(&self.name);
+        let content = |name: &str| self.disk.content(&Path::new(DATA).join(name));
+        let kept = takeover::check(&self.name, &self.state().inherited, content);
+        self.shared.history().record_check(kept);
 
         let seed = Random::new(self.options.seed).fork(&self.name).fork(&format!("process {process}"));
         let trace = self.shared.trace.clone();
@@ -168,6 +173,8 @@ impl Machine {
         self.disk.cut();
         self.end(match result {
             Err(rqlite::node::Error::Canceled(_)) => Ok(()),
+            // It was asked to stop, and says that it has found no leader to leave.
+            Err(error) if error.to_string().starts_with("failed to remove this node from cluster") => Ok(()),
             result => result.map_err(|error| error.to_string()),
         });
         std::future::pending().await
@@ -363,6 +370,7 @@ impl Machine {
         if std::mem::take(&mut state.is_to_be_wiped) {
             self.disk.wipe();
             self.disk.undisturbed(|| self.prepare_disk());
+            state.inherited.clear();
         }
         state.has_ended = false;
         state.is_disturbed = self.disk.is_armed() || self.disk.is_limited();
@@ -407,46 +415,6 @@ impl Machine {
         let (rates, trace) = (Random::new(self.options.seed).fork("chaos"), self.shared.trace.clone());
         let chaos = Arc::new(SimChaos::new("archive", rates, seed.fork("chaos"), trace, observer));
         World { chaos, ..self.world(seed) }
-    }
-
-    fn config(&self) -> Config {
-        let node = self.options.node;
-        let raft_addr = self.raft_addr();
-        let raft_port = raft_addr.rsplit_once(':').expect("a Raft address has a port").1;
-        let id = self.state().copied.clone().unwrap_or_else(|| self.name.clone());
-        let mut arguments = vec![
-            format!("-node-id={id}"),
-            format!("-http-addr=0.0.0.0:{HTTP_PORT}"),
-            format!("-http-adv-addr={}:{HTTP_PORT}", self.name),
-            format!("-raft-addr=0.0.0.0:{raft_port}"),
-            format!("-raft-adv-addr={raft_addr}"),
-            format!("-raft-snap={}", node.snapshot_entries),
-            format!("-raft-snap-wal-size={}", node.snapshot_wal_bytes),
-            format!("-raft-snap-int={}ms", node.snapshot_interval_ms),
-            // One entry per operation: the history recognizes an entry by the newest operation in the database.
-            "-write-queue-batch-size=1".into(),
-            // A new leader begins after a tenth of this.
-            "-attest-int=20s".into(),
-        ];
-        if self.options.scenario.is_none() {
-            let time = Random::new(self.options.seed).fork("recent past").one_of(["0s", "3s", "1h", "1h"]);
-            arguments.push(format!("-recent-past={time}"));
-        }
-        arguments.extend(node.flags.iter().map(ToString::to_string));
-        arguments.extend(self.options.cluster.arguments(&id, |name| self.shared.raft_addr(name)));
-        arguments.extend(self.options.storage.map(|_| format!("-auto-backup={}", object_store::CONFIG)));
-        if self.options.delivers_changes && id.starts_with('n') {
-            arguments.push(format!("-cdc-config={}", endpoint::URL));
-        }
-        if self.options.cluster.is_encrypted {
-            arguments.extend(TLS.map(|(flag, file, _)| format!("{flag}={file}")));
-            arguments.extend(["-node-verify-client", "-node-verify-server-name=node"].map(String::from));
-        }
-        arguments.push(DATA.into());
-        match config::parse(&arguments, Path::new("/")) {
-            config::Outcome::Run(config) => *config,
-            other => panic!("the simulation's command line is wrong: {other:?}"),
-        }
     }
 }
 

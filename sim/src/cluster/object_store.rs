@@ -4,24 +4,26 @@
 //! The store refuses requests, loses answers, returns old objects, doesn't answer at all, cuts bodies short, and may
 //! ignore the conditions of writes. Nodes crash and restart while they upload.
 
+mod checks;
+
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
-use bucket::{Faults, Name, Object, Objects, Outcome};
+use bucket::{Faults, Objects, Outcome};
 use parking_lot::Mutex;
 use rqlite::backup::archive::archiver::FIRST_BACKOFF_FACTOR;
-use rqlite::backup::archive::pages::needed_objects;
 use rqlite::world::Net;
 use rqlite::world::disk::replace_small;
 use serde_json::{Value, json};
 
 use super::shared::{Phase, Shared};
-use crate::checks::invariants::uploads::{self, Upload};
-use crate::checks::invariants::{retention, roots};
+use crate::checks::invariants::uploads;
+use crate::checks::operations::Index;
 use crate::clients::http::Client;
-use crate::database::backup_form::{Form, Format};
+use crate::plan::options::Options;
 use crate::plan::storage::Storage;
 use crate::random::Random;
 use crate::world::clock;
@@ -37,6 +39,13 @@ const NAME: &str = "db.sqlite3.gz";
 /// Name and content of an object that belongs to somebody else.
 const OTHER: (&str, &[u8]) = ("db.sqlite3.gz.2025", b"nobody touches this");
 const KEYS: (&str, &str) = ("AKIDEXAMPLE", "secret");
+
+/// The public and the secret key for encrypted backups, and the file that has the latter.
+const AGE: (&str, &str, &str) = (
+    "age16cyg8ukhs623zkpjmrh8pp870s45hjrh59ku6fhdueccnvv2649sauuk4t",
+    "AGE-SECRET-KEY-17NY4YCNRAW82HDE26T4PRWPTCZCXMS5K67FEX3NPWE28UX02KWMQUDP908",
+    "/backup.key",
+);
 
 /// The statuses with which S3 or a proxy refuses a valid request. Those that say something about the object (404, 412)
 /// or the store's features (501) are left out.
@@ -60,20 +69,33 @@ pub fn location(port: u16, name: &str) -> Value {
 
 /// Writes [`CONFIG`] to a node's disk.
 pub fn configure(storage: &Storage, disk: &SimDisk) {
-    let config = json!({
-        "version": 1, "type": "s3", "interval": format!("{}ms", storage.interval_ms), "verify": "10s",
-        "sub": location(PORT, NAME),
-        "no_compress": !storage.is_compressed, "vacuum": storage.is_vacuumed,
-        "history": storage.archive_ms.map(|every| {
-            let time = |ms: Option<u64>| ms.map(|ms| format!("{ms}ms"));
-            json!({
+    let time = |ms: Option<u64>| ms.map(|ms| format!("{ms}ms"));
+    let mut config = json!({
+        "version": 1, "type": "s3", "sub": location(PORT, NAME), "history": {"keep": "7d"}, "at": storage.at, "adopt": storage.adopts,
+    });
+    let mut set =
+        |more: Value| config.as_object_mut().expect("it is one").extend(more.as_object().cloned().unwrap_or_default());
+    if storage.interval_ms > 0 {
+        set(json!({
+            "interval": time(Some(storage.interval_ms)), "verify": "10s", "timeout": "2m",
+            "no_compress": !storage.is_compressed, "vacuum": storage.is_vacuumed,
+            "history": storage.archive_ms.map(|every| json!({
                 "every": time(Some(every)), "keep": time(storage.keep_ms), "keep_hourly": storage.keep_ms.map(|keep| keep % 3),
                 "base_every": time(storage.base_ms), "renew_after": time(storage.renew_ms),
-            })
-        }),
-    });
-    let written = replace_small(disk, Path::new(CONFIG), config.to_string().as_bytes());
-    written.expect("a new disk doesn't fail");
+            })),
+        }));
+    }
+    if storage.is_timestamped {
+        set(json!({"timestamp": true, "keep": 2, "latest": storage.at == "backup"}));
+    }
+    if storage.is_encrypted {
+        set(json!({"encrypt_to": [AGE.0], "decrypt_with": AGE.2}));
+        replace_small(disk, Path::new(AGE.2), AGE.1.as_bytes()).expect("a new disk doesn't fail");
+    }
+    if storage.at == "point" {
+        set(json!({"at": "latest"}));
+    }
+    replace_small(disk, Path::new(CONFIG), config.to_string().as_bytes()).expect("a new disk doesn't fail");
 }
 
 /// Answers the requests that arrive at `port` until the run ends.
@@ -93,9 +115,8 @@ pub struct Store {
     storage: Storage,
     objects: Objects,
     faults: Arc<StoreFaults>,
-    /// Names of the objects of pages that were removed or damaged on purpose.
+    /// Names of the objects of the log archive that were removed or damaged on purpose.
     lost: Arc<Mutex<Vec<String>>>,
-    shared: Shared,
 }
 
 /// Decides which requests fail.
@@ -104,17 +125,22 @@ struct StoreFaults {
     random: Mutex<Random>,
     /// Until when an unanswered request blocks a node.
     waiting_until: Mutex<Duration>,
-    shared: Shared,
+    outage: Range<Duration>,
+    /// The cluster whose phases decide when there are faults.
+    main: Mutex<Shared>,
 }
 
 impl Faults for StoreFaults {
     fn fate(&self, what: &'static str, key: &str) -> Outcome {
         let Storage { refused, lost, stale, cut, unanswered, .. } = self.storage;
-        let mut random = self.random.lock();
+        let (mut random, shared) = (self.random.lock(), self.main.lock().clone());
+        // What a recovery finds would be a matter of luck if the store showed old objects.
+        let stale = if shared.history().awaits_data() { 0 } else { stale };
         let drawn = random.below(1_000);
         let is_read = matches!(what, "GetObject" | "HeadObject");
         let fate = match () {
-            () if self.shared.phase() >= Phase::Healed => Outcome::Done,
+            () if shared.phase() >= Phase::Healed => Outcome::Done,
+            () if self.outage.contains(&clock::elapsed()) && !shared.history().awaits_data() => Outcome::Refused(503),
             () if drawn >= 1_000 - unanswered => Outcome::Never,
             () if drawn < refused => Outcome::Refused(random.one_of(REFUSALS)),
             () if drawn < refused + lost && !is_read => Outcome::ReplyLost,
@@ -122,7 +148,7 @@ impl Faults for StoreFaults {
             () if drawn < refused + stale + cut && what == "GetObject" => Outcome::CutShort,
             () => Outcome::Done,
         };
-        self.shared.trace.line(format_args!("{HOST} {what} {key} {fate:?}"));
+        shared.trace.line(format_args!("{HOST} {what} {key} {fate:?}"));
         let reached = match fate {
             Outcome::Refused(_) => "uploads: store refuses",
             Outcome::ReplyLost => "uploads: answer lost",
@@ -136,8 +162,12 @@ impl Faults for StoreFaults {
             }
             Outcome::Done | Outcome::CutShort => return fate,
         };
-        self.shared.history().reached.note(reached);
+        shared.history().reached.note(reached);
         fate
+    }
+
+    fn refuses_condition(&self, _: &'static str, condition: &str) -> Option<u16> {
+        (self.storage.refuses_quotes && condition.contains('"')).then_some(412)
     }
 
     fn supports_conditions(&self) -> bool {
@@ -147,45 +177,87 @@ impl Faults for StoreFaults {
 
 impl Store {
     pub fn new(storage: Storage, random: Random, shared: &Shared) -> Self {
+        let outage = if storage.has_outages { random.fork("outage").outage(Duration::ZERO) } else { Range::default() };
         let (random, waiting_until) = (Mutex::new(random), Mutex::default());
-        let faults = Arc::new(StoreFaults { storage, random, waiting_until, shared: shared.clone() });
+        let faults = Arc::new(StoreFaults { storage, random, waiting_until, outage, main: shared.clone().into() });
         let objects = Objects::with(faults.clone());
         objects.put(BUCKET, OTHER.0, OTHER.1, BTreeMap::new());
-        Self { storage, objects, faults, lost: Arc::default(), shared: shared.clone() }
+        Self { storage, objects, faults, lost: Arc::default() }
     }
 
     /// Answers requests until the run ends.
     pub async fn serve(self) -> turmoil::Result {
-        serve(self.objects, PORT, self.shared).await
+        let shared = self.faults.main.lock().clone();
+        serve(self.objects, PORT, shared).await
     }
 
-    /// Asks the leader about its last backup until the chaos phase ends, as an operator's monitoring does.
-    pub async fn watch(self, mut client: Client) {
-        let interval = Duration::from_millis(self.storage.interval_ms).max(Duration::from_secs(1));
-        while self.shared.phase() < Phase::Draining {
-            tokio::time::sleep(interval).await;
-            let Some(leader) = self.shared.history().leader().map(str::to_string) else { continue };
-            client.switch_to_machine(&leader);
-            let status = client.get("/status?key=auto_backups", interval).await;
-            let index = status.ok().and_then(|status| status.json()?["last_index"].as_str()?.parse::<u64>().ok());
-            let Some(index) = index.filter(|index| *index > 0) else { continue };
-            let versions = self.objects.versions(BUCKET, NAME).into_iter().flatten();
-            let stored: Vec<Upload> = versions.filter_map(|object| uploads::read(&object.metadata).ok()).collect();
-            let mut history = self.shared.history();
-            history.reached.note("uploads: reported");
-            history.record_check(uploads::check_reported(&leader, index, &stored));
+    /// From now on, there are faults while `main` has some.
+    pub fn follow(&self, main: &Shared) {
+        *self.faults.main.lock() = main.clone();
+    }
+
+    pub fn has_backup(&self, shared: &Shared) -> bool {
+        let is_owner = |sign: bucket::Object| sign.metadata.values().any(|value| is_own(value, shared));
+        self.objects.get(BUCKET, &format!("{NAME}.owner/sign")).is_some_and(is_owner)
+            && !self.backups(shared).is_empty()
+    }
+
+    /// Prepares the store and the settings for the `successor` of a lost cluster. Returns the index that the recovery must reach.
+    pub fn hand_over(&self, lost: &Shared, successor: &mut Options) -> Index {
+        self.objects.remove(BUCKET, &format!("{NAME}.owner/sign"));
+        let (storage, promised) = (successor.storage.as_mut().expect("it has this store"), &lost.history().promised);
+        match (storage.at, &promised.archived) {
+            ("point", Some((timeline, index))) if storage.keep_ms.is_none() => {
+                (storage.at, storage.adopts) = (format!("{timeline}/{index}").leak(), true);
+                *index
+            }
+            ("backup", _) => promised.full,
+            (_, archived) => promised.full.max(archived.as_ref().map_or(0, |(_, index)| *index)),
         }
     }
 
-    /// Removes or damages objects of pages during the chaos phase, as a lifecycle rule or a bad disk does.
-    pub async fn lose_pages(self, mut random: Random) {
-        self.shared.wait_for(Phase::Chaos).await;
+    /// Asks the leader what is backed up until the chaos phase ends, as an operator's monitoring does.
+    pub async fn watch(&self, mut client: Client, shared: &Shared) {
+        let interval = Duration::from_secs(1);
+        while shared.phase() < Phase::Draining {
+            tokio::time::sleep(interval).await;
+            let Some(leader) = shared.history().leader().filter(|leader| client.knows(leader)).map(String::from) else {
+                continue;
+            };
+            client.switch_to_machine(&leader);
+            let Some(status) =
+                client.get("/status?key=auto_backups", interval).await.ok().and_then(|status| status.json())
+            else {
+                continue;
+            };
+            let archived = status["history"]["line"].as_str().zip(status["history"]["index"].as_u64());
+            if let Some((timeline, index)) = archived.filter(|(timeline, index)| !timeline.is_empty() && *index > 0) {
+                shared.history().promised.archived = Some((timeline.into(), index));
+            }
+            let Some(index) =
+                status["last_index"].as_str().and_then(|index| index.parse().ok()).filter(|index| *index > 0)
+            else {
+                continue;
+            };
+            let stored: Vec<_> =
+                self.backups(shared).iter().filter_map(|(_, object)| uploads::read(&object.metadata).ok()).collect();
+            let mut history = shared.history();
+            history.reached.note("uploads: reported");
+            history.record_check(uploads::check_reported(&leader, index, &stored));
+            (history.promised.full, history.keeps_data) = (index, false);
+        }
+    }
+
+    /// Removes or damages objects during the chaos phase, as a lifecycle rule or a bad disk does.
+    pub async fn lose_objects(&self, mut random: Random, shared: &Shared) {
+        shared.wait_for(Phase::Chaos).await;
         for _ in 0..self.storage.losses {
             tokio::time::sleep(Duration::from_millis(random.between(1_000, 10_000))).await;
-            let names = self.objects.names().into_iter().map(|(_, name)| name);
+            let (names, kind) =
+                (self.objects.names().into_iter().map(|(_, name)| name), random.one_of(["/pages/", "/log/"]));
             let names: Vec<String> =
-                names.filter(|name| name.contains("/pages/") && !self.lost.lock().contains(name)).collect();
-            if names.is_empty() || self.shared.phase() != Phase::Chaos {
+                names.filter(|name| name.contains(kind) && !self.lost.lock().contains(name)).collect();
+            if names.is_empty() || shared.phase() != Phase::Chaos {
                 continue;
             }
             let name = &names[random.below(names.len() as u64) as usize];
@@ -197,33 +269,15 @@ impl Store {
                 body[at] ^= 1 << random.below(8);
                 self.objects.put(BUCKET, name, body, BTreeMap::new());
             }
-            self.shared.trace.line(format_args!("{HOST} loses {name}"));
-            self.shared.history().reached.note("history: pages lost");
+            shared.trace.line(format_args!("{HOST} loses {name}"));
+            shared.history().reached.note("history: pages lost");
             self.lost.lock().push(name.clone());
         }
     }
 
-    /// Returns the names of the objects that [`Store::lose_pages`] has hit.
+    /// Returns the names of the objects that [`Store::lose_objects`] has hit.
     pub fn lost(&self) -> Vec<String> {
         self.lost.lock().clone()
-    }
-
-    /// Checks that no root came before its pages, or has outlived them.
-    fn check_roots(&self) -> Result<(), String> {
-        let names = self.objects.names().into_iter().chain(self.objects.removed());
-        let read = |(_, name): Name| {
-            let versions = self.objects.versions(BUCKET, &name);
-            let first = versions.iter().flatten().next()?;
-            let needs =
-                name.ends_with(".root.gz").then(|| needed_objects(&name, &first.body).expect("nobody damages roots"));
-            let (written, exists) = (first.modified.duration_since(UNIX_EPOCH).ok()?, versions.last()?.is_some());
-            let exists = exists || self.lost.lock().contains(&name);
-            Some((name, roots::Object { written, exists, needs: needs.unwrap_or_default() }))
-        };
-        let objects: BTreeMap<String, roots::Object> = names.filter_map(read).collect();
-        let collected = objects.iter().filter(|(name, object)| name.contains("/retired/") && !object.exists).count();
-        self.shared.history().reached.add("history: pages collected", collected as u64);
-        roots::check(&objects, self.storage.keep_ms.map_or(Duration::ZERO, Duration::from_millis))
     }
 
     /// Whether a node may still wait for an answer that never comes. That fault lasts until the node tries again.
@@ -235,70 +289,9 @@ impl Store {
     pub fn archive_interval(&self) -> Option<Duration> {
         self.storage.archive_ms.map(Duration::from_millis)
     }
+}
 
-    /// Returns all objects that the log archive ever had.
-    fn archive(&self) -> Vec<retention::Object> {
-        let (there, removed) = (self.objects.names(), self.objects.removed());
-        let all = there.into_iter().map(|name| (name, true)).chain(removed.into_iter().map(|name| (name, false)));
-        let read = |((_, name), exists): (Name, bool)| {
-            let (directory, file) = name.rsplit_once('/')?;
-            let (timeline, kind) = directory.strip_prefix(NAME)?.rsplit_once('/')?;
-            if matches!(kind, "kept" | "retired") {
-                return None;
-            }
-            let last = self.objects.versions(BUCKET, &name).into_iter().flatten().next_back()?;
-            Some(retention::Object {
-                timeline: timeline.into(),
-                is_base: kind == "base",
-                index: file.split('.').next()?.parse().ok()?,
-                written: last.modified.duration_since(UNIX_EPOCH).ok()?,
-                exists,
-            })
-        };
-        all.filter_map(read).collect()
-    }
-
-    /// Waits until the newest backup holds the last change of the database, which is at `index`. Then checks all
-    /// backups that were ever stored.
-    pub async fn check(&self, index: u64) {
-        for _ in 0..600 {
-            let newest = self.objects.get(BUCKET, NAME).and_then(|object| uploads::read(&object.metadata).ok());
-            if newest.is_some_and(|upload| upload.changed.1 == index) {
-                break;
-            }
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-        // Leave the present leader enough time to upload the same state again, which would be wrong.
-        tokio::time::sleep(Duration::from_millis(self.storage.interval_ms) * 3).await;
-        let versions: Vec<Object> = self.objects.versions(BUCKET, NAME).into_iter().flatten().collect();
-        let read = versions.iter().map(|object| uploads::read(&object.metadata)).collect::<Result<Vec<Upload>, _>>();
-        let roots = self.check_roots();
-        let mut history = self.shared.history();
-        history.record_check(roots);
-        history.reached.add("uploads", versions.len() as u64);
-        let Some(states) = history.record_check(read) else { return };
-        let result = uploads::check(&states, index, self.storage.is_conditional);
-        history.record_check(result);
-        let (probe, heartbeat, archive) =
-            (format!("{NAME}.probe"), format!("{NAME}.owner/sign"), format!("{NAME}.history/"));
-        let is_other = |name: &str| ![NAME, &probe, &heartbeat].contains(&name) && !name.starts_with(&archive);
-        let others = self.objects.names().into_iter().filter(|(_, name)| is_other(name));
-        let result = uploads::check_others(&others.map(|(_, name)| name).collect::<Vec<_>>(), OTHER.0);
-        history.record_check(result);
-        if let Some(keep) = self.storage.keep_ms {
-            let archive = self.archive();
-            let removed = archive.iter().filter(|object| !object.exists).count();
-            history.reached.add("history: objects not kept", removed as u64);
-            history.record_check(retention::check(&archive, Duration::from_millis(keep)));
-        }
-        if self.objects.get(BUCKET, OTHER.0).is_none_or(|object| object.body != OTHER.1) {
-            history.record_violation("uploads: somebody else's object was changed".into());
-        }
-        drop(history);
-        let format = if self.storage.is_vacuumed { Format::Vacuum } else { Format::Binary };
-        let form = Form { format, is_compressed: self.storage.is_compressed, is_noleader: true };
-        for (object, upload) in versions.into_iter().zip(states) {
-            self.shared.check_backup(None, form, Some(upload.changed.1), &object.body);
-        }
-    }
+/// Whether a text, such as the name of an object in the log archive, has the id of the cluster with this history.
+pub fn is_own(text: &str, shared: &Shared) -> bool {
+    shared.history().cluster_ids.iter().any(|id| !id.is_empty() && text.contains(id))
 }

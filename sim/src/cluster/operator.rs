@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use rqlite::auth::Credentials;
 use rqlite::cluster::Client;
 use rqlite::cluster::client::Error;
 use rqlite::cluster::proto::Join;
@@ -12,6 +13,7 @@ use serde_json::{Value, json};
 
 use super::machine::Machine;
 use super::shared::{Order, Phase, Shared};
+use crate::clients::http::USER;
 use crate::random::Random;
 use crate::world::net::SimNet;
 
@@ -57,8 +59,9 @@ fn incompatible_join() -> Join {
 fn client(shared: &Shared) -> Client {
     let net = SimNet::new("operator", &shared.network, shared.trace.clone());
     let hello = Hello { node_id: "operator".into(), format_version: LATEST, ..Hello::default() };
+    let user = Credentials { username: USER.0.into(), password: USER.1.into() };
     let identity = Arc::new(Identity::new(hello, Arc::new(Cluster::default())));
-    Client::new(peer::Client::new(Arc::new(net), identity, Arc::default(), CALL_TIMEOUT), None)
+    Client::new(peer::Client::new(Arc::new(net), identity, Arc::default(), CALL_TIMEOUT), Some(user))
 }
 
 /// Makes random changes to the cluster of `machines` during the chaos phase. The operator can also restart the
@@ -67,7 +70,11 @@ pub async fn work(mut random: Random, machines: Vec<Machine>, gap_ms: (u64, u64)
     let client = client(&shared);
     while shared.phase() < Phase::Draining {
         tokio::time::sleep(Duration::from_millis(random.between(gap_ms.0, gap_ms.1))).await;
-        if shared.phase() != Phase::Chaos || shared.is_quiet() || shared.lacks_writes() {
+        if shared.phase() != Phase::Chaos
+            || shared.is_quiet()
+            || shared.lacks_writes()
+            || shared.history().awaits_data()
+        {
             continue;
         }
         let asked = &machines[random.below(machines.len() as u64) as usize];

@@ -8,11 +8,9 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::checks::history::History;
 use crate::checks::invariants::integrity;
-use crate::checks::invariants::model::{self, Model};
-use crate::checks::operations::Index;
+use crate::checks::operations::{Claim, Index};
 use crate::database::backup_form::Form;
 use crate::database::content;
-use crate::database::ops::{self, OpId};
 use crate::database::scratch::Scratch;
 use crate::world::net::{NetworkState, RAFT_PORTS};
 use crate::world::trace::Trace;
@@ -31,6 +29,8 @@ pub enum Phase {
     Healed,
     /// The nodes have been restarted, and everything is checked.
     Checking,
+    /// Instead of the last two: all machines are gone for good.
+    Lost,
 }
 
 /// An order for the operator.
@@ -55,7 +55,6 @@ pub struct Shared {
     stage: Arc<Mutex<Stage>>,
     /// Plain SQLite, for checks and for files to load.
     pub scratch: Arc<Scratch>,
-    model: Arc<Mutex<Model>>,
 }
 
 /// The addresses at which nodes are reached by others. They are `MACHINE:PORT`, but may lead to another machine later.
@@ -82,6 +81,8 @@ struct Stage {
     is_quiet: bool,
     /// See [`Shared::lacks_writes`].
     lacks_writes: bool,
+    is_lost: bool,
+    is_finished: bool,
     busy_clients: u64,
     /// Machines that are to be down.
     kept_down: Vec<String>,
@@ -90,7 +91,6 @@ struct Stage {
 impl Shared {
     /// The state at the start of a run with this many clients.
     pub fn new(trace: Trace, clients: u64) -> Self {
-        let scratch = Scratch::new();
         Self {
             history: Arc::default(),
             trace,
@@ -98,8 +98,7 @@ impl Shared {
             addresses: Arc::default(),
             orders: Arc::default(),
             stage: Arc::new(Mutex::new(Stage { busy_clients: clients, ..Stage::default() })),
-            model: Arc::new(Mutex::new(Model::new(&scratch))),
-            scratch: Arc::new(scratch),
+            scratch: Arc::default(),
         }
     }
 
@@ -155,6 +154,11 @@ impl Shared {
         while !self.try_hold_address(name) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
+    }
+
+    /// Gives up the addresses of all machines.
+    pub fn release_addresses(&self) {
+        std::mem::take(&mut self.addresses().held).keys().for_each(|address| self.network.route(address, None));
     }
 
     fn try_hold_address(&self, name: &str) -> bool {
@@ -216,6 +220,29 @@ impl Shared {
         self.stage().busy_clients
     }
 
+    pub fn expect_clients(&self, clients: u64) {
+        self.stage().busy_clients = clients;
+    }
+
+    /// Ends the chaos phase, because all machines are gone.
+    pub fn lose(&self) {
+        self.stage().is_lost = true;
+        self.enter(Phase::Draining);
+    }
+
+    pub fn is_lost(&self) -> bool {
+        self.stage().is_lost
+    }
+
+    /// Notes that all clients and checks of the cluster have ended.
+    pub fn finish(&self) {
+        self.stage().is_finished = true;
+    }
+
+    pub fn is_finished(&self) -> bool {
+        self.stage().is_finished
+    }
+
     pub fn finish_client(&self) {
         self.stage().busy_clients -= 1;
     }
@@ -232,34 +259,22 @@ impl Shared {
     }
 
     /// Checks the backup in `bytes`, which says that it is at `index`. `baseline` is described at [`History::backup`].
-    /// Returns the operations in the backup's table `ops`.
-    pub fn check_backup(
-        &self,
-        baseline: Option<Index>,
-        form: Form,
-        index: Option<Index>,
-        bytes: &[u8],
-    ) -> Option<Vec<OpId>> {
+    pub fn check_backup(&self, baseline: Option<Index>, form: Form, index: Option<Index>, bytes: &[u8]) {
         let mut history = self.history();
         let Some(index) = index else {
-            history.record_violation("backups: a backup has no header X-RQLITE-RAFT-INDEX".into());
-            return None;
+            return history.record_violation("isolation: a backup has no header X-RQLITE-RAFT-INDEX".into());
         };
         let result = (|| {
             let unreadable = |error: rusqlite::Error| format!("integrity: a backup can't be read: {error}");
             let backup = form.restore(&self.scratch, bytes)?;
             integrity::check(&backup.connection)?;
-            let content = content::of(&backup.connection).map_err(unreadable)?;
-            let ops = ops::all(&backup.connection).map_err(unreadable)?;
-            if form.keeps_rowids() {
-                let mut model = self.model.lock();
-                model::check(&mut model, history.operations(), &self.scratch, index, &backup.connection)?;
-            }
-            Ok((content, ops))
+            let what = format!("isolation: a backup, {form:?},");
+            let claim = Claim::of_database(what, index..=index, &backup.connection, form.keeps_rowids());
+            Ok((content::of(&backup.connection).map_err(unreadable)?, claim.map_err(unreadable)?))
         })();
-        let (content, ops) = history.record_check(result)?;
+        let Some((content, claim)) = history.record_check(result) else { return };
         self.trace.line(format_args!("backup {form:?} at {index} is {:016x}", content.without_rowids));
         history.backup(baseline, index, form, content);
-        Some(ops)
+        history.claim(claim);
     }
 }

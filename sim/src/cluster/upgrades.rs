@@ -24,7 +24,7 @@ pub async fn work(mut random: Random, machines: Vec<Machine>, shared: Shared) {
         }
     }
     // A node that joins late may only begin now, still with the old version, so each is asked until it has the new one.
-    while let Some(machine) = machines.iter().find(|machine| !machine.is_upgraded()) {
+    while let Some(machine) = machines.iter().find(|machine| !machine.is_upgraded() && !shared.is_lost()) {
         machine.ask_to_stop();
         tokio::time::sleep(POLL_INTERVAL).await;
     }

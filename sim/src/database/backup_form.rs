@@ -40,7 +40,7 @@ impl Format {
         if is_right {
             Ok(())
         } else {
-            Err(format!("backups: {self:?} begins with {:x?}", &bytes[..bytes.len().min(20)]))
+            Err(format!("isolation: {self:?} begins with {:x?}", &bytes[..bytes.len().min(20)]))
         }
     }
 }
@@ -96,21 +96,22 @@ impl Form {
         let mut plain = Vec::new();
         if self.is_compressed {
             let unpacked = MultiGzDecoder::new(bytes).read_to_end(&mut plain);
-            unpacked.map_err(|error| format!("backups: a compressed backup can't be unpacked: {error}"))?;
+            unpacked.map_err(|error| format!("isolation: a compressed backup can't be unpacked: {error}"))?;
         }
         let bytes = if self.is_compressed { &plain } else { bytes };
-        let unreadable = |error: rusqlite::Error| format!("backups: a backup can't be read: {error}");
+        let unreadable = |error: rusqlite::Error| format!("isolation: a backup can't be read: {error}");
         self.format.check_start(bytes)?;
         if self.format != Format::Sql {
             return scratch.open(bytes).map_err(unreadable);
         }
-        let text = std::str::from_utf8(bytes).map_err(|error| format!("backups: a dump isn't UTF-8: {error}"))?;
+        let text = std::str::from_utf8(bytes).map_err(|error| format!("isolation: a dump isn't UTF-8: {error}"))?;
         let database = scratch.open(b"").map_err(unreadable)?;
-        database.connection.execute_batch(text).map_err(|error| format!("backups: a dump doesn't run: {error}"))?;
+        database.connection.execute_batch(text).map_err(|error| format!("isolation: a dump doesn't run: {error}"))?;
         if !database.connection.is_autocommit() {
-            return Err("backups: a dump doesn't end its transaction".into());
+            return Err("isolation: a dump doesn't end its transaction".into());
         }
-        Ok(database)
+        // The connection that has run the text doesn't know its virtual tables yet.
+        scratch.open(&database.into_bytes()).map_err(unreadable)
     }
 }
 

@@ -20,25 +20,14 @@ pub struct Content {
 
 /// Hashes a database.
 pub fn of(connection: &Connection) -> Result<Content> {
-    hash_columns(connection, |_| "*")
+    let (schema, tables) = schema(connection)?;
+    let tables = tables.iter().map(|table| Ok(Rows::of(table).read_on(connection, table)?.content));
+    Ok(together(schema, tables.collect::<Result<Vec<_>>>()?))
 }
 
 /// Returns [`Content::hash`] of a database.
 pub fn hash(connection: &Connection) -> Result<u64> {
     of(connection).map(|content| content.hash)
-}
-
-/// Hashes everything that doesn't depend on time and randomness: all rows, but only rowid and operation of the table
-/// `noise`.
-pub fn deterministic_hash(connection: &Connection) -> Result<u64> {
-    hash_columns(connection, |table| if table == "noise" { "op" } else { "*" }).map(|content| content.hash)
-}
-
-/// Hashes the rowid of each row, and the columns that `columns` returns for its table.
-fn hash_columns(connection: &Connection, columns: impl Fn(&str) -> &'static str) -> Result<Content> {
-    let (schema, tables) = schema(connection)?;
-    let tables = tables.iter().map(|table| Ok(Rows::of(table).read_on(connection, table, columns(table))?.content));
-    Ok(together(schema, tables.collect::<Result<Vec<_>>>()?))
 }
 
 /// Returns the hashes of a database. `schema` is the hash of its schema, and `tables` has those of its tables.
@@ -58,6 +47,8 @@ pub(super) struct Rows {
     /// The last rowid. `None`: there are no rows, or they have no rowids.
     pub last: Option<i64>,
     pub have_rowids: bool,
+    /// Empty until the first rows are read.
+    rowid: &'static str,
 }
 
 impl Rows {
@@ -65,24 +56,33 @@ impl Rows {
     pub fn of(name: &str) -> Self {
         let name = fold(HASH_START, name.as_bytes());
         let content = Content { hash: name, without_rowids: name };
-        Self { content, count: 0, last: None, have_rowids: true }
+        Self { content, count: 0, last: None, have_rowids: true, rowid: "" }
+    }
+
+    /// Returns a name for the rowid that no column hides.
+    fn rowid(&mut self, connection: &Connection, table: &str) -> Result<&'static str> {
+        if self.rowid.is_empty() {
+            let columns = connection.prepare(&format!("SELECT * FROM {}", quoted(table)))?;
+            self.rowid =
+                ["rowid", "oid"].into_iter().find(|name| columns.column_index(name).is_err()).unwrap_or("_rowid_");
+        }
+        Ok(self.rowid)
     }
 
     /// Reads the rows that follow.
-    pub fn read_on(mut self, connection: &Connection, table: &str, columns: &str) -> Result<Self> {
-        let table = quoted(table);
-        let sql = format!("SELECT rowid, {columns} FROM {table} WHERE rowid > ? ORDER BY rowid");
+    pub fn read_on(mut self, connection: &Connection, table: &str) -> Result<Self> {
+        let (rowid, table) = (self.rowid(connection, table)?, quoted(table));
+        let sql = format!("SELECT {rowid}, * FROM {table} WHERE {rowid} > ? ORDER BY {rowid}");
         let (mut statement, first) = match connection.prepare_cached(&sql) {
             Ok(statement) => (statement, 1),
             // The table was created WITHOUT ROWID.
-            Err(_) => (connection.prepare_cached(&format!("SELECT {columns} FROM {table} WHERE ? < 0"))?, 0),
+            Err(_) => (connection.prepare_cached(&format!("SELECT * FROM {table} WHERE ? < 0"))?, 0),
         };
         self.have_rowids = first == 1;
-        let columns = statement.column_count();
         let mut rows = statement.query([self.last.unwrap_or(i64::MIN)])?;
         while let Some(row) = rows.next()? {
             let mut of_row = HASH_START;
-            for column in first..columns {
+            for column in first..row.as_ref().column_count() {
                 of_row = value(of_row, row.get_ref(column)?);
             }
             self.content.without_rowids = fold(self.content.without_rowids, &of_row.to_le_bytes());
@@ -101,7 +101,7 @@ impl Rows {
 /// Returns the hash of the whole schema, and the names of all tables that hold rows.
 pub(super) fn schema(connection: &Connection) -> Result<(u64, Vec<String>)> {
     // These statements run on each node after each entry, and SQLite takes longer to prepare them than to run them.
-    connection.set_prepared_statement_cache_capacity(64);
+    connection.set_prepared_statement_cache_capacity(160);
     let (mut hash, mut tables) = (HASH_START, Vec::new());
     let mut statement = connection
         .prepare_cached("SELECT type, name, tbl_name, sql FROM sqlite_schema ORDER BY type, name, tbl_name")?;

@@ -43,12 +43,19 @@ pub fn execute(
     for statement in statements {
         results.push(result_of(connection, statement));
         if let Some(StatementResult::Error(_)) = results.last() {
-            connection.execute_batch("ROLLBACK")?;
-            return Ok(results);
+            break;
         }
     }
-    connection.execute_batch("COMMIT")?;
+    // A deferred foreign key fails only now.
+    if matches!(results.last(), Some(StatementResult::Error(_))) || connection.execute_batch("COMMIT").is_err() {
+        roll_back(connection)?;
+    }
     Ok(results)
+}
+
+/// Ends the transaction, unless an error has done that.
+pub fn roll_back(connection: &Connection) -> rusqlite::Result<()> {
+    if connection.is_autocommit() { Ok(()) } else { connection.execute_batch("ROLLBACK") }
 }
 
 fn result_of(connection: &Connection, statement: &Statement) -> StatementResult {
@@ -64,19 +71,22 @@ fn result_of(connection: &Connection, statement: &Statement) -> StatementResult 
 fn run(connection: &Connection, statement: &Statement) -> rusqlite::Result<StatementResult> {
     let parameters = statement.parameters.iter().map(|parameter| match parameter {
         Json::String(text) => Value::Text(text.clone()),
-        number => number.as_i64().map_or(Value::Null, Value::Integer),
+        number if number.is_f64() => number.as_f64().into(),
+        number => number.as_i64().into(),
     });
     let parameters = rusqlite::params_from_iter(parameters);
     let mut prepared = connection.prepare(&statement.sql)?;
     let columns = prepared.column_count();
     if columns == 0 {
+        let before = connection.last_insert_rowid();
         let rows_affected = prepared.execute(parameters)? as i64;
         let is = |verb: &str| statement.sql.starts_with(verb);
         let is_change = ["INSERT", "UPDATE", "DELETE", "REPLACE"].into_iter().any(is);
         let has_inserted = is("INSERT") && rows_affected > 0 && !statement.sql.contains("ON CONFLICT");
         return Ok(StatementResult::Done {
             rows_affected: is_change.then_some(rows_affected),
-            last_insert_id: has_inserted.then(|| connection.last_insert_rowid()),
+            // A table without rowids leaves the counter as it was.
+            last_insert_id: Some(connection.last_insert_rowid()).filter(|id| has_inserted && *id != before),
         });
     }
     let mut rows = prepared.query(parameters)?;

@@ -1,11 +1,13 @@
 //! Files for /db/load: valid ones, and several kinds of invalid ones.
 
 use bytes::Bytes;
+use rusqlite::{Connection, ffi};
 
 use super::execute::execute;
 use super::ops::OpId;
 use super::scratch::Scratch;
-use super::{content, schema};
+use super::{content, generated, schema};
+use crate::plan::workload::{WRITES, Workload};
 use crate::random::Random;
 
 /// A valid file, and the hash of its content.
@@ -15,8 +17,8 @@ pub struct Image {
 }
 
 /// Builds a valid file with the clients' schema, the operation `op`, and some rows. Page size and journal mode vary.
-pub fn good(op: OpId, random: &mut Random, filler_bytes: u64, scratch: &Scratch) -> Image {
-    let filler_bytes = if random.chance(1, 3) { filler_bytes } else { 0 };
+pub fn good(op: OpId, random: &mut Random, workload: &Workload, scratch: &Scratch) -> Image {
+    let filler_bytes = if random.chance(1, 3) { workload.filler_bytes } else { 0 };
     let mut build = || -> rusqlite::Result<Image> {
         let page_size = random.one_of([512, 1024, 4096, 4096, 4096, 8192]);
         let database = scratch.open(b"")?;
@@ -29,10 +31,10 @@ pub fn good(op: OpId, random: &mut Random, filler_bytes: u64, scratch: &Scratch)
         if random.chance(1, 2) {
             connection.execute_batch("PRAGMA journal_mode = WAL")?;
         }
-        execute(connection, &schema::create(op, filler_bytes), true)?;
-        if has_auto_vacuum {
-            // SQLite's own VACUUM runs on such a database, and renumbers the rows of a table without an index. The model knows no VACUUM.
-            connection.execute_batch("CREATE INDEX noise_op ON noise(op) WHERE op < 0")?;
+        let application = generated::schema(workload);
+        execute(connection, &schema::create(op, filler_bytes, application.as_ref()), true)?;
+        for application in application.iter().cycle().take(random.below(20) as usize) {
+            execute(connection, &generated::writes(op, application, random)[1..], false)?;
         }
         let (rows, size) = match random.below(4) {
             0 => (random.below(3), 100),
@@ -47,6 +49,18 @@ pub fn good(op: OpId, random: &mut Random, filler_bytes: u64, scratch: &Scratch)
         Ok(Image { file: database.into_bytes().into(), hash })
     };
     build().expect("the scratch disk never fails")
+}
+
+/// Returns the database as `connection` sees it now, also within a transaction.
+pub fn copy_of(connection: &Connection) -> rusqlite::Result<Vec<u8>> {
+    let mut length = 0;
+    // SAFETY: the connection is open. SQLite returns `length` bytes that the caller has to free, or null.
+    unsafe {
+        let bytes = ffi::sqlite3_serialize(connection.handle(), c"main".as_ptr(), &mut length, 0);
+        let copy = (!bytes.is_null()).then(|| std::slice::from_raw_parts(bytes, length as usize).to_vec());
+        ffi::sqlite3_free(bytes.cast());
+        copy.ok_or(rusqlite::Error::InvalidQuery)
+    }
 }
 
 /// What is wrong with a file.
@@ -66,7 +80,7 @@ pub enum Bad {
 
 /// Builds an invalid file, which would be the operation `op` if it were loaded.
 pub fn bad(op: OpId, random: &mut Random, scratch: &Scratch) -> (Bad, Vec<u8>) {
-    let mut bytes = good(op, random, 0, scratch).file.to_vec();
+    let mut bytes = good(op, random, &WRITES, scratch).file.to_vec();
     let page_size = match u16::from_be_bytes([bytes[16], bytes[17]]) {
         1 => 65536,
         size => size as usize,

@@ -87,7 +87,7 @@ pub fn of(connection: &Connection, index: u64) -> Result<Content> {
         }
         None => {
             let (schema, names) = content::schema(connection)?;
-            let table = |name: String| Ok(Table { rows: Rows::of(&name).read_on(connection, &name, "*")?, name });
+            let table = |name: String| Ok(Table { rows: Rows::of(&name).read_on(connection, &name)?, name });
             let tables = names.into_iter().map(table).collect::<Result<_>>()?;
             Hashes { index, versions, updates: 1, schema, tables }
         }
@@ -107,7 +107,7 @@ impl Table {
             Some(change) if self.was_appended_to(connection, change)? => self.rows,
             _ => Rows::of(&self.name),
         };
-        self.rows = start.read_on(connection, &self.name, "*")?;
+        self.rows = start.read_on(connection, &self.name)?;
         Ok(())
     }
 
@@ -213,7 +213,7 @@ mod tests {
         let scratch = Scratch::new();
         let database = scratch.open(b"").unwrap();
         let connection = &database.connection;
-        execute(connection, &schema::create(1, 100_000), true).unwrap();
+        execute(connection, &schema::create(1, 100_000, None), true).unwrap();
         let mut random = Random::new(1);
         let mut read_everything = 0;
         for index in 2..1_000 {

@@ -4,8 +4,10 @@
 pub mod backup_form;
 pub mod content;
 pub mod execute;
+pub mod generated;
 pub mod images;
 pub mod incremental;
+pub mod lines;
 pub mod ops;
 pub mod schema;
 pub mod scratch;

@@ -48,12 +48,16 @@ pub fn mark(connection: &Connection) -> rusqlite::Result<Mark> {
     or_empty(connection.prepare_cached(MARK).and_then(|mut statement| statement.query_row([], mark)))
 }
 
-/// Reads all operations in a database, in order.
-pub fn all(connection: &Connection) -> rusqlite::Result<Vec<OpId>> {
-    or_empty(connection.prepare("SELECT op FROM ops ORDER BY seq").and_then(|mut statement| {
-        let ops = statement.query_map([], |row| Ok(row.get::<_, i64>(0)? as OpId))?;
-        ops.collect()
-    }))
+/// Reads the operations at the end of `ops` that are new, in order. `mark` is the state of the database.
+pub fn newest(connection: &Connection, mark: Mark, is_new: impl Fn(OpId) -> bool) -> rusqlite::Result<Vec<OpId>> {
+    let mut new = Vec::new();
+    if mark.last.is_some_and(|(_, op)| is_new(op)) {
+        let mut query = connection.prepare_cached("SELECT op FROM ops ORDER BY seq DESC")?;
+        let ops = query.query_map([], |row| Ok(row.get::<_, i64>(0)? as OpId))?;
+        new = ops.take_while(|op| op.as_ref().map_or(true, |op| is_new(*op))).collect::<Result<_, _>>()?;
+        new.reverse();
+    }
+    Ok(new)
 }
 
 /// Before the schema exists, there are no operations.

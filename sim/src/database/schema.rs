@@ -1,21 +1,22 @@
 //! The database that the clients use, and the statements that they send.
 
+use generator::Schema;
 use serde_json::{Value, json};
 
 use super::execute::{Statement, statement};
 use super::ops::{OpId, append};
 use crate::random::Random;
 
-/// The clients' schema. Every operation appends its number to `ops`. A trigger records the last updates in `audit`.
+/// The clients' schema. Every operation appends its number to `ops`. A trigger records the last updates in `trail`.
 /// Values that depend on an entry's time and randomness are in `noise`.
 const CREATE: &[&str] = &[
     "CREATE TABLE IF NOT EXISTS ops(seq INTEGER PRIMARY KEY AUTOINCREMENT, op INTEGER NOT NULL)",
     "CREATE TABLE IF NOT EXISTS kv(k TEXT PRIMARY KEY, v, n INTEGER NOT NULL DEFAULT 0)",
     "CREATE INDEX IF NOT EXISTS kvn ON kv(n, v)",
-    "CREATE TABLE IF NOT EXISTS audit(seq INTEGER PRIMARY KEY AUTOINCREMENT, k, old)",
+    "CREATE TABLE IF NOT EXISTS trail(seq INTEGER PRIMARY KEY AUTOINCREMENT, k, old)",
     "CREATE TRIGGER IF NOT EXISTS kvu AFTER UPDATE ON kv BEGIN
-       INSERT INTO audit(k, old) VALUES (old.k, substr(old.v, 1, 20));
-       DELETE FROM audit WHERE seq <= last_insert_rowid() - 20;
+       INSERT INTO trail(k, old) VALUES (old.k, substr(old.v, 1, 20));
+       DELETE FROM trail WHERE seq <= last_insert_rowid() - 20;
      END",
     "CREATE TABLE IF NOT EXISTS noise(op, r DEFAULT (random()), b DEFAULT (randomblob(8)),
        t DEFAULT CURRENT_TIMESTAMP, u DEFAULT (unixepoch('subsec')))",
@@ -33,12 +34,13 @@ pub const TOTAL: i64 = 400;
 
 /// The operation that creates the schema. It also adds `filler_bytes` that nobody changes, which make a backup take
 /// longer.
-pub fn create(op: OpId, filler_bytes: u64) -> Vec<Statement> {
+pub fn create(op: OpId, filler_bytes: u64, application: Option<&Schema>) -> Vec<Statement> {
     let mut statements: Vec<Statement> = CREATE.iter().map(|sql| statement(sql, vec![])).collect();
     if filler_bytes > 0 {
         statements.push(statement("CREATE TABLE IF NOT EXISTS filler(b)", vec![]));
         statements.push(statement("INSERT INTO filler VALUES (zeroblob(?))", vec![json!(filler_bytes)]));
     }
+    statements.extend(application.iter().flat_map(|schema| &schema.statements).map(|sql| statement(sql, vec![])));
     statements.push(append(op));
     statements
 }
@@ -76,7 +78,7 @@ const READS: [&str; 5] = [
 ];
 
 /// Violates a constraint.
-const FAILING: &str = "INSERT INTO counter VALUES (1, 0)";
+pub const FAILING: &str = "INSERT INTO counter VALUES (1, 0)";
 
 /// Returns the statements of a transaction that reads and writes. None of them depends on the pragmas of its stream.
 pub fn transaction(op: OpId, random: &mut Random, value_bytes: u64) -> Vec<Statement> {
@@ -94,11 +96,11 @@ pub fn transaction(op: OpId, random: &mut Random, value_bytes: u64) -> Vec<State
 
 /// Whether a transaction can go on after this statement has failed. Half a transfer would lose money.
 pub fn may_fail(statement: &Statement) -> bool {
-    statement.sql == FAILING
+    !statement.sql.contains("account ") && !statement.sql.contains("INTO ops")
 }
 
 /// Counts up to a number, which may take longer than `db_timeout` allows. Whether it does must be the same on all nodes. The column isn't
-/// in [`super::content::deterministic_hash`], because plain SQLite always comes to the end.
+/// in [`super::lines`], because plain SQLite always comes to the end.
 pub const LONG: &str =
     "UPDATE noise SET b = (WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < ?)
     SELECT max(i) FROM n) WHERE rowid = (SELECT max(rowid) FROM noise)";
@@ -139,7 +141,7 @@ fn risky(op: OpId, random: &mut Random) -> Vec<Statement> {
 }
 
 /// Statements that succeed.
-fn changes(op: OpId, random: &mut Random, value_bytes: u64) -> Vec<Statement> {
+pub fn changes(op: OpId, random: &mut Random, value_bytes: u64) -> Vec<Statement> {
     let mut statements = vec![append(op)];
     let count = if random.chance(1, 4) { random.between(2, 6) } else { 1 };
     for _ in 0..count {
@@ -193,6 +195,9 @@ pub fn text(op: OpId, random: &mut Random, value_bytes: u64) -> Text {
 
 /// Returns the statement with its parameters written into the SQL.
 pub fn inlined(statement: Statement) -> Statement {
+    if statement.parameters.is_empty() {
+        return statement;
+    }
     let mut parts = statement.sql.split('?');
     let mut sql = parts.next().unwrap_or_default().to_string();
     for (part, parameter) in parts.zip(&statement.parameters) {
@@ -212,7 +217,12 @@ fn change(op: OpId, random: &mut Random, value_bytes: u64) -> Statement {
             let sql = "INSERT INTO kv(k, v) VALUES (?, ?) ON CONFLICT (k) DO UPDATE SET v = excluded.v";
             statement(sql, vec![key, value(op, random, value_bytes)])
         }
-        5..8 => {
+        5 => {
+            // Few of these survive a careless conversion to text and back.
+            let real = f64::from_bits(random.between(0x3f00 << 48, 0x4200 << 48));
+            statement("UPDATE kv SET v = ? WHERE k = ?", vec![json!(real), key])
+        }
+        6..8 => {
             let sql = "UPDATE kv SET v = ?, n = n + 1 WHERE k = ?";
             statement(sql, vec![value(op, random, value_bytes), key])
         }

@@ -55,6 +55,10 @@ impl Default for Scratch {
 }
 
 impl Database {
+    pub fn enforce_foreign_keys(&self, is_on: bool) -> rusqlite::Result<()> {
+        self.connection.pragma_update(None, "foreign_keys", is_on)
+    }
+
     /// Returns the database file, after a checkpoint has copied the WAL into it.
     pub fn into_bytes(self) -> Vec<u8> {
         let _: rusqlite::Result<()> = self.connection.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |_| Ok(()));

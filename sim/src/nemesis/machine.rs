@@ -63,7 +63,7 @@ impl MachineNemesis {
             is_scripted: options.scenario.is_some(),
             shared: shared.clone(),
         };
-        nemesis.calm(Duration::ZERO);
+        nemesis.calm(crate::world::clock::elapsed());
         if let Some(failure) = &options.only_failure {
             nemesis.machine.disk.arm(failure.clone());
             nemesis.machine.disturb();

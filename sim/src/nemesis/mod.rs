@@ -92,13 +92,17 @@ impl Nemesis {
     /// an operator's mistake can't be played to its end.
     pub fn step(&mut self, sim: &mut turmoil::Sim<'_>, now: Duration, since: Duration) -> Option<String> {
         let phase = self.shared.phase();
+        if self.shared.is_lost() {
+            return None;
+        }
+        let has_data = !self.shared.history().awaits_data();
         if phase == Phase::Chaos
             && let Some(stuck) = self.make_mistake(sim, now, since)
         {
             return Some(stuck);
         }
         let is_active = phase == Phase::Chaos && !self.shared.is_quiet() && !self.shared.lacks_writes();
-        if is_active && self.recovery.is_some_and(|after| since > after) {
+        if is_active && has_data && self.recovery.is_some_and(|after| since > after) {
             self.recover(sim, now);
         }
         if phase == Phase::Checking && !self.is_finished {
@@ -140,6 +144,15 @@ impl Nemesis {
         self.shared.trace.line(format_args!("fault peers.json for all"));
         self.machines.iter_mut().for_each(|nemesis| nemesis.interrupt(sim, now));
         give_peers(self.machines.iter().map(|nemesis| &nemesis.machine));
+    }
+
+    /// Takes all machines down for good.
+    pub fn lose_everything(&mut self, sim: &mut turmoil::Sim<'_>, now: Duration) {
+        self.shared.trace.line(format_args!("fault all nodes are lost"));
+        self.shared.history().reached.note("disasters");
+        self.shared.lose();
+        self.heal(sim, now);
+        self.machines.iter_mut().for_each(|nemesis| nemesis.put_down(sim, now, End::Kill));
     }
 
     /// Reacts to what the nodes have done.

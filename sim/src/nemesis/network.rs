@@ -44,7 +44,7 @@ impl NetworkNemesis {
             gap_ms: *fault_gap_ms,
             latency_ms: options.latency_ms.1,
             shared: shared.clone(),
-            next: Duration::from_millis(fault_gap_ms.1),
+            next: crate::world::clock::elapsed() + Duration::from_millis(fault_gap_ms.1),
             present: None,
             pauses_next: false,
             held: Vec::new(),

@@ -16,6 +16,12 @@ pub struct Node {
     pub flags: &'static [&'static str],
 }
 
+impl Node {
+    /// The server's defaults.
+    pub const DEFAULT: Self =
+        Self { snapshot_entries: 8192, snapshot_wal_bytes: 4 << 20, snapshot_interval_ms: 10_000, flags: &[] };
+}
+
 /// The nodes, the faults in the network between them, and what the operator does.
 #[derive(Clone, Debug, Default)]
 pub struct Cluster {
@@ -41,6 +47,8 @@ pub struct Cluster {
     pub is_encrypted: bool,
     /// Whether the nodes begin with an older version. In a random run, all of them are upgraded during the chaos phase.
     pub begins_old: bool,
+    /// Whether this is the single node `o1`, which runs beside another cluster.
+    pub is_neighbour: bool,
     /// Time from the start of the chaos phase until an operator makes a mistake, and which one of [`MISTAKES`].
     pub mistake: Option<(Duration, usize)>,
 }
@@ -69,6 +77,7 @@ impl Cluster {
             discovers: random.chance(1, 4),
             is_encrypted: random.fork("tls").chance(1, 4),
             begins_old,
+            is_neighbour: false,
             mistake: (voters >= 3 && mistakes.chance(1, 2)).then(|| {
                 // The last mistake needs a node without a vote, and those start late.
                 let number = mistakes.below(MISTAKES.len() as u64 - u64::from(non_voters == 0)) as usize;
@@ -79,6 +88,9 @@ impl Cluster {
     }
 
     pub fn names(&self) -> Vec<String> {
+        if self.is_neighbour {
+            return vec!["o1".into()];
+        }
         let voters = (1..=self.voters.max(1) + self.late).map(|number| format!("n{number}"));
         voters.chain((1..=self.non_voters).map(|number| format!("r{number}"))).collect()
     }
@@ -86,6 +98,10 @@ impl Cluster {
     /// Whether there is more than one node.
     pub fn is_cluster(&self) -> bool {
         self.names().len() > 1
+    }
+
+    pub fn has_joiners(&self) -> bool {
+        self.late + self.non_voters > 0
     }
 
     /// When the node `name` is started for the first time.
@@ -117,7 +133,7 @@ impl Cluster {
     }
 
     /// Whether the node `name` is one of those that form the cluster.
-    fn is_first(&self, name: &str) -> bool {
+    pub fn is_first(&self, name: &str) -> bool {
         (1..=self.voters.max(1)).any(|number| name == format!("n{number}"))
     }
 }

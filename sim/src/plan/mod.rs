@@ -6,6 +6,7 @@ pub mod faults;
 pub mod options;
 pub mod parts;
 pub mod scenarios;
+pub mod settings;
 pub mod steps;
 pub mod storage;
 pub mod workload;

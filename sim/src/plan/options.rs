@@ -3,15 +3,46 @@
 //! Each seed leaves out some kinds of calls and faults, so that the others meet more often.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
+
+use rqlite::format_version::LATEST;
 
 use super::cluster::{Cluster, Node};
 use super::faults::Fault;
 use super::scenarios::Scenario;
+use super::settings::{self, DELIVERY, FLAGS};
 use super::steps::Step;
 use super::storage::Storage;
-use super::workload::{FRESH, PROBED, WRITES, Workload};
+use super::workload::{FRESH, IN_SYNC, PROBED, WRITES, Workload};
 use crate::random::Random;
 use crate::world::disk::{Counted, Error, Failure};
+
+/// Where the data comes from that a cluster begins with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Origin {
+    /// A client creates the schema.
+    Empty,
+    /// The nodes take over the data directories of rqlite.
+    Rqlite,
+    /// The nodes have `-auto-restore`.
+    Store,
+}
+
+/// The program that a node runs, unless it begins with an older one and is upgraded.
+#[derive(Clone, Copy, Debug)]
+pub struct Version {
+    /// The highest format version that the program knows.
+    pub format: u32,
+    /// Checksum of the SQLite extensions that it loads.
+    pub extensions: Option<u32>,
+}
+
+impl Version {
+    pub const CURRENT: Self = Self { format: LATEST, extensions: None };
+}
+
+/// The flags of scenarios and directed tests: each queued write has an entry of its own, and the first attestation comes after two seconds.
+pub const DIRECTED: &[&str] = &["-write-queue-batch-size=1", "-attest-int=20s"];
 
 /// All options of a run. A run prints them in full when it begins.
 #[derive(Clone, Debug)]
@@ -44,6 +75,14 @@ pub struct Options {
     pub cluster: Cluster,
     /// Whether changes of rows are delivered to an endpoint.
     pub delivers_changes: bool,
+    /// The settings for that, with their values as JSON.
+    pub delivery: Vec<(&'static str, &'static str)>,
+    pub version: Version,
+    pub origin: Origin,
+    /// Time from the start of the chaos phase until all nodes are lost. Then a new cluster starts from the store.
+    pub disaster: Option<Duration>,
+    /// The origin of another cluster that has the same settings for backups, if there is one.
+    pub neighbour: Option<Origin>,
     /// The object store for automatic backups. `None`: there are none.
     pub storage: Option<Storage>,
     /// A disk failure that is armed from the start. Such a run is short, and has no other faults.
@@ -58,7 +97,28 @@ impl Options {
         self.cluster.begins_old && self.scenario.is_none() && self.only_failure.is_none()
     }
 
+    /// Whether the nodes have this flag, with any value.
+    pub fn has_flag(&self, name: &str) -> bool {
+        self.node.flags.iter().any(|flag| flag.split('=').next() == Some(name))
+    }
+
+    /// Whether read replicas can drop out of the cluster without an operator.
+    pub fn loses_members(&self) -> bool {
+        self.has_flag("-raft-reap-read-only-node-timeout")
+    }
+
+    /// The options of a random run.
     pub fn draw(seed: u64) -> Self {
+        let random = Random::new(seed);
+        Self::plain(seed)
+            .with_changes(random.fork("changes"))
+            .with_settings(random.fork("settings"))
+            .with_workloads(random.fork("workloads"))
+            .with_other_clusters(random.fork("clusters"))
+    }
+
+    /// The part of [`Options::draw`] that scenarios and directed tests build on: sizes, speeds and faults, but no further features.
+    pub fn plain(seed: u64) -> Self {
         let mut random = Random::new(seed).fork("swarm");
         // Power loss is never left out: the log exists to survive it.
         let is_in = |fault: Fault, random: &mut Random| fault == Fault::PowerLossMidway || random.chance(2, 3);
@@ -86,15 +146,13 @@ impl Options {
                 bad_loads,
                 texts,
                 probes: Random::new(seed).fork("probes").below(2),
-                probe_levels: PROBED,
-                are_queued: false,
                 has_stream: Random::new(seed).fork("stream").chance(1, 3),
                 are_counted: true,
                 limits_forwarding: Random::new(seed).fork("forwarding").chance(1, 2),
-                keeps_leader: false,
                 pause_ms: random.between(50, 200),
                 value_bytes: random.one_of([100, 2_000, 20_000]),
                 filler_bytes: random.one_of([0, 0, 0, 2 << 20]),
+                ..WRITES
             },
             faults,
             fault_gap_ms: (gap, gap + random.between(500, 2_000)),
@@ -107,13 +165,17 @@ impl Options {
             disk_bytes: None,
             cluster: Cluster::draw(Random::new(seed).fork("cluster")),
             delivers_changes: false,
+            delivery: Vec::new(),
+            version: Version::CURRENT,
+            origin: Origin::Empty,
+            disaster: None,
+            neighbour: None,
             storage: Storage::draw(Random::new(seed).fork("storage")),
             only_failure: None,
             scenario: None,
         }
         .with_disks(Random::new(seed).fork("disks"))
         .with_timing(Random::new(seed).fork("timing"))
-        .with_changes(Random::new(seed).fork("changes"))
     }
 
     /// Gives every fifth run disks that are nearly full throughout. A node refuses writes when less than 32 MiB are
@@ -149,14 +211,78 @@ impl Options {
         self
     }
 
-    /// Lets every fourth run deliver changes of rows. There no file replaces the database, since that isn't a change of
-    /// rows. The disks are large, and the endpoint is seldom 8 MiB behind, so no change has to be removed.
+    /// Lets every third run deliver changes of rows. The disks are large, and the endpoint is seldom 8 MiB behind, so no change has to be
+    /// removed.
     fn with_changes(mut self, mut random: Random) -> Self {
-        if random.chance(1, 4) && self.disk_bytes.is_none() {
-            self.delivers_changes = true;
-            self.workload.loads = 0;
+        self.delivers_changes = random.chance(2, 5) && self.disk_bytes.is_none();
+        if self.delivers_changes && random.chance(1, 2) {
+            self.delivery = settings::draw(DELIVERY, &random);
         }
         self
+    }
+
+    /// Draws the flags, and lets every third run have the default checkpoints.
+    fn with_settings(mut self, mut random: Random) -> Self {
+        let drawn = settings::draw(FLAGS, &random).into_iter().map(|(name, value)| &*format!("{name}={value}").leak());
+        let flags = self.node.flags.iter().copied().chain(drawn).collect::<Vec<_>>().leak();
+        self.node = Node { flags, ..if random.chance(1, 3) { Node::DEFAULT } else { self.node } };
+        self.workload.queue_is_transaction = self.has_flag("-write-queue-tx");
+        self
+    }
+
+    fn with_workloads(mut self, mut random: Random) -> Self {
+        let workload = &mut self.workload;
+        (workload.schema_seed, workload.generated) = (random.next(), random.one_of([0, 15, 40, 80]));
+        workload.undoes = workload.generated > 0 && random.chance(2, 3);
+        workload.travels = random.chance(1, 2);
+        if workload.probe_levels == PROBED && random.fork("probes").chance(1, 3) {
+            workload.probe_levels = &[IN_SYNC, FRESH, "none"];
+        }
+        let lull = random.between(5_000, 30_000);
+        workload.lull_ms = random.chance(1, 3).then(|| (lull, random.between(3_000, 12_000)));
+        self
+    }
+
+    /// Decides whether the cluster has a predecessor, a successor and a neighbour.
+    fn with_other_clusters(mut self, mut random: Random) -> Self {
+        if random.chance(1, 4) && !self.cluster.begins_old {
+            self.origin = Origin::Rqlite;
+        }
+        let Some(storage) = &mut self.storage else { return self };
+        self.disaster = random.chance(1, 3).then(|| Duration::from_millis(random.between(5_000, 30_000)));
+        self.neighbour = random.chance(1, 4).then(|| random.one_of([Origin::Empty, Origin::Store]));
+        if self.disaster.is_some() || self.neighbour.is_some() {
+            // A recovery that lacks an object must fail.
+            storage.losses = 0;
+        }
+        self
+    }
+
+    /// The options of the cluster that starts from the store after a disaster. It has the new version.
+    pub fn successor(&self) -> Self {
+        let cluster = Cluster { begins_old: false, mistake: None, ..self.cluster.clone() };
+        Self { seconds: self.seconds / 2, cluster, origin: Origin::Store, disaster: None, ..self.forked("successor") }
+    }
+
+    /// The options of the neighbour: a single node with one slow client.
+    pub fn neighbour(&self) -> Option<Self> {
+        Some(Self {
+            origin: self.neighbour?,
+            clients: 1,
+            workload: Workload { pause_ms: 1_500, backups: 0, ..WRITES },
+            fault_gap_ms: (5_000, 15_000),
+            disk_bytes: None,
+            cluster: Cluster { is_neighbour: true, ..Cluster::default() },
+            delivers_changes: false,
+            storage: self.storage.map(|storage| Storage { at: "latest", adopts: false, ..storage }),
+            neighbour: None,
+            ..self.forked("neighbour")
+        })
+    }
+
+    fn forked(&self, label: &str) -> Self {
+        let [seed, fault_seed] = [self.seed, self.fault_seed].map(|seed| Random::new(seed).fork(label).next());
+        Self { seed, fault_seed, ..self.clone() }
     }
 
     /// Options to play `scenario`. What it leaves open is drawn from `seed`.
@@ -166,13 +292,13 @@ impl Options {
             clients: 8,
             workload: scenario.workload,
             faults: Vec::new(),
-            node: scenario.node,
+            node: Node { flags: [DIRECTED, scenario.node.flags].concat().leak(), ..scenario.node },
             disk_bytes: None,
             delivers_changes: scenario.steps.contains(&Step::Unreachable),
             cluster: scenario.cluster(),
             storage: scenario.storage,
             scenario: Some(scenario),
-            ..Self::draw(seed)
+            ..Self::plain(seed)
         }
     }
 
@@ -192,7 +318,7 @@ impl Options {
             cluster: Cluster::default(),
             storage: None,
             only_failure: Some(only_failure),
-            ..Self::draw(seed)
+            ..Self::plain(seed)
         }
     }
 }

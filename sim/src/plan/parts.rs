@@ -2,7 +2,7 @@
 //!
 //! Each fault is a part of its own. [`crate::nemesis`] gives it a name when it happens.
 
-use super::options::Options;
+use super::options::{Options, Origin};
 use super::steps::MISTAKES;
 
 /// A part of a run: its name, and how to leave it out.
@@ -25,6 +25,13 @@ const PARTS: &[Part] = &[
     ("clients-over-1", |options| options.clients = 1),
     ("probes", |options| options.workload.probes = 0),
     ("transactions", |options| options.workload.transactions = 0),
+    ("undo", |options| options.workload.undoes = false),
+    ("time-travel", |options| options.workload.travels = false),
+    ("generated", |options| (options.workload.generated, options.workload.undoes) = (0, false)),
+    ("lull", |options| options.workload.lull_ms = None),
+    ("takeover", |options| options.origin = Origin::Empty),
+    ("disaster", |options| options.disaster = None),
+    ("neighbour", |options| options.neighbour = None),
     ("reads", |options| options.workload.reads = 0),
     ("backups", |options| options.workload.backups = 0),
     ("loads", |options| options.workload.loads = 0),
@@ -32,15 +39,14 @@ const PARTS: &[Part] = &[
     ("texts", |options| options.workload.texts = 0),
     ("filler", |options| options.workload.filler_bytes = 0),
     ("large-values", |options| options.workload.value_bytes = 100),
-    ("object-store", |options| options.storage = None),
+    ("object-store", |options| (options.storage, options.disaster, options.neighbour) = (None, None, None)),
     ("history", |options| {
-        if let Some(storage) = &mut options.storage {
+        if let Some(storage) = options.storage.as_mut().filter(|storage| storage.interval_ms > 0) {
             storage.archive_ms = None;
         }
     }),
     ("delivery-of-changes", |options| options.delivers_changes = false),
     ("nearly-full-disks", |options| options.disk_bytes = None),
-    ("flags", |options| options.node.flags = &[]),
     ("slow-lanes", |options| options.lane_longest_ms = 0),
     ("wrong-clocks", |options| (options.clock_offset_ms, options.clock_drift_ms) = (0, 0)),
     ("tls", |options| options.cluster.is_encrypted = false),
@@ -61,6 +67,14 @@ fn keep_voters(options: &mut Options, most: u64) {
     }
 }
 
+/// Each flag is a part. Raft's timeouts depend on each other, so they are one together.
+fn part_of(flag: &'static str) -> &'static str {
+    let name = flag[1..].split('=').next().unwrap_or_default();
+    let is_timeout =
+        ["heartbeat", "election", "leader", "commit", "apply"].contains(&name.split('-').nth(1).unwrap_or(""));
+    if is_timeout { "timeouts" } else { name }
+}
+
 impl Options {
     /// Leaves out the part `name`. A name that isn't in the table is that of a fault.
     pub fn leave_out(&mut self, name: &str) {
@@ -68,6 +82,8 @@ impl Options {
         if let Some((_, leave_out)) = PARTS.iter().find(|(part, _)| *part == name) {
             leave_out(self);
         }
+        let others = self.node.flags.iter().copied().filter(|flag| part_of(flag) != name);
+        self.node.flags = others.collect::<Vec<_>>().leak();
     }
 
     /// Returns the parts that these options have, except faults.
@@ -77,20 +93,9 @@ impl Options {
             leave_out(&mut without);
             format!("{without:?}") != format!("{self:?}")
         };
-        PARTS.iter().filter(is_in).map(|(name, _)| *name).collect()
-    }
-
-    /// Returns words for what is special about these options. `cargo xtask sim` learns which of them lead to rare events.
-    pub fn traits(&self) -> Vec<String> {
-        let parts = self.parts().into_iter().map(String::from);
-        let faults = self.faults.iter().map(|(fault, _)| format!("{fault:?}"));
-        let network = self.cluster.faults.iter().map(|(fault, _)| format!("network-{fault:?}"));
-        let sizes = [
-            format!("snapshots-after-{}", self.node.snapshot_entries),
-            format!("faults-after-{}s", self.fault_gap_ms.0 / 1_000),
-        ];
-        let timing = self.node.flags.first().map(ToString::to_string);
-        parts.chain(faults).chain(network).chain(sizes).chain(timing).collect()
+        let mut flags: Vec<_> = self.node.flags.iter().map(|flag| part_of(flag)).collect();
+        flags.dedup();
+        PARTS.iter().filter(is_in).map(|(name, _)| *name).chain(flags).collect()
     }
 }
 

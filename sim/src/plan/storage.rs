@@ -5,7 +5,18 @@ use crate::random::Random;
 /// Options of the store, as the seed decides them.
 #[derive(Clone, Copy, Debug)]
 pub struct Storage {
+    /// Time between two full backups. 0: the recommended settings, which have none, and leave the other times to their defaults.
     pub interval_ms: u64,
+    /// Whether each backup is an object of its own, of which the last two are kept.
+    pub is_timestamped: bool,
+    pub is_encrypted: bool,
+    /// What a successor restores: `latest`, `backup`, or a recovery point. `point` stands for the last one that was promised.
+    pub at: &'static str,
+    pub adopts: bool,
+    /// Whether the store refuses an `If-Match` with quotes, as Ceph does.
+    pub refuses_quotes: bool,
+    /// Whether it may refuse everything for a while.
+    pub has_outages: bool,
     pub is_compressed: bool,
     pub is_vacuumed: bool,
     /// Whether the store supports conditional writes.
@@ -17,7 +28,7 @@ pub struct Storage {
     /// Time between two base backups, and the age at which their objects are renewed. `None`: the defaults.
     pub base_ms: Option<u64>,
     pub renew_ms: Option<u64>,
-    /// Number of objects of pages that somebody removes or damages.
+    /// Number of objects of the log archive that somebody removes or damages.
     pub losses: u64,
     /// How many of a thousand requests are refused. The next four fields count those that are done although the answer
     /// is lost, answered with an old object, cut short, and not answered at all.
@@ -33,7 +44,14 @@ impl Storage {
         let mut archive = random.fork("history");
         let mut rarely = |most: u64| if random.chance(1, 2) { random.between(1, most) } else { 0 };
         let (refused, lost, stale, cut, unanswered) = (rarely(200), rarely(100), rarely(100), rarely(100), rarely(20));
-        random.chance(9, 10).then(|| Self {
+        let mut more = archive.fork("settings");
+        let drawn = random.chance(9, 10).then(|| Self {
+            is_timestamped: more.chance(1, 3),
+            is_encrypted: more.chance(1, 3),
+            at: more.one_of(["latest", "latest", "backup", "point"]),
+            adopts: more.chance(1, 4),
+            has_outages: true,
+            refuses_quotes: more.chance(1, 5),
             interval_ms: random.between(200, 2_000),
             is_compressed: random.chance(2, 3),
             is_vacuumed: random.chance(1, 4),
@@ -42,12 +60,23 @@ impl Storage {
             keep_ms: archive.chance(1, 2).then(|| archive.between(2_000, 20_000)),
             base_ms: archive.chance(2, 3).then(|| archive.between(500, 8_000)),
             renew_ms: archive.chance(1, 4).then(|| archive.between(5_000, 30_000)),
-            losses: if archive.chance(1, 4) { archive.between(1, 4) } else { 0 },
+            losses: if archive.chance(1, 2) { archive.between(1, 4) } else { 0 },
             refused,
             lost,
             stale,
             cut,
             unanswered,
-        })
+        })?;
+        let recommended = Self {
+            interval_ms: 0,
+            is_compressed: true,
+            is_vacuumed: false,
+            archive_ms: Some(10_000),
+            keep_ms: Some(7 * 24 * 3_600_000),
+            base_ms: None,
+            renew_ms: None,
+            ..drawn
+        };
+        Some(if more.chance(1, 4) { recommended } else { drawn })
     }
 }

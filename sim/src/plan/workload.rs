@@ -26,6 +26,12 @@ pub const WRITES: Workload = Workload {
     pause_ms: 60,
     value_bytes: 2_000,
     filler_bytes: 0,
+    generated: 0,
+    schema_seed: 0,
+    undoes: false,
+    travels: false,
+    queue_is_transaction: false,
+    lull_ms: None,
 };
 
 /// What clients do. The numbers up to `texts` are weights.
@@ -61,4 +67,15 @@ pub struct Workload {
     /// Bytes of data that are there from the start and never change. With more than 1 MiB, a backup doesn't fit into
     /// the buffers between node and client.
     pub filler_bytes: u64,
+    /// Weight of the reads and writes that the generator makes, for the tables that it makes of `schema_seed`.
+    pub generated: u64,
+    pub schema_seed: u64,
+    /// Whether one more client undoes writes, and restores tables and the database.
+    pub undoes: bool,
+    /// Whether one more client asks for the past.
+    pub travels: bool,
+    /// Whether the nodes have `-write-queue-tx`. Then a queued write that fails would undo others.
+    pub queue_is_transaction: bool,
+    /// When clients stop writing, counted from the start of the chaos phase, and for how long. Faults go on.
+    pub lull_ms: Option<(u64, u64)>,
 }

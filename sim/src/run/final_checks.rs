@@ -12,14 +12,15 @@ use rqlite::backup::time_travel::COPIES_MAX;
 use crate::checks::invariants;
 use crate::clients::http::{Answer, CallOptions, Client, Disconnect};
 use crate::clients::loads::disconnect_during_load;
-use crate::clients::progress;
 use crate::clients::reads::{LEVELS, read_at};
+use crate::clients::{progress, writes};
 use crate::cluster::archive;
-use crate::cluster::endpoint::Endpoint;
 use crate::cluster::machine::Machine;
 use crate::cluster::object_store::Store;
 use crate::cluster::shared::{Phase, Shared};
 use crate::database::backup_form::{Form, Format};
+use crate::database::ops::append;
+use crate::plan::options::{Options, Origin};
 use crate::random::Random;
 use crate::world::clock;
 
@@ -34,21 +35,29 @@ const STRONG_READ: &str = "/db/query?level=strong&q=SELECT%201";
 /// Waits until all faults are healed, then checks everything.
 pub async fn check_everything(
     mut client: Client,
-    machines: Vec<Machine>,
-    (store, endpoint): (Option<Store>, Option<Endpoint>),
-    shared: Shared,
+    machines: &[Machine],
+    options: &Options,
+    store: Option<&Store>,
+    shared: &Shared,
 ) {
     let names: Vec<String> = machines.iter().map(|machine| machine.name().to_string()).collect();
     shared.wait_for(Phase::Healed).await;
+    if shared.is_lost() {
+        return store.into_iter().for_each(|store| store.check_backups(None, shared));
+    }
     if shared.phase() == Phase::Healed {
+        // A node that has left its cluster, or was reaped, joins again when it is started.
+        if options.loses_members() {
+            machines.iter().filter(|machine| machine.name().starts_with('r')).for_each(Machine::ask_to_stop);
+        }
         machines.iter().for_each(Machine::correct_addresses);
-        wait_for_the_end_of_an_upgrade(&mut client, &shared).await;
-        check_nothing_hangs(&mut client, &names, &shared).await;
-        if let Some(store) = store.as_ref().filter(|store| store.archive_interval().is_some()) {
-            check_archive_catches_up(&mut client, store, &shared).await;
+        wait_for_the_end_of_an_upgrade(&mut client, shared).await;
+        check_nothing_hangs(&mut client, &names, shared).await;
+        if let Some(store) = store.filter(|store| store.archive_interval().is_some()) {
+            check_archive_catches_up(&mut client, store, shared).await;
         }
         if !machines[0].is_scripted() {
-            progress::check(&mut client, &machines, &shared).await;
+            progress::check(&mut client, machines, shared).await;
         }
         shared.enter(Phase::Checking);
         // Wait until the old processes have ended.
@@ -66,7 +75,7 @@ pub async fn check_everything(
     for level in LEVELS {
         let mut answered = false;
         for _ in 0..TRIES {
-            answered = read_at(&mut client, level, Duration::from_secs(10), &shared).await;
+            answered = read_at(&mut client, level, Duration::from_secs(10), shared).await;
             if answered {
                 break;
             }
@@ -76,38 +85,68 @@ pub async fn check_everything(
             shared.history().record_violation(format!("stops: no answer to a {level} read of a healed node"));
         }
     }
-    check_convergence(&mut client, &names, &shared).await;
+    check_convergence(&mut client, &names, shared).await;
     if let Some(store) = store {
         let changed = index_in_status(&mut client, 0, "/store/db_applied_index").await;
         let changed = shared.history().record_check(changed);
         if let Some(index) = changed {
-            store.check(index).await;
+            store.check(index, options, shared).await;
             if let Some(every) = store.archive_interval() {
                 let random = Random::new(shared.history().next_id()).fork("history");
                 let clocks_agree = machines.iter().all(|machine| machine.clock.is_right());
+                let is_alone =
+                    options.origin != Origin::Store && options.neighbour.is_none() && !options.cluster.is_neighbour;
+                let is_unbroken = options.scenario.is_none()
+                    && !options.cluster.begins_old
+                    && options.cluster.recovery.is_none()
+                    && options.disk_bytes.is_none()
+                    && store.lost().is_empty()
+                    && shared.history().booted.is_empty();
                 let worlds = [false, true].map(|is_upgraded| machines[0].restorer(&random, is_upgraded));
-                archive::check(&worlds, (index, ready + every * 2), clocks_agree, &store.lost(), random, &shared).await;
+                archive::check(
+                    &worlds,
+                    (index, ready + every * 2),
+                    [clocks_agree, is_alone, is_unbroken],
+                    &store.lost(),
+                    random,
+                    shared,
+                )
+                .await;
             }
         }
     }
-    if let Some(endpoint) = endpoint {
-        endpoint.check(&mut client).await;
+    if options.delivers_changes {
+        check_changes_arrive(&mut client, shared).await;
     }
-    check_last_backup(&mut client, &shared).await;
-    check_temporary_files(&mut client, &machines, &shared).await;
+    check_last_backup(&mut client, shared).await;
+    check_temporary_files(&mut client, machines, shared).await;
 }
 
-/// Checks the whole history with what is in the database at the end.
+/// Checks that the endpoint gets the changes of a last write. The model then checks that it has got all others before.
+async fn check_changes_arrive(client: &mut Client, shared: &Shared) {
+    let mut written = None;
+    for _ in 0..4 * TRIES {
+        if written.is_none() {
+            let op = shared.history().next_id();
+            writes::execute(client, vec![append(op)], true, Duration::from_secs(5), shared).await;
+            written = shared.history().operations().index_of.get(&op).copied();
+        }
+        if written.is_some_and(|index| shared.history().deliveries.last() >= index) {
+            return;
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+    shared.history().record_violation(format!("changes: those of the last write, at {written:?}, never arrive"));
+}
+
+/// Checks what is in the database at the end.
 async fn check_last_backup(client: &mut Client, shared: &Shared) {
     let baseline = shared.history().baseline();
     let mut last = None;
     for _ in 0..TRIES {
         match client.get("/db/backup", Duration::from_secs(20)).await {
             Ok(answer) if answer.status == 200 => {
-                if let Some(ops) = shared.check_backup(Some(baseline), Form::PLAIN, answer.index, &answer.body) {
-                    shared.history().check_end(&ops, &shared.scratch);
-                }
-                return;
+                return shared.check_backup(Some(baseline), Form::PLAIN, answer.index, &answer.body);
             }
             answer => last = Some(answer),
         }

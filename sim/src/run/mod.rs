@@ -1,32 +1,25 @@
 //! One run of one seed, from the first line of the trace to the verdict.
 
+mod cluster;
 mod final_checks;
 mod phases;
+mod takeover;
 
 use std::backtrace::Backtrace;
+use std::collections::BTreeSet;
 use std::panic::{self, AssertUnwindSafe};
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
-use futures::FutureExt;
-use futures::future::BoxFuture;
-use rqlite::world::runtime::scope;
-
-use crate::clients;
-use crate::clients::http::{Client, HTTP_PORT};
-use crate::cluster::endpoint::{self, Endpoint};
-use crate::cluster::machine::{self, Machine};
-use crate::cluster::object_store::{self, Store};
-use crate::cluster::shared::Shared;
-use crate::cluster::{operator, upgrades};
-use crate::nemesis::Nemesis;
-use crate::plan::options::Options;
-use crate::random::Random;
+use crate::cluster::shared::Phase;
+use crate::driver::{self, Network};
+use crate::plan::options::{Options, Origin};
 use crate::reached::Reached;
 use crate::world::clock;
 use crate::world::log::HealthLog;
 use crate::world::trace::{Digest, Trace};
+use cluster::Clusters;
 
 /// How to run a seed.
 #[derive(Clone, Debug)]
@@ -56,116 +49,57 @@ pub struct Report {
 /// belong to the process.
 pub fn run(options: &Options, manner: &Manner<'_>) -> anyhow::Result<Report> {
     let trace = manner.trace.map_or(Ok(Trace::silent()), Trace::start)?;
-    if manner.is_seeded {
-        crate::world::libc::enter(options.seed);
-    }
-    align_task_ids();
-    // This must come before any other use of SQLite. The directory is for the production VFS, which isn't used here.
-    rqlite::db::setup::initialize(Path::new("/nowhere"));
-    let shared = Shared::new(trace.clone(), options.clients + u64::from(options.upgrades()));
-    let names = options.cluster.names();
-    let spare = options.cluster.is_cluster().then(|| Machine::new(machine::SPARE, options, &shared, manner.is_seeded));
-    let machines: Vec<Machine> =
-        names.iter().map(|name| Machine::new(name, options, &shared, manner.is_seeded)).collect();
-    let mut sim = network(options);
-    for machine in spare.iter().chain(&machines) {
-        let machine = machine.clone();
-        sim.host(machine.name().to_string(), move || machine.clone().run_node());
-    }
-    if spare.is_some() {
-        // Each machine that is on costs time at every tick, even if it is idle.
-        sim.crash(machine::SPARE);
-    }
-    let store = options.storage.map(|storage| Store::new(storage, Random::new(options.seed).fork("weather"), &shared));
-    if let Some(store) = store.clone() {
-        let seed = Random::new(options.seed).fork("store").next();
-        sim.host(object_store::HOST, move || scope(seed, store.clone().serve()));
-    }
-    let endpoint = options.delivers_changes.then(|| Endpoint::new(Random::new(options.seed).fork("endpoint"), &shared));
-    if let Some(endpoint) = endpoint.clone() {
-        let seed = Random::new(options.seed).fork("endpoint tasks").next();
-        sim.host(endpoint::HOST, move || scope(seed, endpoint.clone().serve()));
-    }
-    // All callers share one machine, because each machine costs time at every tick, even if it is idle.
-    let callers = callers(options, &names, &machines, (store, endpoint), &shared);
-    sim.client("callers", async move {
-        futures::future::join_all(callers).await;
-        Ok(())
+    driver::enter(manner.is_seeded.then_some(options.seed));
+    let log = HealthLog::default();
+    tracing::subscriber::set_global_default(log.clone())?;
+    let clusters = Clusters::new(options, manner.is_seeded, trace.clone(), log);
+    let network = Network { tick_ms: 1, latency_ms: options.latency_ms, window: 65_536, is_shuffled: true };
+    let failure = caught(|| {
+        let played = driver::drive(options.seed, network, |driver| play(driver, options.clone(), clusters.clone()));
+        played.and_then(|()| clusters.judge()).err()
     });
-
-    let mut nemesis = Nemesis::new(options, &machines, spare, &shared);
-    let failure = caught(|| phases::drive(&mut sim, &mut nemesis, options, &shared));
-    let mut reached = shared.history().reached.clone();
-    reached.add("clusters", u64::from(options.cluster.is_cluster()));
-    reached.add("clusters: encrypted", u64::from(options.cluster.is_encrypted));
-    reached.add("disks: nearly full throughout", u64::from(options.disk_bytes.is_some()));
-    for machine in &machines {
-        reached.add("reads: kept for a slow client", machine.disk.temporaries("result"));
-        reached.add("backups: kept for a slow client", machine.disk.temporaries("lease"));
-        reached.add("peers.json recovery", u64::from(machine.was_recovered()));
-    }
+    let (reached, faults, changes) = clusters.totals();
+    let failure = failure.or_else(|| options.scenario?.verdict(|what| reached.count(what)));
+    let mut known = BTreeSet::new();
+    let parts = options.parts().into_iter().map(String::from).chain(faults).filter(|part| known.insert(part.clone()));
     let report = Report {
         digest: trace.digest(),
-        simulated: sim.elapsed(),
-        parts: options.parts().into_iter().map(String::from).chain(nemesis.names().cloned()).collect(),
-        changes: machines[0].disk.changes(),
+        simulated: clock::elapsed(),
+        parts: parts.collect(),
+        changes,
         reached,
         failure,
     };
     // The process ends soon, so all destructors are skipped. They would only get in the way.
-    std::mem::forget((sim, nemesis, machines, shared));
+    std::mem::forget(clusters);
     Ok(report)
 }
 
-/// Returns the clients, the final check, and an operator if there is a cluster.
-fn callers(
-    options: &Options,
-    names: &[String],
-    machines: &[Machine],
-    outside: (Option<Store>, Option<Endpoint>),
-    shared: &Shared,
-) -> Vec<BoxFuture<'static, ()>> {
-    let servers: Vec<String> = names.iter().map(|name| format!("{name}:{HTTP_PORT}")).collect();
-    let client = |name: &str| Client::new(name, &servers, &shared.network, shared.trace.clone());
-    let mut callers: Vec<BoxFuture<'static, ()>> = Vec::new();
-    for number in 0..options.clients {
-        let name = format!("c{number}");
-        let random = Random::new(options.seed).fork(&name);
-        let seed = random.fork("tasks").next();
-        let calls = clients::run(number, [client(&name), client(&name)], random, options.workload, shared.clone());
-        callers.push(scope(seed, calls).boxed());
+/// The script of a run: a cluster, its successor if it is lost, and a neighbour that shares the store with the last of them.
+async fn play(driver: driver::Driver, mut options: Options, clusters: Clusters) {
+    let predecessor = (options.origin == Origin::Rqlite).then(|| takeover::Rqlite::new(&options, clusters.outsider()));
+    let mut main = clusters.start(&driver, &options, predecessor.as_ref().map(takeover::Rqlite::heritage));
+    predecessor.iter().for_each(|rqlite| rqlite.leave_files(&main.machines));
+    clusters.serve(&driver, &main);
+    if options.disaster.is_some() {
+        main.work(&driver).await;
+        options = options.successor();
+        let heritage = main.heritage_after_disaster(&mut options);
+        main = clusters.start(&driver, &options, Some(heritage));
+        clusters.serve(&driver, &main);
     }
-    if let Some(store) = outside.0.clone().filter(|_| options.scenario.is_none()) {
-        let seed = Random::new(options.seed).fork("monitoring").next();
-        callers.push(scope(seed, store.clone().lose_pages(Random::new(options.seed).fork("losses"))).boxed());
-        callers.push(scope(seed, store.watch(client("monitoring"))).boxed());
-    }
-    let mut random = Random::new(options.seed).fork("past");
-    if options.scenario.is_none() && random.chance(1, 2) {
-        callers.push(scope(random.next(), clients::past::travel(client("past"), random, shared.clone())).boxed());
-    }
-    if options.scenario.is_none() && options.only_failure.is_none() {
-        let (log, random) = (HealthLog::default(), Random::new(options.seed).fork("balancer"));
-        tracing::subscriber::set_global_default(log.clone()).expect("a process has one run");
-        let seed = random.fork("tasks").next();
-        callers.push(scope(seed, clients::balancer::run(client("balancer"), random, log, shared.clone())).boxed());
-    }
-    let check = final_checks::check_everything(client("check"), machines.to_vec(), outside, shared.clone());
-    callers.push(scope(options.seed, check).boxed());
-    if options.upgrades() {
-        let random = Random::new(options.seed).fork("upgrades");
-        let seed = random.fork("tasks").next();
-        callers.push(scope(seed, upgrades::work(random, machines.to_vec(), shared.clone())).boxed());
-    }
-    if options.cluster.is_cluster() {
-        let random = Random::new(options.seed).fork("operator");
-        let (seed, gap_ms) = (random.fork("tasks").next(), options.cluster.operator_gap_ms);
-        callers.push(match options.scenario {
-            Some(_) => scope(seed, operator::run_orders(machines.to_vec(), shared.clone())).boxed(),
-            None => scope(seed, operator::work(random, machines.to_vec(), gap_ms, shared.clone())).boxed(),
-        });
-    }
-    callers
+    let neighbour = async {
+        let options = options.neighbour()?;
+        while main.shared.phase() <= Phase::Chaos && !main.has_backup() {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        if main.shared.phase() <= Phase::Chaos {
+            let heritage = (options.origin == Origin::Store).then(|| main.heritage_of_a_copy());
+            clusters.start(&driver, &options, heritage).beside(&main).work(&driver).await;
+        }
+        Some(())
+    };
+    futures::join!(main.work(&driver), neighbour);
 }
 
 /// Runs `run`, and returns a panic of the harness or of a node's task as the reason why the seed failed.
@@ -182,37 +116,4 @@ fn caught(run: impl FnOnce() -> Option<String>) -> Option<String> {
     drop(panic::take_hook());
     // Some panics don't end the node (`rqlite::panics`). They are bugs too, so the run fails.
     result.unwrap_or_default().or_else(|| first.get().cloned())
-}
-
-fn network(options: &Options) -> turmoil::Sim<'static> {
-    let mut builder = turmoil::Builder::new();
-    builder
-        .simulation_duration(Duration::from_secs(options.seconds + 300))
-        .tick_duration(Duration::from_millis(1))
-        .min_message_latency(Duration::from_millis(options.latency_ms.0))
-        .max_message_latency(Duration::from_millis(options.latency_ms.1))
-        .tcp_capacity(65_536)
-        // Chance, at each segment, that a link works again after it failed because of `NetworkFault::Loss`.
-        .repair_rate(0.3)
-        .epoch(UNIX_EPOCH + clock::EPOCH)
-        .enable_random_order()
-        .rng_seed(options.seed);
-    builder.build()
-}
-
-/// Makes each run start at the same task number, modulo 1024. tokio numbers the tasks of a process, and the number
-/// decides in which order a crashed machine drops its tasks.
-#[allow(clippy::disallowed_methods)] // No node runs yet, so there is no seed to carry.
-fn align_task_ids() {
-    let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime without drivers");
-    runtime.block_on(async {
-        loop {
-            let task = tokio::spawn(async {});
-            let number: u64 = task.id().to_string().parse().expect("task ids are numbers");
-            task.await.expect("an empty task doesn't panic");
-            if number % 1024 == 1023 {
-                break;
-            }
-        }
-    });
 }

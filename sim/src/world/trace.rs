@@ -5,6 +5,7 @@
 //! TIME NODE disk OPERATION PATH [OFFSET] [LENGTH] [! ERROR]     an operation on the node's disk, also by SQLite
 //! TIME NODE net listen|connect|accept|read|write|close ...      an event on one of the node's connections
 //! TIME NODE applied INDEX HASH                                  an entry was applied; HASH covers the whole database
+//! TIME NODE operation NUMBER at INDEX: SQL                      what a client has sent, when it is first applied
 //! TIME NODE start|stop|...                                      a process of the node starts or stops
 //! TIME NODE|network fault ...                                   a fault begins or ends
 //! TIME CLIENT call|answer ...                                   a client's request, or its result

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use sim::clients::http::{CallOptions, Disconnect};
 
-use crate::small_cluster::{
+use crate::script::{
     self, CALL_TIMEOUT, CREATE, INSERT, NODES, NON_VOTER, Pair, VOTER, execute, hand_over, leader_position, retry_get,
     rows,
 };
@@ -12,7 +12,7 @@ use crate::small_cluster::{
 /// The follower hears nothing any more. When it gives up, it knows no leader. But it doesn't say that the write was refused.
 #[test]
 fn a_write_whose_answer_is_lost_is_not_called_refused() {
-    small_cluster::run(1, &NODES, &[], async |mut nodes, _| {
+    script::cluster(1, &NODES, &[], async |mut nodes, _| {
         execute(&mut nodes[0], CREATE).await;
         let leader = leader_position(&mut nodes).await;
         let follower = (leader + 1) % NODES.len();
@@ -33,7 +33,7 @@ fn a_write_whose_answer_is_lost_is_not_called_refused() {
 /// but not that of a load.
 #[test]
 fn a_request_goes_on_to_a_new_leader_only_with_its_body() {
-    small_cluster::run(1, &["n1", VOTER, NON_VOTER], &[], async |[mut old, mut new, mut replica], _| {
+    script::cluster(1, &["n1", VOTER, NON_VOTER], &[], async |[mut old, mut new, mut replica], _| {
         for (path, body, status) in [("/db/execute", INSERT, 200), ("/db/load", "INSERT INTO t VALUES(2);", 503)] {
             hand_over(&mut old, "n1").await;
             execute(&mut replica, CREATE).await;
@@ -52,7 +52,7 @@ fn a_request_goes_on_to_a_new_leader_only_with_its_body() {
 /// What has arrived is a valid text by itself.
 #[test]
 fn a_text_that_breaks_off_between_two_statements_is_not_loaded() {
-    small_cluster::play(VOTER, async |Pair { mut leader, mut follower, .. }| {
+    script::pair(VOTER, async |Pair { mut leader, mut follower, .. }| {
         execute(&mut follower, CREATE).await;
         hand_over(&mut leader, "n1").await;
         retry_get(&mut follower, "/readyz?sync").await;

@@ -5,14 +5,14 @@ use std::time::Duration;
 use sim::clients::http::Client;
 use tokio::time::sleep;
 
-use crate::small_cluster::{
+use crate::script::{
     self, CALL_TIMEOUT, CREATE, INSERT, NON_VOTER, Pair, VOTER, execute, get, hand_over, retry_get, retry_post, rows,
 };
 
 /// The outage lasts several times as long as any timeout of the queue.
 #[test]
 fn a_queued_write_waits_for_a_leader_however_long() {
-    small_cluster::play(VOTER, async |Pair { mut leader, mut follower, .. }| {
+    script::pair(VOTER, async |Pair { mut leader, mut follower, .. }| {
         execute(&mut leader, CREATE).await;
         turmoil::partition("n1", VOTER);
         sleep(Duration::from_secs(10)).await;
@@ -32,7 +32,7 @@ fn a_queued_write_waits_for_a_leader_however_long() {
 /// The leader refuses all writes for a while, those from its own queue and those from the queue of its follower.
 #[test]
 fn a_queued_write_waits_until_the_leader_has_disk_space() {
-    small_cluster::run(1, &["n1", VOTER], &[], async |[mut leader, mut follower], [disk, _]| {
+    script::cluster(1, &["n1", VOTER], &[], async |[mut leader, mut follower], [disk, _]| {
         execute(&mut follower, CREATE).await;
         hand_over(&mut leader, "n1").await;
         // This is less than the reserve.
@@ -53,7 +53,7 @@ fn a_queued_write_waits_until_the_leader_has_disk_space() {
 /// The first write holds up the queue, so the second one is still in it when its client gives up.
 #[test]
 fn a_queued_write_happens_although_nobody_waits_any_more() {
-    small_cluster::play(VOTER, async |Pair { mut leader, .. }| {
+    script::pair(VOTER, async |Pair { mut leader, .. }| {
         execute(&mut leader, CREATE).await;
         turmoil::partition("n1", VOTER);
         sleep(Duration::from_secs(10)).await;
@@ -70,7 +70,7 @@ fn a_queued_write_happens_although_nobody_waits_any_more() {
 /// The leader loses its quorum, but can still answer the node whose queue has sent the write. The entry is committed later.
 #[test]
 fn a_forwarded_queued_write_is_not_sent_again_if_it_may_still_happen() {
-    small_cluster::run(1, &["n1", VOTER, NON_VOTER], &[], async |[mut leader, _, mut replica], _| {
+    script::cluster(1, &["n1", VOTER, NON_VOTER], &[], async |[mut leader, _, mut replica], _| {
         execute(&mut replica, CREATE).await;
         hand_over(&mut leader, "n1").await;
         retry_post(&mut replica, "/db/execute?queue&wait", CREATE).await;
@@ -90,7 +90,7 @@ fn a_node_that_leads_again_waits_before_it_reaps() {
         get(node, "/status?key=store.nodes").await.as_array().expect("it is a list").len()
     }
     let flags = &["-raft-reap-read-only-node-timeout=10s"];
-    small_cluster::run(1, &["n1", "n2", NON_VOTER], flags, async |[mut n1, mut n2, mut r1], _| {
+    script::cluster(1, &["n1", "n2", NON_VOTER], flags, async |[mut n1, mut n2, mut r1], _| {
         for node in [&mut n1, &mut n2, &mut r1] {
             retry_get(node, "/readyz?sync").await;
         }

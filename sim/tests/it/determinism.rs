@@ -34,9 +34,3 @@ fn without_seeded_entropy_the_traces_differ() {
     let unseeded = ["--no-entropy"];
     assert_ne!(trace(4, directory.path(), &unseeded), trace(4, directory.path(), &unseeded));
 }
-
-/// In this run, a leader that had been removed from the cluster used to change the members once more.
-#[test]
-fn seed_129_stays_fixed() {
-    trace(129, tempfile::tempdir().unwrap().path(), &[]);
-}

@@ -5,12 +5,12 @@ use std::time::Duration;
 use serde_json::json;
 use tokio::time::Instant;
 
-use crate::small_cluster::{self, CALL_TIMEOUT, retry_get};
+use crate::script::{self, CALL_TIMEOUT, retry_get};
 
 /// Some clients check only the status, and would take `store not open` for a success.
 #[test]
 fn no_statement_fails_with_status_200_while_a_node_starts() {
-    small_cluster::run(1, &["n1"], &[], async |[mut node], [disk]| {
+    script::cluster(1, &["n1"], &[], async |[mut node], [disk]| {
         disk.set_slowness(Duration::from_millis(500));
         loop {
             let began = Instant::now();
@@ -31,7 +31,7 @@ fn no_statement_fails_with_status_200_while_a_node_starts() {
 /// is too old.
 #[test]
 fn a_new_cluster_has_transactions_as_soon_as_it_is_ready() {
-    small_cluster::run(1, &["n1"], &[], async |[mut node], [disk]| {
+    script::cluster(1, &["n1"], &[], async |[mut node], [disk]| {
         disk.set_slowness(Duration::from_millis(500));
         retry_get(&mut node, "/readyz").await;
         let begin = json!({"baton": null, "requests": [{"type": "execute", "stmt": {"sql": "BEGIN"}}]}).to_string();

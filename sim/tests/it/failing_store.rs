@@ -10,23 +10,22 @@ use sim::cluster::object_store::BUCKET;
 use sim::world::clock;
 use tokio::time::sleep;
 
-use crate::shared_store::play;
-use crate::shared_store::scene::{Cluster, NAME, Scene, get};
+use crate::script::{self, NAME, Node, Scene, page};
 
 #[test]
 fn the_log_is_kept_for_the_rest_of_a_backlog() {
-    play("0..1", fail_within_a_backlog);
+    script::with_store("0..1", fail_within_a_backlog);
 }
 
 #[test]
 fn a_late_segment_is_not_taken_for_a_longer_one() {
-    play("0..2", delay_a_pack);
+    script::with_store("0..2", delay_a_pack);
 }
 
 /// No HEAD of the probe object succeeds until the node has decided whether it may read, however often it tries.
 #[test]
 fn backups_are_checked_although_the_first_reads_fail() {
-    play("0..2", async |scene| {
+    script::with_store("0..2", async |scene| {
         let probe = format!("{NAME}.probe");
         scene.decide(move |what, key| {
             Some(if what == "HeadObject" && key == probe { Outcome::Refused(503) } else { Outcome::Done })
@@ -34,12 +33,12 @@ fn backups_are_checked_although_the_first_reads_fail() {
         let mut cluster = scene.start_first(&json!({})).await;
         cluster.write().await;
         let decided = cluster.wait_for("the test of the store", async |client| {
-            get(client, "/status?key=auto_backups").await?["may_read"].as_bool()
+            page(client, "/status?key=auto_backups").await?["may_read"].as_bool()
         });
         assert!(decided.await, "the account counts as write-only");
         scene.decide(|_, _| None);
         let checked = cluster.wait_for("a backup that was read back", async |client| {
-            let backups = get(client, "/status?key=auto_backups").await?;
+            let backups = page(client, "/status?key=auto_backups").await?;
             assert_ne!(backups["may_read"], false, "the account counts as write-only");
             (backups["last_verified_age"].as_str()? != "never").then_some(())
         });
@@ -50,7 +49,7 @@ fn backups_are_checked_although_the_first_reads_fail() {
 /// Another node ends its own probe before the second request of this one, or before the third.
 #[test]
 fn conditions_are_used_although_another_node_removes_the_test_object() {
-    play("0..2", async |scene| {
+    script::with_store("0..2", async |scene| {
         remove_before(&scene, format!("{NAME}.probe"), ["PutObject", "HeadObject"][scene.seed as usize % 2]);
         let mut cluster = scene.start_first(&json!({})).await;
         cluster.write().await;
@@ -62,7 +61,7 @@ fn conditions_are_used_although_another_node_removes_the_test_object() {
 /// An operator removes the backup while the next one is on its way.
 #[test]
 fn an_account_may_still_read_after_its_backup_was_removed() {
-    play("0..2", async |scene| {
+    script::with_store("0..2", async |scene| {
         scene.decide(|_, _| Some(Outcome::Done));
         let mut cluster = scene.start_first(&json!({})).await;
         cluster.write().await;
@@ -87,14 +86,14 @@ fn remove_before(scene: &Scene, name: String, operation: &'static str) {
     });
 }
 
-async fn assert_usual_abilities(cluster: &mut Cluster) {
-    let backups = cluster.wait_for("the status", async |client| get(client, "/status?key=auto_backups").await).await;
+async fn assert_usual_abilities(cluster: &mut Node) {
+    let backups = cluster.wait_for("the status", async |client| page(client, "/status?key=auto_backups").await).await;
     assert!(backups["conditional_writes"] == true && backups["may_read"] == true, "{backups}");
 }
 
 #[test]
 fn a_damaged_backup_is_replaced_although_uploads_fail() {
-    play("0..2", async |scene| {
+    script::with_store("0..2", async |scene| {
         let mut cluster = scene.start_first(&json!({"interval": "1s", "verify": "5s"})).await;
         cluster.write().await;
         cluster.wait_for_backup().await;
@@ -112,13 +111,13 @@ fn a_damaged_backup_is_replaced_although_uploads_fail() {
 
 #[test]
 fn a_restore_waits_for_the_newest_segment() {
-    play("0..4", async |scene| {
+    script::with_store("0..4", async |scene| {
         let mut cluster = scene.start_first(&json!({"history": {"every": "1s"}})).await;
         for _ in 0..3 {
             cluster.write().await;
             cluster.wait_for_archive().await;
         }
-        scene.lose(&cluster).await;
+        cluster.lose().await;
         // Without a full backup, a cluster starts from the end of the log archive.
         scene.clean_up(&[NAME]);
         // The simulation adds base backups at random. Without them, only the log segments have the last writes.
@@ -214,7 +213,7 @@ fn segments(objects: &Objects) -> Vec<String> {
     objects.names().into_iter().map(|(_, key)| key).filter(|key| key.contains("/log/")).collect()
 }
 
-async fn post(cluster: &mut Cluster, path: &str, body: &Bytes) {
+async fn post(cluster: &mut Node, path: &str, body: &Bytes) {
     let answered =
         cluster.wait_for(path, async |client| client.post(path, body.clone(), Duration::from_secs(30)).await.ok());
     let answer = answered.await;

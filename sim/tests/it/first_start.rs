@@ -14,7 +14,7 @@ use sim::world::disk::{Counted, Error, Failure, PowerFailure};
 use tokio::time::sleep;
 
 use crate::node_state::{DATA, Host};
-use crate::restartable_cluster::run;
+use crate::script::{self};
 
 /// Does what a first start does before Raft runs, in the same order.
 fn start(host: &Host) -> Result<(), String> {
@@ -55,7 +55,7 @@ fn every_interruption_of_a_first_start_starts_again() {
 /// The first leader needs an entry of its own to make `-fk` count.
 #[test]
 fn a_new_cluster_is_ready_only_with_its_settings() {
-    run(["n1"], |[mut node]| async move {
+    script::machines(["n1"], |[mut node]| async move {
         node.flags = &["-fk"];
         node.disk.set_slowness(Duration::from_millis(100));
         node.start().await;

@@ -5,13 +5,13 @@ use std::time::Duration;
 use sim::clients::http::Client;
 use tokio::time::{Instant, sleep};
 
-use crate::small_cluster::{self, CREATE, INSERT, Pair, VOTER, execute, hand_over, retry_get};
+use crate::script::{self, CREATE, INSERT, Pair, VOTER, execute, hand_over, retry_get};
 
 /// The leader needs the follower's disk for each write. While that is slow, writes take longer than the 30 seconds that a
 /// client's `timeout` has by default. Without a `timeout`, the client still gets the answer that the leader would give it.
 #[test]
 fn a_follower_waits_as_long_as_its_leader_works() {
-    small_cluster::play(VOTER, async |Pair { mut leader, mut follower, disk }| {
+    script::pair(VOTER, async |Pair { mut leader, mut follower, disk }| {
         execute(&mut leader, CREATE).await;
         retry_get(&mut follower, "/readyz").await;
         hand_over(&mut leader, "n1").await;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use sim::clients::http::Client;
 
-use crate::small_cluster::{
+use crate::script::{
     self, CREATE, INSERT, LATENCY, NON_VOTER, Pair, begin_with_table, execute, insert_large_row, retry_get,
     rows_at_once,
 };
@@ -17,7 +17,7 @@ const SLOW: Duration = Duration::from_secs(2);
 /// message, as rqlite does, it would serve rows that are [`SLOW`] older than the client allows.
 #[test]
 fn a_slow_disk_does_not_make_old_rows_fresh() {
-    small_cluster::play(NON_VOTER, async |Pair { mut leader, mut follower, disk }| {
+    script::pair(NON_VOTER, async |Pair { mut leader, mut follower, disk }| {
         execute(&mut leader, CREATE).await;
         retry_get(&mut follower, "/db/query?level=none&q=SELECT%20*%20FROM%20t").await;
         disk.set_slowness(SLOW);
@@ -37,7 +37,7 @@ fn a_slow_disk_does_not_make_old_rows_fresh() {
 #[test]
 fn a_follower_that_lacks_committed_entries_refuses_strict_reads() {
     const STRICT: &str = "level=none&freshness=300ms&freshness_strict";
-    small_cluster::run(1, &["n1", NON_VOTER], &[], async |mut nodes, mut disks| {
+    script::cluster(1, &["n1", NON_VOTER], &[], async |mut nodes, mut disks| {
         begin_with_table(&mut nodes, &mut disks).await;
         let [mut leader, mut follower] = nodes;
         // The first comparison of the databases is over by then.
@@ -61,7 +61,7 @@ fn a_follower_that_lacks_committed_entries_refuses_strict_reads() {
 /// Two followers are cut off from the majority, and ask each other for votes again and again.
 #[test]
 fn followers_without_a_leader_do_not_keep_each_other_fresh() {
-    small_cluster::run(1, &["n1", "n2", "n3", "n4", "n5"], &[], async |mut nodes, mut disks| {
+    script::cluster(1, &["n1", "n2", "n3", "n4", "n5"], &[], async |mut nodes, mut disks| {
         let names = begin_with_table(&mut nodes, &mut disks).await;
         let (majority, minority) = names.split_at(3);
         for name in minority {

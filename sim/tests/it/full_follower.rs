@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use crate::small_cluster::{self, CALL_TIMEOUT, CREATE, INSERT, Pair, VOTER, execute, hand_over, rows};
+use crate::script::{self, CALL_TIMEOUT, CREATE, INSERT, Pair, VOTER, execute, hand_over, rows};
 
 /// The follower has a little more than its reserve of 32 MiB at first, and then less.
 #[test]
 fn a_statement_may_take_only_what_each_voter_has_room_for() {
-    small_cluster::play(VOTER, async |Pair { mut leader, disk, .. }| {
+    script::pair(VOTER, async |Pair { mut leader, disk, .. }| {
         execute(&mut leader, CREATE).await;
         hand_over(&mut leader, "n1").await;
         for free in [40 << 20, 20 << 20] {

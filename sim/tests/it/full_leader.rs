@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use sim::world::disk::{Counted, Error, Failure};
 
-use crate::small_cluster::{
+use crate::script::{
     self, CALL_TIMEOUT, CREATE, INSERT, NODES, begin_with_table, execute, rows_at_once, wait_for_successor,
 };
 
 #[test]
 fn a_leader_with_a_full_disk_shows_nothing_old() {
-    small_cluster::run(1, &NODES, &[], async |mut nodes, mut disks| {
+    script::cluster(1, &NODES, &[], async |mut nodes, mut disks| {
         let [leader, ..] = begin_with_table(&mut nodes, &mut disks).await;
         let ([mut old, mut other, _], [disk, ..]) = (nodes, disks);
         // The disk gets full after the leader has accepted a write, and before the write is in its log.
@@ -33,7 +33,7 @@ fn a_leader_with_a_full_disk_shows_nothing_old() {
 /// The entry is in the log, and the disk fills up while it is applied. A 507 would say that it never will be.
 #[test]
 fn a_write_that_a_full_disk_interrupts_is_not_called_refused() {
-    small_cluster::run(1, &["n1"], &[], async |[mut node], [disk]| {
+    script::cluster(1, &["n1"], &[], async |[mut node], [disk]| {
         execute(&mut node, CREATE).await;
         disk.set_capacity(Some(disk.used() + 100_000));
         let insert = r#"["INSERT INTO t VALUES(zeroblob(500000))"]"#;

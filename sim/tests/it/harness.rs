@@ -1,16 +1,11 @@
-//! What tests of all kinds share: child processes, the main loop of a simulation, and database files.
+//! What tests of all kinds share: child processes, and database files.
 
 use std::path::Path;
 use std::process::Command;
 
 use rqlite::world::Disk;
-use rqlite::world::runtime::scope;
-use sim::clients::http::{Client, HTTP_PORT};
-use sim::cluster::shared::Shared;
 use sim::database::scratch::Scratch;
-use sim::world::clock;
 use sim::world::disk::SimDisk;
-use sim::world::trace::Trace;
 
 /// The environment variable that tells a child process its seed.
 const SEED: &str = "SIM_TEST_SEED";
@@ -46,34 +41,6 @@ pub fn for_each_seed(default: &str, run: impl FnOnce(u64)) {
     let (first, end) = seeds.split_once("..").expect("SEEDS is a range such as 0..300");
     for seed in first.parse().unwrap()..end.parse().unwrap() {
         in_child_process(seed, || unreachable!("this is the parent process"));
-    }
-}
-
-/// Prepares this process for a simulation.
-pub fn enter(seed: u64, trace: Trace) -> Shared {
-    sim::world::libc::enter(seed);
-    rqlite::db::setup::initialize(Path::new("/nowhere"));
-    Shared::new(trace, 1)
-}
-
-/// Returns a client that calls only the node on the machine `name`.
-pub fn client_of(name: &str, shared: &Shared) -> Client {
-    Client::new("client", &[format!("{name}:{HTTP_PORT}")], &shared.network, shared.trace.clone())
-}
-
-/// Runs the simulation until `test` is done. `after_step` can start and crash machines.
-pub fn drive(
-    sim: &mut turmoil::Sim<'static>,
-    test: impl Future<Output = ()> + 'static,
-    mut after_step: impl FnMut(&mut turmoil::Sim<'static>),
-) {
-    sim.client("client", async move {
-        scope(1, test).await;
-        Ok(())
-    });
-    while !sim.step().unwrap() {
-        clock::publish(sim.elapsed());
-        after_step(sim);
     }
 }
 

@@ -19,7 +19,7 @@ use sim::world::disk::{Counted, Error, Failure, PowerFailure};
 use crate::checkpoint::workload::{self, load_begin, load_chunk, load_commit, push, push_writes};
 use crate::harness::database_file;
 use crate::node_state::{Host, Interruption, Model, Node, PinnedRead, Script, Trial, at_every_operation, rest};
-use crate::small_cluster::{self, CALL_TIMEOUT, CREATE, NON_VOTER, execute, get};
+use crate::script::{self, CALL_TIMEOUT, CREATE, NON_VOTER, execute, get};
 
 /// A snapshot as the leader sends it.
 struct Snapshot {
@@ -184,7 +184,7 @@ fn a_failed_read_is_a_fault_or_no_harm() {
 fn a_large_snapshot_is_sent_again_after_a_failed_sync() {
     const FLAGS: &[&str] = &["-raft-snap=10000", "-raft-snap-wal-size=0", "-attest-int=0s"];
     const INSERT: &str = r#"["INSERT INTO t VALUES(zeroblob(18000000)), (zeroblob(18000000))"]"#;
-    small_cluster::run(1, &["n1", NON_VOTER], FLAGS, async |[mut leader, mut follower], [_, disk]| {
+    script::cluster(1, &["n1", NON_VOTER], FLAGS, async |[mut leader, mut follower], [_, disk]| {
         // The log is purged before the follower can join.
         turmoil::partition("n1", NON_VOTER);
         for write in [CREATE, INSERT, CREATE, CREATE] {

@@ -3,9 +3,7 @@
 
 use std::time::Duration;
 
-use crate::small_cluster::{
-    self, CALL_TIMEOUT, Pair, VOTER, execute, hand_over, leader_id, retry_get, retry_post, rows,
-};
+use crate::script::{self, CALL_TIMEOUT, Pair, VOTER, execute, hand_over, leader_id, retry_get, retry_post, rows};
 
 const SHORT_TIMEOUT: Duration = Duration::from_secs(5);
 const TEXT: &str = "CREATE TABLE IF NOT EXISTS t(id);";
@@ -15,7 +13,7 @@ const TEXT: &str = "CREATE TABLE IF NOT EXISTS t(id);";
 /// possible until the leader changes.
 #[test]
 fn a_load_that_begins_late_is_ended() {
-    small_cluster::play(VOTER, async |Pair { mut leader, mut follower, disk }| {
+    script::pair(VOTER, async |Pair { mut leader, mut follower, disk }| {
         retry_post(&mut leader, "/db/load", TEXT).await;
         retry_get(&mut follower, "/readyz").await;
         // Either node may have become the leader.
@@ -49,7 +47,7 @@ fn a_load_that_begins_late_is_ended() {
 /// again, so the text must not have run.
 #[test]
 fn a_load_that_may_still_happen_is_not_called_refused() {
-    small_cluster::play(VOTER, async |Pair { mut leader, .. }| {
+    script::pair(VOTER, async |Pair { mut leader, .. }| {
         let mut was_unknown = false;
         for delay in (0..).step_by(15).map(Duration::from_millis) {
             hand_over(&mut leader, "n1").await;
@@ -78,7 +76,7 @@ fn a_load_that_may_still_happen_is_not_called_refused() {
 /// The client has sent the whole load, and is gone while its data go through the log.
 #[test]
 fn a_load_whose_client_is_gone_runs_to_its_end() {
-    small_cluster::play(VOTER, async |Pair { mut leader, disk, .. }| {
+    script::pair(VOTER, async |Pair { mut leader, disk, .. }| {
         execute(&mut leader, r#"["CREATE TABLE IF NOT EXISTS other(id)"]"#).await;
         hand_over(&mut leader, "n1").await;
         let comments = format!("-- {}\n", "x".repeat(1000)).repeat(3_000);

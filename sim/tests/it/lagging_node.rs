@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use hyper::Method;
 use tokio::time::sleep;
 
-use crate::small_cluster::{
+use crate::script::{
     self, CALL_TIMEOUT, CREATE, INSERT, NODES, NON_VOTER, Pair, begin_with_table, execute, insert_large_row,
     leader_position, retry_get, retry_post, rows_at_once,
 };
@@ -12,7 +13,7 @@ use crate::small_cluster::{
 /// The entry is lost on its way, and the leader takes a while to notice that.
 #[test]
 fn a_node_that_has_missed_an_entry_is_not_in_sync() {
-    small_cluster::play(NON_VOTER, async |Pair { mut leader, mut follower, .. }| {
+    script::pair(NON_VOTER, async |Pair { mut leader, mut follower, .. }| {
         execute(&mut leader, CREATE).await;
         retry_get(&mut follower, "/readyz?sync").await;
         turmoil::partition("n1", NON_VOTER);
@@ -28,7 +29,7 @@ fn a_node_that_has_missed_an_entry_is_not_in_sync() {
 fn a_leader_that_has_handed_over_shows_nothing_old() {
     const FLAGS: &[&str] =
         &["-raft-heartbeat-timeout=4s", "-raft-election-timeout=4s", "-raft-leader-lease-timeout=4s"];
-    small_cluster::run(1, &NODES, FLAGS, async |mut nodes, disks| {
+    script::cluster(1, &NODES, FLAGS, async |mut nodes, disks| {
         execute(&mut nodes[0], CREATE).await;
         for node in &mut nodes {
             retry_get(node, "/readyz?sync").await;
@@ -58,7 +59,7 @@ fn a_leader_that_has_handed_over_shows_nothing_old() {
 /// the write only after the third node has caught up, but that node answers heartbeats at once.
 #[test]
 fn the_backup_of_a_new_leader_has_all_acknowledged_writes() {
-    small_cluster::run(1, &NODES, &[], async |mut nodes, mut disks| {
+    script::cluster(1, &NODES, &[], async |mut nodes, mut disks| {
         let [leader, successor, third] = begin_with_table(&mut nodes, &mut disks).await;
         let [mut old, mut new, _] = nodes;
         turmoil::partition(leader, third);
@@ -82,5 +83,23 @@ fn the_backup_of_a_new_leader_has_all_acknowledged_writes() {
             }
         };
         assert!(String::from_utf8_lossy(&backup).contains("CREATE TABLE last"), "the backup lacks the last write");
+    });
+}
+
+/// The new node's disk is slow, so it is behind, and doesn't have its vote yet.
+#[test]
+fn a_node_that_waits_for_its_vote_is_no_read_replica() {
+    script::machines(["n1", "n2"], async |[mut leader, mut joiner]| {
+        leader.start().await;
+        leader.insert(1).await;
+        joiner.disk.slow_down("raft-log", Duration::from_secs(2));
+        joiner.join(&leader).await;
+        while joiner.call(Method::GET, "/db/query?level=none&q=SELECT+v+FROM+t", "").await.is_err() {
+            leader.insert(1).await;
+        }
+        leader.insert(2).await;
+        assert_eq!(joiner.status("store.raft.voter").await, false);
+        let answer = joiner.call(Method::GET, "/db/query?level=auto&q=SELECT+count(*)+FROM+t", "").await.unwrap();
+        assert_eq!(answer["results"][0]["values"][0][0], 2);
     });
 }

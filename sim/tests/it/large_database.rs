@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use crate::small_cluster::{self, CREATE, INSERT, VOTER, execute, leader_id};
+use crate::script::{self, CREATE, INSERT, VOTER, execute, leader_id};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -13,7 +13,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 fn a_write_outlasts_a_moment_without_a_quorum() {
     const FLAGS: &[&str] =
         &["-raft-heartbeat-timeout=4s", "-raft-election-timeout=4s", "-raft-leader-lease-timeout=500ms"];
-    small_cluster::run(1, &["n1", VOTER], FLAGS, async |[mut leader, mut follower], _| {
+    script::cluster(1, &["n1", VOTER], FLAGS, async |[mut leader, mut follower], _| {
         execute(&mut leader, CREATE).await;
         if leader_id(&mut leader).await == VOTER {
             std::mem::swap(&mut leader, &mut follower);
@@ -32,7 +32,7 @@ fn a_write_outlasts_a_moment_without_a_quorum() {
 /// The checkpoint ends by itself, so the time for which a backup waits for other clients doesn't count.
 #[test]
 fn a_backup_waits_for_a_long_checkpoint() {
-    small_cluster::run(1, &["n1"], &[], async |[mut node], [disk]| {
+    script::cluster(1, &["n1"], &[], async |[mut node], [disk]| {
         execute(&mut node, CREATE).await;
         disk.slow_down("checkpoint", Duration::from_secs(4));
         // The checkpoint first syncs the WAL, and then copies it.

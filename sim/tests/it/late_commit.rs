@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use sim::clients::http::Client;
 use tokio::time::sleep;
 
-use crate::small_cluster::{self, CALL_TIMEOUT, CREATE, Pair, VOTER, execute, hand_over, retry_get, retry_post, rows};
+use crate::script::{self, CALL_TIMEOUT, CREATE, Pair, VOTER, execute, hand_over, retry_get, retry_post, rows};
 
 /// Sends a request of a stream. Returns the next baton, and the code of the error if there is one.
 async fn send(node: &mut Client, baton: &Value, sql: &str) -> (Value, Option<String>) {
@@ -45,7 +45,7 @@ async fn insert(leader: &mut Client, follower: &mut Client) -> Value {
 /// The first request is held up in the network until its node leads once more.
 #[test]
 fn what_another_leader_has_refused_is_never_committed() {
-    small_cluster::play(VOTER, async |Pair { mut leader, mut follower, .. }| {
+    script::pair(VOTER, async |Pair { mut leader, mut follower, .. }| {
         let baton = insert(&mut leader, &mut follower).await;
         hand_over(&mut follower, VOTER).await;
         assert_eq!(send(&mut follower, &baton, "COMMIT").await.1.as_deref(), Some("SQLITE_BUSY"));
@@ -58,7 +58,7 @@ fn what_another_leader_has_refused_is_never_committed() {
 /// The answer is lost, and the client asks the next leader, which knows the transaction only from its log.
 #[test]
 fn a_commit_of_an_earlier_leader_is_not_denied() {
-    small_cluster::play(VOTER, async |Pair { mut leader, mut follower, .. }| {
+    script::pair(VOTER, async |Pair { mut leader, mut follower, .. }| {
         let baton = insert(&mut leader, &mut follower).await;
         assert_eq!(send(&mut leader, &baton, "COMMIT").await.1, None);
         hand_over(&mut follower, VOTER).await;
@@ -70,7 +70,7 @@ fn a_commit_of_an_earlier_leader_is_not_denied() {
 /// The client ignores the first error, as if it had sent all statements together.
 #[test]
 fn nothing_of_a_lost_transaction_runs_by_itself() {
-    small_cluster::play(VOTER, async |Pair { mut leader, mut follower, .. }| {
+    script::pair(VOTER, async |Pair { mut leader, mut follower, .. }| {
         let mut baton = insert(&mut leader, &mut follower).await;
         hand_over(&mut follower, VOTER).await;
         for sql in ["INSERT INTO t VALUES(2)", "INSERT INTO t VALUES(3)", "COMMIT"] {
@@ -85,7 +85,7 @@ fn nothing_of_a_lost_transaction_runs_by_itself() {
 /// The leader has a quorum again before its entry is committed.
 #[test]
 fn an_entry_that_is_still_on_its_way_counts() {
-    small_cluster::play(VOTER, async |Pair { mut leader, mut follower, disk }| {
+    script::pair(VOTER, async |Pair { mut leader, mut follower, disk }| {
         let baton = insert(&mut leader, &mut follower).await;
         disk.set_slowness(Duration::from_secs(8));
         let cut_off = async {
@@ -104,7 +104,7 @@ fn an_entry_that_is_still_on_its_way_counts() {
 /// The old leader hears of the election, but is cut off before it has applied its entry.
 #[test]
 fn an_entry_that_is_in_the_log_during_an_election_counts() {
-    small_cluster::run(1, &["n1", VOTER], &[], async |[mut leader, mut follower], [disk, _]| {
+    script::cluster(1, &["n1", VOTER], &[], async |[mut leader, mut follower], [disk, _]| {
         let baton = insert(&mut leader, &mut follower).await;
         disk.hold_up("writer", Duration::from_secs(8));
         let election = async {
@@ -123,7 +123,7 @@ fn an_entry_that_is_in_the_log_during_an_election_counts() {
 /// The COMMIT is a stored text, which the next leader doesn't have when the request arrives.
 #[test]
 fn a_commit_by_a_stored_text_is_not_denied() {
-    small_cluster::play(VOTER, async |Pair { mut leader, mut follower, .. }| {
+    script::pair(VOTER, async |Pair { mut leader, mut follower, .. }| {
         let store = json!({"type": "store_sql", "sql_id": 1, "sql": "COMMIT"});
         let execute = json!({"type": "execute", "stmt": {"sql_id": 1}});
         let sequence = json!({"type": "sequence", "sql_id": 1});
@@ -150,7 +150,7 @@ fn a_commit_by_a_stored_text_is_not_denied() {
 /// The second request has other bytes, and comes through another node while the first one still checks its transaction.
 #[test]
 fn another_request_waits_for_the_first_one() {
-    small_cluster::run(1, &["n1", VOTER], &[], async |[mut leader, mut follower], [disk, _]| {
+    script::cluster(1, &["n1", VOTER], &[], async |[mut leader, mut follower], [disk, _]| {
         let baton = insert(&mut leader, &mut follower).await;
         disk.hold_up("reader", Duration::from_secs(1));
         let again = async {
@@ -166,7 +166,7 @@ fn another_request_waits_for_the_first_one() {
 /// The answer is lost, and the client asks again only when the entry has left the log.
 #[test]
 fn a_commit_that_is_not_in_the_log_any_more_is_not_denied() {
-    small_cluster::play(VOTER, async |Pair { mut leader, mut follower, .. }| {
+    script::pair(VOTER, async |Pair { mut leader, mut follower, .. }| {
         let baton = insert(&mut leader, &mut follower).await;
         assert_eq!(send(&mut leader, &baton, "COMMIT").await.1, None);
         hand_over(&mut follower, VOTER).await;
@@ -184,8 +184,8 @@ fn a_commit_that_is_not_in_the_log_any_more_is_not_denied() {
 #[test]
 fn a_write_in_a_snapshot_is_not_repeated() {
     const FLAGS: &[&str] = &["-raft-snap-int=1h", "-raft-snap=100000", "-raft-snap-wal-size=100000000"];
-    small_cluster::run(1, &small_cluster::NODES, FLAGS, async |mut nodes, mut disks| {
-        let [first, second, away] = small_cluster::begin_with_table(&mut nodes, &mut disks).await;
+    script::cluster(1, &script::NODES, FLAGS, async |mut nodes, mut disks| {
+        let [first, second, away] = script::begin_with_table(&mut nodes, &mut disks).await;
         let [leader, _, successor] = &mut nodes;
         let (baton, _) = send(leader, &Value::Null, "SELECT last_insert_rowid()").await;
         [first, second].into_iter().for_each(|node| turmoil::partition(node, away));
@@ -201,7 +201,7 @@ fn a_write_in_a_snapshot_is_not_repeated() {
         [first, second].into_iter().for_each(|node| turmoil::repair(node, away));
         retry_get(successor, "/db/query?level=strong&q=SELECT%201").await;
         hand_over(successor, away).await;
-        assert_eq!(small_cluster::get(successor, "/debug/vars?key=store").await["store"]["num_restores"], 1);
+        assert_eq!(script::get(successor, "/debug/vars?key=store").await["store"]["num_restores"], 1);
         assert_eq!(send(successor, &baton, "INSERT INTO t VALUES(1)").await.1.as_deref(), Some("OUTCOME_UNKNOWN"));
         assert_eq!(rows(successor).await, 1);
     });
@@ -210,7 +210,7 @@ fn a_write_in_a_snapshot_is_not_repeated() {
 /// The entry is in the log, and the disk fills up while it is applied. The node will apply it when there is space again.
 #[test]
 fn a_commit_that_waits_for_disk_space_is_not_denied() {
-    small_cluster::run(1, &["n1"], &[], async |[mut node], [disk]| {
+    script::cluster(1, &["n1"], &[], async |[mut node], [disk]| {
         execute(&mut node, CREATE).await;
         let (baton, _) = send(&mut node, &Value::Null, "BEGIN").await;
         let (baton, error) = send(&mut node, &baton, "INSERT INTO t VALUES(zeroblob(500000))").await;
@@ -226,7 +226,7 @@ fn a_commit_that_waits_for_disk_space_is_not_denied() {
 /// The next leader has the entry, but applies it only after a read has stopped waiting.
 #[test]
 fn a_write_that_the_next_leader_has_not_applied_is_not_denied() {
-    small_cluster::run(1, &["n1", VOTER], &[], async |[mut leader, mut follower], [_, disk]| {
+    script::cluster(1, &["n1", VOTER], &[], async |[mut leader, mut follower], [_, disk]| {
         let baton = insert(&mut leader, &mut follower).await;
         let (baton, _) = send(&mut leader, &baton, "ROLLBACK").await;
         retry_get(&mut follower, "/readyz?sync").await;
@@ -245,8 +245,8 @@ fn a_write_that_the_next_leader_has_not_applied_is_not_denied() {
 /// The client sends its request once, as a program for SQLite would.
 #[test]
 fn a_request_waits_for_the_end_of_an_election() {
-    small_cluster::run(1, &small_cluster::NODES, &[], async |mut nodes, mut disks| {
-        let [leader, follower, other] = small_cluster::begin_with_table(&mut nodes, &mut disks).await;
+    script::cluster(1, &script::NODES, &[], async |mut nodes, mut disks| {
+        let [leader, follower, other] = script::begin_with_table(&mut nodes, &mut disks).await;
         for node in [follower, other] {
             turmoil::partition(leader, node);
         }

@@ -12,15 +12,14 @@ use serde_json::{Value, json};
 use sim::cluster::object_store::BUCKET;
 use tokio::time::sleep;
 
-use crate::shared_store::scene::{BACKUP, Cluster, NAME, Scene};
-use crate::shared_store::{SEEDS, play};
+use crate::script::{self, BACKUP, NAME, Node, SEEDS, Scene};
 
 #[test]
 fn a_late_download_replaces_no_writes() {
-    play("0..1", download_slowly);
+    script::with_store("0..1", download_slowly);
 }
 
-async fn call(node: &mut Cluster, method: Method, path: &str, body: Value) -> Value {
+async fn call(node: &mut Node, method: Method, path: &str, body: Value) -> Value {
     let body = if body.is_null() { Bytes::new() } else { body.to_string().into() };
     node.wait_for(path, async |client| {
         let answer = client.call(method.clone(), path, body.clone(), Duration::from_secs(20)).await;
@@ -31,7 +30,7 @@ async fn call(node: &mut Cluster, method: Method, path: &str, body: Value) -> Va
 }
 
 /// Makes `node` the leader.
-async fn lead(node: &mut Cluster) {
+async fn lead(node: &mut Node) {
     while !node.leads() {
         let to = json!({"id": node.name()});
         call(node, Method::POST, "/leader?wait", to).await;
@@ -40,7 +39,7 @@ async fn lead(node: &mut Cluster) {
 
 #[test]
 fn a_base_backup_outlives_its_leader() {
-    play(SEEDS, async |scene| {
+    script::with_store(SEEDS, async |scene| {
         let settings = scene.settings(true, NAME, &json!({"history": {"every": "1s"}}));
         let mut nodes = scene.start_three(&settings, BACKUP).await;
         for node in &mut nodes {
@@ -56,7 +55,7 @@ fn a_base_backup_outlives_its_leader() {
         assert!(change_leader(&scene, &mut nodes).await, "the log archive has no base backup");
 
         // A base backup that has begun late must not end while the next one is watched.
-        nodes.iter().for_each(Cluster::speed_up);
+        nodes.iter().for_each(Node::speed_up);
         sleep(Duration::from_secs(10)).await;
         nodes.iter().for_each(|node| node.slow_down("backup", Duration::from_secs(3)));
 
@@ -68,12 +67,12 @@ fn a_base_backup_outlives_its_leader() {
 
 /// Transfers leadership while a base backup is being uploaded. Returns whether a base backup follows, which must be
 /// that one.
-async fn change_leader(scene: &Scene, nodes: &mut [Cluster; 3]) -> bool {
+async fn change_leader(scene: &Scene, nodes: &mut [Node; 3]) -> bool {
     let before = scene.bases();
     sleep(Duration::from_secs(15)).await;
     assert_eq!(scene.bases(), before, "the base backup is still on its way");
 
-    let old = nodes.iter().position(Cluster::leads).expect("there is a leader");
+    let old = nodes.iter().position(Node::leads).expect("there is a leader");
     let rows = std::mem::take(&mut nodes[old].rows);
     let new = &mut nodes[(old + 1) % 3];
     new.rows = rows;
@@ -98,13 +97,13 @@ async fn change_leader(scene: &Scene, nodes: &mut [Cluster; 3]) -> bool {
 
 #[test]
 fn a_node_that_leads_again_replaces_a_removed_backup() {
-    play("0..1", async |scene| {
+    script::with_store("0..1", async |scene| {
         let settings = scene.settings(true, NAME, &json!({"interval": "1s"}));
         let mut nodes = scene.start_three(&settings, BACKUP).await;
         for node in &mut nodes {
             call(node, Method::GET, "/readyz?sync", Value::Null).await;
         }
-        let first = nodes.iter().position(Cluster::leads).expect("there is a leader");
+        let first = nodes.iter().position(Node::leads).expect("there is a leader");
         nodes[first].write().await;
         nodes[first].wait_for_backup().await;
         for next in [(first + 1) % 3, first] {
@@ -126,7 +125,7 @@ async fn download_slowly(scene: Scene) {
     let mut lost = scene.start("lost", settings.clone(), BACKUP, 0).await;
     lost.write().await;
     lost.wait_for_backup().await;
-    scene.lose(&lost).await;
+    lost.lose().await;
 
     let mut nodes = scene.start_three(&settings, &["-auto-restore=/backup.json"]).await;
     for node in &nodes {
@@ -134,7 +133,7 @@ async fn download_slowly(scene: Scene) {
     }
     nodes[0].wait_for_leader(0).await;
     sleep(Duration::from_secs(2)).await;
-    let first = nodes.iter().position(Cluster::leads).expect("there is a leader");
+    let first = nodes.iter().position(Node::leads).expect("there is a leader");
     nodes.rotate_left(first);
     let [slow, fast, _] = &mut nodes;
     fast.speed_up();
@@ -144,7 +143,7 @@ async fn download_slowly(scene: Scene) {
     fast.write().await;
 
     lead(slow).await;
-    let downloads = async |node: &mut Cluster| {
+    let downloads = async |node: &mut Node| {
         let counters = call(node, Method::GET, "/debug/vars", Value::Null).await;
         counters["downloader"]["num_downloads_ok"].as_u64()
     };

@@ -7,16 +7,16 @@ use serde_json::json;
 use sim::random::Random;
 use tokio::time::sleep;
 
-use crate::shared_store::scene::Cluster;
-use crate::shared_store::{SEEDS, play};
-use crate::small_cluster::{self, INSERT, LATENCY, NODES, begin_with_table, execute, rows_at_once, wait_for_successor};
+use crate::script::{
+    self, INSERT, LATENCY, NODES, Node, SEEDS, begin_with_table, execute, rows_at_once, wait_for_successor,
+};
 
 /// Long enough for an election and a write.
 const FLAGS: &[&str] = &["-raft-heartbeat-timeout=2s", "-raft-election-timeout=2s", "-raft-leader-lease-timeout=2s"];
 
 #[test]
 fn a_leader_that_is_cut_off_shows_nothing_old() {
-    play(SEEDS, async |scene| {
+    script::with_store(SEEDS, async |scene| {
         let mut nodes = scene.start_three(&json!({}), FLAGS).await;
         let (mut random, mut rows) = (Random::new(scene.seed).fork("pauses"), Vec::new());
         for _ in 0..4 {
@@ -25,16 +25,16 @@ fn a_leader_that_is_cut_off_shows_nothing_old() {
             for node in &mut nodes {
                 node.wait_for_rows(&rows).await;
             }
-            let leader = nodes.iter().position(Cluster::leads).expect("somebody leads");
+            let leader = nodes.iter().position(Node::leads).expect("somebody leads");
             let [restarted, other] = [(leader + 1) % 3, (leader + 2) % 3];
             let name = |node: usize| ["n1", "n2", "n3"][node];
 
             // This node has everything, hears nothing more, and wants to lead.
             turmoil::partition(name(leader), name(other));
             sleep(Duration::from_millis(random.between(2_500, 5_000))).await;
-            scene.lose(&nodes[restarted]).await;
+            nodes[restarted].lose().await;
             turmoil::partition(name(leader), name(restarted));
-            scene.bring_back(&nodes[restarted]).await;
+            nodes[restarted].start().await;
             write(&mut nodes[other], &mut rows).await;
             if let Some(Ok(read)) = nodes[leader].read("weak").await {
                 assert_eq!(read, rows, "{} was replaced, and shows an old state", name(leader));
@@ -50,18 +50,18 @@ fn a_leader_that_is_cut_off_shows_nothing_old() {
 /// restart.
 #[test]
 fn a_lease_gets_shorter_with_the_timeouts_of_the_followers() {
-    play(SEEDS, async |scene| {
+    script::with_store(SEEDS, async |scene| {
         const LONG: &[&str] =
             &["-raft-heartbeat-timeout=8s", "-raft-election-timeout=8s", "-raft-leader-lease-timeout=8s"];
         let (mut nodes, mut rows) = (scene.start_three(&json!({}), LONG).await, Vec::new());
         write(&mut nodes[0], &mut rows).await;
-        let first = nodes.iter().position(Cluster::leads).expect("somebody leads");
+        let first = nodes.iter().position(Node::leads).expect("somebody leads");
         nodes.rotate_left(first);
         let [leader, followers @ ..] = &mut nodes;
         for (follower, machine) in followers.iter_mut().zip(["x1", "x2"]) {
             follower.wait_for_rows(&rows).await;
             // A machine keeps its flags, so the node moves to another one.
-            scene.lose(follower).await;
+            follower.lose().await;
             *follower = scene.copy(machine, follower, &[], 0).await;
             write(follower, &mut rows).await;
         }
@@ -84,7 +84,7 @@ fn a_late_answer_does_not_renew_the_lease() {
         "-raft-leader-lease-timeout=4s",
         "-raft-commit-timeout=100ms",
     ];
-    small_cluster::run(1, &NODES, LONG, async |mut nodes, mut disks| {
+    script::cluster(1, &NODES, LONG, async |mut nodes, mut disks| {
         let [leader, followers @ ..] = begin_with_table(&mut nodes, &mut disks).await;
         // The first comparison of the databases is over by then, and only heartbeats are sent.
         sleep(Duration::from_secs(3)).await;
@@ -103,7 +103,7 @@ fn a_late_answer_does_not_renew_the_lease() {
 }
 
 /// Writes one more row through a node.
-async fn write(node: &mut Cluster, rows: &mut Vec<String>) {
+async fn write(node: &mut Node, rows: &mut Vec<String>) {
     node.rows.clone_from(rows);
     node.write().await;
     rows.clone_from(&node.rows);

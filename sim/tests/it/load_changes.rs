@@ -3,14 +3,14 @@
 use sim::world::disk::PowerFailure;
 
 use crate::harness::{database_file, undelivered_changes};
-use crate::small_cluster::{self, CALL_TIMEOUT, execute, get, hand_over, retry_get};
+use crate::script::{self, CALL_TIMEOUT, execute, get, hand_over, retry_get};
 
 /// Nobody listens at the endpoint, and no checkpoint is due.
 const FLAGS: &[&str] = &["-cdc-config=http://n1:9/changes", "-raft-snap=10000", "-raft-snap-wal-size=0"];
 
 #[test]
 fn changes_from_before_a_load_outlive_the_power() {
-    small_cluster::run(1, &["n1", "n2"], FLAGS, async |[mut node, mut follower], [_, disk]| {
+    script::cluster(1, &["n1", "n2"], FLAGS, async |[mut node, mut follower], [_, disk]| {
         hand_over(&mut node, "n1").await;
         while get(&mut node, "/status?key=store.cdc.enabled").await != true {}
         execute(&mut node, r#"["CREATE TABLE t(a)", "INSERT INTO t VALUES('undelivered')"]"#).await;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use sim::world::disk::SimDisk;
 
 use crate::harness::database_file;
-use crate::small_cluster::{self, execute, retry_get};
+use crate::script::{self, execute, retry_get};
 
 /// With this seed, the files of the log have their usual size.
 const SEED: u64 = 1;
@@ -18,7 +18,7 @@ const SYNCS_MAX: u64 = 32;
 
 #[test]
 fn a_load_waits_for_few_syncs() {
-    small_cluster::run(SEED, &["n1", "n2"], &[], async |[mut leader, mut follower], disks| {
+    script::cluster(SEED, &["n1", "n2"], &[], async |[mut leader, mut follower], disks| {
         execute(&mut leader, r#"["CREATE TABLE IF NOT EXISTS old(id)"]"#).await;
         retry_get(&mut follower, "/readyz?sync").await;
         let file = file();

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use sim::clients::http::Client;
 
-use crate::small_cluster::{self, CREATE, Pair, VOTER, execute, leader_id, retry_get};
+use crate::script::{self, CREATE, Pair, VOTER, execute, leader_id, retry_get};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -17,7 +17,7 @@ async fn list(client: &mut Client) -> String {
 /// Without its quorum, a leader has a write in its log that may never happen.
 #[test]
 fn a_write_is_listed_once_it_is_committed() {
-    small_cluster::play(VOTER, async |Pair { mut leader, mut follower, .. }| {
+    script::pair(VOTER, async |Pair { mut leader, mut follower, .. }| {
         execute(&mut leader, CREATE).await;
         retry_get(&mut follower, "/readyz").await;
         // Either node may have become the leader.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use crate::small_cluster::{self, CREATE, INSERT, VOTER, execute, retry_get};
+use crate::script::{self, CREATE, INSERT, VOTER, execute, retry_get};
 
 const STATEMENT: Duration = Duration::from_secs(120);
 
@@ -27,7 +27,7 @@ const FLAGS: &[&str] = &["-skip-entry=1000000", "-raft-heartbeat-timeout=4s", "-
 
 #[test]
 fn a_long_statement_holds_up_nothing_but_writes() {
-    small_cluster::run(1, &["n1", VOTER], FLAGS, async |mut clients, disks| {
+    script::cluster(1, &["n1", VOTER], FLAGS, async |mut clients, disks| {
         for client in &mut clients {
             execute(client, CREATE).await;
             retry_get(client, REQUESTS[6]).await;

@@ -7,7 +7,7 @@ use hyper::Method;
 use sim::world::disk::{Counted, Error, Failure, PowerFailure};
 use tokio::time::sleep;
 
-use crate::restartable_cluster::{form, give_peers, run};
+use crate::script::{self, form, give_peers};
 
 /// Long enough for several elections.
 const ELECTIONS: Duration = Duration::from_secs(8);
@@ -15,11 +15,11 @@ const ELECTIONS: Duration = Duration::from_secs(8);
 /// Only the leader has the last write then. A vote of the empty node would make a leader of the node that lacks it.
 #[test]
 fn a_node_that_comes_back_empty_does_not_vote_in_its_old_place() {
-    run(["n1", "n2", "n3"], |mut nodes| async move {
+    script::machines(["n1", "n2", "n3"], |mut nodes| async move {
         form(&mut nodes).await;
         let [leader, emptied, behind] = &mut nodes;
         behind.kill().await;
-        leader.write(2).await;
+        leader.insert(2).await;
         leader.kill().await;
         emptied.wipe().await;
         behind.start().await;
@@ -28,7 +28,7 @@ fn a_node_that_comes_back_empty_does_not_vote_in_its_old_place() {
         assert_ne!(behind.status("store.raft.state").await, "Leader");
 
         leader.start().await;
-        leader.write(3).await;
+        leader.insert(3).await;
         for node in &mut nodes {
             node.wait_for_values(&[1, 2, 3]).await;
         }
@@ -37,25 +37,26 @@ fn a_node_that_comes_back_empty_does_not_vote_in_its_old_place() {
 
 #[test]
 fn a_second_recovery_with_the_same_file_keeps_out_the_nodes_of_the_first() {
-    run(["n1", "n2", "n3"], |mut nodes| async move {
+    script::machines(["n1", "n2", "n3"], |mut nodes| async move {
+        nodes[0].end_invariants();
         form(&mut nodes[..1]).await;
         give_peers(&[&nodes[0]]).await;
         form(&mut nodes).await;
         let [n1, n2, n3] = &mut nodes;
         n1.kill().await;
-        n2.write(2).await;
+        n2.insert(2).await;
         n2.kill().await;
         n3.kill().await;
 
         give_peers(&[n1]).await;
         n1.start().await;
-        n1.write(3).await;
+        n1.insert(3).await;
         // These two elect a leader in a higher term, which still takes `n1` for a member.
         n2.start().await;
         n3.start().await;
-        n2.write(4).await;
+        n2.insert(4).await;
         sleep(Duration::from_secs(2)).await;
-        n1.write(5).await;
+        n1.insert(5).await;
         n1.wait_for_values(&[1, 3, 5]).await;
         n2.wait_for_values(&[1, 2, 4]).await;
     });
@@ -65,7 +66,8 @@ fn a_second_recovery_with_the_same_file_keeps_out_the_nodes_of_the_first() {
 /// still end up in the same cluster as the one that has recovered without trouble.
 #[test]
 fn a_recovery_that_is_interrupted_ends_like_that_of_the_others() {
-    run(["n1", "n2"], |mut nodes| async move {
+    script::machines(["n1", "n2"], |mut nodes| async move {
+        nodes[0].end_invariants();
         form(&mut nodes).await;
         let [n1, n2] = &mut nodes;
         give_peers(&[n1, n2]).await;
@@ -88,7 +90,7 @@ fn a_recovery_that_is_interrupted_ends_like_that_of_the_others() {
                 }
                 n2.start().await;
                 n1.start().await;
-                n1.write(2).await;
+                n1.insert(2).await;
                 n2.wait_for_values(&[1, 2]).await;
                 if is_over {
                     assert!(after > 1, "a recovery has only {after} changes of {path}");
@@ -102,7 +104,8 @@ fn a_recovery_that_is_interrupted_ends_like_that_of_the_others() {
 /// The change is in the log of the node that is left, but was never committed. It names a node that is lost.
 #[test]
 fn a_recovery_overrides_a_change_of_the_members_that_was_under_way() {
-    run(["n1", "n2", "n3"], |mut nodes| async move {
+    script::machines(["n1", "n2", "n3"], |mut nodes| async move {
+        nodes[0].end_invariants();
         for is_join in [false, true] {
             for node in &nodes {
                 node.wipe().await;
@@ -126,7 +129,7 @@ fn a_recovery_overrides_a_change_of_the_members_that_was_under_way() {
             // The change stays in the log, so the second start finds it too.
             for value in [2, 3] {
                 n1.start().await;
-                n1.write(value).await;
+                n1.insert(value).await;
                 assert_eq!(n1.status("store.nodes").await.as_array().map(Vec::len), Some(1));
                 n1.kill().await;
             }

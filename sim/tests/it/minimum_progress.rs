@@ -20,7 +20,7 @@ fn a_cluster_that_is_always_down_gets_time_for_writes() {
             cluster: Cluster { voters: 2, operator_gap_ms: (60_000, 60_001), ..Cluster::default() },
             delivers_changes: false,
             storage: None,
-            ..Options::draw(seed)
+            ..Options::plain(seed)
         };
         options.node.flags = &["-raft-heartbeat-timeout=3s", "-raft-election-timeout=4s"];
         let report = run::run(&options, &Manner { trace: None, is_seeded: true }).unwrap();

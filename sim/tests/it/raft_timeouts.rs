@@ -6,14 +6,14 @@ use std::time::Duration;
 use sim::clients::http::Client;
 use tokio::time::{Instant, sleep};
 
-use crate::small_cluster::{
+use crate::script::{
     self, CALL_TIMEOUT, CREATE, LATENCY, NODES, NON_VOTER, execute, leader_id, leader_position, retry_get,
 };
 
 #[test]
 fn followers_wait_for_the_heartbeat_timeout() {
     let flags = &["-raft-heartbeat-timeout=4s", "-raft-election-timeout=4s"];
-    small_cluster::run(1, &NODES, flags, async |mut nodes, _| {
+    script::cluster(1, &NODES, flags, async |mut nodes, _| {
         let old = wait_for_cluster(&mut nodes).await;
         let began = Instant::now();
         isolate(&[old]);
@@ -26,7 +26,7 @@ fn followers_wait_for_the_heartbeat_timeout() {
 /// the election timeout.
 #[test]
 fn candidates_wait_for_the_election_timeout() {
-    small_cluster::run(1, &NODES, &["-raft-election-timeout=8s"], async |mut nodes, _| {
+    script::cluster(1, &NODES, &["-raft-election-timeout=8s"], async |mut nodes, _| {
         let old = wait_for_cluster(&mut nodes).await;
         let began = Instant::now();
         isolate(&[0, 1, 2]);
@@ -40,7 +40,7 @@ fn candidates_wait_for_the_election_timeout() {
 
 #[test]
 fn idle_followers_are_called_once_in_the_commit_timeout() {
-    small_cluster::run(1, &["n1", NON_VOTER], &["-raft-commit-timeout=20ms"], async |[mut leader, mut follower], _| {
+    script::cluster(1, &["n1", NON_VOTER], &["-raft-commit-timeout=20ms"], async |[mut leader, mut follower], _| {
         execute(&mut leader, CREATE).await;
         retry_get(&mut follower, "/readyz").await;
         for _ in 0..50 {
@@ -59,7 +59,7 @@ const SMALL_LOGS: u64 = 8;
 /// A write waits while more data waits for the leader's disk than the log may hold in memory.
 #[test]
 fn writes_wait_for_the_log_for_the_apply_timeout() {
-    small_cluster::run(SMALL_LOGS, &["n1"], &["-raft-apply-timeout=3s"], async |[mut leader], [disk]| {
+    script::cluster(SMALL_LOGS, &["n1"], &["-raft-apply-timeout=3s"], async |[mut leader], [disk]| {
         execute(&mut leader, CREATE).await;
         disk.set_slowness(Duration::from_secs(20));
         let large = format!(r#"["INSERT INTO t VALUES('{}')"]"#, "x".repeat(41 << 10));

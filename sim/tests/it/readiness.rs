@@ -1,11 +1,11 @@
 //! A node is ready only if its requests can be served.
 
-use crate::small_cluster::{self, CALL_TIMEOUT, begin_with_table, retry_get};
+use crate::script::{self, CALL_TIMEOUT, begin_with_table, retry_get};
 
 /// The old leader keeps sending heartbeats to the one follower that it still reaches.
 #[test]
 fn a_follower_of_a_leader_without_a_quorum_is_not_ready() {
-    small_cluster::run(1, &["n1", "n2", "n3", "n4", "n5"], &[], async |mut nodes, mut disks| {
+    script::cluster(1, &["n1", "n2", "n3", "n4", "n5"], &[], async |mut nodes, mut disks| {
         let names = begin_with_table(&mut nodes, &mut disks).await;
         let (minority, majority) = names.split_at(2);
         let pairs = || minority.iter().flat_map(|few| majority.iter().map(move |many| (*few, *many)));

@@ -9,7 +9,7 @@ use rqlite::world::Disk;
 use sim::world::disk::SimDisk;
 use tokio::time::sleep;
 
-use crate::small_cluster::{self, execute, get, hand_over};
+use crate::script::{self, execute, get, hand_over};
 
 const MIB: u64 = 1 << 20;
 
@@ -55,7 +55,7 @@ fn one_huge_change_does_not_keep_the_disk_full() {
 /// Nobody listens at the endpoint. The leader loses its quorum in a pause between two attempts, and gets it back in the same term, or later.
 #[test]
 fn a_lost_quorum_delivers_nothing() {
-    small_cluster::run(1, &["n1", "n2"], &["-cdc-config=http://n1:9/changes"], async |[mut node, _], _| {
+    script::cluster(1, &["n1", "n2"], &["-cdc-config=http://n1:9/changes"], async |[mut node, _], _| {
         while get(&mut node, "/status?key=store.cdc.enabled").await != true {}
         let write = r#"["CREATE TABLE IF NOT EXISTS t(a PRIMARY KEY)", "INSERT OR IGNORE INTO t VALUES(1)"]"#;
         execute(&mut node, write).await;

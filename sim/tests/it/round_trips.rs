@@ -8,13 +8,13 @@ use hyper::Method;
 use sim::clients::http::Client;
 use tokio::time::Instant;
 
-use crate::small_cluster::{self, CREATE, INSERT, LATENCY, NON_VOTER, Pair, execute, retry_get};
+use crate::script::{self, CREATE, INSERT, LATENCY, NON_VOTER, Pair, execute, retry_get};
 
 const READ: &str = "/db/query?level=weak&q=SELECT%20*%20FROM%20t";
 
 #[test]
 fn a_forwarded_request_takes_one_round_trip_more_and_connections_stay() {
-    small_cluster::play(NON_VOTER, async |Pair { mut leader, mut follower, .. }| {
+    script::pair(NON_VOTER, async |Pair { mut leader, mut follower, .. }| {
         execute(&mut leader, CREATE).await;
         retry_get(&mut follower, READ).await;
         for (method, path, body) in [

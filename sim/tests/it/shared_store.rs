@@ -11,35 +11,24 @@
 //! Clocks are a year ahead or behind, requests fail, and some accounts may not read. `SEEDS=0..300` plays that many
 //! seeds, and `SEEDS=7..8` plays only one. Then `TRACE=FILE` writes all its events.
 
-pub mod scene;
-
 use std::time::Duration;
 
 use serde_json::json;
 use sim::random::Random;
 use tokio::time::sleep;
 
-use crate::harness::for_each_seed;
-use scene::{BACKUP, Cluster, NAME, Scene};
-
-/// The seeds of a usual run. Together they have each kind of account, clock and name.
-pub const SEEDS: &str = "0..4";
+use crate::script::{self, BACKUP, NAME, Node, SEEDS, Scene};
 
 const YEAR_MS: i64 = 365 * 24 * 3_600_000;
 
 #[test]
 fn each_cluster_restores_its_own_newest_state() {
-    play(SEEDS, share_a_store);
+    script::with_store(SEEDS, share_a_store);
 }
 
 #[test]
 fn a_cluster_begins_with_a_backup_although_its_leaders_are_killed() {
-    play(SEEDS, begin_while_leaders_are_killed);
-}
-
-/// Plays a story with each of the `seeds`, unless `$SEEDS` names others.
-pub fn play<F: Future<Output = ()> + 'static>(seeds: &str, story: impl FnOnce(Scene) -> F + 'static) {
-    for_each_seed(seeds, |seed| scene::run(seed, story));
+    script::with_store(SEEDS, begin_while_leaders_are_killed);
 }
 
 async fn share_a_store(scene: Scene) {
@@ -53,14 +42,14 @@ async fn share_a_store(scene: Scene) {
     let begin = async |name: &str, may_read, wrong_ms| {
         scene.start(name, scene.settings(may_read, NAME, &settings), BACKUP, wrong_ms).await
     };
-    let begin_from = async |name: &str, original: &Cluster, wrong_ms| {
+    let begin_from = async |name: &str, original: &Node, wrong_ms| {
         let flags = &["-auto-backup=/backup.json", "-auto-restore=/backup.json"];
         let mut cluster = scene.start(name, scene.settings(true, NAME, &settings), flags, wrong_ms).await;
         cluster.rows.clone_from(&original.rows);
         cluster.write().await;
         cluster
     };
-    let check = async |cluster: &mut Cluster, prefix: &str| {
+    let check = async |cluster: &mut Node, prefix: &str| {
         assert_eq!(cluster.wait_for_backup().await, prefix, "the backups of {} are elsewhere", cluster.name());
         assert_eq!(scene.restored(prefix, &settings).await, cluster.rows, "restored from {prefix}");
     };
@@ -92,7 +81,7 @@ async fn share_a_store(scene: Scene) {
     check(&mut copy, &copy_prefix).await;
     check(&mut first, NAME).await;
 
-    scene.lose(&first).await;
+    first.lose().await;
     if !seed.is_multiple_of(4) {
         // Operators can do this to have the first backup at once. Otherwise it comes after five minutes.
         scene.remove_heartbeat();
@@ -109,7 +98,7 @@ async fn share_a_store(scene: Scene) {
     copy.write().await;
     check(&mut copy, &copy_prefix).await;
     if may_read {
-        scene.bring_back(&first).await;
+        first.start().await;
         first.write().await;
         check(&mut first, &first_prefix).await;
         successor.write().await;
@@ -119,13 +108,13 @@ async fn share_a_store(scene: Scene) {
 
 #[test]
 fn the_backup_of_a_lost_cluster_stays_until_it_is_copied() {
-    play(SEEDS, async |scene| {
+    script::with_store(SEEDS, async |scene| {
         let settings = scene.settings(true, NAME, &json!({}));
         let mut first = scene.start("first", settings.clone(), BACKUP, 0).await;
         first.write().await;
         first.wait_for_backup().await;
         let aside = first.own_prefix().await;
-        scene.lose(&first).await;
+        first.lose().await;
         scene.remove_heartbeat();
         scene.refuse(None, &aside);
 
@@ -147,7 +136,7 @@ async fn begin_while_leaders_are_killed(scene: Scene) {
     }
     first.wait_for_backup().await;
     let point = first.wait_for_archive().await;
-    scene.lose(&first).await;
+    first.lose().await;
 
     let from = if scene.seed.is_multiple_of(2) { json!({}) } else { json!({"at": point}) };
     let mut nodes = scene.start_three(&scene.settings(true, NAME, &from), &["-auto-restore=/backup.json"]).await;
@@ -157,8 +146,8 @@ async fn begin_while_leaders_are_killed(scene: Scene) {
         nodes[0].wait_for_leader(terms).await;
         terms = nodes[0].terms();
         sleep(Duration::from_millis(random.below(500))).await;
-        let leader = nodes.iter().position(Cluster::leads).expect("there was a leader");
-        scene.lose(&nodes[leader]).await;
+        let leader = nodes.iter().position(Node::leads).expect("there was a leader");
+        nodes[leader].lose().await;
         for node in &mut nodes {
             // A node that answers has the whole backup already.
             if let Some(read) = node.read("weak").await {
@@ -166,7 +155,7 @@ async fn begin_while_leaders_are_killed(scene: Scene) {
             }
         }
         sleep(Duration::from_millis(random.below(1_000))).await;
-        scene.bring_back(&nodes[leader]).await;
+        nodes[leader].start().await;
     }
     for node in &mut nodes {
         node.wait_for_rows(&first.rows).await;
@@ -175,7 +164,7 @@ async fn begin_while_leaders_are_killed(scene: Scene) {
 
 #[test]
 fn copies_of_a_disk_have_timelines_of_their_own() {
-    play(SEEDS, async |scene| {
+    script::with_store(SEEDS, async |scene| {
         let settings = json!({"history": {"every": "1s"}});
         let mut original = scene.start("original", scene.settings(true, NAME, &settings), BACKUP, YEAR_MS).await;
         original.write().await;

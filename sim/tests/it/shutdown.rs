@@ -6,8 +6,7 @@ use sim::world::disk::{Counted, Error, Failure};
 use tokio::time::sleep;
 
 use crate::harness::undelivered_changes;
-use crate::restartable_cluster::{form, run};
-use crate::small_cluster::{CALL_TIMEOUT, NODES, execute, get, hand_over, retry_post, rows};
+use crate::script::{self, CALL_TIMEOUT, NODES, execute, form, get, hand_over, retry_post, rows};
 
 const INSERT: &str = r#"["INSERT INTO t VALUES(NULL)"]"#;
 
@@ -15,7 +14,7 @@ const INSERT: &str = r#"["INSERT INTO t VALUES(NULL)"]"#;
 /// its disk fails.
 #[test]
 fn a_queued_write_is_not_sent_again_if_its_leader_ends() {
-    run(NODES, async |mut nodes| {
+    script::machines(NODES, async |mut nodes| {
         form(&mut nodes).await;
         let [n1, n2, _] = &mut nodes;
         for (count, error) in (2..).zip([None, Some(Error::Io), Some(Error::NoSpace)]) {
@@ -40,7 +39,7 @@ fn a_queued_write_is_not_sent_again_if_its_leader_ends() {
 /// The node knows no leader when it is asked to stop, but hears from one half a second later.
 #[test]
 fn a_node_that_stops_waits_for_a_leader_to_write_its_queue() {
-    run(NODES, async |mut nodes| {
+    script::machines(NODES, async |mut nodes| {
         form(&mut nodes).await;
         let [n1, n2, _] = &mut nodes;
         ["n1", "n3"].into_iter().for_each(|node| turmoil::hold(node, "n2"));
@@ -60,7 +59,7 @@ fn a_node_that_stops_waits_for_a_leader_to_write_its_queue() {
 /// which flags `n1` has.
 #[test]
 fn changes_are_kept_for_a_voter_that_is_down() {
-    run(NODES, async |mut nodes| {
+    script::machines(NODES, async |mut nodes| {
         nodes[0].flags = &["-cdc-config=http://n1:9/changes"];
         form(&mut nodes).await;
         let [mut n1, mut n2, mut n3] = nodes;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::small_cluster::{self, CREATE, INSERT, Pair, VOTER, execute, hand_over, retry_get};
+use crate::script::{self, CREATE, INSERT, Pair, VOTER, execute, hand_over, retry_get};
 
 const READ: &str = "/db/query?level=weak&q=SELECT%20*%20FROM%20t";
 
@@ -11,7 +11,7 @@ const READ: &str = "/db/query?level=weak&q=SELECT%20*%20FROM%20t";
 /// reads and writes.
 #[test]
 fn a_slow_disk_costs_no_leadership() {
-    small_cluster::play(VOTER, async |Pair { mut leader, mut follower, disk }| {
+    script::pair(VOTER, async |Pair { mut leader, mut follower, disk }| {
         execute(&mut leader, CREATE).await;
         retry_get(&mut follower, READ).await;
         let timeout = Duration::from_secs(5);

@@ -7,7 +7,7 @@ use rqlite::world::Disk;
 use sim::world::disk::SimDisk;
 use tokio::time::{Instant, sleep};
 
-use crate::small_cluster::{
+use crate::script::{
     self, CALL_TIMEOUT, LATENCY, NODES, begin_with_table, execute, hand_over, retry_get, rows_at_once,
 };
 
@@ -16,7 +16,7 @@ const FLAGS: &[&str] = &["-raft-snap-int=1h", "-raft-snap=100000", "-raft-snap-w
 
 #[test]
 fn a_snapshot_that_stalls_makes_way_for_the_next_one() {
-    small_cluster::run(1, &NODES, FLAGS, async |mut nodes, mut disks| {
+    script::cluster(1, &NODES, FLAGS, async |mut nodes, mut disks| {
         let [first, second, behind] = begin_with_table(&mut nodes, &mut disks).await;
         let ([mut next, mut sender, mut receiver], [.., disk]) = (nodes, disks);
         turmoil::partition(behind, first);

@@ -10,8 +10,7 @@ use serde_json::json;
 use sim::cluster::object_store::BUCKET;
 use tokio::time::{Instant, sleep};
 
-use crate::shared_store::play;
-use crate::shared_store::scene::{BACKUP, Cluster, NAME, Scene, get};
+use crate::script::{self, BACKUP, NAME, Node, Scene, page};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -23,7 +22,7 @@ const OUTAGE: Duration = Duration::from_secs(90);
 
 #[test]
 fn a_base_backup_outlives_lost_answers_to_segments() {
-    play("0..1", lose_answers_beside_a_base);
+    script::with_store("0..1", lose_answers_beside_a_base);
 }
 
 /// The requests for the backup.
@@ -55,9 +54,9 @@ fn watch(scene: &Scene, trigger: (&'static str, u32)) -> Arc<Mutex<Requests>> {
     requests
 }
 
-async fn wait_until_shown(node: &mut Cluster) {
+async fn wait_until_shown(node: &mut Node) {
     node.wait_for("the outage in /status", async |client| {
-        let backups = get(client, "/status?key=auto_backups").await?;
+        let backups = page(client, "/status?key=auto_backups").await?;
         backups["last_error"].as_str()?.starts_with("the store is unavailable: 503").then_some(())
     })
     .await;
@@ -65,7 +64,7 @@ async fn wait_until_shown(node: &mut Cluster) {
 
 #[test]
 fn a_transfer_goes_on_after_each_outage() {
-    play("0..1", async |scene| {
+    script::with_store("0..1", async |scene| {
         let requests = watch(&scene, ("CreateMultipartUpload", 0));
         let mut node = scene.start_first(&json!({"interval": "1h", "no_compress": true})).await;
         node.post("/db/execute", json!([LARGE]), TIMEOUT).await;
@@ -78,7 +77,7 @@ fn a_transfer_goes_on_after_each_outage() {
             (requests.trigger, requests.is_down) = (next, false);
         }
         let checked = node.wait_for("a backup that was read back", async |client| {
-            get(client, "/status?key=auto_backups").await.filter(|backups| backups["last_verified_age"] != "never")
+            page(client, "/status?key=auto_backups").await.filter(|backups| backups["last_verified_age"] != "never")
         });
         assert_eq!(checked.await["last_error"], "");
         let done = requests.lock().done.clone();
@@ -92,12 +91,12 @@ fn a_transfer_goes_on_after_each_outage() {
 
 #[test]
 fn an_upload_that_waits_ends_with_the_leadership() {
-    play("0..1", async |scene| {
+    script::with_store("0..1", async |scene| {
         watch(&scene, ("UploadPart", 1));
         let settings = scene.settings(true, NAME, &json!({"interval": "1h", "no_compress": true}));
         let mut nodes = scene.start_three(&settings, BACKUP).await;
         nodes[0].post("/db/execute", json!([LARGE]), TIMEOUT).await;
-        let old = nodes.iter().position(Cluster::leads).expect("there is a leader");
+        let old = nodes.iter().position(Node::leads).expect("there is a leader");
         wait_until_shown(&mut nodes[old]).await;
 
         // Only parts fail from now on, so the old leader can remove what it has sent.
@@ -135,7 +134,7 @@ async fn lose_answers_beside_a_base(scene: Scene) {
     let keys = scene.objects.names().into_iter().map(|(_, key)| key);
     scene.objects.remove(BUCKET, &keys.filter(|key| key.contains("/log/")).nth_back(1).unwrap());
     node.wait_for("the gap", async |client| {
-        let gaps = get(client, "/status?key=auto_backups.history.gaps").await?;
+        let gaps = page(client, "/status?key=auto_backups.history.gaps").await?;
         (!gaps.as_array()?.is_empty()).then_some(())
     })
     .await;

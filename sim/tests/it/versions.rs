@@ -7,7 +7,8 @@ use hyper::Method;
 use rqlite::format_version::LATEST;
 use tokio::time::sleep;
 
-use crate::restartable_cluster::{Version, form, run};
+use crate::script::{self, form};
+use sim::plan::options::Version;
 
 /// The leader checks the versions of the members several times within this time.
 const VERSION_CHECKS: Duration = Duration::from_secs(3);
@@ -16,7 +17,7 @@ const VERSION_CHECKS: Duration = Duration::from_secs(3);
 #[test]
 fn the_format_version_rises_only_when_every_member_knows_it() {
     const OLD: Version = Version { format: 2, ..Version::CURRENT };
-    run(["n1", "n2", "n3", "r1"], |mut nodes| async move {
+    script::machines(["n1", "n2", "n3", "r1"], |mut nodes| async move {
         for node in &mut nodes {
             node.version = OLD;
         }
@@ -32,7 +33,7 @@ fn the_format_version_rises_only_when_every_member_knows_it() {
                     node.start().await;
                 }
             }
-            nodes[0].write(old as u64).await;
+            nodes[0].insert(old as u64).await;
             values.push(old as u64);
             sleep(VERSION_CHECKS).await;
             assert_eq!(nodes[0].status("store.level").await, OLD.format, "{} is down", nodes[old].name());
@@ -54,10 +55,10 @@ fn the_format_version_rises_only_when_every_member_knows_it() {
 /// Acknowledged writes in the log may need a function of the extensions. Without it they would fail, and be lost.
 #[test]
 fn a_log_waits_for_its_extensions_however_long_it_takes() {
-    run(["n1"], |[mut node]| async move {
+    script::machines(["n1"], |[mut node]| async move {
         node.version.extensions = Some(1);
         node.start().await;
-        node.write(1).await;
+        node.insert(1).await;
         for extensions in [None, Some(2)] {
             node.version.extensions = extensions;
             node.start().await;
@@ -69,7 +70,7 @@ fn a_log_waits_for_its_extensions_however_long_it_takes() {
         }
         node.version.extensions = Some(1);
         node.start().await;
-        node.write(2).await;
+        node.insert(2).await;
         node.wait_for_values(&[1, 2]).await;
     });
 }

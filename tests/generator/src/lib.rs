@@ -10,18 +10,21 @@
 //! schema.tables[0].queries                  // equal databases give equal answers
 //! ```
 
+pub mod lines;
 mod mistakes;
 mod names;
 mod random;
 pub mod random_sql;
 pub mod rqlite;
 mod schema;
+pub mod undo;
 mod values;
 mod virtual_tables;
 mod writes;
 
 pub use names::{identifier, literal};
 use random::Random;
+pub use values::WORDS;
 
 /// The source of schemas and writes. The same seed and the same calls give the same results.
 pub struct Generator {

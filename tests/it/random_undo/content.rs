@@ -1,7 +1,8 @@
-//! What a database has, as stock SQLite prints it, and the arithmetic on such lines.
+//! What a database has, as stock SQLite prints it.
 
-use std::collections::BTreeMap;
 use std::path::Path;
+
+use generator::lines::Lines;
 
 use crate::system_sqlite::{self, exactly};
 
@@ -31,66 +32,15 @@ SELECT 'damage', '', * FROM pragma_integrity_check WHERE integrity_check <> 'ok'
 .read QUERIES
 "#;
 
-/// How often each line occurs. A line is `KIND|TABLE|…`. What follows an `@` may change for good reasons: a hidden rowid, or a rank.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct Lines(BTreeMap<String, i64>);
-
-impl Lines {
-    /// Reads the database after running `writes` in it.
-    pub fn of(file: &Path, writes: &str) -> Self {
-        let queries = file.with_extension("sql");
-        let script = SCRIPT
-            .replace("QUERIES", &queries.display().to_string())
-            .replace("EXACTLY", &generator::literal(&exactly("#")));
-        // Writes fail by constraints, and checks because a migration has left a table out. Then their lines are missing.
-        let (lines, _) = system_sqlite::try_run(file, format!("PRAGMA synchronous=OFF;\n{writes}{script}"));
-        let lines: Self = lines.lines().map(|line| (line.to_string(), 1)).collect();
-        assert!(lines.only(&["pragma"]).size() == 1, "{}: {lines:?}", file.display());
-        lines
-    }
-
-    pub fn only(&self, kinds: &[&str]) -> Self {
-        self.iter().filter(|(line, _)| kinds.contains(&line.split('|').next().unwrap())).collect()
-    }
-
-    /// Leaves out what may change for good reasons.
-    pub fn visible(&self) -> Self {
-        let lines = self.only(&["row", "found", "schema", "pragma"]);
-        lines.iter().map(|(line, count)| (line.split('@').next().unwrap().into(), count)).collect()
-    }
-
-    /// Returns the lines that `other` has less often.
-    pub fn without(&self, other: &Self) -> Self {
-        self.iter().map(|(line, count)| (line.clone(), (count - other.count(&line)).max(0))).collect()
-    }
-
-    /// Returns how much more often `other` has each line.
-    pub fn step_to(&self, other: &Self) -> Self {
-        other.iter().chain(self.iter().map(|(line, count)| (line, -count))).collect()
-    }
-
-    pub fn count(&self, line: &str) -> i64 {
-        self.0.get(line).copied().unwrap_or(0)
-    }
-
-    pub fn size(&self) -> i64 {
-        self.0.values().map(|count| count.abs()).sum()
-    }
-
-    pub fn tables(&self) -> Vec<&str> {
-        self.0.keys().filter_map(|line| line.split('|').nth(1)).collect()
-    }
-
-    pub fn iter(&self) -> impl Iterator<Item = (String, i64)> {
-        self.0.iter().map(|(line, count)| (line.clone(), *count))
-    }
-}
-
-impl FromIterator<(String, i64)> for Lines {
-    fn from_iter<I: IntoIterator<Item = (String, i64)>>(lines: I) -> Self {
-        let mut counts = BTreeMap::new();
-        lines.into_iter().for_each(|(line, count)| *counts.entry(line).or_default() += count);
-        counts.retain(|_, count| *count != 0);
-        Self(counts)
-    }
+/// Reads the database after running `writes` in it.
+pub fn read(file: &Path, writes: &str) -> Lines {
+    let queries = file.with_extension("sql");
+    let script = SCRIPT
+        .replace("QUERIES", &queries.display().to_string())
+        .replace("EXACTLY", &generator::literal(&exactly("#")));
+    // Writes fail by constraints, and checks because a migration has left a table out. Then their lines are missing.
+    let (lines, _) = system_sqlite::try_run(file, format!("PRAGMA synchronous=OFF;\n{writes}{script}"));
+    let lines: Lines = lines.lines().map(|line| (line.to_string(), 1)).collect();
+    assert!(lines.only(&["pragma"]).size() == 1, "{}: {lines:?}", file.display());
+    lines
 }

@@ -2,56 +2,20 @@
 //! affected rows, the id of the inserted row, the rows of a RETURNING clause or of a read in a transaction, the text
 //! of an error.
 //!
-//! This is checked at the end, when the position of every answer in the log is known.
+//! [`super::model`] checks this at the end, when the position of every answer in the log is known.
 //!
 //! Source: `docs/reference/http.md`. Requests that share a transaction must not notice it (`docs/design/hazards.md#h4`).
 
-use std::collections::BTreeMap;
-
 use serde_json::Value;
 
-use crate::checks::operations::{Answer, Index, Operation, Operations, Outcome, Work};
-use crate::database::execute::{Statement, StatementResult, execute};
-use crate::database::ops::OpId;
+use crate::database::execute::{Statement, StatementResult};
 use crate::database::schema::{LONG, TIMEOUT};
-use crate::database::scratch::Scratch;
 
 /// Stands for the result of a statement of which the client has learned only that it has succeeded.
 pub const UNSEEN: &str = "unseen";
 
-/// Runs all operations of the log again in plain SQLite, and compares the answers.
-pub fn check_end(operations: &Operations, scratch: &Scratch) -> Result<(), String> {
-    let mut events: BTreeMap<Index, OpId> = operations.by_index.clone();
-    for (op, Operation { work, outcome, answer }) in &operations.by_id {
-        // A failed transaction changed nothing, so only its answer gives its position in the log.
-        if let Some(Answer { index: Some(index), .. }) = answer
-            && *outcome == Outcome::Refused
-            && matches!(work, Work::Execute { transaction: true, .. })
-        {
-            events.entry(*index).or_insert(*op);
-        }
-    }
-    let unreadable = |error: rusqlite::Error| format!("answers: the model failed: {error}");
-    let mut database = scratch.open(b"").map_err(unreadable)?;
-    for (index, op) in events {
-        let operation = &operations.by_id[&op];
-        match &operation.work {
-            Work::Load { file, .. } => database = scratch.open(file).map_err(unreadable)?,
-            Work::Execute { statements, transaction } => {
-                let expected = execute(&database.connection, statements, *transaction).map_err(unreadable)?;
-                if let Some(answer) = &operation.answer {
-                    check(statements, &expected, &answer.results)
-                        .map_err(|why| format!("answers: operation {op} at {index}: {why}"))?;
-                }
-            }
-            Work::BadLoad => {}
-        }
-    }
-    Ok(())
-}
-
 /// Compares the results that the client got (`answered`) with those of plain SQLite (`expected`).
-fn check(statements: &[Statement], expected: &[StatementResult], answered: &[Value]) -> Result<(), String> {
+pub fn check(statements: &[Statement], expected: &[StatementResult], answered: &[Value]) -> Result<(), String> {
     for (at, (statement, expected)) in statements.iter().zip(expected).enumerate() {
         let Some(answer) = answered.get(at) else {
             return Err(format!("there is no answer to statement {at}, {}", statement.sql));
@@ -74,7 +38,7 @@ fn check(statements: &[Statement], expected: &[StatementResult], answered: &[Val
         // Plain SQLite has no timeout.
         let is_late = statement.sql == LONG && answer["error"] == TIMEOUT;
         if !is_right && !is_late {
-            return Err(format!("{} is answered {answer}, plain SQLite says {expected:?}", statement.sql));
+            return Err(format!("{:.300} is answered {answer}, plain SQLite says {expected:?}", statement.sql));
         }
     }
     Ok(())
@@ -85,7 +49,8 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::database::execute::statement;
+    use crate::database::execute::{execute, statement};
+    use crate::database::scratch::Scratch;
 
     #[test]
     fn an_answer_of_another_statement_is_found() {

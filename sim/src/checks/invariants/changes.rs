@@ -7,113 +7,142 @@ use std::collections::BTreeMap;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::Value;
+use rusqlite::Connection;
+use rusqlite::types::ValueRef;
+use serde_json::{Map, Value, json};
 
-use crate::checks::operations::Index;
+use crate::checks::operations::{Index, Work};
+use crate::database::lines;
+use crate::world::trace::{HASH_START, fold};
 
-/// A copy of the database's rows, made of the delivered changes alone.
+/// The events that the endpoint has accepted, by their log entry.
 #[derive(Default)]
-pub struct Replica {
-    /// Log entry of the last change. All changes of an entry come in one request.
-    last: Index,
-    /// The rows of each table, by rowid.
-    tables: BTreeMap<String, BTreeMap<i64, Value>>,
+pub struct Deliveries {
+    pub by_index: BTreeMap<Index, Vec<Value>>,
 }
 
-impl Replica {
-    /// The tables that are compared.
-    pub const TABLES: [&str; 9] = ["ops", "kv", "audit", "noise", "counter", "parent", "child", "account", "register"];
+impl Deliveries {
+    /// Log entry of the last change. All changes of an entry come in one request.
+    pub fn last(&self) -> Index {
+        self.by_index.last_key_value().map_or(0, |(index, _)| *index)
+    }
 
-    /// Applies the changes of one request. `applied` is the last log entry that any node has applied.
-    pub fn apply(&mut self, envelope: &Value, applied: Index) -> Result<(), String> {
-        let before = self.last;
+    /// Adds the changes of one request. `applied` is the last log entry that any node has applied.
+    pub fn add(&mut self, envelope: &Value, applied: Index) -> Result<(), String> {
+        let before = self.last();
         for transaction in envelope["payload"].as_array().into_iter().flatten() {
             let index = transaction["index"].as_u64().unwrap_or_default();
             ensure!(index <= applied, "changes: those of entry {index} came before it was committed ({applied})");
             // A new leader repeats the last changes of its predecessor.
-            if index <= before {
-                continue;
-            }
-            ensure!(index >= self.last, "changes: those of entry {index} came after those of {}", self.last);
-            self.last = index;
-            for event in transaction["events"].as_array().into_iter().flatten() {
-                self.change(event).ok_or_else(|| format!("changes: {event} of entry {index} changes no row"))?;
+            if index > before {
+                ensure!(index >= self.last(), "changes: those of entry {index} came after those of {}", self.last());
+                self.by_index
+                    .entry(index)
+                    .or_default()
+                    .extend(transaction["events"].as_array().into_iter().flatten().cloned());
             }
         }
         Ok(())
     }
+}
 
-    fn change(&mut self, event: &Value) -> Option<()> {
-        let table = self.tables.entry(event["table"].as_str()?.into()).or_default();
-        let row = |key: &str| event[key].as_i64().unwrap_or_default();
-        if let Some(before) = event.get("before") {
-            table.remove(&row("old_row_id")).filter(|known| known == before)?;
-        }
-        if let Some(after) = event.get("after") {
-            table.insert(row("new_row_id"), after.clone());
-        }
-        Some(())
+/// A copy of the database's rows, made of the delivered changes. It has how often each row is there.
+#[derive(Default)]
+pub struct Replica(BTreeMap<String, u64>);
+
+impl Replica {
+    /// Whether the changes say everything that an operation does. They don't for a load or a migration.
+    pub fn captures(work: &Work) -> bool {
+        let (Work::Execute { statements, .. } | Work::Stream { statements, .. }) = work else { return false };
+        let is_migration = |sql: &str| ["CREATE", "DROP", "ALTER"].iter().any(|verb| sql.starts_with(verb));
+        !statements.iter().any(|statement| is_migration(&statement.sql) && !statement.sql.contains(" words"))
     }
 
-    /// Compares the copy of a table with its rows in the database.
-    pub fn check(&self, table: &str, rows: &[Value]) -> Result<(), String> {
-        let copy = self.tables.get(table).into_iter().flatten();
-        let copy: Vec<_> = copy.map(|(rowid, row)| (*rowid, row.clone())).collect();
-        let mut found: Vec<_> =
-            rows.iter().map(|row| (row["rowid"].as_i64().unwrap_or_default(), row.clone())).collect();
-        found.sort_by_key(|(rowid, _)| *rowid);
-        for (_, row) in &mut found {
-            row.as_object_mut().expect("rows are objects").remove("rowid");
+    /// Reads all tables, as a consumer does after a change that isn't captured.
+    pub fn of(connection: &Connection) -> rusqlite::Result<Self> {
+        let mut replica = Self::default();
+        for table in lines::tables(connection)?.iter().filter(|table| !table.is_virtual && table.name != "filler") {
+            let mut query = connection.prepare(&table.query())?;
+            let mut rows = query.raw_query();
+            while let Some(row) = rows.next()? {
+                let values =
+                    table.columns.iter().enumerate().map(|(at, name)| (name.clone(), as_json(row.get_ref_unwrap(at))));
+                *replica.0.entry(line(&table.name, row.get(table.columns.len())?, &values.collect())).or_default() += 1;
+            }
         }
-        let first = copy.iter().zip(&found).find(|(copy, found)| copy.0 != found.0 || !are_equal(&copy.1, &found.1));
-        match first {
-            None if copy.len() == found.len() => Ok(()),
-            None => Err(format!("changes: {} rows of {table} were delivered, not {}", copy.len(), found.len())),
-            Some((copy, found)) => Err(format!("changes: a row of {table} was delivered as {copy:?}, not {found:?}")),
+        Ok(replica)
+    }
+
+    pub fn apply(&mut self, event: &Value, index: Index) -> Result<(), String> {
+        let table = event["table"].as_str().unwrap_or_default();
+        let row =
+            |values: &str, id: &str| Some(line(table, event[id].as_i64().unwrap_or(0), event[values].as_object()?));
+        if let Some(before) = row("before", "old_row_id") {
+            let count =
+                self.0.remove(&before).ok_or_else(|| format!("changes: {event} of entry {index} changes no row"))?;
+            self.0.extend((count > 1).then_some((before, count - 1)));
         }
+        row("after", "new_row_id").into_iter().for_each(|after| *self.0.entry(after).or_default() += 1);
+        Ok(())
+    }
+
+    /// Compares the copy with the rows that the `database` has before the entry at `index`.
+    pub fn check(&self, database: &Self, index: Index) -> Result<(), String> {
+        let only = |one: &Self, other: &Self| {
+            one.0.iter().find(|(row, n)| other.0.get(*row) != Some(n)).map(|(row, _)| row.clone())
+        };
+        let (extra, missing) = (only(self, database), only(database, self));
+        ensure!(
+            self.0 == database.0,
+            "changes: before entry {index}, the consumer has {extra:?}, and lacks {missing:?}"
+        );
+        Ok(())
     }
 }
 
-/// Whether two rows are equal. In answers to queries, a BLOB in a column without a type is text, with a replacement for
-/// each byte that isn't valid.
-fn are_equal(copy: &Value, found: &Value) -> bool {
-    let (Some(copy), Some(found)) = (copy.as_object(), found.as_object()) else { return false };
-    let is_equal = |(name, value): (&String, &Value)| {
-        let found = &found[name];
-        let decoded = value.as_str().and_then(|text| STANDARD.decode(text).ok());
-        let text = decoded.map(|bytes| {
-            let chunks = bytes.utf8_chunks();
-            chunks
-                .map(|chunk| chunk.valid().to_string() + &"\u{fffd}".repeat(chunk.invalid().len()))
-                .collect::<String>()
-        });
-        value == found || (text.is_some() && text.as_deref() == found.as_str())
+fn as_json(value: ValueRef<'_>) -> Value {
+    match value {
+        ValueRef::Null => Value::Null,
+        ValueRef::Integer(integer) => json!(integer),
+        ValueRef::Real(real) => json!(real),
+        ValueRef::Text(text) => json!(String::from_utf8_lossy(text)),
+        ValueRef::Blob(blob) => json!(STANDARD.encode(blob)),
+    }
+}
+
+/// Describes a row as far as JSON can tell: not the type of a number, nor the number of bytes that aren't UTF-8.
+fn line(table: &str, rowid: i64, values: &Map<String, Value>) -> String {
+    let shown = |(name, value): (&String, &Value)| match value {
+        Value::String(text) => match text.replace('\u{fffd}', "") {
+            text if text.len() > 20 => format!("{name}={:x}", fold(HASH_START, text.as_bytes())),
+            text => format!("{name}={text:?}"),
+        },
+        number => format!("{name}={:?}", number.as_f64().map(|number| number + 0.0)),
     };
-    copy.len() == found.len() && copy.iter().all(is_equal)
+    let mut values: Vec<String> =
+        values.iter().filter(|(name, _)| table != "noise" || *name == "op").map(shown).collect();
+    values.sort();
+    format!("{table} {rowid} {}", values.join(" "))
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]
     fn changes_that_are_missing_or_early_or_wrong_are_found() {
-        let insert = |index: u64, row: i64| {
-            let event = json!({"op": "INSERT", "table": "t", "new_row_id": row, "after": {"a": row}});
-            json!({"payload": [{"index": index, "events": [event]}]})
-        };
-        let rows = [json!({"rowid": 1, "a": 1}), json!({"rowid": 2, "a": 2})];
+        let event = |side: &str, a: i64| json!({"table": "t", "new_row_id": 1, "old_row_id": 1, side: {"a": a}});
+        let request = |index: u64| json!({"payload": [{"index": index, "events": [event("after", 1)]}]});
+        let mut deliveries = Deliveries::default();
+        assert!(deliveries.add(&request(6), 5).unwrap_err().contains("before it was committed"));
+        [5, 3].into_iter().for_each(|index| deliveries.add(&request(index), 5).unwrap());
+        assert_eq!(deliveries.by_index.len(), 1);
+
         let mut copy = Replica::default();
-        copy.apply(&insert(3, 1), 5).unwrap();
-        assert!(copy.check("t", &rows).unwrap_err().contains("1 rows"));
-        assert!(copy.apply(&insert(6, 2), 5).unwrap_err().contains("before it was committed"));
-        copy.apply(&insert(5, 2), 5).unwrap();
-        copy.apply(&insert(3, 1), 5).unwrap();
-        copy.check("t", &rows).unwrap();
-        let delete = json!({"op": "DELETE", "table": "t", "old_row_id": 7, "before": {"a": 7}});
-        let unknown = json!({"payload": [{"index": 6, "events": [delete]}]});
-        assert!(copy.apply(&unknown, 6).unwrap_err().contains("changes no row"));
+        copy.apply(&event("after", 1), 5).unwrap();
+        assert!(copy.check(&Replica::default(), 6).unwrap_err().contains("the consumer has Some"));
+        assert!(copy.apply(&event("before", 7), 6).unwrap_err().contains("changes no row"));
+        copy.apply(&event("before", 1), 6).unwrap();
+        copy.check(&Replica::default(), 7).unwrap();
     }
 }

@@ -3,19 +3,21 @@
 //!
 //! | file | says | checked |
 //! |---|---|---|
-//! | [`acknowledged`] | every acknowledged write is in the database | at each acknowledgement, at the end |
-//! | [`once`] | every operation is applied once, in the order of the log | at each applied entry, at the end |
+//! | [`acknowledged`] | every acknowledged write is in the database | at each acknowledgement |
+//! | [`once`] | every operation is applied once, in the order of the log | at each applied entry |
 //! | [`queued`] | a graceful shutdown flushes queued writes | at a stop after all other faults |
 //! | [`refused`] | what was refused, or never asked for, doesn't happen | at each refusal and applied entry |
 //! | [`replay`] | an index gives the same state whenever it is applied | at each applied entry |
 //! | [`reads`] | a read shows a state that existed, and none older than what was seen before | at each read |
-//! | [`registers`] | the calls on each register are linearizable | at the end |
-//! | [`backups`] | a backup is the state at its index, and holds all that was acknowledged before | at each backup |
+//! | [`isolation`] | a backup is the state at its index, and holds all that was acknowledged before | at each backup |
 //! | [`integrity`] | SQLite finds no damage | at each backup, at the end |
 //! | [`answers`] | a write or a transaction is answered with what its own statements did | at the end |
 //! | [`metadata`] | nodes agree on the replicated metadata | at each applied entry |
-//! | [`model`] | the database is what plain SQLite makes of the same operations | at each backup, at the end |
-//! | [`loads`] | a load replaces the whole database by the loaded file | at each applied load |
+//! | [`model`] | all that anybody has seen is what plain SQLite makes of the same operations | at the end |
+//! | [`overwrite`] | a load replaces the whole database, and a new cluster serves nothing before it has its data | at each applied entry |
+//! | [`forwarding`] | only the leader runs a write; other nodes forward or redirect it | at each answer |
+//! | [`undo`] | a restore takes back what it was asked to, and nothing else | at the end |
+//! | [`takeover`] | rqlite's files stay whole | at each start |
 //! | [`elections`] | a term has one leader | at each new leader |
 //! | [`logs`] | entries with the same index and term are equal, and so are all before | at each appended entry |
 //! | [`convergence`] | every node reaches the same index | at the end |
@@ -40,28 +42,30 @@ macro_rules! ensure {
 
 pub mod acknowledged;
 pub mod answers;
-pub mod backups;
 pub mod changes;
 pub mod convergence;
 pub mod elections;
 pub mod fingerprints;
 pub mod format_versions;
+pub mod forwarding;
 pub mod integrity;
-pub mod loads;
+pub mod isolation;
 pub mod logs;
 pub mod metadata;
 pub mod model;
 pub mod once;
+pub mod overwrite;
 pub mod queued;
 pub mod readiness;
 pub mod reads;
 pub mod refused;
-pub mod registers;
 pub mod replay;
 pub mod retention;
 pub mod roots;
 pub mod stops;
+pub mod takeover;
 pub mod temporary;
+pub mod undo;
 pub mod uploads;
 
 #[cfg(test)]
@@ -101,6 +105,7 @@ pub mod tests {
 
     /// Records that a node applies an entry, after which `ops` has these rows.
     pub fn applied(history: &mut History, index: Index, ops: &[OpId]) {
-        history.apply("n1", index, state(ops));
+        let new: Vec<OpId> = ops.iter().copied().filter(|op| history.is_new(*op)).collect();
+        history.apply("n1", index, &new, state(ops));
     }
 }

@@ -1,102 +1,303 @@
-//! The database equals the result of running the same operations in plain SQLite, in the order of the log.
+//! The model: a plain SQLite outside of the server, which applies the clients' operations in the order of the log. Everything that anybody
+//! has seen is compared with it: the answers to writes, reads, backups, dumps, recovery points, undos, delivered changes, and the data that
+//! another cluster has begun with.
 //!
-//! The model doesn't know an entry's time and randomness, so it leaves out the columns that hold them (in the table
-//! `noise`). [`super::replay`] checks that they are the same whenever the entry is applied.
-//!
-//! Requests that share a transaction must not notice it either (`docs/design/hazards.md#h4`).
+//! It runs once, at the end. It doesn't know an entry's time and randomness; [`super::replay`] checks that these are the same whenever the
+//! entry is applied. Requests that share a transaction must not notice that (`docs/design/hazards.md#h4`).
 
-use std::ops::Bound::{Excluded, Included};
+use std::collections::{BTreeMap, BTreeSet};
 
-use rusqlite::Connection;
+use generator::lines::Lines;
 
-use crate::checks::operations::{Index, Operations, Work};
-use crate::database::content;
-use crate::database::execute::execute;
+use super::changes::Replica;
+use super::{answers, undo};
+use crate::checks::history::History;
+use crate::checks::operations::{Claim, Index, Operation, Operations, Outcome, Seen, Target, Work};
+use crate::database::execute::{Statement, StatementResult, execute, roll_back};
+use crate::database::lines;
+use crate::database::ops::{self, OpId};
 use crate::database::scratch::{Database, Scratch};
 
-/// A database in plain SQLite, at some index of the log.
-pub struct Model {
-    database: Database,
-    index: Index,
+type Failure = Box<dyn std::error::Error>;
+
+/// Checks the whole history of a cluster.
+pub fn judge(history: &mut History, scratch: &Scratch) -> Result<(), String> {
+    let mut claims = std::mem::take(&mut history.claims);
+    claims.sort_by_key(|claim| *claim.indexes.start());
+    let judged = Model::new(history, scratch).and_then(|model| model.run(&claims));
+    history.reached.add("changes: compared", judged.map_err(|failure| failure.to_string())?);
+    Ok(())
 }
 
-impl Model {
-    /// The database before the first entry.
-    pub fn new(scratch: &Scratch) -> Self {
-        Self { database: scratch.open(b"").expect("an empty file is a database"), index: 0 }
+/// Returns what a cluster's first data says about the cluster that it comes from, which had `promised` the state at this index.
+pub fn inherited(history: &History, promised: Index, scratch: &Scratch) -> Result<Claim, String> {
+    let index = history.inherited_at.ok_or("overwrite: the cluster never got its data")?;
+    let what = "overwrite: the data that another cluster began with".into();
+    let database = scratch.open(&history.operations().changes[&index]);
+    let claim = database.and_then(|found| Claim::of_database(what, promised..=Index::MAX, &found.connection, false));
+    claim.map_err(|error| format!("overwrite: the first data can't be read: {error}"))
+}
+
+struct Model<'a> {
+    history: &'a History,
+    operations: &'a Operations,
+    scratch: &'a Scratch,
+    database: Database,
+    /// What a consumer of the delivered changes has.
+    replica: Option<Replica>,
+    /// The restores that may have happened, and haven't been found in the log yet.
+    restores: Vec<(OpId, &'a Target)>,
+    /// The states that they refer to: before and after an operation, or at an index.
+    around: BTreeMap<OpId, [Lines; 2]>,
+    at: BTreeMap<Index, Lines>,
+}
+
+impl<'a> Model<'a> {
+    fn new(history: &'a History, scratch: &'a Scratch) -> Result<Self, Failure> {
+        let (operations, database) = (history.operations(), scratch.open(b"")?);
+        database.enforce_foreign_keys(history.has_foreign_keys)?;
+        let restores = operations.by_id.iter().filter_map(|(op, operation)| match &operation.work {
+            Work::Undo(target) if operation.outcome != Outcome::Refused => Some((*op, target)),
+            _ => None,
+        });
+        let replica = (history.deliveries.last() > 0).then(Replica::default);
+        let (restores, around, at) = (restores.collect(), BTreeMap::new(), BTreeMap::new());
+        Ok(Self { history, operations, scratch, database, replica, restores, around, at })
     }
 
-    /// Brings the model to `index`. To go back, it begins again with an empty database.
-    fn advance(&mut self, operations: &Operations, scratch: &Scratch, index: Index) -> rusqlite::Result<()> {
-        if index < self.index {
-            *self = Self::new(scratch);
-        }
-        for (_, op) in operations.by_index.range((Excluded(self.index), Included(index))) {
-            match &operations.by_id[op].work {
-                Work::Execute { statements, transaction } => {
-                    execute(&self.database.connection, statements, *transaction)?;
+    /// Returns the number of delivered changes.
+    fn run(mut self, claims: &[Claim]) -> Result<u64, Failure> {
+        let Operations { by_index, changes, marks, .. } = self.operations;
+        let delivered = &self.history.deliveries.by_index;
+        let steps: BTreeSet<Index> = by_index.keys().chain(changes.keys()).chain(delivered.keys()).copied().collect();
+        let (mut claims, mut open) = (claims.iter().peekable(), Vec::new());
+        for index in steps.into_iter().chain([Index::MAX]) {
+            open.extend(std::iter::from_fn(|| claims.next_if(|claim| *claim.indexes.start() < index)));
+            open = self.confirm(open, index)?;
+            let wanted = self.restores.iter().flat_map(|(_, target)| target.indexes()).copied();
+            for wanted in wanted.filter(|wanted| *wanted < index).collect::<Vec<_>>() {
+                if !self.at.contains_key(&wanted) {
+                    self.at.insert(wanted, self.lines()?);
                 }
-                Work::Load { file, .. } => self.database = scratch.open(file)?,
-                Work::BadLoad => unreachable!("the invariant `refused` ends the run before"),
+            }
+            // After a disaster, the last changes never arrive.
+            if index > self.history.deliveries.last() {
+                self.compare_replica(index)?;
+                self.replica = None;
+            }
+            self.apply(index)?;
+            let mark = ops::mark(&self.database.connection)?;
+            let found = marks.get(&index).copied().unwrap_or(mark);
+            if found != mark {
+                return Err(format!("model: at {index} the model has {mark:?}, the nodes {found:?}").into());
             }
         }
-        self.index = index;
-        Ok(())
+        Ok(delivered.values().map(|events| events.len() as u64).sum())
+    }
+
+    /// Compares `claims` with the present state, which lasts until `next`. Returns those that only a later one can confirm.
+    fn confirm<'c>(&self, claims: Vec<&'c Claim>, next: Index) -> Result<Vec<&'c Claim>, Failure> {
+        let (connection, mut open) = (&self.database.connection, Vec::new());
+        let (mark, mut own) = (ops::mark(connection)?, None);
+        for claim in claims {
+            let confirmed = match &claim.seen {
+                _ if claim.mark.is_some_and(|seen| seen != mark) => {
+                    Err(format!("it has {:?}, the model {mark:?}", claim.mark))
+                }
+                Seen::Database { lines, has_rowids } => {
+                    let own = if let Some(own) = &own { own } else { &*own.insert(lines::of(connection)?) };
+                    let [own, seen] =
+                        [own, lines].map(|all| if *has_rowids { all.clone() } else { lines::without_rowids(all) });
+                    if own == seen { Ok(()) } else { Err(lines::difference(&own, &seen)) }
+                }
+                Seen::Results { statements, foreign_keys, results } => {
+                    answers::check(statements, &self.transact(statements, *foreign_keys, false)?, results)
+                }
+            };
+            match confirmed {
+                Err(why)
+                    if *claim.indexes.end() < next
+                        || next == Index::MAX
+                        || is_last_chance(claim, mark, self.operations, next) =>
+                {
+                    return Err(format!("{} isn't the model's at {:?}: {why}", claim.what, claim.indexes).into());
+                }
+                Err(_) => open.push(claim),
+                Ok(()) => {}
+            }
+        }
+        Ok(open)
+    }
+
+    /// Applies the entry at `index`.
+    fn apply(&mut self, index: Index) -> Result<(), Failure> {
+        let ops = self.operations.by_index.get(&index).map_or(&[][..], Vec::as_slice);
+        let works = || ops.iter().map(|op| &self.operations.by_id[op].work);
+        if self.operations.changes.contains_key(&index) || works().any(|work| matches!(work, Work::Undo(_))) {
+            return self.explain(index, ops.first().copied());
+        }
+        let is_captured = works().all(Replica::captures);
+        if !is_captured {
+            self.compare_replica(index)?;
+        }
+        for op in ops {
+            let is_wanted =
+                self.restores.iter().any(|(_, target)| matches!(target, Target::Write(wanted) if wanted == op));
+            let before = is_wanted.then(|| self.lines()).transpose()?;
+            self.execute(&self.operations.by_id[op])
+                .map_err(|why| format!("answers: operation {op} at {index}: {why}"))?;
+            if let Some(before) = before {
+                self.around.insert(*op, [before, self.lines()?]);
+            }
+        }
+        self.deliver(index, is_captured)
+    }
+
+    fn execute(&mut self, operation: &Operation) -> Result<(), Failure> {
+        let (statements, expected) = match &operation.work {
+            Work::Execute { statements, transaction } => {
+                (statements, execute(&self.database.connection, statements, *transaction)?)
+            }
+            Work::Stream { statements, foreign_keys } => (statements, self.transact(statements, *foreign_keys, true)?),
+            Work::Load { file, .. } => return self.replace(self.scratch.open(file)?, self.history.has_foreign_keys),
+            Work::BadLoad | Work::Undo(_) => return Err("it can't have added to `ops`".into()),
+        };
+        Ok(operation.answer.iter().try_for_each(|answer| answers::check(statements, &expected, &answer.results))?)
+    }
+
+    /// Runs a transaction in which each statement fails by itself.
+    fn transact(
+        &self,
+        statements: &[Statement],
+        foreign_keys: Option<bool>,
+        commits: bool,
+    ) -> Result<Vec<StatementResult>, Failure> {
+        let (connection, usual) = (&self.database.connection, self.has_foreign_keys()?);
+        let set = |is_on: bool| {
+            foreign_keys.filter(|own| *own != usual).map_or(Ok(()), |_| self.database.enforce_foreign_keys(is_on))
+        };
+        set(!usual)?;
+        connection.execute_batch("BEGIN")?;
+        let results = execute(connection, statements, false)?;
+        if commits {
+            connection.execute_batch("COMMIT")?
+        } else {
+            roll_back(connection)?
+        }
+        set(usual)?;
+        Ok(results)
+    }
+
+    /// Finds the reason for an entry that has added no operation, and goes on with the database that it has left. `named` is the restore
+    /// whose answer has this index.
+    fn explain(&mut self, index: Index, named: Option<OpId>) -> Result<(), Failure> {
+        let found = self.operations.changes.get(&index).map(|file| self.scratch.open(file)).transpose()?;
+        let now = self.lines()?;
+        let result = found.as_ref().map_or(Ok(now.clone()), |found| lines::with_checks(&found.connection))?;
+        let is_inherited = self.history.inherited_at == Some(index);
+        let is_vacuum = named.is_none() && now.visible() == result.visible();
+        let restore =
+            if is_inherited || is_vacuum { None } else { Some(self.find_restore(index, named, &now, &result)?) };
+        let is_whole = is_inherited || matches!(restore, Some((_, Target::Database(_))));
+        let is_captured = restore.is_some() && !is_whole && now.only(&["schema"]) == result.only(&["schema"]);
+        if !is_captured {
+            self.compare_replica(index)?;
+        }
+        let foreign_keys = if is_whole { self.history.has_foreign_keys } else { self.has_foreign_keys()? };
+        found.into_iter().try_for_each(|found| self.replace(found, foreign_keys))?;
+        self.database.enforce_foreign_keys(foreign_keys)?;
+        if let Some((op, _)) = restore {
+            self.restores.retain(|(other, _)| *other != op);
+            self.around.insert(op, [now, result]);
+        }
+        self.deliver(index, is_captured)
+    }
+
+    /// Returns the restore that has made `result` of `now`: the `named` one, or else one whose outcome is unknown.
+    fn find_restore(
+        &self,
+        index: Index,
+        named: Option<OpId>,
+        now: &Lines,
+        result: &Lines,
+    ) -> Result<(OpId, &'a Target), String> {
+        let mut why = format!("model: no client has asked for entry {index}: {}", lines::difference(now, result));
+        for &(op, target) in &self.restores {
+            let answer = self.operations.by_id[&op].answer.as_ref();
+            let states = match target {
+                _ if named.map_or(answer.is_some(), |named| named != op) => None,
+                Target::Write(write) => self.around.get(write).map(|[before, after]| [before, after]),
+                Target::Table([at, sent], _) => self.at.get(at).zip(self.at.get(sent)).map(<[_; 2]>::from),
+                Target::Database(at) => self.at.get(at).map(|before| [before, now]),
+            };
+            let Some([before, after]) = states else { continue };
+            match undo::check(target, [before, after, now, result], answer.map(|answer| &answer.results[0])) {
+                Ok(()) => return Ok((op, target)),
+                Err(wrong) => why = format!("undo: operation {op} at {index}, of {target:?}: {wrong}"),
+            }
+        }
+        Err(why)
+    }
+
+    fn replace(&mut self, database: Database, foreign_keys: bool) -> Result<(), Failure> {
+        self.database = database;
+        Ok(self.database.enforce_foreign_keys(foreign_keys)?)
+    }
+
+    /// Gives the consumer the changes of the entry at `index`. After one that isn't captured, it reads the tables again.
+    fn deliver(&mut self, index: Index, is_captured: bool) -> Result<(), Failure> {
+        let Some(replica) = &mut self.replica else { return Ok(()) };
+        if !is_captured {
+            *replica = Replica::of(&self.database.connection)?;
+            return Ok(());
+        }
+        let events = self.history.deliveries.by_index.get(&index).into_iter().flatten();
+        Ok(events.into_iter().try_for_each(|event| replica.apply(event, index))?)
+    }
+
+    fn compare_replica(&self, index: Index) -> Result<(), Failure> {
+        let Some(replica) = &self.replica else { return Ok(()) };
+        Ok(replica.check(&Replica::of(&self.database.connection)?, index)?)
+    }
+
+    fn has_foreign_keys(&self) -> rusqlite::Result<bool> {
+        self.database.connection.prepare_cached("SELECT * FROM pragma_foreign_keys")?.query_row([], |row| row.get(0))
+    }
+
+    fn lines(&self) -> rusqlite::Result<Lines> {
+        lines::with_checks(&self.database.connection)
     }
 }
 
-/// Checks that the database `found`, which says that it is at `index`, has the model's content.
-pub fn check(
-    model: &mut Model,
-    operations: &Operations,
-    scratch: &Scratch,
-    index: Index,
-    found: &Connection,
-) -> Result<(), String> {
-    let mut both = || {
-        model.advance(operations, scratch, index)?;
-        Ok((content::deterministic_hash(&model.database.connection)?, content::deterministic_hash(found)?))
-    };
-    match both() {
-        Ok((expected, found)) if expected == found => Ok(()),
-        Ok((expected, found)) => Err(format!("model: at {index} the model is {expected:016x}, found {found:016x}")),
-        Err::<_, rusqlite::Error>(error) => Err(format!("model: at {index}: {error}")),
-    }
+/// Whether the present state is the last one that has the claim's mark. Then the difference to it says most.
+fn is_last_chance(claim: &Claim, mark: ops::Mark, operations: &Operations, next: Index) -> bool {
+    let comes_again = || operations.marks.range(next..).any(|(_, later)| *later == mark);
+    claim.mark == Some(mark) && !operations.marks.is_empty() && !comes_again()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checks::history::History;
-    use crate::checks::invariants::tests::applied;
     use crate::database::execute::statement;
-    use crate::database::ops::OpId;
 
-    fn insert(history: &mut History, value: i64) -> OpId {
-        let insert = statement("INSERT INTO t VALUES (?)", vec![value.into()]);
-        history.call(Work::Execute { statements: vec![insert], transaction: true })
+    /// Judges a history in which a backup has the rows of `sql`, and says that it is at `index`.
+    fn judged(index: Index, sql: &str) -> Result<(), String> {
+        let (scratch, mut history) = (Scratch::new(), History::default());
+        for (at, sql) in (4..).zip(["CREATE TABLE t(a)", "INSERT INTO t VALUES (1)", "INSERT INTO t VALUES (2)"]) {
+            let op = history.call(Work::Execute { statements: vec![statement(sql, vec![])], transaction: true });
+            history.place(op, at);
+        }
+        let found = scratch.open(b"").unwrap();
+        found.connection.execute_batch(&format!("CREATE TABLE t(a); {sql}")).unwrap();
+        history.claim(Claim::of_database("a backup".into(), index..=index, &found.connection, true).unwrap());
+        judge(&mut history, &scratch)
     }
 
     #[test]
     fn a_state_that_plain_sqlite_would_not_make_is_found() {
-        let scratch = Scratch::new();
-        let mut history = History::default();
-        let create = statement("CREATE TABLE t(a)", vec![]);
-        let first = history.call(Work::Execute { statements: vec![create], transaction: true });
-        let (second, third) = (insert(&mut history, 1), insert(&mut history, 2));
-        applied(&mut history, 4, &[first]);
-        applied(&mut history, 5, &[first, second]);
-        applied(&mut history, 6, &[first, second, third]);
-
-        let found = scratch.open(b"").unwrap();
-        found.connection.execute_batch("CREATE TABLE t(a); INSERT INTO t VALUES (1)").unwrap();
-        let mut model = Model::new(&scratch);
-        let mut check = |index| check(&mut model, history.operations(), &scratch, index, &found.connection);
-        assert_eq!(check(5), Ok(()));
-        assert!(check(6).is_err());
-        assert!(check(4).is_err());
-        assert_eq!(check(5), Ok(()));
-        found.connection.execute_batch("UPDATE t SET a = '1'").unwrap();
-        assert!(check(5).is_err());
+        assert_eq!(judged(5, "INSERT INTO t VALUES (1)"), Ok(()));
+        assert!(judged(4, "INSERT INTO t VALUES (1)").is_err());
+        assert!(judged(6, "INSERT INTO t VALUES (1)").is_err());
+        assert!(judged(5, "INSERT INTO t VALUES ('1')").unwrap_err().contains("2 lines differ"));
     }
 }

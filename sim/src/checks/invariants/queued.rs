@@ -8,7 +8,11 @@ use crate::database::ops::OpId;
 
 /// Checks that all writes `ids`, which `node` had queued before it stopped, were applied in this order.
 pub fn check(node: &str, ids: &[OpId], operations: &Operations) -> Result<(), String> {
-    let applied: Vec<Option<Index>> = ids.iter().map(|id| operations.index_of.get(id).copied()).collect();
+    let place = |id: &OpId| {
+        let index = *operations.index_of.get(id)?;
+        Some((index, operations.by_index[&index].iter().position(|op| op == id)?))
+    };
+    let applied: Vec<Option<(Index, usize)>> = ids.iter().map(place).collect();
     ensure!(
         applied.iter().all(Option::is_some) && applied.is_sorted(),
         "queued: {node} stopped gracefully, and its queued writes {ids:?} are at {applied:?}"

@@ -16,21 +16,16 @@ use crate::database::schema::TOTAL;
 /// Checks a read at `level` that saw `mark`, and that began when clients had observed the index `baseline`. Returns the
 /// index that it shows.
 pub fn check(level: &str, baseline: Index, mark: Mark, operations: &Operations) -> Result<Index, String> {
-    let never = || format!("reads: {level} shows {mark:?}, never applied");
-    let seen = match mark.last {
-        None => 0,
-        Some((_, op)) => *operations.index_of.get(&op).ok_or_else(never)?,
-    };
-    let state = match operations.states.get(&seen) {
-        Some(state) => state.mark,
-        None if seen == 0 => Mark::default(),
-        // So far, only a deliberately corrupted node has applied this entry.
-        None => mark,
-    };
-    ensure!(state == mark, "reads: {level} shows {mark:?}, but index {seen} is {state:?}");
     let needed = operations.last_index(baseline);
-    ensure!(seen >= needed, "reads: {level} shows index {seen}, after index {needed} was seen");
-    Ok(seen)
+    if needed == 0 && mark == Mark::default() {
+        return Ok(0);
+    }
+    // After an undo, the database can have a mark again.
+    let first = |from: Index| operations.marks.range(from..).find(|(_, had)| **had == mark).map(|(index, _)| *index);
+    first(needed).ok_or_else(|| match first(0) {
+        Some(seen) => format!("reads: {level} shows index {seen}, after index {needed} was seen"),
+        None => format!("reads: {level} shows {mark:?}, never applied"),
+    })
 }
 
 /// Checks that `node` was allowed to answer a read with `freshness` that began at `began`: either it leads, or it last
@@ -129,7 +124,7 @@ mod tests {
     fn a_read_of_a_state_that_never_was_is_found() {
         let (mut history, [first, second]) = two_writes();
         history.read("none", 0, Mark { count: 1, ..mark(&[first, second]) });
-        assert!(history.violation().unwrap().contains("but index 8 is"));
+        assert!(history.violation().unwrap().contains("never applied"));
 
         let mut history = History::default();
         history.read("none", 0, mark(&[4]));

@@ -32,7 +32,7 @@ pub fn check_applied(id: OpId, operation: Option<&Operation>) -> Result<(), Stri
 mod tests {
     use super::Work;
     use crate::checks::history::History;
-    use crate::checks::invariants::tests::{applied, state, write};
+    use crate::checks::invariants::tests::{applied, write};
 
     #[test]
     fn a_refused_operation_that_happens_is_found() {
@@ -45,7 +45,7 @@ mod tests {
         let mut history = History::default();
         let first = write(&mut history);
         history.refuse(first);
-        history.apply("n1", 7, state(&[first]));
+        applied(&mut history, 7, &[first]);
         assert!(history.violation().unwrap().starts_with("refused: operation 1 was applied after"));
     }
 
@@ -53,11 +53,11 @@ mod tests {
     fn a_bad_load_that_happens_and_a_row_from_nowhere_are_found() {
         let mut history = History::default();
         let load = history.call(Work::BadLoad);
-        history.apply("n1", 7, state(&[load]));
+        applied(&mut history, 7, &[load]);
         assert!(history.violation().unwrap().contains("is bad"));
 
         let mut history = History::default();
-        history.apply("n1", 7, state(&[3]));
+        applied(&mut history, 7, &[3]);
         assert!(history.violation().unwrap().contains("nobody asked"));
     }
 }

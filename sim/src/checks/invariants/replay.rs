@@ -26,7 +26,7 @@ mod tests {
         assert_eq!(history.violation(), None);
         let mut different = state(&[first, second]);
         different.content.hash += 1;
-        history.apply("n1", 8, different);
+        history.apply("n1", 8, &[], different);
         assert!(history.violation().unwrap().starts_with("replay: index 8"));
     }
 }

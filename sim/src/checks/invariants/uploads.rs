@@ -1,5 +1,5 @@
-//! Automatic backups: no state is uploaded twice, the last change is backed up, no backup is replaced by an older one,
-//! a node only reports backups that the store has got, and objects of others are left alone. [`super::backups`] checks
+//! **An unchanged database isn't uploaded again.** Also, the last change is backed up, no backup is replaced by an older one,
+//! a node only reports backups that the store has got, and objects of others are left alone. [`super::isolation`] checks
 //! that each backup is the state that it names.
 //!
 //! Source: `docs/design/known-bugs.md#s12`, `#s34`, `#s35`; `docs/design/hazards.md#h17`.
@@ -23,13 +23,16 @@ pub fn read(metadata: &BTreeMap<String, String>) -> Result<Upload, String> {
     Ok(Upload { incarnation: metadata.get("rqlite-incarnation").cloned().unwrap_or_default(), changed })
 }
 
-/// Checks all versions of the object, in order. The cluster's last change is at `index`. In a store that ignores
+/// Checks all versions of the object, in order. The cluster's last change is at `index`, if that has to be backed up by now. In a store that ignores
 /// conditions, a state may be uploaded twice after a lost answer, and a deposed leader may upload late.
-pub fn check(uploads: &[Upload], index: u64, is_conditional: bool) -> Result<(), String> {
+pub fn check(uploads: &[Upload], index: Option<u64>, is_conditional: bool) -> Result<(), String> {
     let newest = uploads.last().map_or(0, |upload| upload.changed.1);
-    ensure!(newest == index, "uploads: the newest holds the state at {newest}, the cluster is at {index}");
+    ensure!(
+        index.is_none_or(|index| index <= newest),
+        "uploads: the newest holds the state at {newest}, not at {index:?}"
+    );
     for pair in uploads.windows(2).filter(|_| is_conditional) {
-        ensure!(pair[0] != pair[1], "uploads: the same state was uploaded twice: {:?}", pair[0]);
+        ensure!(pair[0] != pair[1], "unchanged: the same state was uploaded twice: {:?}", pair[0]);
         if pair[0].incarnation == pair[1].incarnation && pair[0].changed > pair[1].changed {
             return Err(format!("uploads: {:?} was replaced by the older {:?}", pair[0], pair[1]));
         }
@@ -46,7 +49,16 @@ pub fn check_reported(node: &str, index: u64, uploads: &[Upload]) -> Result<(), 
     Ok(())
 }
 
-/// Checks `names`, which are all objects except the backup. There must be only one, named `wanted`.
+/// Checks where a cluster's `count` backups are. One is `misplaced` if it has the name of another cluster that lives, or a name of its own
+/// without a reason. `are_kept`: the newest ones are still there.
+pub fn check_place(count: usize, misplaced: Option<&String>, are_kept: bool) -> Result<(), String> {
+    ensure!(count > 0, "uploads: the cluster has never made a backup");
+    ensure!(misplaced.is_none(), "uploads: a backup has the wrong name for its cluster: {misplaced:?}");
+    ensure!(are_kept, "uploads: one of the newest backups was removed or replaced");
+    Ok(())
+}
+
+/// Checks `names`, which are all objects except those of backups. There must be only one, named `wanted`.
 pub fn check_others(names: &[String], wanted: &str) -> Result<(), String> {
     if names == [wanted] { Ok(()) } else { Err(format!("uploads: besides the backup there are {names:?}")) }
 }
@@ -60,16 +72,16 @@ mod tests {
         let upload =
             |incarnation: &str, term, index| Upload { incarnation: incarnation.into(), changed: (term, index) };
         let good = [upload("", 1, 3), upload("", 2, 9), upload("b", 5, 7)];
-        assert_eq!(check(&good, 7, true), Ok(()));
-        assert_eq!(check(&[], 0, true), Ok(()));
-        assert!(check(&good, 8, true).unwrap_err().contains("the cluster is at 8"));
+        assert_eq!(check(&good, Some(7), true), Ok(()));
+        assert_eq!(check(&[], Some(0), true), Ok(()));
+        assert!(check(&good, Some(8), true).unwrap_err().contains("not at Some(8)"));
         assert_eq!(check_reported("n1", 9, &good), Ok(()));
         assert!(check_reported("n1", 8, &good).unwrap_err().contains("never got"));
         let twice = [upload("", 1, 3), upload("", 1, 3)];
-        assert!(check(&twice, 3, true).unwrap_err().contains("twice"));
-        assert_eq!(check(&twice, 3, false), Ok(()));
+        assert!(check(&twice, Some(3), true).unwrap_err().contains("twice"));
+        assert_eq!(check(&twice, Some(3), false), Ok(()));
         let back = [upload("", 2, 9), upload("", 1, 3)];
-        assert!(check(&back, 3, true).unwrap_err().contains("older"));
+        assert!(check(&back, Some(3), true).unwrap_err().contains("older"));
         assert!(check_others(&["a".into(), "b".into()], "a").is_err());
         assert!(read(&BTreeMap::new()).is_err());
     }

@@ -1,6 +1,5 @@
 //! Passes on to the history what happens inside a node.
 
-use rqlite::format_version::LATEST;
 use rqlite::raft::applied::Applied;
 use rqlite::world::{Clock, Look, Origin};
 
@@ -9,7 +8,7 @@ use crate::checks::invariants::logs::Appended;
 use crate::checks::invariants::metadata::Metadata;
 use crate::checks::invariants::{fingerprints, format_versions};
 use crate::checks::operations::DatabaseState;
-use crate::database::{incremental, ops};
+use crate::database::{images, incremental, ops};
 use crate::random::Random;
 use crate::world::chaos::Observer;
 use crate::world::clock;
@@ -35,7 +34,11 @@ impl Machine {
 
     /// Returns the highest format version that the node's process knows.
     fn known_format_version(&self, state: &ProcessState) -> u32 {
-        if self.options.cluster.begins_old && !state.is_upgraded { OLD_FORMAT_VERSION } else { LATEST }
+        if self.options.cluster.begins_old && !state.is_upgraded {
+            OLD_FORMAT_VERSION
+        } else {
+            self.options.version.format
+        }
     }
 }
 
@@ -46,22 +49,35 @@ impl Observer for Machine {
             let pages = Random::new(self.options.seed).fork(&self.name).fork("cache").between(5, 2_000);
             let _ = entry.connection.query_row(&format!("PRAGMA cache_size={pages}"), [], |_| Ok(()));
         }
-        if self.is_corrupted(entry) {
-            let mark = self.disk.undisturbed(|| ops::mark(entry.connection));
-            self.shared.history().apply_corrupted(entry.index, mark.ok().and_then(|mark| mark.last));
-            return;
-        }
-        let (index, connection) = (entry.index, entry.connection);
+        let (index, connection, is_corrupted) = (entry.index, entry.connection, self.is_corrupted(entry));
         // The harness reads here, not the node. So no fault may happen here, and only the result is traced.
-        let read = self
-            .disk
-            .undisturbed(|| Ok::<_, rusqlite::Error>((incremental::of(connection, index)?, ops::mark(connection)?)));
-        let (content, mark) =
-            read.unwrap_or_else(|error| panic!("the database can't be read after index {index}: {error}"));
+        let read = self.disk.undisturbed(|| {
+            let mut history = self.shared.history();
+            let mark = ops::mark(connection)?;
+            let new = ops::newest(connection, mark, |op| history.is_new(op))?;
+            if is_corrupted {
+                history.apply_operations(&self.name, index, &new, mark, None);
+                return Ok(None);
+            }
+            let state = DatabaseState { content: incremental::of(connection, index)?, mark };
+            if new.is_empty() && history.is_unexplained(index, state) {
+                history.record_change(index, images::copy_of(connection)?.into());
+            }
+            for (op, operation) in new.iter().filter_map(|op| history.operations().by_id.get_key_value(op)) {
+                self.shared.trace.line(format_args!("{} operation {op} at {index}: {}", self.name, operation.work));
+            }
+            history.apply(&self.name, index, &new, state);
+            Ok::<_, rusqlite::Error>(Some(state.content))
+        });
+        let content = match read {
+            Ok(Some(content)) => content,
+            Err(error) if !is_corrupted => panic!("the database can't be read after index {index}: {error}"),
+            _ => return,
+        };
         self.shared.trace.line(format_args!("{} applied {index} {:016x}", self.name, content.hash));
         let metadata = Applied::decode(&(entry.state)()).expect("a node can read what it writes");
         let mut history = self.shared.history();
-        history.apply(&self.name, index, DatabaseState { content, mark });
+        history.cluster_ids.insert(metadata.cluster_id.clone());
         let time = self.clock.is_right().then(|| self.clock.unix_now());
         history.applied_at.entry(index).or_insert((clock::elapsed(), time));
         history.record_metadata(&self.name, index, Metadata::of(&metadata, entry.open_load));
@@ -106,6 +122,8 @@ impl Observer for Machine {
     }
 
     fn engine(&self, real: String) -> String {
+        let real =
+            real + &self.options.version.extensions.map_or(String::new(), |sum| format!(" extensions {sum:08x}"));
         fingerprints::fingerprint(real, self.state().is_upgraded)
     }
 

@@ -10,6 +10,12 @@ use crate::plan::workload::{WRITES, Workload};
 /// An object store without faults.
 const STORAGE: Storage = Storage {
     interval_ms: 300,
+    is_timestamped: false,
+    is_encrypted: false,
+    at: "latest",
+    adopts: false,
+    refuses_quotes: false,
+    has_outages: false,
     is_compressed: true,
     is_vacuumed: false,
     is_conditional: true,

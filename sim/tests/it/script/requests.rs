@@ -1,87 +1,18 @@
-//! Runs a leader `n1` and one follower, or a few other nodes, in the simulated world. Every network segment takes the
-//! same time, and the only faults are those that the test causes.
+//! Requests that many scripts send.
 
 use std::time::Duration;
 
 use hyper::Method;
 use serde_json::{Value, json};
 use sim::clients::http::Client;
-use sim::cluster::machine::Machine;
-use sim::plan::cluster::{Cluster, Node};
-use sim::plan::options::Options;
 use sim::world::disk::SimDisk;
-use sim::world::trace::Trace;
-
-use crate::harness::{client_of, drive, enter, in_child_process};
-
-/// One-way latency of the network.
-pub const LATENCY: Duration = Duration::from_millis(10);
 
 /// Long enough for any answer that doesn't wait for a fault to end.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Names for the follower: `n2` has a vote, `r1` has none.
-pub const VOTER: &str = "n2";
-pub const NON_VOTER: &str = "r1";
-
-pub const NODES: [&str; 3] = ["n1", "n2", "n3"];
-
 /// Request bodies for the table `t`, which most tests use.
 pub const CREATE: &str = r#"["CREATE TABLE IF NOT EXISTS t(a)"]"#;
 pub const INSERT: &str = r#"["INSERT INTO t VALUES(1)"]"#;
-
-/// Clients of the two nodes, and a disk.
-pub struct Pair {
-    pub leader: Client,
-    pub follower: Client,
-    /// Disk of the follower.
-    pub disk: SimDisk,
-}
-
-/// Runs the leader and `follower` until `test` is done.
-pub fn play<F: Future<Output = ()> + 'static>(follower: &'static str, test: impl FnOnce(Pair) -> F + 'static) {
-    run(1, &["n1", follower], &[], |[leader, follower], [_, disk]| test(Pair { leader, follower, disk }));
-}
-
-/// Runs `nodes`, each with `flags`, until `test` is done. The test gets a client and the disk of each node.
-pub fn run<const N: usize, F: Future<Output = ()> + 'static>(
-    seed: u64,
-    nodes: &[&'static str; N],
-    flags: &'static [&'static str],
-    test: impl FnOnce([Client; N], [SimDisk; N]) -> F + 'static,
-) {
-    in_child_process(seed, || run_here(seed, nodes, flags, test));
-}
-
-/// Does the same as [`run`] in this process, which may have no other run.
-pub fn run_here<const N: usize, F: Future<Output = ()> + 'static>(
-    seed: u64,
-    nodes: &[&'static str; N],
-    flags: &'static [&'static str],
-    test: impl FnOnce([Client; N], [SimDisk; N]) -> F + 'static,
-) {
-    let nodes = *nodes;
-    let non_voters = nodes.iter().filter(|name| **name == NON_VOTER).count() as u64;
-    let cluster = Cluster { voters: N as u64 - non_voters, non_voters, late_ms: 100, ..Cluster::default() };
-    let drawn = Options::draw(seed);
-    let options =
-        Options { cluster, lane_longest_ms: 0, disk_bytes: None, node: Node { flags, ..drawn.node }, ..drawn };
-    let shared = enter(options.seed, Trace::silent());
-    let mut sim = turmoil::Builder::new()
-        .simulation_duration(Duration::from_secs(200))
-        .min_message_latency(LATENCY)
-        .max_message_latency(LATENCY)
-        .rng_seed(options.seed)
-        .build();
-    let disks = nodes.map(|name| {
-        let machine = Machine::new(name, &options, &shared, true);
-        let disk = machine.disk.clone();
-        sim.host(name, move || machine.clone().run_node());
-        disk
-    });
-    let clients = nodes.map(|name| client_of(name, &shared));
-    drive(&mut sim, test(clients, disks), |_| {});
-}
 
 /// Repeats a request until it succeeds.
 async fn retry(client: &mut Client, method: Method, path: &str, body: &'static str) {

@@ -1,0 +1,35 @@
+//! **A restore overwrites.** A load replaces the whole database by exactly the loaded file. A cluster that begins with the data of another
+//! one serves nothing before it has that data. [`super::model`] checks that data, and restores of an earlier state.
+//!
+//! Source: `docs/design/known-bugs.md#s50`.
+
+use crate::checks::operations::Index;
+use crate::database::ops::OpId;
+
+/// Checks the load `op`, applied at `index`. `file` is the hash of the file's content, `applied` that of the database
+/// now.
+pub fn check(op: OpId, index: Index, file: u64, applied: u64) -> Result<(), String> {
+    ensure!(
+        file == applied,
+        "overwrite: operation {op} at {index} loaded {file:016x}, the database has {applied:016x}"
+    );
+    Ok(())
+}
+
+/// Checks a cluster that has run a client's statements.
+pub fn check_served(awaits_data: bool) -> Result<(), String> {
+    ensure!(!awaits_data, "overwrite: a request was served before the cluster had its data");
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_load_that_mixes_is_found() {
+        assert!(check(1, 7, 5, 5).is_ok());
+        assert!(check(1, 7, 5, 6).is_err());
+        assert!(check_served(true).is_err());
+    }
+}

@@ -1,0 +1,73 @@
+//! A restore takes back what it was asked to, and nothing else. If it says that it is complete, it is.
+//!
+//! Source: `docs/guide/time-travel-and-undo.md`.
+
+use generator::lines::Lines;
+use serde_json::Value;
+
+use crate::checks::operations::Target;
+use crate::database::lines::difference;
+
+/// The tables that aren't the generator's. Undone operations touch only `ops` of them.
+const OWN: [&str; 11] =
+    ["ops", "kv", "trail", "noise", "counter", "parent", "child", "account", "register", "words", "filler"];
+
+/// Checks a restore that has made `result` of `now`. `before` is the state to go back to, and `after` that after the undone write, or
+/// when the request was sent.
+pub fn check(target: &Target, [before, after, now, result]: [&Lines; 4], answer: Option<&Value>) -> Result<(), String> {
+    let is_complete = answer.is_some_and(|answer| answer["complete"] == true);
+    let same = |wanted: Lines, found: Lines, why: &str| {
+        ensure!(wanted == found, "{why}: {}", difference(&wanted, &found));
+        Ok(())
+    };
+    match target {
+        Target::Database(_) => same(before.visible(), result.visible(), "it isn't the earlier database"),
+        Target::Table(_, name) => {
+            let rows = |lines: &Lines| select(&lines.only(&["row"]), |table| table == name);
+            let others = |lines: &Lines| select(lines, |table| OWN.contains(&table));
+            same(others(now), others(result), "other tables have changed")?;
+            // A write beside the restore may count as a later one.
+            if is_complete && rows(after) == rows(now) {
+                same(rows(before), rows(result), "it isn't the earlier table")
+            } else {
+                Ok(())
+            }
+        }
+        Target::Write(_) => {
+            // What is owed to a table that was dropped or altered since can't be told from its lines.
+            let altered = after.only(&["schema"]).step_to(&now.only(&["schema"]));
+            let is_altered = |table: &str| altered.tables().iter().any(|name| name[1..] == *table);
+            let unaltered = |lines: &Lines| lines.iter().filter(|(line, _)| !is_altered(table_of(line))).collect();
+            let states: [Lines; 5] = [before, after, now, now, result].map(unaltered);
+            generator::undo::fault(states.each_ref(), is_complete).map_or(Ok(()), Err)?;
+            let generated = |lines: &Lines| select(lines, |table| !OWN.iter().any(|own| table.starts_with(own)));
+            let is_untouched = generated(after) == generated(now) && answer.is_some();
+            if is_untouched { same(generated(before), generated(result), "nothing was in its way") } else { Ok(()) }
+        }
+    }
+}
+
+/// Returns the visible lines about some tables.
+fn select(lines: &Lines, is_wanted: impl Fn(&str) -> bool) -> Lines {
+    lines.visible().iter().filter(|(line, _)| is_wanted(table_of(line))).collect()
+}
+
+fn table_of(line: &str) -> &str {
+    line.split('|').nth(1).unwrap_or_default().trim_start_matches('\'')
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn an_undo_that_does_too_little_or_too_much_is_found() {
+        let rows = |values: &str| values.chars().map(|value| (format!("row|t|{value}@1"), 1)).collect::<Lines>();
+        let (before, after, now, complete) = (rows("ab"), rows(""), rows("c"), json!({"complete": true}));
+        let check = |result, answer| check(&Target::Write(1), [&before, &after, &now, &rows(result)], answer);
+        assert!(check("abc", Some(&complete)).is_ok() && check("ac", None).is_ok());
+        assert!(check("ac", Some(&complete)).is_err() && check("ab", None).is_err() && check("aabc", None).is_err());
+    }
+}

@@ -1,0 +1,63 @@
+//! What applications do on a stream besides transactions, and rely on because SQLite does it.
+//!
+//! Source: `docs/guide/transactions.md`.
+
+use serde_json::json;
+
+use super::Caller;
+use crate::checks::operations::Work;
+use crate::database::execute::{Statement, statement};
+use crate::database::ops::{OpId, append};
+use crate::database::schema::FAILING;
+
+impl Caller<'_> {
+    /// Returns `None` if there was no answer, or if older nodes are in the cluster.
+    pub(super) async fn habit(&mut self) -> Option<()> {
+        self.run("SELECT last_insert_rowid()").await?.ok()?;
+        let op = self.shared.history().next_id();
+        let wrong = match self.random.below(6) {
+            0 => return self.never("BEGIN TRANSACTION READONLY", append(op), "COMMIT").await,
+            1 => return self.never("SAVEPOINT s", append(op), "ROLLBACK TO s").await,
+            2 => {
+                let lacking = statement("INSERT INTO ops(op) SELECT ? WHERE ? IS NULL", vec![json!(op)]);
+                return self.never("SELECT 1", lacking, "SELECT 1").await;
+            }
+            3 => {
+                let failed = self.run(FAILING).await?.err()?;
+                (failed.message.contains("UNIQUE") && failed.code != "SQLITE_CONSTRAINT").then(|| format!("{failed:?}"))
+            }
+            4 => {
+                self.run("BEGIN").await?.ok()?;
+                let failed = self.run("INSERT OR ROLLBACK INTO counter VALUES (1, 0)").await?.err()?;
+                let next = self.run("SELECT 1").await?.err();
+                next.filter(|next| next.message.contains("UNIQUE")).map(|_| format!("the stream repeats {failed:?}"))
+            }
+            _ => self.insert_and_ask(op).await?,
+        };
+        wrong.into_iter().for_each(|wrong| self.shared.history().record_violation(format!("answers: {wrong}")));
+        Some(())
+    }
+
+    /// Runs a `write` that must never take effect, between two other statements.
+    async fn never(&mut self, before: &str, write: Statement, after: &str) -> Option<()> {
+        {
+            let mut history = self.shared.history();
+            let op = history.call(Work::Stream { statements: vec![write.clone()], foreign_keys: None });
+            history.refuse(op);
+        }
+        self.run(before).await?.ok()?;
+        let _ = self.stream.execute(&write).await?;
+        self.run(after).await?.ok()?;
+        self.run("COMMIT").await.map(drop)
+    }
+
+    /// Inserts a row without a transaction, and asks for its id. Returns what is wrong with the answer.
+    async fn insert_and_ask(&mut self, op: OpId) -> Option<Option<String>> {
+        self.shared.history().call(Work::Stream { statements: vec![append(op)], foreign_keys: None });
+        let inserted = self.stream.execute(&append(op)).await?.ok()?;
+        self.committed(op, vec![inserted.clone()], "transactions: whole");
+        self.pause().await;
+        let (id, asked) = (&inserted["last_insert_id"], self.run("SELECT last_insert_rowid()").await?.ok()?);
+        Some((asked["values"][0][0] != *id).then(|| format!("last_insert_rowid() after row {id} is {asked}")))
+    }
+}

@@ -1,0 +1,114 @@
+//! A client that undoes writes, and rolls tables or the whole database back, while others go on writing.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use generator::Kind;
+use tokio::time::sleep;
+
+use super::http::Client;
+use crate::checks::operations::{Answer, Index, Operations, Target, Work};
+use crate::cluster::shared::{Phase, Shared};
+use crate::database::generated;
+use crate::database::ops::OpId;
+use crate::plan::workload::Workload;
+use crate::random::Random;
+
+/// Sends restores until the chaos phase ends. Counts as one of the clients.
+pub async fn run(mut client: Client, mut random: Random, workload: Workload, shared: &Shared) {
+    let mut tables = generated::schema(&workload).expect("this client comes with a schema").tables;
+    tables.retain(|table| matches!(table.kind, Kind::Ordinary { .. }));
+    shared.wait_for(Phase::Chaos).await;
+    while shared.phase() == Phase::Chaos {
+        sleep(Duration::from_millis(random.between(100, 1_500))).await;
+        let Some((op, name)) = mistake(shared.history().operations(), &mut random) else { continue };
+        let before = shared.history().operations().index_of[&op] - 1;
+        let (target, parameters) = match random.below(16) {
+            0 if shared.history().may_replace_data() => (Target::Database(before), format!("at=recent/{before}")),
+            1..4 => {
+                let table = &tables[random.below(tables.len() as u64) as usize].name;
+                let encoded: String = table.bytes().map(|byte| format!("%{byte:02x}")).collect();
+                (
+                    Target::Table([before, shared.history().baseline().max(before)], table.clone()),
+                    format!("at=recent/{before}&table={encoded}"),
+                )
+            }
+            4..8 => (Target::Write(op), format!("write={name}&complete")),
+            _ => (Target::Write(op), format!("write={name}")),
+        };
+        client.switch_to(random.below(client.servers() as u64) as usize);
+        // Somebody may send the same request again.
+        let first = restore(&mut client, target.clone(), &parameters, shared).await;
+        if random.chance(1, 4) {
+            let second = restore(&mut client, target.clone(), &parameters, shared).await;
+            let mut history = shared.history();
+            if let (Some(first), Some(second), Target::Write(_)) = (first, second, target)
+                && is_quiet(history.operations(), first + 1..second)
+            {
+                history.record_violation(format!("undo: {parameters} has written twice, at {first} and {second}"));
+            }
+        }
+    }
+    shared.finish_client();
+}
+
+/// Whether these entries have left the application's tables alone.
+fn is_quiet(operations: &Operations, indexes: Range<Index>) -> bool {
+    let is_other = |op: &OpId| match &operations.by_id[op].work {
+        Work::Execute { statements, .. } | Work::Stream { statements, .. } => !generated::is_write(statements),
+        _ => false,
+    };
+    operations.changes.range(indexes.clone()).next().is_none()
+        && operations.by_index.range(indexes).flat_map(|(_, ops)| ops).all(is_other)
+}
+
+/// Returns one of the last operations that touch only the application's tables, and its name for `write`.
+fn mistake(operations: &Operations, random: &mut Random) -> Option<(OpId, String)> {
+    let is_mistake = |op: &&OpId| match &operations.by_id[op].work {
+        Work::Execute { statements, .. } | Work::Stream { statements, .. } => generated::is_write(statements),
+        work => matches!(work, Work::Undo(Target::Write(_))),
+    };
+    let back = random.one_of([1, 1, 3, 10]);
+    let op = *operations.by_index.values().flatten().rev().filter(is_mistake).nth(random.below(back) as usize)?;
+    let index = operations.index_of[&op];
+    let shared = &operations.by_index[&index];
+    // Without its number, a request that shares its entry has to be refused.
+    if shared.len() == 1 || random.chance(1, 4) {
+        return Some((op, index.to_string()));
+    }
+    Some((op, format!("{index}.{}", shared.iter().position(|other| *other == op)? + 1)))
+}
+
+/// Returns the index of a restore that has written, and is complete.
+async fn restore(client: &mut Client, target: Target, parameters: &str, shared: &Shared) -> Option<Index> {
+    let event = match target {
+        Target::Write(_) => "undo: writes",
+        Target::Table(..) => "undo: tables",
+        Target::Database(_) => "undo: databases",
+    };
+    shared.history().reached.note("past: asked for");
+    let op = shared.history().call(Work::Undo(target));
+    let answer =
+        client.post(&format!("/db/restore?{parameters}&timeout=5s"), "", Duration::from_secs(10)).await.ok()?;
+    shared.trace.line(format_args!("undo {op} {:?}", answer.text()));
+    let mut history = shared.history();
+    match answer.json().filter(|parsed| answer.status == 200 && parsed["complete"].is_boolean()) {
+        Some(parsed) => {
+            let index = parsed["index"].as_u64();
+            history.reached.add(event, index.is_some().into());
+            history.reached.add("undo: rows stayed", (parsed["complete"] == false).into());
+            if parameters.ends_with("&complete") && parsed["complete"] == false {
+                history.record_violation(format!("undo: {parameters} was done in part: {parsed}"));
+            }
+            let is_complete = parsed["complete"] == true;
+            history.end_undo(op, Answer { index, results: vec![parsed] });
+            return index.filter(|_| is_complete);
+        }
+        None if answer.status == 400 => {
+            history.reached.note("undo: refused");
+            history.refuse(op);
+        }
+        None => {}
+    }
+    None
+}

@@ -1,0 +1,196 @@
+//! Checks everything that a cluster has put into the object store.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, UNIX_EPOCH};
+
+use bucket::{Name, Object};
+use rqlite::backup::archive::pages::needed_objects;
+
+use super::{AGE, BUCKET, NAME, OTHER, Store, is_own};
+use crate::checks::invariants::uploads::{self, Upload};
+use crate::checks::invariants::{retention, roots};
+use crate::checks::operations::Index;
+use crate::cluster::shared::Shared;
+use crate::database::backup_form::{Form, Format};
+use crate::plan::options::{Options, Origin};
+
+/// The longest wait for a backup. A cluster that shares the store first has to see that the other one lives.
+const BACKUP_TIMEOUT: Duration = Duration::from_secs(150);
+
+impl Store {
+    /// Returns all full backups that the cluster has ever uploaded, with their names, the oldest first.
+    pub(super) fn backups(&self, shared: &Shared) -> Vec<(String, Object)> {
+        let mut names: Vec<_> =
+            self.objects.names().into_iter().chain(self.objects.removed()).map(|(_, name)| name).collect();
+        names.retain(|name| !name.contains('/') && !name.ends_with(".probe"));
+        let versions = |name: String| {
+            self.objects.versions(BUCKET, &name).into_iter().flatten().map(move |object| (name.clone(), object))
+        };
+        let is_upload = |(_, Object { metadata, .. }): &(String, Object)| {
+            metadata.get("rqlite-cluster").is_some_and(|id| is_own(id, shared))
+                && !metadata.contains_key("rqlite-copy-of")
+        };
+        let mut backups: Vec<_> = names.into_iter().flat_map(versions).filter(is_upload).collect();
+        backups.sort_by_key(|(_, object)| object.modified);
+        backups
+    }
+
+    /// Waits until the newest backup holds the last change of the database, which is at `index`. Then checks all objects.
+    pub async fn check(&self, index: Index, options: &Options, shared: &Shared) {
+        let newest = || self.backups(shared).pop();
+        let (due, is_neighbour) = (Some(index).filter(|_| self.storage.interval_ms > 0), options.cluster.is_neighbour);
+        for _ in 0..BACKUP_TIMEOUT.as_millis() / 250 {
+            let changed = newest().and_then(|(_, object)| uploads::read(&object.metadata).ok());
+            if changed.is_some_and(|upload| due.is_none_or(|due| upload.changed.1 >= due)) {
+                break;
+            }
+            tokio::time::sleep(Duration::from_millis(250)).await;
+        }
+        // Leave the present leader enough time to upload the same state again, which would be wrong.
+        tokio::time::sleep(Duration::from_millis(self.storage.interval_ms) * 3).await;
+        self.check_backups(due, shared);
+        let backups = self.backups(shared);
+        // A cluster that began with an earlier state gets the name only with `adopt`.
+        let may_move = options.origin == Origin::Store && self.storage.at == "backup" && !self.storage.adopts;
+        let misplaced = backups.iter().find(|(name, _)| name.ends_with(NAME) == is_neighbour && !may_move);
+        let is_kept = |(name, object): &&(String, Object)| {
+            self.objects.get(BUCKET, name).is_some_and(|now| now.etag == object.etag)
+        };
+        let kept =
+            backups.iter().rev().take(1 + usize::from(self.storage.is_timestamped)).all(|backup| is_kept(&backup));
+        if options.origin == Origin::Store && !is_neighbour && !self.storage.is_timestamped && !self.has_copy(shared) {
+            shared
+                .history()
+                .record_violation("uploads: the backup of the lost cluster was replaced without a copy".into());
+        }
+        if let Some((name, _)) = backups.last().filter(|_| self.storage.losses > 1) {
+            self.check_replaced(name, shared).await;
+        }
+        let mut history = shared.history();
+        history.reached.note("promises: an unchanged database isn't uploaded again");
+        history.reached.add(
+            "uploads: removed",
+            backups.iter().filter(|(name, _)| self.objects.get(BUCKET, name).is_none()).count() as u64,
+        );
+        history.record_check(uploads::check_place(backups.len(), misplaced.map(|(name, _)| name), kept));
+    }
+
+    /// Whether the store has a copy of another cluster's backup.
+    fn has_copy(&self, shared: &Shared) -> bool {
+        let mut objects = self.objects.names().into_iter().filter_map(|(_, name)| self.objects.get(BUCKET, &name));
+        objects.any(|Object { metadata, .. }| {
+            metadata.contains_key("rqlite-copy-of") && !is_own(&metadata["rqlite-cluster"], shared)
+        })
+    }
+
+    /// Removes the newest backup, `name`, and waits for the next one.
+    async fn check_replaced(&self, name: &str, shared: &Shared) {
+        let before = self.backups(shared).len();
+        self.objects.remove(BUCKET, name);
+        for _ in 0..BACKUP_TIMEOUT.as_secs() {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            if self.backups(shared).len() > before {
+                return;
+            }
+        }
+        shared.history().record_violation(format!("uploads: {name} was removed, and no other backup is made"));
+    }
+
+    /// Checks all objects of the cluster. The newest backup must have the change at `index`, if there is one.
+    pub fn check_backups(&self, index: Option<Index>, shared: &Shared) {
+        let backups = self.backups(shared);
+        let read =
+            backups.iter().map(|(_, object)| uploads::read(&object.metadata)).collect::<Result<Vec<Upload>, _>>();
+        let (roots, mut archive) = (self.check_roots(shared), self.archive());
+        archive.retain(|object| is_own(&object.timeline, shared));
+        let mut history = shared.history();
+        history.record_check(roots);
+        history.reached.add("uploads", backups.len() as u64);
+        let Some(states) = history.record_check(read) else { return };
+        // No condition can keep a deposed leader from adding an object with a new name.
+        history.record_check(uploads::check(
+            &states,
+            index,
+            self.storage.is_conditional && !self.storage.is_timestamped,
+        ));
+        let others = self
+            .objects
+            .names()
+            .into_iter()
+            .map(|(_, name)| name)
+            .filter(|name| !name.contains(NAME) || name == OTHER.0);
+        history.record_check(uploads::check_others(&others.collect::<Vec<_>>(), OTHER.0));
+        if let Some(keep) = self.storage.keep_ms {
+            history
+                .reached
+                .add("history: objects not kept", archive.iter().filter(|object| !object.exists).count() as u64);
+            history.record_check(retention::check(&archive, Duration::from_millis(keep)));
+        }
+        if self.objects.get(BUCKET, OTHER.0).is_none_or(|object| object.body != OTHER.1) {
+            history.record_violation("uploads: somebody else's object was changed".into());
+        }
+        drop(history);
+        let format = if self.storage.is_vacuumed { Format::Vacuum } else { Format::Binary };
+        let form = Form { format, is_compressed: self.storage.is_compressed, is_noleader: true };
+        for ((name, object), upload) in backups.into_iter().zip(states) {
+            if self.storage.is_encrypted != object.body.starts_with(ENCRYPTED) {
+                shared.history().record_violation(format!("uploads: {name} isn't encrypted as the settings say"));
+            }
+            shared.check_backup(None, form, Some(upload.changed.1), &plain(&object.body));
+        }
+    }
+
+    /// Checks that no root came before its pages, or has outlived them.
+    fn check_roots(&self, shared: &Shared) -> Result<(), String> {
+        let names =
+            self.objects.names().into_iter().chain(self.objects.removed()).filter(|(_, name)| is_own(name, shared));
+        let read = |(_, name): Name| {
+            let versions = self.objects.versions(BUCKET, &name);
+            let first = versions.iter().flatten().next()?;
+            let needs = name
+                .ends_with(".root.gz")
+                .then(|| needed_objects(&name, &plain(&first.body)).expect("nobody damages roots"));
+            let (written, exists) = (first.modified.duration_since(UNIX_EPOCH).ok()?, versions.last()?.is_some());
+            let exists = exists || self.lost.lock().contains(&name);
+            Some((name, roots::Object { written, exists, needs: needs.unwrap_or_default() }))
+        };
+        let objects: BTreeMap<String, roots::Object> = names.filter_map(read).collect();
+        let collected = objects.iter().filter(|(name, object)| name.contains("/retired/") && !object.exists).count();
+        shared.history().reached.add("history: pages collected", collected as u64);
+        roots::check(&objects, self.storage.keep_ms.map_or(Duration::ZERO, Duration::from_millis))
+    }
+
+    /// Returns all objects that the log archive ever had.
+    fn archive(&self) -> Vec<retention::Object> {
+        let (there, removed) = (self.objects.names(), self.objects.removed());
+        let all = there.into_iter().map(|name| (name, true)).chain(removed.into_iter().map(|name| (name, false)));
+        let all = all.filter(|((_, name), _)| !self.lost.lock().contains(name));
+        let read = |((_, name), exists): (Name, bool)| {
+            let (directory, file) = name.rsplit_once('/')?;
+            let (timeline, kind) = directory.strip_prefix(NAME)?.rsplit_once('/')?;
+            if matches!(kind, "kept" | "retired") {
+                return None;
+            }
+            let last = self.objects.versions(BUCKET, &name).into_iter().flatten().next_back()?;
+            Some(retention::Object {
+                timeline: timeline.into(),
+                is_base: kind == "base",
+                index: file.split('.').next()?.parse().ok()?,
+                written: last.modified.duration_since(UNIX_EPOCH).ok()?,
+                exists,
+            })
+        };
+        all.filter_map(read).collect()
+    }
+}
+
+const ENCRYPTED: &[u8] = b"age-encryption.org/";
+
+/// Returns an object's content without its encryption.
+fn plain(body: &[u8]) -> Vec<u8> {
+    if !body.starts_with(ENCRYPTED) {
+        return body.into();
+    }
+    let key: age::x25519::Identity = AGE.1.parse().expect("the key is valid");
+    age::decrypt(&key, body).expect("the key opens what the nodes have encrypted")
+}

@@ -1,0 +1,136 @@
+//! Reads a database as an application sees it: schema, rows, and what searches find. How an index stores its words isn't part of that.
+
+use generator::lines::Lines;
+use generator::{WORDS, identifier, literal};
+use rusqlite::types::ValueRef;
+use rusqlite::{Connection, Result};
+
+use crate::world::trace::{HASH_START, fold};
+
+/// A table, but none of SQLite's own or of those behind a virtual table.
+pub struct Table {
+    pub name: String,
+    pub is_virtual: bool,
+    /// An expression for the rowid; `0` if there is none.
+    pub rowid: &'static str,
+    /// The columns that are stored. Those of `noise` that hold an entry's time and randomness are left out: the model doesn't know them.
+    pub columns: Vec<String>,
+    sql: String,
+}
+
+pub fn tables(connection: &Connection) -> Result<Vec<Table>> {
+    let mut listed = connection.prepare_cached(
+        "SELECT l.name, l.type = 'virtual', wr, sql FROM pragma_table_list l JOIN sqlite_schema s ON s.name = l.name AND s.type = 'table'
+         WHERE l.type IN ('table', 'virtual') AND l.name NOT GLOB 'sqlite_*'",
+    )?;
+    let table = |row: &rusqlite::Row<'_>| {
+        let (name, is_without_rowid): (String, bool) = (row.get(0)?, row.get(2)?);
+        let mut columns = connection.prepare_cached("SELECT name, hidden IN (0, 3) FROM pragma_table_xinfo(?)")?;
+        let columns = columns.query_map([&name], |row| Ok((row.get::<_, String>(0)?, row.get::<_, bool>(1)?)))?;
+        // An index whose content table is gone may not even tell its columns.
+        let columns: Vec<_> = columns.map_while(Result::ok).collect();
+        let is_free = |rowid: &&str| !is_without_rowid && !columns.iter().any(|(name, _)| name == rowid);
+        let rowid = ["rowid", "oid", "_rowid_"].into_iter().find(is_free).unwrap_or("0");
+        let columns =
+            columns.into_iter().filter(|(column, is_stored)| *is_stored && (name != "noise" || column == "op"));
+        let columns = columns.map(|(column, _)| column).collect();
+        Ok(Table { name, is_virtual: row.get(1)?, rowid, columns, sql: row.get(3)? })
+    };
+    listed.query_map([], table)?.collect()
+}
+
+impl Table {
+    /// Returns the query for its rows: first the columns, then the rowid.
+    pub fn query(&self) -> String {
+        let columns: String = self.columns.iter().map(|column| identifier(column) + ", ").collect();
+        format!("SELECT {columns}{} FROM {}", self.rowid, identifier(&self.name))
+    }
+}
+
+/// Reads the database. What follows the `@` in a line is a hidden rowid.
+pub fn of(connection: &Connection) -> Result<Lines> {
+    let mut reader = Reader { connection, lines: Vec::new() };
+    reader.add(
+        "schema",
+        "SELECT tbl_name, type, name, rtrim(sql, char(10)), 0 FROM sqlite_schema WHERE name NOT GLOB 'sqlite_s*'",
+    );
+    reader.add("pragma|", "SELECT *, 0 FROM pragma_user_version, pragma_application_id");
+    reader.add("counter", "SELECT *, 0 FROM sqlite_sequence");
+    for table in tables(connection)? {
+        let (Table { name, sql, .. }, quoted) = (&table, identifier(&table.name));
+        if !table.is_virtual {
+            reader.add(&format!("row|{name}"), &table.query());
+        } else if !sql.contains("content=") && !sql.contains("content =") {
+            reader.add(&format!("row|{name}"), &format!("SELECT *, rowid, 0 FROM {quoted}"));
+        }
+        for word in WORDS.iter().filter(|_| table.is_virtual && sql.contains(" USING fts") && name != "words") {
+            let search = format!("SELECT rowid, 0 FROM {quoted} WHERE {quoted} MATCH '{word}'");
+            reader.add(&format!("found|{name}|{word}"), &search);
+        }
+    }
+    Ok(reader.lines.into_iter().collect())
+}
+
+/// Like [`of`], with lines for the rows that refer to nothing, for damage, and for each full-text index that fits its content.
+pub fn with_checks(connection: &Connection) -> Result<Lines> {
+    let mut reader = Reader { connection, lines: of(connection)?.iter().collect() };
+    reader.add("damage|", "SELECT *, 0 FROM pragma_integrity_check WHERE integrity_check NOT GLOB 'ok' AND integrity_check NOT GLOB '*FTS*'");
+    for Table { name, sql, .. } in tables(connection)? {
+        if sql.contains("REFERENCES") {
+            let orphans = format!("SELECT rowid, fkid, 0 FROM pragma_foreign_key_check({})", literal(&name));
+            reader.add(&format!("orphans|{name}"), &orphans);
+        }
+        let check = format!("INSERT INTO {0}({0}, rank) VALUES('integrity-check', 1)", identifier(&name));
+        if sql.contains(" USING fts5") && connection.execute_batch(&check).is_ok() {
+            reader.lines.push((format!("sound|{name}"), 1));
+        }
+    }
+    Ok(reader.lines.into_iter().collect())
+}
+
+/// Leaves out the hidden rowids, which SQL text and VACUUM don't keep.
+pub fn without_rowids(lines: &Lines) -> Lines {
+    lines.iter().map(|(line, count)| (line.split('@').next().unwrap_or_default().into(), count)).collect()
+}
+
+/// Describes the first lines that only `found` has (+), or only `expected` (-).
+pub fn difference(expected: &Lines, found: &Lines) -> String {
+    let step = expected.step_to(found);
+    let first: Vec<String> = step.iter().take(6).map(|(line, count)| format!("{count:+} {line:?}")).collect();
+    format!("{} lines differ: {}", step.size(), first.join(", "))
+}
+
+struct Reader<'a> {
+    connection: &'a Connection,
+    lines: Vec<(String, i64)>,
+}
+
+impl Reader<'_> {
+    /// Adds a line for each row of the query. If a migration has broken the query, these lines are missing.
+    fn add(&mut self, start: &str, sql: &str) {
+        let Ok(mut query) = self.connection.prepare(sql) else { return };
+        let last = query.column_count() - 1;
+        let mut rows = query.raw_query();
+        while let Ok(Some(row)) = rows.next() {
+            let mut line = start.to_string();
+            for column in 0..=last {
+                line.push(if column == last { '@' } else { '|' });
+                line += &shown(row.get_ref_unwrap(column));
+            }
+            self.lines.push((line, 1));
+        }
+    }
+}
+
+fn shown(value: ValueRef<'_>) -> String {
+    match value {
+        ValueRef::Null => "NULL".into(),
+        ValueRef::Integer(integer) => integer.to_string(),
+        ValueRef::Real(real) => format!("{real:?}"),
+        ValueRef::Text(text) => match std::str::from_utf8(text) {
+            Ok(text) if text.len() < 30 && !text.contains(['@', '|']) => format!("'{text}"),
+            _ => format!("text {:x}", fold(HASH_START, text)),
+        },
+        ValueRef::Blob(blob) => format!("blob {:x}", fold(HASH_START, blob)),
+    }
+}

@@ -1,0 +1,236 @@
+//! The clusters of a run, each with its machines, its clients and its nemesis.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use futures::FutureExt;
+use futures::future::{LocalBoxFuture, join_all};
+use rqlite::world::runtime::scope;
+
+use super::final_checks;
+use super::phases::Phases;
+use crate::checks::invariants::model;
+use crate::checks::operations::Index;
+use crate::clients::http::{Client, HTTP_PORT};
+use crate::clients::{self, balancer, past, undo};
+use crate::cluster::endpoint::{self, Endpoint};
+use crate::cluster::machine::{self, Machine};
+use crate::cluster::object_store::{self, Store};
+use crate::cluster::shared::Shared;
+use crate::cluster::{operator, upgrades};
+use crate::driver::Driver;
+use crate::nemesis::Nemesis;
+use crate::plan::options::{Options, Origin};
+use crate::random::Random;
+use crate::reached::Reached;
+use crate::world::log::HealthLog;
+use crate::world::trace::Trace;
+
+/// The operations of each cluster have numbers of their own, from a multiple of this.
+const OPERATIONS: u64 = 1_000_000;
+
+/// All clusters that a run has had, and what they share. Cloning is cheap.
+#[derive(Clone)]
+pub struct Clusters {
+    all: Rc<RefCell<Vec<Cluster>>>,
+    /// The history of what isn't simulated: the rqlite whose files the first cluster takes over.
+    outsider: Shared,
+    store: Option<Store>,
+    is_seeded: bool,
+    log: HealthLog,
+}
+
+/// Where the data comes from that a cluster begins with.
+#[derive(Clone)]
+pub struct Heritage {
+    pub from: Shared,
+    /// The data must be a state that `from` had at this index, or later.
+    pub promised: Index,
+}
+
+/// A cluster. Cloning is cheap.
+#[derive(Clone)]
+pub struct Cluster {
+    pub shared: Shared,
+    pub machines: Vec<Machine>,
+    options: Options,
+    spare: Option<Machine>,
+    nemesis: Rc<RefCell<Nemesis>>,
+    store: Option<Store>,
+    heritage: Option<Heritage>,
+    /// The cluster whose phases this one follows, if it is a neighbour.
+    main: Option<Shared>,
+    log: HealthLog,
+}
+
+impl Clusters {
+    pub fn new(options: &Options, is_seeded: bool, trace: Trace, log: HealthLog) -> Self {
+        let (outsider, weather) = (Shared::new(trace, 0), Random::new(options.seed).fork("weather"));
+        let store = options.storage.map(|storage| Store::new(storage, weather, &outsider));
+        Self { all: Rc::default(), outsider, store, is_seeded, log }
+    }
+
+    pub fn outsider(&self) -> Shared {
+        self.outsider.clone()
+    }
+
+    /// Starts the machines of a new cluster before the next step. Their disks are new, even if their names aren't.
+    pub fn start(&self, driver: &Driver, options: &Options, heritage: Option<Heritage>) -> Cluster {
+        let shared = self.outsider.of_another_cluster();
+        shared.expect_clients(options.clients + u64::from(options.upgrades()) + u64::from(options.workload.undoes));
+        let first = if heritage.is_some() || options.cluster.is_neighbour { self.all.borrow().len() + 1 } else { 0 };
+        shared.history().prepare(first as u64 * OPERATIONS, heritage.is_some(), options.has_flag("-fk"));
+        shared.history().hides_emptiness = options.origin == Origin::Rqlite && !options.cluster.has_joiners();
+        shared.history().keeps_data =
+            options.origin == Origin::Store && options.storage.is_some_and(|storage| !storage.adopts);
+        let machine = |name: &str| {
+            let machine = Machine::new(name, options, &shared, self.is_seeded);
+            machine.host(driver);
+            machine
+        };
+        let spare = options.cluster.is_cluster().then(|| machine(machine::SPARE));
+        if spare.is_some() {
+            // Each machine that is on costs time at every tick, even if it is idle.
+            driver.each_step(|sim| {
+                sim.crash(machine::SPARE);
+                crate::driver::Next::Break(Ok(()))
+            });
+        }
+        let machines: Vec<Machine> = options.cluster.names().iter().map(|name| machine(name)).collect();
+        let nemesis = Rc::new(RefCell::new(Nemesis::new(options, &machines, spare.clone(), &shared)));
+        let (options, store, log) = (options.clone(), self.store.clone(), self.log.clone());
+        let cluster = Cluster { shared, machines, options, spare, nemesis, store, heritage, main: None, log };
+        self.all.borrow_mut().push(cluster.clone());
+        cluster
+    }
+
+    /// Starts the object store and the endpoint for changes. From now on their faults follow the phases of `main`.
+    pub fn serve(&self, driver: &Driver, main: &Cluster) {
+        let random = Random::new(main.options.seed);
+        if let Some(store) = self.store.clone() {
+            store.follow(&main.shared);
+            let seed = random.fork("store").next();
+            driver.host(object_store::HOST, move || scope(seed, store.clone().serve()));
+        }
+        if main.options.delivers_changes {
+            let endpoint = Endpoint::new(random.fork("endpoint"), &main.shared);
+            let seed = random.fork("endpoint tasks").next();
+            driver.host(endpoint::HOST, move || scope(seed, endpoint.clone().serve()));
+        }
+    }
+
+    /// Compares everything that was seen of each cluster with its model.
+    pub fn judge(&self) -> Result<(), String> {
+        for Cluster { shared, heritage, .. } in self.all.borrow().iter().rev() {
+            if let Some(Heritage { from, promised }) = heritage {
+                let claim = model::inherited(&shared.history(), *promised, &shared.scratch)?;
+                from.history().claim(claim);
+            }
+            model::judge(&mut shared.history(), &shared.scratch)?;
+        }
+        model::judge(&mut self.outsider.history(), &self.outsider.scratch)
+    }
+
+    /// Returns what has happened, the names of all faults, and the number of changes to the first node's disk.
+    pub fn totals(&self) -> (Reached, Vec<String>, u64) {
+        let (mut reached, mut faults, all) = (Reached::default(), Vec::new(), self.all.borrow());
+        for Cluster { shared, machines, options, nemesis, .. } in all.iter() {
+            reached.merge(&shared.history().reached);
+            faults.extend(nemesis.borrow().names().cloned());
+            reached.add("clusters", u64::from(options.cluster.is_cluster()));
+            reached.add("clusters: encrypted", u64::from(options.cluster.is_encrypted));
+            reached.add("clusters: neighbours", u64::from(options.cluster.is_neighbour));
+            reached.add("disks: nearly full throughout", u64::from(options.disk_bytes.is_some()));
+            for machine in machines {
+                reached.add("reads: kept for a slow client", machine.disk.temporaries("result"));
+                reached.add("backups: kept for a slow client", machine.disk.temporaries("lease"));
+                reached.add("peers.json recovery", u64::from(machine.was_recovered()));
+            }
+        }
+        (reached, faults, all.first().map_or(0, |first| first.machines[0].disk.changes()))
+    }
+}
+
+impl Cluster {
+    /// Lets this cluster's chaos phase last as long as that of `main`.
+    pub fn beside(self, main: &Self) -> Self {
+        Self { main: Some(main.shared.clone()), ..self }
+    }
+
+    pub fn has_backup(&self) -> bool {
+        self.store.as_ref().is_some_and(|store| store.has_backup(&self.shared))
+    }
+
+    /// Does what the guide says after all nodes were lost, and completes the `successor`'s settings.
+    ///
+    /// Source: `docs/guide/disaster-recovery.md`.
+    pub fn heritage_after_disaster(&self, successor: &mut Options) -> Heritage {
+        let store = self.store.as_ref().expect("a disaster needs a store");
+        self.shared.release_addresses();
+        Heritage { from: self.shared.clone(), promised: store.hand_over(&self.shared, successor) }
+    }
+
+    /// The heritage of a cluster that starts from this one's backups while it runs. The store may answer with old objects.
+    pub fn heritage_of_a_copy(&self) -> Heritage {
+        Heritage { from: self.shared.clone(), promised: 0 }
+    }
+
+    /// Leads the cluster through its phases. Ends after the final checks, or after a disaster.
+    pub async fn work(&self, driver: &Driver) {
+        let mut phases = Phases::new(&self.options, &self.shared, self.main.clone());
+        let nemesis = self.nemesis.clone();
+        driver.each_step(move |sim| phases.step(sim, &mut nemesis.borrow_mut()));
+        driver.change(|_| {}).await;
+        join_all(self.callers()).await;
+        self.shared.finish();
+        if self.shared.is_lost() {
+            let spare = self.spare.clone();
+            driver.change(move |sim| spare.iter().for_each(|spare| sim.crash(spare.name()))).await;
+        }
+    }
+
+    /// Returns the clients, the final check, and an operator if there is a cluster.
+    fn callers(&self) -> Vec<LocalBoxFuture<'_, ()>> {
+        let Self { shared, machines, options, store, .. } = self;
+        let servers: Vec<String> = machines.iter().map(|machine| format!("{}:{HTTP_PORT}", machine.name())).collect();
+        let client = |name: &str| Client::new(name, &servers, &shared.network, shared.trace.clone());
+        let random = |name: &str| Random::new(options.seed).fork(name);
+        let mut callers = Vec::new();
+        let mut add = |name: &str, caller| callers.push(scope(random(name).fork("tasks").next(), caller).boxed_local());
+        for number in 0..options.clients {
+            let (name, creates) = (format!("c{number}"), number == 0 && options.origin == Origin::Empty);
+            let connections = [client(&name), client(&name)];
+            let calls = clients::run(number, creates, connections, random(&name), options.workload, shared.clone());
+            add(&name, calls.boxed_local());
+        }
+        let is_drawn = options.scenario.is_none() && options.only_failure.is_none() && self.main.is_none();
+        if let Some(store) = store.as_ref().filter(|_| is_drawn) {
+            add("losses", store.lose_objects(random("losses"), shared).boxed_local());
+            add("monitoring", store.watch(client("monitoring"), shared).boxed_local());
+        }
+        if options.workload.travels {
+            add("past", past::travel(client("past"), random("past"), options, shared).boxed_local());
+        }
+        if options.workload.undoes {
+            add("undo", undo::run(client("undo"), random("undo"), options.workload, shared).boxed_local());
+        }
+        if is_drawn {
+            let balancer = balancer::run(client("balancer"), random("balancer"), self.log.clone(), shared.clone());
+            add("balancer", balancer.boxed_local());
+        }
+        let check = final_checks::check_everything(client("check"), machines, options, store.as_ref(), shared);
+        add("check", check.boxed_local());
+        if options.upgrades() {
+            add("upgrades", upgrades::work(random("upgrades"), machines.clone(), shared.clone()).boxed_local());
+        }
+        if options.cluster.is_cluster() {
+            let (machines, shared, gap_ms) = (machines.clone(), shared.clone(), options.cluster.operator_gap_ms);
+            let work = match options.scenario {
+                Some(_) => operator::run_orders(machines, shared).boxed_local(),
+                None => operator::work(random("operator"), machines, gap_ms, shared).boxed_local(),
+            };
+            add("operator", work);
+        }
+        callers
+    }
+}
