@@ -390,10 +390,7 @@ impl Machine {
         let rates = Random::new(self.options.seed).fork("chaos");
         World {
             clock: self.clock.clone(),
-            net: Arc::new(
-                SimNet::new(&self.name, &self.shared.network, trace.clone())
-                    .with_tls(self.options.cluster.is_encrypted),
-            ),
+            net: Arc::new(SimNet::new(&self.name, &self.shared.network, trace.clone())),
             disk: Arc::new(self.disk.clone()),
             entropy: entropy(seed.fork("entropy"), self.is_seeded),
             lanes: Arc::new(SimLanes::new(seed.fork("lanes"), self.disk.clone(), self.options.lane_longest_ms)),

@@ -6,6 +6,8 @@
 //! crate.
 
 use std::cell::Cell;
+use std::ffi::c_long;
+use std::sync::atomic::{AtomicPtr, Ordering};
 use std::time::Duration;
 
 use super::clock;
@@ -23,8 +25,35 @@ pub fn enter(seed: u64) {
 /// Fills `bytes` from the system, inside a simulation too.
 pub fn unseeded(bytes: &mut [u8]) {
     // SAFETY: the pointer and the length are those of one slice.
-    let got = unsafe { libc::syscall(libc::SYS_getrandom, bytes.as_mut_ptr(), bytes.len(), 0) };
+    let got = unsafe { real()(libc::SYS_getrandom, bytes.as_mut_ptr(), bytes.len(), 0) };
     assert_eq!(got as usize, bytes.len(), "the system has no randomness");
+}
+
+/// Returns libc's own `syscall`. A lock would call it, so there is none.
+fn real() -> unsafe extern "C" fn(c_long, ...) -> c_long {
+    static REAL: AtomicPtr<libc::c_void> = AtomicPtr::new(std::ptr::null_mut());
+    // SAFETY: the name ends with a zero, and libc has a function of this name and type.
+    unsafe {
+        if REAL.load(Ordering::Relaxed).is_null() {
+            REAL.store(libc::dlsym(libc::RTLD_NEXT, c"syscall".as_ptr()), Ordering::Relaxed);
+        }
+        std::mem::transmute::<*mut libc::c_void, _>(REAL.load(Ordering::Relaxed))
+    }
+}
+
+/// The crate `age` gets its randomness this way. Linux passes variadic integers like any others.
+///
+/// # Safety
+/// As for syscall(2).
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn syscall(number: c_long, a: usize, b: usize, c: usize, d: usize, e: usize, f: usize) -> c_long {
+    // SAFETY: both get the caller's own arguments.
+    unsafe {
+        match number {
+            libc::SYS_getrandom => getrandom(a as _, b, c as _) as _,
+            _ => real()(number, a, b, c, d, e, f),
+        }
+    }
 }
 
 /// Returns the next random number of this thread. `None`: it isn't in a simulation.
@@ -51,7 +80,7 @@ pub unsafe extern "C" fn getrandom(
 ) -> libc::ssize_t {
     if length == 0 || next().is_none() {
         // SAFETY: the system call with the caller's own arguments.
-        return unsafe { libc::syscall(libc::SYS_getrandom, buffer, length, flags) as libc::ssize_t };
+        return unsafe { real()(libc::SYS_getrandom, buffer, length, flags) as libc::ssize_t };
     }
     // SAFETY: the caller promises `length` writable bytes.
     let bytes = unsafe { std::slice::from_raw_parts_mut(buffer.cast::<u8>(), length) };
@@ -76,7 +105,7 @@ pub unsafe extern "C" fn getentropy(buffer: *mut libc::c_void, length: libc::siz
 pub unsafe extern "C" fn clock_gettime(id: libc::clockid_t, out: *mut libc::timespec) -> libc::c_int {
     if !SEEDED.try_with(|seeded| seeded.get().is_some()).unwrap_or(false) {
         // SAFETY: the system call with the caller's own arguments.
-        return unsafe { libc::syscall(libc::SYS_clock_gettime, id, out) as libc::c_int };
+        return unsafe { real()(libc::SYS_clock_gettime, id, out) as libc::c_int };
     }
     // This is the time of the last step. turmoil can't be asked for the present time here, because it may be the
     // caller.

@@ -71,9 +71,6 @@ pub struct SimNet {
     trace: Trace,
     /// Addresses of nodes that this process has connected to. As in `src/os`, it still finds them if names can't be looked up.
     known: Arc<Mutex<BTreeSet<String>>>,
-    /// Whether the nodes use TLS among themselves. Its keys come from the system, so what is sent differs from run to
-    /// run.
-    is_encrypted: bool,
 }
 
 struct Port {
@@ -95,12 +92,7 @@ struct Traced {
 
 impl SimNet {
     pub fn new(name: &str, state: &NetworkState, trace: Trace) -> Self {
-        Self { name: name.into(), state: state.clone(), trace, known: Arc::default(), is_encrypted: false }
-    }
-
-    /// Sets whether the nodes use TLS among themselves.
-    pub fn with_tls(self, is_encrypted: bool) -> Self {
-        Self { is_encrypted, ..self }
+        Self { name: name.into(), state: state.clone(), trace, known: Arc::default() }
     }
 
     /// Fails if the lookup of `address` fails.
@@ -271,8 +263,7 @@ impl Traced {
             return;
         }
         let (ours, theirs) = (self.ours.port(), self.theirs.port());
-        let is_fixed = !(self.net.is_encrypted && self.is_between_nodes);
-        let hash = if is_fixed { trace::fold(trace::HASH_START, bytes) } else { 0 };
+        let hash = trace::fold(trace::HASH_START, bytes);
         self.net.trace.line(format_args!("{} net {what} {ours}-{theirs} {} {hash:016x}", self.net.name, bytes.len()));
     }
 }

@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use sim::plan::options::Options;
+
 use crate::harness::run_sim;
 
 /// Runs a seed in a process of its own and returns its trace.
@@ -14,18 +16,18 @@ fn trace(seed: u64, directory: &Path, extra: &[&str]) -> Vec<u8> {
 #[test]
 fn a_seed_gives_the_same_trace_in_every_process() {
     let directory = tempfile::tempdir().unwrap();
-    let [four, five] = [4, 5].map(|seed| {
-        let (first, second) = (trace(seed, directory.path(), &[]), trace(seed, directory.path(), &[]));
-        let lines = first.iter().filter(|byte| **byte == b'\n').count();
-        assert!(lines >= 10_000, "the traces have only {lines} lines");
-        let different = first.split(|byte| *byte == b'\n').zip(second.split(|byte| *byte == b'\n'));
-        for (number, (first, second)) in different.enumerate() {
-            assert_eq!(String::from_utf8_lossy(first), String::from_utf8_lossy(second), "line {}", number + 1);
-        }
-        assert_eq!(first.len(), second.len());
-        first
-    });
-    assert!(four != five, "two seeds have the same trace");
+    // The libraries for encryption have their own ways to get randomness.
+    let encrypts = |run: Options| run.cluster.is_encrypted && run.storage.is_some_and(|storage| storage.is_encrypted);
+    let seed = (0..).find(|seed| encrypts(Options::draw(*seed))).unwrap();
+    let [first, second, other] = [seed, seed, seed + 1].map(|seed| trace(seed, directory.path(), &[]));
+    let lines = first.iter().filter(|byte| **byte == b'\n').count();
+    assert!(lines >= 10_000, "the traces have only {lines} lines");
+    let different = first.split(|byte| *byte == b'\n').zip(second.split(|byte| *byte == b'\n'));
+    for (number, (first, second)) in different.enumerate() {
+        assert_eq!(String::from_utf8_lossy(first), String::from_utf8_lossy(second), "line {}", number + 1);
+    }
+    assert_eq!(first.len(), second.len());
+    assert!(first != other, "two seeds have the same trace");
 }
 
 #[test]

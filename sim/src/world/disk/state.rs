@@ -221,8 +221,9 @@ impl DiskState {
         let mut reached = vec![ROOT];
         let mut next = 0;
         while next < reached.len() {
-            let is_new = !reached[..next].contains(&reached[next]);
-            if let (true, Kind::Directory(directory)) = (is_new, &self.inodes[&reached[next]].kind) {
+            if let Kind::Directory(directory) = &self.inodes[&reached[next]].kind
+                && !reached[..next].contains(&reached[next])
+            {
                 names(directory, &mut reached);
             }
             next += 1;
