@@ -47,7 +47,7 @@ const VERBS: &[Verb] = &[
     ("fix", "formats the code, and applies clippy's automatic fixes", fix::run),
     (
         "sim",
-        "--seed N | --seeds A..B | --corpus | --minutes M, [--twice] [--report FILE]; or --every-operation N: runs the simulation",
+        "--seed N | --seeds A..B | --promises | --minutes M, [--twice] [--report FILE]; or --every-operation N: runs the simulation",
         |arguments| {
             anyhow::ensure!(sim::run(arguments)?, "a seed failed");
             Ok(())

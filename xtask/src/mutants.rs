@@ -4,6 +4,7 @@
 //! ```text
 //! cargo xtask mutants [NAME...]    runs the checks of all bugs, or of those whose names contain one of the words
 //! cargo xtask mutants --check      only finds out whether the bugs apply and compile, and their tests exist
+//! cargo xtask mutants --seeds [NAME...]  finds out which bugs random seeds find, and notes a seed in each patch
 //! cargo xtask mutants --carry      rewrites the patches that no longer apply, after a change of the code
 //! ```
 //!
@@ -14,9 +15,10 @@
 mod carry;
 mod compile;
 mod merge;
-mod mutant;
-mod patch;
+pub mod mutant;
+pub mod patch;
 mod programs;
+mod survey;
 mod test_names;
 mod tree;
 mod trial;
@@ -30,7 +32,8 @@ pub fn run(arguments: &[String]) -> anyhow::Result<()> {
     match arguments {
         [flag] if flag == "--check" => compile::run(root),
         [flag] if flag == "--carry" => carry::run(root),
+        [flag, words @ ..] if flag == "--seeds" => survey::run(root, words),
         words if words.iter().all(|word| !word.starts_with("--")) => trial::run(root, words),
-        _ => bail!("usage: cargo xtask mutants [NAME...] | --check | --carry"),
+        _ => bail!("usage: cargo xtask mutants [NAME...] | --seeds [NAME...] | --check | --carry"),
     }
 }

@@ -1,37 +1,21 @@
-//! Checks that each promise to users has a row in `docs/design/promises.md`, with a check and a planted bug.
+//! Makes the table in `docs/design/promises.md` of the marks in the pages for users, and of the planted bugs that these name.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use crate::documents::texts;
+use crate::mutants::mutant::{self, Check};
+use crate::step::ROOT;
 
 const TABLE: &str = "docs/design/promises.md";
+const BEGIN: &str = "<!-- begin of the generated table -->\n";
+
 /// Comes right after a promise. Readers don't see it.
 const MARK: &str = "<!-- promise: ";
 /// Marks an item that promises nothing under faults.
 const NO_PROMISE: &str = "<!-- no promise -->";
 /// Sections in which each item needs a mark.
 const SECTIONS: [&str; 2] = ["What is promised", "What to expect"];
-
-struct Row<'a> {
-    sentence: String,
-    checks: Vec<&'a str>,
-    bugs: Vec<&'a str>,
-}
-
-/// Returns the rows of the table by their names, which are those of the marks.
-fn rows(table: &str) -> BTreeMap<&str, Row<'_>> {
-    table.lines().filter_map(row).collect()
-}
-
-fn row(line: &str) -> Option<(&str, Row<'_>)> {
-    let cells: Vec<&str> = line.strip_prefix("| [")?.split(" | ").collect();
-    let [name, sentence, checks, bugs] = cells[..] else { panic!("a row has four cells: {line}") };
-    let (name, _) = name.split_once(']')?;
-    let checks = checks.split('`').skip(1).step_by(2).collect();
-    let bugs = bugs.trim_end_matches(" |").split(", ").collect();
-    Some((name, Row { sentence: plain(sentence), checks, bugs }))
-}
 
 /// Returns `text` without links, and with single spaces.
 fn plain(text: &str) -> String {
@@ -43,12 +27,16 @@ fn plain(text: &str) -> String {
     plain.replace('[', "").split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-/// Returns the names of the marks in a page, each with the text before it.
+/// Returns the content of each mark in a page, with the sentence before it. In a table, that is the row so far.
 fn marks(page: &str) -> Vec<(&str, String)> {
     let mark = |(at, _): (usize, &str)| {
-        let (name, _) = page[at + MARK.len()..].split_once(" -->").expect("a mark ends with -->");
-        let text = page[..at].rsplit("\n\n").next().unwrap_or_default();
-        (name, plain(text))
+        let (content, _) = page[at + MARK.len()..].split_once(" -->").expect("a mark ends with -->");
+        let before = ["\n\n", "\n- ", "\n|", "-->"]
+            .iter()
+            .fold(&page[..at], |text, end| text.rsplit(end).next().unwrap_or(text));
+        let text = plain(before);
+        let sentence = if text.contains(" | ") { &text } else { text.rsplit(". ").next().unwrap_or_default() };
+        (content, sentence.replace(" | ", ": ").replace("**", ""))
     };
     page.match_indices(MARK).map(mark).collect()
 }
@@ -83,50 +71,30 @@ fn pages(texts: &BTreeMap<PathBuf, String>) -> impl Iterator<Item = (&PathBuf, &
 }
 
 #[test]
-fn every_promise_has_a_check_and_a_planted_bug() {
-    let texts = texts();
-    let rows = rows(&texts[Path::new(TABLE)]);
-    let mut wrong = Vec::new();
-    let mut marked = BTreeSet::new();
+fn the_table_has_every_promise_with_its_bugs_and_checks() {
+    let (texts, mutants) = (texts(), mutant::read(Path::new(ROOT)).unwrap());
+    let mut table = String::from("| promise | what the page says | planted bugs | found by |\n|---|---|---|---|\n");
     for (path, page) in pages(&texts) {
-        for (name, before) in marks(page) {
-            marked.insert(name.to_string());
-            match rows.get(name) {
-                None => wrong.push(format!("{}: {name} has no row", path.display())),
-                Some(row) if !before.ends_with(&row.sentence) => {
-                    wrong.push(format!("{}: {name} isn't what the page says any more", path.display()));
-                }
-                Some(_) => {}
-            }
+        for (content, sentence) in marks(page) {
+            let (name, bugs) =
+                content.split_once(' ').unwrap_or_else(|| panic!("the promise {content} names no planted bug"));
+            let bug = |bug: &str| mutants.iter().find(|mutant| bug.parse() == Ok(mutant.number)).expect(content);
+            let check = |check: &Check| match check {
+                Check::Tests { filter, .. } => format!("`{filter}`"),
+                Check::Seeds { .. } => "random seeds".into(),
+                Check::Open(_) => panic!("nothing finds a bug of {content}"),
+            };
+            let checks: BTreeSet<String> = bugs.split(' ').flat_map(|number| &bug(number).checks).map(check).collect();
+            let (page, checks) = (path.strip_prefix("docs").unwrap().display(), Vec::from_iter(checks).join(", "));
+            table += &format!("| [{name}](../{page}) | {sentence} | {} | {checks} |\n", bugs.replace(' ', ", "));
         }
     }
-    let code = texts.iter().filter(|(path, _)| path.extension().is_some_and(|ending| ending == "rs"));
-    let code: Vec<(&PathBuf, &String)> = code.collect();
-    let exists = |check: &str| {
-        let files =
-            ["checks/invariants", "clients"].map(|folder| PathBuf::from(format!("sim/src/{folder}/{check}.rs")));
-        let [function, scenario] = [format!("fn {check}("), format!("name: \"{check}\"")];
-        code.iter().any(|(path, text)| files.contains(path) || text.contains(&function) || text.contains(&scenario))
-    };
-    let mutants = Path::new(env!("CARGO_MANIFEST_DIR")).join("../sim/mutants");
-    let patches = std::fs::read_dir(mutants).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
-    let planted: BTreeSet<String> = patches.map(|name| name.split('-').next().unwrap().to_string()).collect();
-    for (name, row) in &rows {
-        let unknown = row
-            .checks
-            .iter()
-            .filter(|check| !exists(check))
-            .chain(row.bugs.iter().filter(|bug| !planted.contains(**bug)));
-        wrong.extend(unknown.map(|unknown| format!("{name}: there is no {unknown}")));
-        if row.checks.is_empty() {
-            wrong.push(format!("{name} has no check"));
-        }
-        if !marked.contains(*name) {
-            wrong.push(format!("{name} isn't marked in any page"));
-        }
+    assert!(table.lines().count() > 50);
+    let (head, found) = texts[Path::new(TABLE)].split_once(BEGIN).unwrap();
+    if std::env::var("INSTA_UPDATE").is_ok_and(|mode| mode == "always") {
+        return std::fs::write(Path::new(ROOT).join(TABLE), [head, BEGIN, &table].concat()).unwrap();
     }
-    assert!(wrong.is_empty(), "see {TABLE}:\n{}", wrong.join("\n"));
-    assert!(rows.len() > 50);
+    assert!(found == table, "{TABLE} is out of date; it says how to write it again");
 }
 
 #[test]
@@ -142,7 +110,7 @@ fn no_promise_is_overlooked() {
 
 #[test]
 fn marks_and_items_are_found() {
-    let page = "# A page\nIt [never](x.md)\nends.<!-- promise: end --> So\n\n## What is promised\n\n| a | b |\n|---|---|\n| c | d |\n\n- one\n  more\n- two\n\n## Other\n- three\n";
-    assert_eq!(marks(page), [("end", "# A page It never ends.".to_string())]);
+    let page = "# A page\nSo. It [never](x.md)\nends.<!-- promise: end 7 --> So\n\n## What is promised\n\n| a | b |\n|---|---|\n| c | d |\n\n- one\n  more\n- two\n\n## Other\n- three\n";
+    assert_eq!(marks(page), [("end 7", "It never ends.".to_string())]);
     assert_eq!(items(page), ["| c | d |", "- one  more", "- two"]);
 }

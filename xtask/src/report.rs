@@ -1,6 +1,6 @@
 //! Results of a sweep over many seeds, as a Markdown page.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::process::Command;
 use std::time::Duration;
@@ -22,10 +22,8 @@ pub struct Sweep {
     pub simulated: Duration,
     pub faults: Counts,
     pub reached: Counts,
-    /// Number of different pairs of a fault and an event that has followed it soon.
-    pub pairs: usize,
-    /// A few seeds that reach many of these together.
-    pub best: Vec<u64>,
+    /// For each pair of features that can occur, the number of runs that have used both. Its name is `ONE + OTHER`.
+    pub pairs: Counts,
 }
 
 /// A run that failed.
@@ -61,7 +59,7 @@ impl Sweep {
         let reached = |what: &str| self.reached.get(what).copied().unwrap_or_default();
         format!(
             "{} runs failed, {} passed in {:.1} minutes: {:.1} hours simulated, {} calls, {} writes acknowledged, {} faults, \
-             {} pairs of a fault and an event",
+             {} of {} pairs of features",
             self.failed.len(),
             self.passed,
             self.took.as_secs_f64() / 60.0,
@@ -69,13 +67,19 @@ impl Sweep {
             reached("calls"),
             reached("writes"),
             self.faults.values().sum::<u64>(),
-            self.pairs
+            self.pairs.values().filter(|runs| **runs > 0).count(),
+            self.pairs.len()
         )
     }
 
     /// Returns what no run has reached.
     pub fn missed(&self) -> Vec<&str> {
-        self.reached.iter().filter(|(_, times)| **times == 0).map(|(what, _)| what.as_str()).collect()
+        self.reached
+            .iter()
+            .chain(&self.pairs)
+            .filter(|(_, times)| **times == 0)
+            .map(|(what, _)| what.as_str())
+            .collect()
     }
 
     /// Returns the page. `version` says what was run, and when.
@@ -95,10 +99,25 @@ impl Sweep {
         if !missed.is_empty() {
             page += &format!("\n## Never reached\n\n- {missed}\n");
         }
-        let best: Vec<_> = self.best.iter().map(u64::to_string).collect();
-        page += &format!("\n## Seeds for sim/corpus.txt\n\n{}\n", best.join(" "));
-        page + &table("Faults", &self.faults) + &table("Reached", &self.reached)
+        page + &matrix(&self.pairs) + &table("Faults", &self.faults) + &table("Reached", &self.reached)
     }
+}
+
+/// Returns the table of pairs. Its columns are the numbers of its rows.
+fn matrix(pairs: &Counts) -> String {
+    let features: BTreeSet<&str> = pairs.keys().flat_map(|pair| pair.split(" + ")).collect();
+    let numbers: String = (1..=features.len()).map(|number| format!(" {number} |")).collect();
+    let mut table =
+        format!("\n## Runs in which two features met\n\n| |{numbers}\n|---|{}\n", "---:|".repeat(features.len()));
+    for (number, one) in (1..).zip(&features) {
+        let cell =
+            |other: &&str| match pairs.get(&format!("{one} + {other}")).or(pairs.get(&format!("{other} + {one}"))) {
+                Some(runs) => format!(" {runs} |"),
+                None => " |".into(),
+            };
+        table += &format!("| {number} {one} |{}\n", features.iter().map(cell).collect::<String>());
+    }
+    table
 }
 
 fn table(heading: &str, counts: &Counts) -> String {
@@ -124,15 +143,14 @@ mod tests {
             simulated: Duration::from_secs(5_400),
             faults: counts(&[("Kill", 3), ("Partition", 4)]),
             reached: counts(&[("calls", 2_000), ("boots", 0), ("writes", 900)]),
-            pairs: 1,
-            best: vec![9, 7],
+            pairs: counts(&[("loads + CDC", 2), ("loads + undo", 0)]),
         };
         let expected = "\
 # Simulation
 
 2026-01-31 12:00 UTC, commit 1234567, `--seeds 7..10`
 
-1 runs failed, 2 passed in 1.5 minutes: 1.5 hours simulated, 2000 calls, 900 writes acknowledged, 7 faults, 1 pairs of a fault and an event
+1 runs failed, 2 passed in 1.5 minutes: 1.5 hours simulated, 2000 calls, 900 writes acknowledged, 7 faults, 1 of 2 pairs of features
 
 ## Failed
 
@@ -150,10 +168,15 @@ n1: power loss
 ## Never reached
 
 - boots
+- loads + undo
 
-## Seeds for sim/corpus.txt
+## Runs in which two features met
 
-9 7
+| | 1 | 2 | 3 |
+|---|---:|---:|---:|
+| 1 CDC | | 2 | |
+| 2 loads | 2 | | 0 |
+| 3 undo | | 0 | |
 
 ## Faults
 

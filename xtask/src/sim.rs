@@ -1,8 +1,9 @@
 //! `cargo xtask sim`: runs seeds of the simulation in child processes, and reports the results.
 //!
 //! The simulation counts what happens in a run. A long sweep fails if something that should happen never did. With
-//! `--minutes`, the results are also written to a report. Unless `--seeds A..` says which seeds to run, such a sweep begins
-//! with those in `sim/corpus.txt`, and continues with new ones that `guide` chooses. `--corpus` runs only the former.
+//! `--minutes`, the results are also written to a report. Unless `--seeds A..` says where to begin, such a sweep has new seeds.
+//!
+//! `--promises` runs a few seeds, and shows how often they have checked the four promises that the design is built on.
 //!
 //! After a sweep, the first failed seed is shrunk to the smallest run that fails in the same way (`shrink`).
 //!
@@ -13,14 +14,13 @@
 //! With `--twice`, each seed runs in two processes, which must write the same trace, byte for byte. If they don't, both
 //! traces are written to `target/sim/`, and the first different line is shown.
 
-mod child;
-mod guide;
-mod seeds;
+pub mod child;
 mod shrink;
 mod story;
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::thread;
@@ -31,8 +31,6 @@ use anyhow::{Context, anyhow, bail, ensure};
 use crate::report::{self, Counts, Failure, Sweep};
 use crate::step::{ROOT, plain_cargo, run_to};
 use child::Ended;
-use guide::{Coverage, Guide};
-use seeds::{CORPUS_SEEDS, Seeds};
 
 /// Fewest lines that a trace must have: comparing two shorter ones would prove nothing.
 const TRACE_LINES_MIN: u64 = 10_000;
@@ -43,13 +41,14 @@ const SHRINK_TIME: Duration = Duration::from_secs(180);
 
 struct Options {
     variation: Variation,
-    seeds: Seeds,
+    seeds: Range<u64>,
     /// No run starts after this time.
     time: Option<Duration>,
     /// Where to write the report (`--report`). Without it, a sweep with a time limit writes to `target/sim/report.md`,
     /// and other sweeps write none.
     report: Option<PathBuf>,
     is_twice: bool,
+    shows_promises: bool,
 }
 
 /// What changes from one run to the next.
@@ -88,7 +87,7 @@ pub fn run(arguments: &[String]) -> anyhow::Result<bool> {
         let ran = run_once(&binary, seed, &far, None)?;
         let changes = ran.changes.context("the simulation didn't say how often it changed the disk")?;
         println!("{changes} operations, {} runs", changes * ERRORS.len() as u64);
-        options.seeds.rest = 0..changes * ERRORS.len() as u64;
+        options.seeds = 0..changes * ERRORS.len() as u64;
     }
     let version = report::version();
     let path = match (&options.report, options.time) {
@@ -110,6 +109,9 @@ pub fn run(arguments: &[String]) -> anyhow::Result<bool> {
     for Failure { replay, .. } in &sweep.failed {
         println!("replay: {replay}");
     }
+    if options.shows_promises {
+        return Ok(show_promises(&sweep));
+    }
     for (what, times) in &sweep.reached {
         println!("{times:>9} {what}");
     }
@@ -126,21 +128,26 @@ pub fn run(arguments: &[String]) -> anyhow::Result<bool> {
     Ok(sweep.failed.is_empty())
 }
 
+/// Prints how often each promise was checked. Returns whether all of them were, and held.
+fn show_promises(sweep: &Sweep) -> bool {
+    let promises: Vec<_> =
+        sweep.reached.iter().filter_map(|(what, times)| Some((what.strip_prefix("promises: ")?, *times))).collect();
+    promises.iter().for_each(|(promise, times)| println!("checked {times:>5} times: {promise}"));
+    println!("{}", sweep.summary());
+    sweep.failed.is_empty() && !promises.is_empty() && promises.iter().all(|(_, times)| *times > 0)
+}
+
 /// Runs all seeds, or as many as the time allows, on all cores.
 fn sweep(options: &Options, binary: &Path, running: &Path) -> anyhow::Result<Sweep> {
     let started = Instant::now();
-    let state = Mutex::new((Sweep::default(), options.seeds.clone(), Guide::default()));
+    let state = Mutex::new((Sweep::default(), options.seeds.clone()));
     let work = || -> anyhow::Result<()> {
         while options.time.is_none_or(|time| started.elapsed() < time) {
-            let next = {
-                let (_, seeds, guide) = &mut *state.lock().expect("no thread panics");
-                seeds.next(guide, running)?
-            };
-            let Some(number) = next else { break };
+            let Some(number) = state.lock().expect("no thread panics").1.next() else { break };
             let (seed, extra) = options.variation.arguments(number);
             let result =
                 if options.is_twice { run_twice(running, seed) } else { run_once(running, seed, &extra, None) };
-            let (sweep, _, guide) = &mut *state.lock().expect("no thread panics");
+            let (sweep, _) = &mut *state.lock().expect("no thread panics");
             match result {
                 Ok(ran) => {
                     if options.variation == Variation::Seeds {
@@ -150,7 +157,7 @@ fn sweep(options: &Options, binary: &Path, running: &Path) -> anyhow::Result<Swe
                     sweep.simulated += ran.simulated;
                     report::add(&mut sweep.faults, ran.faults);
                     report::add(&mut sweep.reached, ran.reached);
-                    guide.learn(ran.run);
+                    report::add(&mut sweep.pairs, ran.pairs);
                 }
                 Err(why) => {
                     println!("{why:#}");
@@ -168,56 +175,57 @@ fn sweep(options: &Options, binary: &Path, running: &Path) -> anyhow::Result<Swe
         let workers: Vec<_> = (0..cores).map(|_| scope.spawn(work)).collect();
         workers.into_iter().try_for_each(|worker| worker.join().expect("no thread panics"))
     })?;
-    let (sweep, left, guide) = state.into_inner().expect("no thread panics");
-    let seeds = options.seeds.described(&left);
-    Ok(Sweep { seeds, took: started.elapsed(), pairs: guide.pairs(), best: guide.best(CORPUS_SEEDS), ..sweep })
+    let (sweep, left) = state.into_inner().expect("no thread panics");
+    Ok(Sweep { seeds: format!("`--seeds {:?}`", options.seeds.start..left.start), took: started.elapsed(), ..sweep })
 }
 
 fn parse(arguments: &[String]) -> anyhow::Result<Options> {
-    let mut options =
-        Options { variation: Variation::Seeds, seeds: Seeds::default(), time: None, report: None, is_twice: false };
+    let mut options = Options {
+        variation: Variation::Seeds,
+        seeds: 0..0,
+        time: None,
+        report: None,
+        is_twice: false,
+        shows_promises: false,
+    };
     let mut rest = arguments.iter();
     while let Some(argument) = rest.next() {
         if argument == "--twice" {
             options.is_twice = true;
             continue;
         }
-        if argument == "--corpus" {
-            options.seeds.known = seeds::corpus()?;
+        if argument == "--promises" {
+            (options.shows_promises, options.seeds) = (true, 0..8);
             continue;
         }
         let value = rest.next().with_context(|| format!("{argument} needs a value"))?;
         match argument.as_str() {
             "--seed" => {
                 let seed = value.parse()?;
-                options.seeds.rest = seed..seed + 1;
+                options.seeds = seed..seed + 1;
             }
             "--every-operation" => options.variation = Variation::Operations(value.parse()?),
             "--seeds" => {
                 let (start, end) = value.split_once("..").context("--seeds A..B")?;
-                options.seeds.rest = start.parse()?..if end.is_empty() { u64::MAX } else { end.parse()? };
+                options.seeds = start.parse()?..if end.is_empty() { u64::MAX } else { end.parse()? };
             }
             "--minutes" => options.time = Some(Duration::from_secs_f64(value.parse::<f64>()? * 60.0)),
             "--report" => options.report = Some(value.into()),
             other => bail!("unknown argument {other}"),
         }
     }
-    if options.variation == Variation::Seeds && options.seeds.rest.is_empty() && options.seeds.known.is_empty() {
-        let needed = "one of --seed N, --seeds A..B, --corpus, --minutes M, --every-operation N is needed";
+    if options.variation == Variation::Seeds && options.seeds.is_empty() {
+        let needed = "one of --seed N, --seeds A..B, --promises, --minutes M, --every-operation N is needed";
         ensure!(options.time.is_some(), needed);
-        // Use the current time as the first seed, so that each sweep has new ones. It looks at far fewer than one in a millisecond.
+        // Use the current time as the first seed, so that each sweep has new ones. It runs far fewer than one in a millisecond.
         let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH)?;
-        options.seeds = Seeds { known: seeds::corpus()?, rest: now.as_millis() as u64..u64::MAX, is_guided: true };
+        options.seeds = now.as_millis() as u64..u64::MAX;
     }
     ensure!(
         options.variation == Variation::Seeds || options.report.is_none(),
         "--report can't be used with --every-operation"
     );
-    ensure!(
-        options.variation == Variation::Seeds || options.seeds.known.is_empty(),
-        "--corpus can't be used with --every-operation"
-    );
-    ensure!(options.seeds.rest.end < u64::MAX || options.time.is_some(), "--seeds A.. needs --minutes M");
+    ensure!(options.seeds.end < u64::MAX || options.time.is_some(), "--seeds A.. needs --minutes M");
     Ok(options)
 }
 
@@ -249,14 +257,13 @@ struct RunResult {
     simulated: Duration,
     faults: Counts,
     reached: Counts,
-    run: Coverage,
+    pairs: Counts,
 }
 
 fn run_once(binary: &Path, seed: u64, extra: &[String], trace: Option<&Path>) -> anyhow::Result<RunResult> {
     let mut arguments = vec!["--seed".to_string(), seed.to_string()];
     arguments.extend_from_slice(extra);
     arguments.extend(trace.map(|trace| format!("--trace={}", trace.display())));
-    let started = Instant::now();
     let ended = child::run(binary, &arguments).map_err(|error| anyhow!("seed {seed} FAILED: {error:#}"))?;
     let verdict = ended.verdict().unwrap_or_default().to_string();
     let Ended { status, lines, errors } = ended;
@@ -278,12 +285,7 @@ fn run_once(binary: &Path, seed: u64, extra: &[String], trace: Option<&Path>) ->
         simulated: Duration::from_secs(seconds),
         faults: counts("fault ")?,
         reached: counts("reached ")?,
-        run: Coverage {
-            seed,
-            traits: seeds::traits(&find("traits ").unwrap_or_default()),
-            pairs: lines.iter().filter_map(|line| line.strip_prefix("pair ")).map(str::to_string).collect(),
-            took: started.elapsed(),
-        },
+        pairs: counts("pair ")?,
     })
 }
 

@@ -55,20 +55,12 @@ pub const SLICES: &[Slice] = &[
         name: "seeds",
         about: "the simulation, and its scenarios that take seeds",
         steps: &[
-            // This is enough for 300 seeds. From 200 on, a sweep also fails if it hasn't reached everything.
-            Step { name: "sweep", minutes: 12, work: Work::Xtask(&["sim", "--seeds", "0.."]) },
+            // This is enough for about 280 seeds. From 200 on, a sweep also fails if it hasn't reached everything.
+            Step { name: "sweep", minutes: 18, work: Work::Xtask(&["sim", "--seeds", "0.."]) },
             Step {
-                name: "shared stores, time travel and transactions",
-                minutes: 8,
-                work: Work::Tests(
-                    &[
-                        "sim::it::shared_store::",
-                        "every_recovery_point_is_as_it_was",
-                        "transactions_are_strictly_serializable",
-                    ],
-                    Development,
-                    Seeds("SEEDS"),
-                ),
+                name: "clusters that share a store",
+                minutes: 2,
+                work: Work::Tests(&["sim::it::shared_store::"], Development, Seeds("SEEDS")),
             },
             Step {
                 name: "crashes in checkpoints",
@@ -114,19 +106,12 @@ pub const SLICES: &[Slice] = &[
     },
     Slice {
         name: "migration",
-        about: "data from rqlite's directories and from the tables of other programs arrives unchanged",
-        steps: &[
-            Step {
-                name: "takeovers",
-                minutes: 8,
-                work: Work::Tests(&["no_acknowledged_write_is_lost_whatever_fails"], Development, Seeds("SEEDS")),
-            },
-            Step {
-                name: "imports",
-                minutes: 8,
-                work: Work::Tests(&["random_tables_of_other_programs"], Development, Seeds("SEEDS")),
-            },
-        ],
+        about: "data from the tables of other programs arrives unchanged",
+        steps: &[Step {
+            name: "imports",
+            minutes: 8,
+            work: Work::Tests(&["random_tables_of_other_programs"], Development, Seeds("SEEDS")),
+        }],
     },
     Slice {
         name: "history",

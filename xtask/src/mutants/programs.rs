@@ -4,13 +4,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use serde_json::Value;
 
 use super::mutant::{Check, Mutant, Suite};
 use super::tree::Tree;
+use crate::sim::child;
 use crate::step::plain_cargo;
+
+/// Several times as long as the slowest seed takes without a bug.
+const SEED_TIME_MAX: Duration = Duration::from_secs(120);
 
 pub struct Programs {
     /// The copy of the checkout.
@@ -61,14 +66,24 @@ impl Programs {
         Ok(Self { tree, tests, simulation })
     }
 
-    /// Returns the program that runs `check`, with the bug `number` switched on. No bug has the number 0.
-    pub fn command(&self, check: &Check, number: u32) -> anyhow::Result<Command> {
-        let program = match check {
-            Check::Tests { suite, .. } => self.tests.get(suite),
-            Check::Seeds { .. } | Check::Open(_) => self.simulation.as_ref(),
-        };
-        let mut command = Command::new(program.context("the program was not built")?);
-        command.current_dir(self.tree.join(check.suite().package()));
+    /// Runs a seed with these bugs switched on. Returns the verdict if it fails. A run that doesn't end fails too.
+    pub fn run_seed(&self, seed: u64, bugs: &[u32]) -> anyhow::Result<Option<String>> {
+        let mut command = Command::new(self.simulation.as_ref().context("the simulation was not built")?);
+        let bugs: Vec<String> = bugs.iter().map(u32::to_string).collect();
+        command.env("PLANTED", bugs.join(",")).args(["--seed", &seed.to_string()]);
+        Ok(match child::wait_for(command, SEED_TIME_MAX) {
+            Ok(ended) if ended.status.success() => None,
+            Ok(ended) => Some(
+                ended.verdict().filter(|line| line.contains("FAILED")).map_or(ended.status.to_string(), String::from),
+            ),
+            Err(error) => Some(error.to_string()),
+        })
+    }
+
+    /// Returns the program with the tests of `suite`, with the bug `number` switched on. No bug has the number 0.
+    pub fn command(&self, suite: &Suite, number: u32) -> anyhow::Result<Command> {
+        let mut command = Command::new(self.tests.get(suite).context("the program was not built")?);
+        command.current_dir(self.tree.join(suite.package()));
         command.env("RUST_BACKTRACE", "0").env("PLANTED", number.to_string());
         Ok(command)
     }

@@ -68,7 +68,7 @@ impl Trial {
     /// Runs a check with the bug `number`. Returns what failed, or `None` if nothing did.
     fn check(&self, number: u32, check: &Check) -> anyhow::Result<Option<String>> {
         let run = |number: u32, arguments: &[&str]| {
-            anyhow::Ok(self.programs.command(check, number)?.args(arguments).output()?)
+            anyhow::Ok(self.programs.command(check.suite(), number)?.args(arguments).output()?)
         };
         let (count, first) = match check {
             Check::Seeds { count, first } => (*count, *first),
@@ -88,16 +88,11 @@ impl Trial {
             }
         };
         for (tried, seed) in (1..).zip((first..count).chain(0..first)) {
-            let arguments = ["--seed", &seed.to_string()];
-            let ran = run(number, &arguments)?;
-            if !ran.status.success() {
+            if let Some(verdict) = self.programs.run_seed(seed, &[number])? {
                 if self.healthy.lock().expect("no check panics").insert(seed) {
-                    ensure!(run(0, &arguments)?.status.success(), "seed {seed} fails without the bug too");
+                    ensure!(self.programs.run_seed(seed, &[])?.is_none(), "seed {seed} fails without the bug too");
                 }
-                let text = text(&ran);
-                let verdict = text.lines().rfind(|line| !line.trim().is_empty());
-                let verdict: String = verdict.unwrap_or_default().chars().take(160).collect();
-                return Ok(Some(format!("{tried} seeds tried: {verdict}")));
+                return Ok(Some(format!("{tried} seeds tried: {verdict:.160}")));
             }
         }
         Ok(None)

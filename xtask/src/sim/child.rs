@@ -32,8 +32,14 @@ impl Ended {
 /// Runs `binary` to its end.
 pub fn run(binary: &Path, arguments: &[String]) -> anyhow::Result<Ended> {
     let mut command = Command::new(binary);
-    command.env("RUST_BACKTRACE", "0").args(arguments).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn().with_context(|| format!("{} can't be started", binary.display()))?;
+    command.args(arguments);
+    wait_for(command, RUN_TIME_MAX)
+}
+
+/// Runs `command` to its end, or kills it after `limit`.
+pub fn wait_for(mut command: Command, limit: Duration) -> anyhow::Result<Ended> {
+    command.env("RUST_BACKTRACE", "0").stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = command.spawn().with_context(|| format!("{:?} can't be started", command.get_program()))?;
     // Read both pipes while the child runs, or it would wait forever when one is full.
     let stdout = last_lines(child.stdout.take().context("piped")?);
     let stderr = last_lines(child.stderr.take().context("piped")?);
@@ -41,10 +47,10 @@ pub fn run(binary: &Path, arguments: &[String]) -> anyhow::Result<Ended> {
     let status = loop {
         match child.try_wait()? {
             Some(status) => break status,
-            None if started.elapsed() > RUN_TIME_MAX => {
+            None if started.elapsed() > limit => {
                 child.kill()?;
                 child.wait()?;
-                bail!("still running after {RUN_TIME_MAX:?}");
+                bail!("still running after {limit:?}");
             }
             None => thread::sleep(Duration::from_millis(5)),
         }
