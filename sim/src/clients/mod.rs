@@ -8,7 +8,7 @@ pub mod past;
 pub mod progress;
 pub mod reads;
 mod registers;
-mod stream;
+pub mod stream;
 mod transactions;
 pub mod undo;
 pub mod writes;

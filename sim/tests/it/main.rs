@@ -56,5 +56,6 @@ mod slow_disk;
 mod stalled_snapshot;
 mod store_outage;
 mod takeover;
+mod transactions;
 mod versions;
 mod vfs;

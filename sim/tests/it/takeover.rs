@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use generator::rqlite::{self as theirs, Entry, Files};
+use hyper::Method;
 use rqlite::takeover::files;
 use rqlite::takeover::survey::Survey;
 use rqlite::world::disk::replace_small;
@@ -12,7 +13,7 @@ use sim::world::disk::{Counted, Error, Failure, SimDisk};
 use tokio::time::sleep;
 
 use crate::harness::database_file;
-use crate::script::{self};
+use crate::script;
 
 const DATA: &str = "/data";
 
@@ -56,7 +57,12 @@ fn a_snapshot_whose_installation_fails_is_not_confirmed() {
         nodes[0].insert(LATER).await;
         sleep(Duration::from_secs(2)).await;
         assert!(!nodes[2].disk.is_powered());
+        ["n1", "n2"].into_iter().for_each(|other| turmoil::partition(other, "n3"));
         nodes[2].start().await;
+        sleep(Duration::from_secs(2)).await;
+        let early = nodes[2].call(Method::GET, "/db/query?level=none&q=SELECT+count(*)+FROM+sqlite_schema", "").await;
+        assert!(early.is_err(), "the node answers without the data: {early:?}");
+        ["n1", "n2"].into_iter().for_each(|other| turmoil::repair(other, "n3"));
         nodes[2].wait_for_values(&[1, LATER]).await;
     });
 }
