@@ -126,16 +126,18 @@ fn a_lost_or_damaged_object_is_healed_from_the_local_file() {
             0 => site.store.objects.remove(bucket, key),
             _ => site.store.objects.put(bucket, key, body, Default::default()),
         }
+        eventually("the gap is reported", || site.node.log().contains(&format!("the log archive has a gap: {key}")));
+        // Any entry is followed by a base backup, so a new one may still be older than the report.
         eventually("the object is replaced", || {
             let history = site.node.status("auto_backups.history");
-            history["base_index"] != base && history["last_error"] == "" && history["gaps"] != json!([])
+            let at = format!("{}/{}", history["line"].as_str().unwrap(), history["base_index"]);
+            let file = site.directory.path().join(number.to_string());
+            let _ = std::fs::remove_file(&file);
+            let restore = || site.run("-restore-from", &["-at", &at, file.to_str().unwrap()]);
+            let is_new = history["base_index"] != base && history["last_error"] == "" && history["gaps"] != json!([]);
+            is_new && restore().is_ok_and(|said| !said.contains("/pages/"))
         });
-        assert!(site.node.log().contains(&format!("the log archive has a gap: {key}")), "{}", site.node.log());
         assert!(number > 0 || site.node.status("auto_backups.history.restorable_from") != from);
-        let line = site.node.status("auto_backups.history.line");
-        let at = format!("{}/{}", line.as_str().unwrap(), site.node.status("auto_backups.history.base_index"));
-        let file = site.directory.path().join(number.to_string());
-        assert!(!site.run("-restore-from", &["-at", &at, file.to_str().unwrap()]).unwrap().contains("/pages/"));
     }
     // The node has the pages that haven't changed since. Nobody else has.
     assert_eq!(value(&site.node, &then, "SELECT sum(a) FROM t"), 1);
