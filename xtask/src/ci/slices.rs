@@ -57,6 +57,7 @@ pub const SLICES: &[Slice] = &[
         steps: &[
             // This is enough for about 280 seeds. From 200 on, a sweep also fails if it hasn't reached everything.
             Step { name: "sweep", minutes: 18, work: Work::Xtask(&["sim", "--seeds", "0.."]) },
+            xtask("the same seed gives the same run", &["sim", "--seeds", "0..10", "--twice"]),
             Step {
                 name: "clusters that share a store",
                 minutes: 2,
