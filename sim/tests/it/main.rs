@@ -44,6 +44,7 @@ mod read_gate;
 mod readiness;
 mod reads_after_restart;
 mod recorded_changes;
+mod removed_node;
 mod role_waits;
 mod round_trips;
 mod scenarios;

@@ -45,7 +45,6 @@ scenarios! {
     h16_a_single_node_needs_no_old_engine
 
     f80_a_node_that_is_removed_while_it_is_down_joins_again
-    f81_an_earlier_removal_stops_no_node
     s28_all_addresses_change_at_once
     s28_one_of_two_voters_moves
     s53_members_that_changed_before_a_snapshot

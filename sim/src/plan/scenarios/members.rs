@@ -18,18 +18,6 @@ pub const ALL: &[Scenario] = &[
         ]; 3].as_flattened(),
         ..BASE
     },
-    // A node that stops Raft when it is removed joins again, and finds its earlier removal in the log.
-    Scenario {
-        name: "f81_an_earlier_removal_stops_no_node",
-        voters: 1,
-        non_voters: 1,
-        workload: Workload { keeps_leader: true, pause_ms: 20, value_bytes: 200_000, ..WRITES },
-        node: Node { snapshot_entries: 8192, flags: &["-raft-remove-shutdown"], ..NODE },
-        steps: &[
-            Wait(14_000), Kill(Named("r1")), Wait(2_000), Remove(Same), Until("operations: done"), Wait(6_000), Start(Same), Wait(2_000),
-        ],
-        ..BASE
-    },
     // All nodes are restarted with new addresses.
     Scenario {
         name: "s28_all_addresses_change_at_once",
