@@ -4,12 +4,13 @@ use sim::plan::scenarios;
 
 use crate::harness::run_sim;
 
-/// Makes a test of each scenario, with the same name. The seed decides everything that the scenario leaves open.
+/// Makes a test of each scenario, with the same name. The seed decides everything that the scenario leaves open. It is 1, unless
+/// a planted bug needs another one.
 macro_rules! scenarios {
-    ($($name:ident)*) => {
+    ($($name:ident $(: $seed:literal)?)*) => {
         $(#[test]
         fn $name() {
-            run_sim(&["--seed", "1", "--scenario", stringify!($name)]);
+            run_sim(&["--seed", [$(stringify!($seed),)? "1"][0], "--scenario", stringify!($name)]);
         })*
 
         #[test]
@@ -93,7 +94,7 @@ scenarios! {
     s34_a_deposed_leader_uploads_nothing
     f32_lost_answers_of_uploads
     s35_a_recovered_cluster_is_backed_up
-    f73_changes_outlive_a_snapshot
+    f73_changes_outlive_a_snapshot: 3
     f78_changes_before_a_snapshot_outlive_the_power
     f79_the_history_outlives_lost_answers
     f77_checkpoints_overtake_automatic_backups
