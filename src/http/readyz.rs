@@ -32,12 +32,20 @@ pub(crate) async fn handle(call: Call, Params(params): Params<Readyz>) -> Result
     if params.noleader {
         return Ok(response::ok(response::TEXT, lines[0]));
     }
-    if let Err(error) = health::call_leader(&call.api, limit, false).await {
-        return not_ready(&lines, &format!("[+]leader not contactable: {error}"));
-    }
-    health::try_read(&call.api).await;
-    if let Some(refusal) = health::judge(&call.api).refusal() {
-        return not_ready(&lines, refusal);
+    let leader = || call.api.store().and_then(Store::leader).map(|leader| leader.id);
+    loop {
+        let asked = leader();
+        if let Err(error) = health::call_leader(&call.api, limit, false).await {
+            return not_ready(&lines, &format!("[+]leader not contactable: {error}"));
+        }
+        health::try_read(&call.api).await;
+        if let Some(refusal) = health::judge(&call.api).refusal() {
+            return not_ready(&lines, refusal);
+        }
+        // A leader that has appeared meanwhile may know a reason against it.
+        if asked.is_some() && asked == leader() {
+            break;
+        }
     }
     lines.extend(["[+]leader ok", "[+]store ok"]);
     if params.sync {
