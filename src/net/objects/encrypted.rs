@@ -121,6 +121,15 @@ impl Encrypted {
     }
 }
 
+fn header_error(error: DecryptError) -> io::Error {
+    match error {
+        DecryptError::Io(error) => error,
+        // age's own text has two lines, and advises an upgrade.
+        DecryptError::UnknownFormat => io::Error::other("its header is damaged"),
+        error => io::Error::other(error.to_string()),
+    }
+}
+
 /// Returns the error of the store behind `error`. Otherwise the object is damaged.
 fn stream_error(name: &str, error: io::Error) -> Error {
     error.downcast().unwrap_or_else(|error| Error::Damaged(format!("{name} can't be decrypted: {error}")))
@@ -149,10 +158,7 @@ impl Bucket for Encrypted {
         if !is_encrypted {
             return Ok((found, content));
         }
-        let failed = |error| match error {
-            DecryptError::Io(error) => stream_error(name, error),
-            error => stream_error(name, io::Error::other(error.to_string())),
-        };
+        let failed = |error| stream_error(name, header_error(error));
         let encrypted = content.map_err(io::Error::other).into_async_read();
         let decryptor = Decryptor::new_async_buffered(encrypted).await.map_err(failed)?;
         let identities = self.identities()?;

@@ -9,7 +9,7 @@ use age::Decryptor;
 use age::x25519::Identity;
 use bytes::Bytes;
 
-use super::{CHUNK_BYTES, MAGIC};
+use super::{CHUNK_BYTES, MAGIC, header_error};
 use crate::objects::{Bucket, Error};
 
 /// Bytes that are read in search of the header's end: first for a few keys, then for thousands.
@@ -56,10 +56,9 @@ pub(super) fn decrypt(
     identities: &[Identity],
     range: Range<u64>,
 ) -> io::Result<Bytes> {
-    let failed = |error: age::DecryptError| io::Error::other(error.to_string());
-    let decryptor = Decryptor::new(Sparse { pieces: [(0, header), chunks], at: 0 }).map_err(failed)?;
+    let decryptor = Decryptor::new(Sparse { pieces: [(0, header), chunks], at: 0 }).map_err(header_error)?;
     let mut reader =
-        decryptor.decrypt(identities.iter().map(|identity| identity as &dyn age::Identity)).map_err(failed)?;
+        decryptor.decrypt(identities.iter().map(|identity| identity as &dyn age::Identity)).map_err(header_error)?;
     let target = seek_target(&range);
     reader.seek(SeekFrom::Start(target))?;
     let mut bytes = Vec::new();
@@ -127,6 +126,27 @@ mod tests {
                 }
             }
             assert!(matches!(bucket.read_part("other", 0..1).await, Err(Error::Missing(_))));
+        }
+    }
+
+    #[tokio::test]
+    async fn any_damage_of_the_header_is_reported_in_one_line() {
+        let (directory, world, identity) = (tempfile::tempdir().unwrap(), rqlite_os::world(), Identity::generate());
+        let decrypt_with = directory.path().join("key");
+        std::fs::write(&decrypt_with, identity.to_string().expose_secret()).unwrap();
+        let keys = Keys { encrypt_to: vec![identity.to_public().to_string()], decrypt_with };
+        let bucket = Encrypted::new(world.disk.clone(), Box::new(Folder::open(&world, directory.path())), &keys);
+        put(&bucket, "object", &Labels::new(), Condition::None, "content".into()).await.unwrap();
+        let path = directory.path().join("object");
+        let sound = std::fs::read(&path).unwrap();
+        // This is the version, and the key that follows it.
+        for at in MAGIC.len()..MAGIC.len() + 50 {
+            let mut damaged = sound.clone();
+            damaged[at] ^= 2;
+            std::fs::write(&path, damaged).unwrap();
+            for error in [bucket.read("object").await.err(), bucket.read_part("object", 0..1).await.err()] {
+                assert!(matches!(&error, Some(Error::Damaged(why)) if !why.contains('\n')), "byte {at}: {error:?}");
+            }
         }
     }
 }
