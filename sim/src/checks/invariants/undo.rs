@@ -41,10 +41,18 @@ pub fn check(target: &Target, [before, after, now, result]: [&Lines; 4], answer:
             let states: [Lines; 5] = [before, after, now, now, result].map(unaltered);
             generator::undo::fault(states.each_ref(), is_complete).map_or(Ok(()), Err)?;
             let generated = |lines: &Lines| select(lines, |table| !OWN.iter().any(|own| table.starts_with(own)));
-            let is_untouched = generated(after) == generated(now) && answer.is_some();
+            let is_untouched =
+                generated(after) == generated(now) && answer.is_some() && !is_key_taken([before, after, now]);
             if is_untouched { same(generated(before), generated(result), "nothing was in its way") } else { Ok(()) }
         }
     }
+}
+
+/// Whether the write has removed a row of `ops`, as an undo does, whose key a later operation has got.
+fn is_key_taken(states: [&Lines; 3]) -> bool {
+    let [before, after, now] = states.map(|lines| select(&lines.only(&["row"]), |table| table == "ops"));
+    let key = |line: &str| line.split('|').nth(2).map(String::from);
+    before.without(&after).iter().any(|(gone, _)| now.iter().any(|(line, _)| key(&line) == key(&gone)))
 }
 
 /// Returns the visible lines about some tables.
@@ -69,5 +77,14 @@ mod tests {
         let check = |result, answer| check(&Target::Write(1), [&before, &after, &now, &rows(result)], answer);
         assert!(check("abc", Some(&complete)).is_ok() && check("ac", None).is_ok());
         assert!(check("ac", Some(&complete)).is_err() && check("ab", None).is_err() && check("aabc", None).is_err());
+    }
+
+    /// Nothing is removed unless all old rows come back.
+    #[test]
+    fn a_row_of_ops_is_in_the_way_only_with_the_same_key() {
+        let rows = |rows: &[&str]| rows.iter().map(|row| (format!("row|{row}@1"), 1)).collect::<Lines>();
+        let (before, after, partial) = (rows(&["ops|7|1"]), rows(&["t|a"]), json!({"complete": false}));
+        let check = |now| check(&Target::Write(1), [&before, &after, &now, &now], Some(&partial));
+        assert!(check(rows(&["ops|7|2", "t|a"])).is_ok() && check(rows(&["ops|8|2", "t|a"])).is_err());
     }
 }
