@@ -266,10 +266,11 @@ impl Options {
 
     /// The options of the neighbour: a single node with one slow client.
     pub fn neighbour(&self) -> Option<Self> {
+        let queue_is_transaction = self.workload.queue_is_transaction;
         Some(Self {
             origin: self.neighbour?,
             clients: 1,
-            workload: Workload { pause_ms: 1_500, backups: 0, ..WRITES },
+            workload: Workload { pause_ms: 1_500, backups: 0, queue_is_transaction, ..WRITES },
             fault_gap_ms: (5_000, 15_000),
             disk_bytes: None,
             cluster: Cluster { is_neighbour: true, ..Cluster::default() },

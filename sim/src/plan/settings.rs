@@ -125,4 +125,13 @@ mod tests {
         let all: BTreeSet<&str> = flags.chain(backups).chain(changes).collect();
         assert_eq!(all.symmetric_difference(&known).collect::<Vec<_>>(), Vec::<&&str>::new());
     }
+
+    /// With this flag, a statement that fails takes other clients' queued writes with it.
+    #[test]
+    fn the_clients_of_every_cluster_know_whether_its_queue_has_transactions() {
+        let drawn = (0..200).map(crate::plan::options::Options::draw);
+        for options in drawn.flat_map(|options| [options.neighbour(), Some(options.successor())]).flatten() {
+            assert_eq!(options.workload.queue_is_transaction, options.has_flag("-write-queue-tx"), "{}", options.seed);
+        }
+    }
 }
