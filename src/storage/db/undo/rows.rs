@@ -339,13 +339,15 @@ impl Undo<'_> {
         self.locate_rekeyed(pair, now)
     }
 
-    /// A row that the write has added isn't gone if it has only got another key since.
+    /// A row that the write has added isn't gone if it has only got another key since, or another hidden rowid.
     fn locate_rekeyed(&self, pair: &Pair, now: &Table) -> Result<()> {
         let states = self.states;
         let gone = format!("w.pair={} AND w.old IS NULL AND w.fate={}", pair.number, Fate::IsBack);
         let is_key = |name: &&String| now.place.iter().chain(&now.key).any(|part| part.name == **name);
         let rest = Table { columns: now.columns.iter().filter(|name| !is_key(name)).cloned().collect(), ..now.clone() };
-        let Some(after) = pair.after.as_ref().filter(|_| (1..now.columns.len()).contains(&rest.columns.len())) else {
+        // After a VACUUM, `locate_anonymous` has looked for rows without a key.
+        let most = now.columns.len() - usize::from(self.may_have_other_rowids()?);
+        let Some(after) = pair.after.as_ref().filter(|_| (1..=most).contains(&rest.columns.len())) else {
             return Ok(());
         };
         if !states.exists(&format!("main.change w WHERE {gone}"))? {

@@ -169,6 +169,22 @@ fn check(setup: &str, cases: &[[&str; 5]]) {
 }
 
 #[test]
+fn an_added_row_is_not_gone_because_it_has_another_rowid() {
+    let (insert, count) = ("INSERT INTO t VALUES(2, 'b')", "SELECT count(*) FROM t");
+    let stays = "t 0 0 0 1, it was changed since;";
+    for key in ["", "UNIQUE"] {
+        check(
+            &format!("CREATE TABLE t(a {key}, b); INSERT INTO t VALUES(1, 'a')"),
+            &[
+                [insert, "UPDATE t SET rowid = 9 WHERE a = 2", stays, count, "2"],
+                [insert, "INSERT INTO t VALUES(3, 'c'); DELETE FROM t WHERE a = 2", "", count, "2"],
+            ],
+        );
+    }
+    check("CREATE TABLE t(a UNIQUE, b)", &[[insert, "REPLACE INTO t SELECT * FROM t", stays, count, "1"]]);
+}
+
+#[test]
 fn what_others_have_written_since_stays() {
     let setup = "CREATE TABLE t(id INTEGER PRIMARY KEY, a UNIQUE); INSERT INTO t VALUES(1, 'a'), (2, 'b'), (3, 'c')";
     let rows = "SELECT group_concat(id || a, ' ' ORDER BY id) FROM t";
