@@ -134,13 +134,15 @@ impl Faults for StoreFaults {
     fn fate(&self, what: &'static str, key: &str) -> Outcome {
         let Storage { refused, lost, stale, cut, unanswered, .. } = self.storage;
         let (mut random, shared) = (self.random.lock(), self.main.lock().clone());
+        let awaits_data = shared.history().awaits_data();
         // What a recovery finds would be a matter of luck if the store showed old objects.
-        let stale = if shared.history().awaits_data() { 0 } else { stale };
+        let stale = if awaits_data { 0 } else { stale };
         let drawn = random.below(1_000);
         let is_read = matches!(what, "GetObject" | "HeadObject");
         let fate = match () {
-            () if shared.phase() >= Phase::Healed => Outcome::Done,
-            () if self.outage.contains(&clock::elapsed()) && !shared.history().awaits_data() => Outcome::Refused(503),
+            // A restore begins anew after some refusals, so it may never end unless they pause like other faults.
+            () if shared.phase() >= Phase::Healed || awaits_data && shared.lacks_writes() => Outcome::Done,
+            () if self.outage.contains(&clock::elapsed()) && !awaits_data => Outcome::Refused(503),
             () if drawn >= 1_000 - unanswered => Outcome::Never,
             () if drawn < refused => Outcome::Refused(random.one_of(REFUSALS)),
             () if drawn < refused + lost && !is_read => Outcome::ReplyLost,
