@@ -22,7 +22,7 @@ pub fn check(statements: &[Statement], expected: &[StatementResult], answered: &
         };
         let number = |name: &str| answer[name].as_i64().unwrap_or(0);
         let is_right = match expected {
-            StatementResult::Error(text) => answer["error"] == text.as_str(),
+            StatementResult::Error(text) => answer["error"].as_str().is_some_and(|error| is_same_error(error, text)),
             _ if answer == UNSEEN => true,
             StatementResult::Rows(rows) => {
                 // Answers leave out an empty list.
@@ -42,6 +42,12 @@ pub fn check(statements: &[Statement], expected: &[StatementResult], answered: &
         }
     }
     Ok(())
+}
+
+/// A full-text index names its missing content table only if the connection has prepared its statement before.
+fn is_same_error(one: &str, other: &str) -> bool {
+    let is_vague = |vague: &str, exact: &str| vague == "SQL logic error" && exact.starts_with("no such table: main.");
+    one == other || is_vague(one, other) || is_vague(other, one)
 }
 
 #[cfg(test)]
@@ -78,5 +84,6 @@ mod tests {
             assert!(check(&statements, &expected, &answers).is_err(), "{at}");
         }
         assert!(check(&statements, &expected, &good[..2]).is_err());
+        assert!(is_same_error("no such table: main.t", "SQL logic error") && !is_same_error("x", "SQL logic error"));
     }
 }
