@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use serde_json::json;
+use sim::plan::options::Version;
 use tokio::time::Instant;
 
 use crate::script::{self, CALL_TIMEOUT, retry_get};
@@ -27,15 +28,20 @@ fn no_statement_fails_with_status_200_while_a_node_starts() {
     });
 }
 
-/// A new cluster is ready before its format version is in the log. BEGIN must wait for that, and not say that a member
+/// An upgraded cluster is ready before its new format version is in the log. BEGIN must wait for that, and not say that a member
 /// is too old.
 #[test]
-fn a_new_cluster_has_transactions_as_soon_as_it_is_ready() {
-    script::cluster(1, &["n1"], &[], async |[mut node], [disk]| {
-        disk.set_slowness(Duration::from_millis(500));
-        retry_get(&mut node, "/readyz").await;
+fn an_upgraded_cluster_has_transactions_as_soon_as_it_is_ready() {
+    script::machines(["n1"], async |[mut node]| {
+        node.version.format = 2;
+        node.start().await;
+        node.insert(1).await;
+        node.version = Version::CURRENT;
+        node.disk.set_slowness(Duration::from_millis(500));
+        node.start().await;
+        retry_get(&mut node.client, "/readyz").await;
         let begin = json!({"baton": null, "requests": [{"type": "execute", "stmt": {"sql": "BEGIN"}}]}).to_string();
-        let answer = node.post("/v3/pipeline", begin, CALL_TIMEOUT).await;
+        let answer = node.client.post("/v3/pipeline", begin, CALL_TIMEOUT).await;
         let result = answer.unwrap().json().unwrap()["results"][0].take();
         assert_eq!(result["type"], "ok", "{result}");
     });
