@@ -68,6 +68,11 @@ const CHANGES: &[(&str, &str)] = &[
         "      p->flushRc = p->rc;\n    }\n  }else{\n    p->nPendingRow = 0;\n  }\n",
     ),
     ("pCsr->iCsrId = ++pGlobal->iNextId;", "pCsr->iCsrId = pCsr->pNext ? pCsr->pNext->iCsrId + 1 : 1;"),
+    // To get a rowid, it inserts a placeholder, whose third value would be left from the statement's last use.
+    (
+        "      sqlite3_bind_null(pReplace, 1);\n      sqlite3_bind_null(pReplace, 2);\n",
+        "      sqlite3_clear_bindings(pReplace);\n",
+    ),
 ];
 
 /// Returns SQLite's source with all changes.

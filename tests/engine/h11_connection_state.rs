@@ -61,6 +61,9 @@ fn a_full_text_index_remembers_nothing_of_earlier_requests() {
     // The column with the table's name has the number of a cursor.
     let earlier = [create, "CREATE TABLE t(v)", "INSERT INTO words VALUES ('one')", "SELECT * FROM words"];
     same_after_restart(&earlier, &["INSERT INTO t SELECT words FROM words"], false);
+    // A new row gets its number from a placeholder, which would have a value of the row before. Its size decides where it is put.
+    let (insert, delete) = ("INSERT INTO words VALUES ('one')", "DELETE FROM words WHERE rowid = 1");
+    same_after_restart(&[create, insert, insert, insert, delete], &[insert], false);
 }
 
 #[test]
