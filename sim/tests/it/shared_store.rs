@@ -13,6 +13,7 @@
 
 use std::time::Duration;
 
+use bucket::Outcome;
 use serde_json::json;
 use sim::random::Random;
 use tokio::time::sleep;
@@ -29,6 +30,28 @@ fn each_cluster_restores_its_own_newest_state() {
 #[test]
 fn a_cluster_begins_with_a_backup_although_its_leaders_are_killed() {
     script::with_store(SEEDS, begin_while_leaders_are_killed);
+}
+
+/// If it became the leader, it would accept writes, and the backup would never be loaded.
+#[test]
+fn a_node_that_joins_has_no_vote_until_the_backup_is_loaded() {
+    script::with_store("0..1", async |scene: Scene| {
+        let mut first = scene.start_first(&json!({})).await;
+        first.write().await;
+        first.wait_for_backup().await;
+        first.lose().await;
+        scene.decide(|what, _| (what == "GetObject").then_some(Outcome::Refused(503)));
+        let settings = scene.settings(true, NAME, &json!({}));
+        let restoring = scene.start("n1", settings, &["-auto-restore=/backup.json"], 0).await;
+        let mut joiner = scene.join("n2", &restoring).await;
+        sleep(Duration::from_secs(60)).await;
+        assert_eq!(joiner.status("store.leader.node_id").await, "n1");
+        assert_eq!(joiner.status("store.raft.voter").await, false);
+        scene.decide(|_, _| None);
+        joiner.wait_for_rows(&first.rows).await;
+        sleep(Duration::from_secs(1)).await;
+        assert_eq!(joiner.status("store.raft.voter").await, true);
+    });
 }
 
 async fn share_a_store(scene: Scene) {

@@ -22,6 +22,8 @@ pub struct Joiner {
     pub raft_addr: String,
     pub http_addr: String,
     pub voter: bool,
+    /// Whether it is told that it has joined before it has its vote, which may take as long as a restore.
+    pub votes_later: bool,
     /// Fingerprint of the node's SQLite and options; see [`rqlite_storage::db::fingerprint::fingerprint`].
     pub fingerprint: String,
     /// Whether the node has no data of a cluster: it is new, or has lost its data.
@@ -56,7 +58,7 @@ impl Members {
         Ok(())
     }
 
-    /// Makes `joiner` a member. Returns once it is one, and has its vote if it joins as a voter.
+    /// Makes `joiner` a member. Returns once it is one, and has its vote if it joins as a voter, unless it `votes_later`.
     ///
     /// Source: `docs/reference/server.md`, on the node that receives a join request.
     pub async fn join(self: &Arc<Self>, joiner: &Joiner, timeout: Duration) -> Result<Joined, Error> {
@@ -131,7 +133,7 @@ impl Members {
         }
         // A member without a vote stays one, whatever it asks for now.
         let is_done = |member: &Member| member.id == joiner.id && (member.is_voter || !member.node.wants_vote);
-        while joiner.voter && joined != Joined::Already && !self.list().iter().any(is_done) {
+        while joiner.voter && !joiner.votes_later && joined != Joined::Already && !self.list().iter().any(is_done) {
             if Instant::now() >= deadline {
                 return Err(Error::Timeout);
             }

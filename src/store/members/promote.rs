@@ -50,7 +50,8 @@ pub fn promote(store: Store) -> BoxFuture<'static, ()> {
                     }
                 }
             }
-            let Some(id) = members.next_voter() else { continue };
+            // A node that has joined knows nothing of `-auto-restore`. As a leader, it would accept writes instead of the backup.
+            let Some(id) = members.next_voter().filter(|_| !store.consistency().awaits_backup()) else { continue };
             let promoted =
                 members.change(Instant::now() + CHANGE_TIMEOUT, |membership| Ok(promoted(membership, &id))).await;
             match promoted {

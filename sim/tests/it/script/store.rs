@@ -135,6 +135,13 @@ impl Scene {
         node
     }
 
+    /// Lets a new node without any flags join the cluster of `member`.
+    pub async fn join(&self, name: &str, member: &Node) -> Node {
+        let node = self.node(name, &[], 0, 0, &member.shared);
+        node.join(member).await;
+        node
+    }
+
     /// Starts a new cluster of three nodes.
     pub async fn start_three(&self, settings: &Value, flags: &'static [&'static str]) -> [Node; 3] {
         let shared = self.stage.history();
