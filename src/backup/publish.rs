@@ -60,7 +60,8 @@ impl<'a> PendingObject<'a> {
         size: u64,
     ) -> Result<Self, Error> {
         let condition = if capabilities.may_read { Condition::unchanged(before.as_ref()) } else { Condition::None };
-        let upload = bucket.write(name, &labels, condition, size).await?;
+        let mut upload = bucket.write(name, &labels, condition, size).await?;
+        upload.compare_before_retries();
         Ok(Self { bucket, name: name.into(), labels, before, capabilities, upload, bytes: 0 })
     }
 

@@ -1,9 +1,11 @@
 //! The object store fails for a while, just when a node draws a conclusion from its answer. That only causes a delay.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bucket::{Objects, Outcome};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rqlite::backup::archive::archiver::SEGMENT_BYTES;
 use serde_json::json;
 use sim::cluster::object_store::BUCKET;
@@ -15,6 +17,30 @@ use crate::script::{self, NAME, Node, Scene, page};
 #[test]
 fn the_log_is_kept_for_the_rest_of_a_backlog() {
     script::with_store("0..1", fail_within_a_backlog);
+}
+
+/// A store that ignores conditions would let the second attempt replace what another leader has written.
+#[test]
+fn a_segment_is_not_sent_again_after_somebody_else_has_written_it() {
+    script::with_store("0..1", async |scene: Scene| {
+        let mut first = scene.start_first(&json!({"history": {"every": "1s"}})).await;
+        first.write().await;
+        first.wait_for_archive().await;
+        let puts = Arc::new(Mutex::new(Vec::new()));
+        let seen = puts.clone();
+        scene.decide(move |what, key| {
+            let is_segment = what == "PutObject" && key.contains("/log/");
+            seen.lock().extend(is_segment.then(|| key.to_string()));
+            Some(if is_segment { Outcome::Never } else { Outcome::Done })
+        });
+        first.write().await;
+        sleep(Duration::from_secs(5)).await;
+        let name = puts.lock()[0].clone();
+        scene.objects.put(BUCKET, &name, "of another leader", Default::default());
+        sleep(Duration::from_secs(30)).await;
+        assert_eq!(puts.lock().iter().filter(|other| **other == name).count(), 1);
+        first.end_invariants();
+    });
 }
 
 #[test]

@@ -264,6 +264,10 @@ impl Upload for EncryptedUpload {
         self.upload.wait_for_retry().await
     }
 
+    fn compare_before_retries(&mut self) {
+        self.upload.compare_before_retries();
+    }
+
     fn force_multipart(&mut self) -> bool {
         self.upload.force_multipart()
     }

@@ -265,6 +265,9 @@ pub trait Upload: Send {
         false
     }
 
+    /// Makes [`Upload::finish`] check the condition itself before it sends its request again, in case the store ignores conditions.
+    fn compare_before_retries(&mut self) {}
+
     /// Forces a multipart upload whatever the size, to test it. Returns false if the store has only one kind of upload.
     fn force_multipart(&mut self) -> bool {
         false

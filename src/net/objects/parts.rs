@@ -36,6 +36,8 @@ pub(crate) struct S3Upload {
     name: Path,
     attributes: Attributes,
     condition: Condition,
+    /// See [`Upload::compare_before_retries`].
+    compares: bool,
     part_bytes: usize,
     buffered: VecDeque<Bytes>,
     length: usize,
@@ -83,6 +85,7 @@ impl S3Upload {
             name,
             attributes,
             condition,
+            compares: false,
             part_bytes: PART_BYTES_MIN.max((size / PARTS_MAX).next_multiple_of(1 << 20)) as usize,
             buffered: VecDeque::new(),
             length: 0,
@@ -199,7 +202,6 @@ impl S3Upload {
     /// condition could get a newer object meanwhile.
     async fn commit(&self, form: ConditionForm) -> Result<(), AttemptError> {
         let Self { http, store, .. } = self;
-        let retries = http.retries.separate();
         let condition = match (&self.condition, form) {
             (_, ConditionForm::Omitted) => Condition::None,
             (Condition::Matches(etag), ConditionForm::Standard) => {
@@ -216,10 +218,7 @@ impl S3Upload {
             };
             let options = PutOptions { mode, attributes: self.attributes.clone(), ..PutOptions::default() };
             let payload: PutPayload = self.buffered.iter().cloned().collect();
-            return retries
-                .run(|| store.put_opts(&self.name, payload.clone(), options.clone()).err_into())
-                .await
-                .map(drop);
+            return self.repeat(|| store.put_opts(&self.name, payload.clone(), options.clone()).err_into()).await;
         };
         http.set_condition(match condition {
             Condition::None => None,
@@ -230,9 +229,32 @@ impl S3Upload {
                 Some((IF_MATCH, HeaderValue::from_str(&etag).map_err(invalid)?))
             }
         });
-        let completed = retries.run(|| store.complete_multipart(&self.name, id, uploaded.clone()).err_into()).await;
+        let completed = self.repeat(|| store.complete_multipart(&self.name, id, uploaded.clone()).err_into()).await;
         http.set_condition(None);
-        completed.map(drop)
+        completed
+    }
+
+    /// Makes a few attempts to commit. One that gets no answer leaves others half a minute to write the object.
+    async fn repeat<T, F>(&self, attempt: impl Fn() -> F) -> Result<(), AttemptError>
+    where
+        F: Future<Output = Result<T, AttemptError>>,
+    {
+        let mut backoff = self.http.retries.separate().backoff();
+        loop {
+            match attempt().await {
+                Err(failed) if failed.is_transient() => backoff.wait(failed).await?,
+                answered => return answered.map(drop),
+            }
+            if self.compares && self.condition != Condition::None {
+                match self.bucket.head(self.name.as_ref()).await {
+                    Ok(found) if Condition::unchanged(found.as_ref()) != self.condition => {
+                        return Err(AttemptError::permanent(Error::Changed));
+                    }
+                    Ok(_) | Err(Error::Forbidden(_)) => {}
+                    Err(error) => return Err(AttemptError { error, status: None }),
+                }
+            }
+        }
     }
 
     /// Returns the error of a write. If the store wants a checksum, the next write has one.
@@ -279,6 +301,10 @@ impl Upload for S3Upload {
     async fn wait_for_retry(&mut self) -> bool {
         let Some(failed) = self.outage.take() else { return false };
         self.backoff.wait_longer(failed).await.is_ok()
+    }
+
+    fn compare_before_retries(&mut self) {
+        self.compares = true;
     }
 
     fn force_multipart(&mut self) -> bool {
