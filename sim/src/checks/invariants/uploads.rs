@@ -6,6 +6,8 @@
 
 use std::collections::BTreeMap;
 
+use bucket::Object;
+
 /// The state that an object holds, according to its metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Upload {
@@ -32,7 +34,7 @@ pub fn check(uploads: &[Upload], index: Option<u64>, is_conditional: bool) -> Re
         "uploads: the newest holds the state at {newest}, not at {index:?}"
     );
     for pair in uploads.windows(2).filter(|_| is_conditional) {
-        ensure!(pair[0] != pair[1], "unchanged: the same state was uploaded twice: {:?}", pair[0]);
+        ensure!(pair[0] != pair[1], "uploads: an unchanged database was uploaded again: {:?}", pair[0]);
         if pair[0].incarnation == pair[1].incarnation && pair[0].changed > pair[1].changed {
             return Err(format!("uploads: {:?} was replaced by the older {:?}", pair[0], pair[1]));
         }
@@ -47,6 +49,13 @@ pub fn check_reported(node: &str, index: u64, uploads: &[Upload]) -> Result<(), 
         "uploads: {node} reports a backup of the state at {index}, which the store has never got"
     );
     Ok(())
+}
+
+/// Returns the last `count` of the backups that a store has got. An upload that was sent again counts once.
+pub fn newest(backups: &[(String, Object)], count: usize) -> Vec<&(String, Object)> {
+    let mut newest: Vec<_> = backups.iter().rev().collect();
+    newest.dedup_by_key(|backup| (backup.0.clone(), backup.1.metadata.clone()));
+    newest.into_iter().take(count).collect()
 }
 
 /// Checks where a cluster's `count` backups are. One is `misplaced` if it has the name of another cluster that lives, or a name of its own
@@ -66,6 +75,17 @@ pub fn check_others(names: &[String], wanted: &str) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_upload_that_was_sent_again_counts_once() {
+        let objects = bucket::Objects::default();
+        let backups = [("a", "1"), ("b", "2"), ("b", "2"), ("b", "3")].map(|(name, state)| {
+            objects.put("bucket", name, "", [("state".into(), state.into())].into());
+            (name.to_string(), objects.get("bucket", name).unwrap())
+        });
+        let names = |backups| newest(backups, 2).iter().map(|(name, _)| name.as_str()).collect::<String>();
+        assert_eq!([names(&backups[..3]), names(&backups)], ["ba", "bb"]);
+    }
 
     #[test]
     fn uploads_go_on_and_never_back() {

@@ -56,8 +56,7 @@ impl Store {
         let is_kept = |(name, object): &&(String, Object)| {
             self.objects.get(BUCKET, name).is_some_and(|now| now.etag == object.etag)
         };
-        let kept =
-            backups.iter().rev().take(1 + usize::from(self.storage.is_timestamped)).all(|backup| is_kept(&backup));
+        let kept = uploads::newest(&backups, 1 + usize::from(self.storage.is_timestamped)).iter().all(is_kept);
         if options.origin == Origin::Store && !is_neighbour && !self.storage.is_timestamped && !self.has_copy(shared) {
             shared
                 .history()
