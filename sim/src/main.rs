@@ -1,11 +1,12 @@
 //! Runs one seed of the simulation. `cargo xtask sim` runs many.
 //!
-//! Exit code 1 means that the seed failed; the last line says why.
+//! Exit code 1 means that the seed failed; the last line says why. 2 means that the run isn't what the arguments have asked for.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use anyhow::ensure;
 use clap::Parser;
 use mimalloc::MiMalloc;
 use sim::features;
@@ -35,9 +36,9 @@ struct Arguments {
     /// Play a scenario of `sim/src/plan/scenarios` instead of what the seed would do
     #[arg(long, value_name = "NAME", value_parser = scenario)]
     scenario: Option<&'static Scenario>,
-    /// Make a short run in which this change of the disk fails, and nothing else
+    /// Make a short run in which this change of the disk fails, and nothing else. Without K, only count the changes
     #[arg(long, value_name = "K", conflicts_with = "scenario")]
-    fail_at: Option<u64>,
+    fail_at: Option<Option<u64>>,
     /// How that change fails: io, space or power
     #[arg(long, requires = "fail_at", default_value = "io", value_parser = error)]
     error: Error,
@@ -63,31 +64,47 @@ fn error(name: &str) -> Result<Error, String> {
 }
 
 fn main() -> ExitCode {
-    let arguments = Arguments::parse();
+    play(&Arguments::parse()).unwrap_or_else(|error| {
+        eprintln!("error: {error:#}");
+        ExitCode::from(2)
+    })
+}
+
+fn play(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let seed = arguments.seed;
     let mut options = match (arguments.fail_at, arguments.scenario) {
-        (Some(nth), _) => Options::failing_at(seed, nth, arguments.error),
+        (Some(nth), _) => Options::failing_at(seed, nth.unwrap_or(u32::MAX.into()), arguments.error),
         (None, Some(scenario)) => Options::directed(seed, scenario),
         (None, None) => Options::draw(seed),
     };
-    arguments.without.iter().for_each(|part| options.leave_out(part));
+    let (faults, parts) = (arguments.without.iter().filter(|part| part.contains("-fault-")), options.parts());
+    for part in &arguments.without {
+        ensure!(
+            parts.contains(&&**part) || part.contains("-fault-"),
+            "this run has no {part}, but {}",
+            parts.join(", ")
+        );
+        options.leave_out(part);
+    }
     if arguments.luck > 0 {
         options.seed = Random::new(seed).fork("luck").fork(&arguments.luck.to_string()).next();
     }
     println!("{options:#?}");
-    match run::run(&options, &Manner { trace: arguments.trace.as_deref(), is_seeded: !arguments.no_entropy }) {
-        Ok(report) => print(seed, &options, &report),
-        Err(error) => {
-            println!("seed {seed} FAILED: {error:#}");
-            ExitCode::FAILURE
-        }
+    let report = run::run(&options, &Manner { trace: arguments.trace.as_deref(), is_seeded: !arguments.no_entropy })?;
+    // A run that fails may end before it gets so far.
+    if report.failure.is_none() {
+        let unmet: Vec<_> = faults.filter(|fault| !report.parts.contains(fault)).collect();
+        ensure!(unmet.is_empty(), "this run has no {unmet:?}");
+        let is_met = arguments.fail_at.flatten().is_none_or(|nth| nth < report.changes);
+        ensure!(is_met, "nothing has failed, because this run has only {} changes", report.changes);
     }
+    Ok(print(seed, &options, &report))
 }
 
 /// Prints the results, which `xtask` reads. The last line is the verdict.
 fn print(seed: u64, options: &Options, report: &Report) -> ExitCode {
     let reached = &report.reached;
-    report.parts.iter().for_each(|part| println!("part {part}"));
+    report.parts.iter().filter(|part| !options.left_out.contains(*part)).for_each(|part| println!("part {part}"));
     for what in reached::ALL {
         println!("reached {} {what}", reached.count(what));
     }

@@ -179,8 +179,7 @@ impl Reached {
 
     /// Counts this many more events.
     pub fn add(&mut self, what: &'static str, times: u64) {
-        assert!(ALL.contains(&what) || SCENARIOS.contains(&what), "{what} is missing in `reached::ALL`");
-        *self.counts.entry(what).or_default() += times;
+        self.counts.insert(what, self.count(what) + times);
     }
 
     /// Adds what has happened to another cluster.
@@ -200,6 +199,9 @@ impl Reached {
     }
 
     pub fn count(&self, what: &'static str) -> u64 {
-        self.counts.get(what).copied().unwrap_or_default()
+        let count = self.counts.get(what).copied();
+        let is_known = count.is_some() || ALL.contains(&what) || SCENARIOS.contains(&what);
+        assert!(is_known, "{what} is missing in `reached::ALL`");
+        count.unwrap_or_default()
     }
 }

@@ -21,7 +21,7 @@ pub struct Director {
     /// When the present step began, and how often the event that it waits for had happened by then.
     began: Option<(Duration, u64)>,
     /// See [`Who::Same`].
-    chosen: usize,
+    chosen: Option<usize>,
     /// Nodes whose messages are held back.
     held: Vec<String>,
     /// Whether the nodes can't reach the endpoint for changes.
@@ -35,7 +35,7 @@ pub struct Director {
 impl Director {
     /// Plays `steps` on a network where segments take up to `latency_ms`.
     pub fn new(steps: &'static [Step], latency_ms: u64, spare: Option<Machine>) -> Self {
-        Self { steps, began: None, chosen: 0, held: Vec::new(), has_cut_endpoint: false, latency_ms, spare }
+        Self { steps, began: None, chosen: None, held: Vec::new(), has_cut_endpoint: false, latency_ms, spare }
     }
 
     /// Whether all steps are done.
@@ -101,13 +101,13 @@ impl Director {
         let leads = |at: &usize| Some(machines[*at].machine.name()) == leader.as_deref();
         let one = match who {
             Everyone => return all.collect(),
-            Same => Some(self.chosen),
+            Same => self.chosen,
             Leader => all.find(leads),
             Follower => all.find(|at| !leads(at)),
             Named(name) => all.find(|at| machines[*at].machine.name() == name),
         };
-        self.chosen = one.expect("a scenario only names existing nodes");
-        vec![self.chosen]
+        self.chosen = one;
+        vec![one.unwrap_or_else(|| panic!("the scenario names {who:?}, but there is no such node"))]
     }
 
     fn act(

@@ -13,7 +13,7 @@ pub struct Numbered {
     random: Random,
     last: u64,
     left_out: BTreeSet<String>,
-    /// Names of the faults that weren't left out.
+    /// Names of the faults so far, also of those that were left out.
     pub names: Vec<String>,
 }
 
@@ -28,9 +28,7 @@ impl Numbered {
         self.last += 1;
         let name = format!("{}-fault-{}", self.owner, self.last);
         let is_left_out = self.left_out.contains(&name);
-        if !is_left_out {
-            self.names.push(name);
-        }
+        self.names.push(name);
         is_left_out
     }
 

@@ -12,6 +12,8 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use anyhow::Context;
+
 use crate::cluster::shared::Phase;
 use crate::driver::{self, Network};
 use crate::plan::options::{Options, Origin};
@@ -36,7 +38,7 @@ pub struct Report {
     /// Digest of the trace, if there is one.
     pub digest: Option<Digest>,
     pub simulated: Duration,
-    /// Names of everything that the run could have left out ([`crate::plan::parts`]).
+    /// Names of everything that the run could have left out ([`crate::plan::parts`]), and of the faults that it has left out.
     pub parts: Vec<String>,
     /// Number of operations that changed the first node's disk.
     pub changes: u64,
@@ -48,7 +50,7 @@ pub struct Report {
 /// Runs the seed of `options`. Call this only once in a process, because SQLite's list of VFSs and tokio's task numbers
 /// belong to the process.
 pub fn run(options: &Options, manner: &Manner<'_>) -> anyhow::Result<Report> {
-    let trace = manner.trace.map_or(Ok(Trace::silent()), Trace::start)?;
+    let trace = manner.trace.map_or(Ok(Trace::silent()), Trace::start).context("cannot create the file of --trace")?;
     driver::enter(manner.is_seeded.then_some(options.seed));
     let log = HealthLog::default();
     tracing::subscriber::set_global_default(log.clone())?;
@@ -60,6 +62,7 @@ pub fn run(options: &Options, manner: &Manner<'_>) -> anyhow::Result<Report> {
     });
     let (reached, faults, changes) = clusters.totals();
     let failure = failure.or_else(|| options.scenario?.verdict(|what| reached.count(what)));
+    failure.iter().for_each(|why| trace.line(format_args!("FAILED: {why}")));
     let mut known = BTreeSet::new();
     let parts = options.parts().into_iter().map(String::from).chain(faults).filter(|part| known.insert(part.clone()));
     let report = Report {

@@ -9,6 +9,11 @@
 //! TIME NODE start|stop|...                                      a process of the node starts or stops
 //! TIME NODE|network fault ...                                   a fault begins or ends
 //! TIME CLIENT call|answer ...                                   a client's request, or its result
+//! TIME NODE chaos|reached ...                                   the server takes a rare path, or reports an event
+//! TIME s3 OPERATION KEY OUTCOME                                 a request to the object store
+//! TIME phase|step ...                                           the next phase, or the next step of a scenario
+//! TIME undo|backup|archive ...                                  what a client or a check has found
+//! TIME FAILED: REASON                                           the last line of a run that fails
 //! ```
 //!
 //! TIME is simulated time in microseconds. A run has a trace only if it is given a file.

@@ -24,7 +24,7 @@ pub fn check(
     let hash = |content: Content| if form.keeps_rowids() { content.hash } else { content.without_rowids };
     let found = hash(found);
     let wanted = state.map(|state| hash(state.content));
-    ensure!(wanted == Some(found), "isolation: a {form:?} at {index} has {found:016x}, the state there is {wanted:x?}");
+    ensure!(wanted == Some(found), "isolation: a backup isn't the state at its index, {index}: {form:?}");
     Ok(())
 }
 

@@ -27,6 +27,7 @@
 //! | [`temporary`] | no temporary file is left over | at the end |
 //! | [`uploads`] | each state is backed up once, backups never go back, other objects are left alone | at each report, at the end |
 //! | [`retention`] | no retained recovery point needs a removed object | at the end |
+//! | [`roots`] | the root of a base backup is written after the objects that it needs | at the end |
 //! | [`readiness`] | a node that is ready serves, and one that isn't has logged why | at each health check |
 //! | [`stops`] | a node stops only for a reason, and starts when nothing prevents it | at each stop, at the end |
 
