@@ -69,7 +69,11 @@ const VERBS: &[Verb] = &[
         upgrade::run,
     ),
     ("old-data", "COMMIT: makes fixtures with the data of an older version, which tests open", old_data::run),
-    ("mutants", "[NAME...] | --check | --carry: adds known bugs, which the tests must catch", mutants::run),
+    (
+        "mutants",
+        "[--seeds] [NUMBER | WORD]... | --check | --carry: adds known bugs, which the tests must catch",
+        mutants::run,
+    ),
 ];
 
 fn main() -> ExitCode {

@@ -2,7 +2,7 @@
 //! checks that must fail with it ([`mutant`]).
 //!
 //! ```text
-//! cargo xtask mutants [NAME...]    runs the checks of all bugs, or of those whose names contain one of the words
+//! cargo xtask mutants [NAME...]    runs the checks of all bugs, or of those with these numbers, or with these words in their names
 //! cargo xtask mutants --check      only finds out whether the bugs apply and compile, and their tests exist
 //! cargo xtask mutants --seeds [NAME...]  finds out which bugs random seeds find, and notes a seed in each patch
 //! cargo xtask mutants --carry      rewrites the patches that no longer apply, after a change of the code

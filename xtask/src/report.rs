@@ -5,6 +5,9 @@ use std::fmt::Write;
 use std::process::Command;
 use std::time::Duration;
 
+/// A sweep with at least this many seeds must reach everything that `sim/src/reached.rs` lists.
+pub const SWEEP_MIN: u64 = 200;
+
 /// How often each thing happened, by its name.
 pub type Counts = BTreeMap<String, u64>;
 
@@ -97,7 +100,7 @@ impl Sweep {
         }
         let missed = self.missed().join("\n- ");
         if !missed.is_empty() {
-            page += &format!("\n## Never reached\n\n- {missed}\n");
+            page += &format!("\n## Never reached\n\nThese make a sweep fail from {SWEEP_MIN} runs on.\n\n- {missed}\n");
         }
         page + &matrix(&self.pairs) + &table("Faults", &self.faults) + &table("Reached", &self.reached)
     }
@@ -107,8 +110,10 @@ impl Sweep {
 fn matrix(pairs: &Counts) -> String {
     let features: BTreeSet<&str> = pairs.keys().flat_map(|pair| pair.split(" + ")).collect();
     let numbers: String = (1..=features.len()).map(|number| format!(" {number} |")).collect();
-    let mut table =
-        format!("\n## Runs in which two features met\n\n| |{numbers}\n|---|{}\n", "---:|".repeat(features.len()));
+    let mut table = format!(
+        "\n## Runs in which two features met\n\nA cell is empty if they can't.\n\n| |{numbers}\n|---|{}\n",
+        "---:|".repeat(features.len())
+    );
     for (number, one) in (1..).zip(&features) {
         let cell =
             |other: &&str| match pairs.get(&format!("{one} + {other}")).or(pairs.get(&format!("{other} + {one}"))) {
@@ -167,10 +172,14 @@ n1: power loss
 
 ## Never reached
 
+These make a sweep fail from 200 runs on.
+
 - boots
 - loads + undo
 
 ## Runs in which two features met
+
+A cell is empty if they can't.
 
 | | 1 | 2 | 3 |
 |---|---:|---:|---:|

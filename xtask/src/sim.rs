@@ -3,7 +3,8 @@
 //! The simulation counts what happens in a run. A long sweep fails if something that should happen never did. With
 //! `--minutes`, the results are also written to a report. Unless `--seeds A..` says where to begin, such a sweep has new seeds.
 //!
-//! `--promises` runs a few seeds, and shows how often they have checked the four promises that the design is built on.
+//! `--promises` shows how often a few seeds have checked the four promises that the design is built on. For each promise, one of these
+//! seeds fails with its planted bug.
 //!
 //! After a sweep, the first failed seed is shrunk to the smallest run that fails in the same way (`shrink`).
 //!
@@ -15,12 +16,12 @@
 //! traces are written to `target/sim/`, and the first different line is shown.
 
 pub mod child;
+mod options;
 mod shrink;
 mod story;
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::thread;
@@ -28,63 +29,22 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, bail, ensure};
 
-use crate::report::{self, Counts, Failure, Sweep};
+use crate::report::{self, Counts, Failure, SWEEP_MIN, Sweep};
 use crate::step::{ROOT, plain_cargo, run_to};
 use child::Ended;
+use options::{ERRORS, Options, PROMISES, Variation};
 
 /// Fewest lines that a trace must have: comparing two shorter ones would prove nothing.
 const TRACE_LINES_MIN: u64 = 10_000;
-/// A sweep with at least this many seeds must reach everything that `sim/src/reached.rs` lists.
-const SWEEP_MIN: u64 = 200;
 /// How long the first failed seed of a sweep may be shrunk.
 const SHRINK_TIME: Duration = Duration::from_secs(180);
 
-struct Options {
-    variation: Variation,
-    seeds: Range<u64>,
-    /// No run starts after this time.
-    time: Option<Duration>,
-    /// Where to write the report (`--report`). Without it, a sweep with a time limit writes to `target/sim/report.md`,
-    /// and other sweeps write none.
-    report: Option<PathBuf>,
-    is_twice: bool,
-    shows_promises: bool,
-}
-
-/// What changes from one run to the next.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Variation {
-    Seeds,
-    /// The disk operation that fails. The seed is always this one.
-    Operations(u64),
-}
-
-/// Ways in which an operation can fail: values for `--error` of the simulation.
-const ERRORS: [&str; 3] = ["power", "io", "space"];
-
-impl Variation {
-    /// Returns the seed and the other arguments of the run with this number.
-    fn arguments(self, number: u64) -> (u64, Vec<String>) {
-        match self {
-            Self::Seeds => (number, Vec::new()),
-            Self::Operations(seed) => {
-                let nth = (number / ERRORS.len() as u64).to_string();
-                let error = ERRORS[number as usize % ERRORS.len()].to_string();
-                (seed, vec!["--fail-at".to_string(), nth, "--error".to_string(), error])
-            }
-        }
-    }
-}
-
 /// Runs what the arguments ask for. Returns false if a seed failed, or if a long sweep didn't reach everything.
 pub fn run(arguments: &[String]) -> anyhow::Result<bool> {
-    let mut options = parse(arguments)?;
+    let mut options = options::parse(arguments)?;
     let binary = build()?;
     if let Variation::Operations(seed) = options.variation {
-        // This operation is far behind the end of the run, so nothing fails, and the run tells how many operations
-        // there are.
-        let far = ["--fail-at", "1000000"].map(String::from);
-        let ran = run_once(&binary, seed, &far, None)?;
+        let ran = run_once(&binary, seed, &["--fail-at".into()], None)?;
         let changes = ran.changes.context("the simulation didn't say how often it changed the disk")?;
         println!("{changes} operations, {} runs", changes * ERRORS.len() as u64);
         options.seeds = 0..changes * ERRORS.len() as u64;
@@ -109,8 +69,8 @@ pub fn run(arguments: &[String]) -> anyhow::Result<bool> {
     for Failure { replay, .. } in &sweep.failed {
         println!("replay: {replay}");
     }
-    if options.shows_promises {
-        return Ok(show_promises(&sweep));
+    if let Variation::Promises(seeds) = options.variation {
+        return Ok(show_promises(&sweep, seeds));
     }
     for (what, times) in &sweep.reached {
         println!("{times:>9} {what}");
@@ -129,12 +89,15 @@ pub fn run(arguments: &[String]) -> anyhow::Result<bool> {
 }
 
 /// Prints how often each promise was checked. Returns whether all of them were, and held.
-fn show_promises(sweep: &Sweep) -> bool {
-    let promises: Vec<_> =
-        sweep.reached.iter().filter_map(|(what, times)| Some((what.strip_prefix("promises: ")?, *times))).collect();
-    promises.iter().for_each(|(promise, times)| println!("checked {times:>5} times: {promise}"));
+fn show_promises(sweep: &Sweep, seeds: [u64; 8]) -> bool {
+    let mut are_checked = true;
+    for ((promise, bug), seed) in PROMISES.into_iter().zip(seeds) {
+        let times = sweep.reached.get(&format!("promises: {promise}")).copied().unwrap_or_default();
+        println!("checked {times:>5} times: {promise}; to see seed {seed} fail with a bug: cargo xtask mutants {bug}");
+        are_checked &= times > 0;
+    }
     println!("{}", sweep.summary());
-    sweep.failed.is_empty() && !promises.is_empty() && promises.iter().all(|(_, times)| *times > 0)
+    sweep.failed.is_empty() && are_checked
 }
 
 /// Runs all seeds, or as many as the time allows, on all cores.
@@ -150,7 +113,7 @@ fn sweep(options: &Options, binary: &Path, running: &Path) -> anyhow::Result<Swe
             let (sweep, _) = &mut *state.lock().expect("no thread panics");
             match result {
                 Ok(ran) => {
-                    if options.variation == Variation::Seeds {
+                    if extra.is_empty() {
                         println!("{}", ran.verdict);
                     }
                     sweep.passed += 1;
@@ -177,56 +140,6 @@ fn sweep(options: &Options, binary: &Path, running: &Path) -> anyhow::Result<Swe
     })?;
     let (sweep, left) = state.into_inner().expect("no thread panics");
     Ok(Sweep { seeds: format!("`--seeds {:?}`", options.seeds.start..left.start), took: started.elapsed(), ..sweep })
-}
-
-fn parse(arguments: &[String]) -> anyhow::Result<Options> {
-    let mut options = Options {
-        variation: Variation::Seeds,
-        seeds: 0..0,
-        time: None,
-        report: None,
-        is_twice: false,
-        shows_promises: false,
-    };
-    let mut rest = arguments.iter();
-    while let Some(argument) = rest.next() {
-        if argument == "--twice" {
-            options.is_twice = true;
-            continue;
-        }
-        if argument == "--promises" {
-            (options.shows_promises, options.seeds) = (true, 0..8);
-            continue;
-        }
-        let value = rest.next().with_context(|| format!("{argument} needs a value"))?;
-        match argument.as_str() {
-            "--seed" => {
-                let seed = value.parse()?;
-                options.seeds = seed..seed + 1;
-            }
-            "--every-operation" => options.variation = Variation::Operations(value.parse()?),
-            "--seeds" => {
-                let (start, end) = value.split_once("..").context("--seeds A..B")?;
-                options.seeds = start.parse()?..if end.is_empty() { u64::MAX } else { end.parse()? };
-            }
-            "--minutes" => options.time = Some(Duration::from_secs_f64(value.parse::<f64>()? * 60.0)),
-            "--report" => options.report = Some(value.into()),
-            other => bail!("unknown argument {other}"),
-        }
-    }
-    if options.variation == Variation::Seeds && options.seeds.is_empty() {
-        let needed = "one of --seed N, --seeds A..B, --promises, --minutes M, --every-operation N is needed";
-        ensure!(options.time.is_some(), needed);
-        // Use the current time as the first seed, so that each sweep has new ones. It runs far fewer than one in a millisecond.
-        let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH)?;
-        options.seeds = now.as_millis() as u64..u64::MAX;
-    }
-    ensure!(
-        options.variation == Variation::Seeds || options.report.is_none(),
-        "--report can't be used with --every-operation"
-    );
-    ensure!(options.seeds.end < u64::MAX || options.time.is_some(), "--seeds A.. needs --minutes M");
-    Ok(options)
 }
 
 /// Builds the simulation, and returns the path of its binary.

@@ -73,10 +73,13 @@ pub fn run(arguments: &[String]) -> anyhow::Result<()> {
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let on_failure = if arguments.contains(&"--no-fail-fast") { OnFailure::Continue } else { OnFailure::Stop };
     // Cargo has failed if something doesn't compile, and then there are no programs, or if a doc test has failed.
-    let (by_cargo, programs) = prepare(|| programs::collect(&arguments))?;
+    let (by_cargo, mut programs) = prepare(|| programs::collect(&arguments))?;
     if by_cargo.is_err() && on_failure == OnFailure::Stop {
         return by_cargo;
     }
+    let had_programs = !programs.is_empty();
+    programs.retain(|program| !program.is_filtered_out());
+    ensure!(!had_programs || !programs.is_empty(), "no test fits {}; doc tests need --doc", arguments.join(" "));
     schedule::run(&programs, on_failure).and(by_cargo)
 }
 

@@ -52,7 +52,23 @@ pub fn read(root: &Path) -> anyhow::Result<Vec<Mutant>> {
     Ok(mutants)
 }
 
+/// Returns the bugs that `words` name, each by its number or by a part of its name. Without any words, these are all.
+pub fn select<'a>(mutants: &'a [Mutant], words: &[String]) -> anyhow::Result<Vec<&'a Mutant>> {
+    let is_named = |mutant: &Mutant, word: &String| {
+        word.parse().map_or(mutant.name.contains(word.as_str()), |number: u32| number == mutant.number)
+    };
+    for word in words {
+        ensure!(mutants.iter().any(|mutant| is_named(mutant, word)), "sim/mutants has no bug {word}");
+    }
+    Ok(mutants.iter().filter(|mutant| words.is_empty() || words.iter().any(|word| is_named(mutant, word))).collect())
+}
+
 impl Mutant {
+    /// Returns a seed that is known to fail with this bug.
+    pub fn seed(&self) -> Option<u64> {
+        self.checks.iter().find_map(|check| if let Check::Seeds { first, .. } = check { Some(*first) } else { None })
+    }
+
     fn read(file: &Path) -> anyhow::Result<Self> {
         let patch = Patch::parse(&fs::read_to_string(file)?)?;
         let lines = patch.description.lines().filter_map(|line| line.strip_prefix("check: "));
@@ -131,5 +147,22 @@ impl Suite {
             Self::Unit(name) if name != "rqlite" => format!("rqlite_{name}"),
             Self::Unit(name) => name.clone(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::step::ROOT;
+
+    #[test]
+    fn a_number_names_one_bug_and_each_word_must_name_some() {
+        let mutants = read(Path::new(ROOT)).unwrap();
+        let numbers = |words: &str| {
+            let words: Vec<String> = words.split(' ').map(String::from).collect();
+            Some(select(&mutants, &words).ok()?.iter().map(|mutant| mutant.number).collect::<Vec<_>>())
+        };
+        assert_eq!(numbers("28 06 no-gate"), Some(vec![6, 17, 28]));
+        assert_eq!(numbers("28 nope"), None);
     }
 }

@@ -11,7 +11,7 @@ use std::thread;
 
 use anyhow::ensure;
 
-use super::mutant::{self, Check, Mutant, Suite};
+use super::mutant::{self, Mutant, Suite};
 use super::programs::Programs;
 
 /// About as many seeds as two cores run in five minutes.
@@ -19,10 +19,9 @@ const SEEDS: u64 = 80;
 
 pub fn run(root: &Path, words: &[String]) -> anyhow::Result<()> {
     let mutants = mutant::read(root)?;
-    let programs = Programs::build(root, &mutants, &[&Suite::Simulated].into())?;
-    let is_wanted = |mutant: &&Mutant| words.is_empty() || words.iter().any(|word| mutant.name.contains(word.as_str()));
     let wanted: BTreeMap<u32, &Mutant> =
-        mutants.iter().filter(is_wanted).map(|mutant| (mutant.number, mutant)).collect();
+        mutant::select(&mutants, words)?.into_iter().map(|mutant| (mutant.number, mutant)).collect();
+    let programs = Programs::build(root, &mutants, &[&Suite::Simulated].into())?;
     let (seeds, left) = (Mutex::new(0..SEEDS), Mutex::new(wanted.clone()));
     let work = || -> anyhow::Result<()> {
         while let Some(seed) = { seeds.lock().expect("no run panics").next() } {
@@ -48,8 +47,8 @@ pub fn run(root: &Path, words: &[String]) -> anyhow::Result<()> {
     })?;
     let left = left.into_inner().expect("no run panics");
     println!("the first {SEEDS} seeds find {} of {} bugs", wanted.len() - left.len(), wanted.len());
-    let names_seeds = |mutant: &&&Mutant| mutant.checks.iter().any(|check| matches!(check, Check::Seeds { .. }));
-    let lost: Vec<&str> = left.values().filter(names_seeds).map(|mutant| mutant.name.as_str()).collect();
+    let lost: Vec<&str> =
+        left.values().filter(|mutant| mutant.seed().is_some()).map(|mutant| mutant.name.as_str()).collect();
     ensure!(lost.is_empty(), "these name seeds, but none was found; try each by its name: {}", lost.join(", "));
     Ok(())
 }

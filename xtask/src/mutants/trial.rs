@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use anyhow::{Context, ensure};
 
-use super::mutant::{self, Check, Mutant, Suite};
+use super::mutant::{self, Check, Suite};
 use super::programs::Programs;
 
 struct Trial {
@@ -22,22 +22,21 @@ struct Trial {
 
 pub fn run(root: &Path, words: &[String]) -> anyhow::Result<()> {
     let mutants = mutant::read(root)?;
-    let is_wanted = |mutant: &&Mutant| words.is_empty() || words.iter().any(|word| mutant.name.contains(word.as_str()));
-    let wanted = mutants.iter().filter(is_wanted);
-    let all = wanted.flat_map(|mutant| mutant.checks.iter().map(move |check| (mutant, check)));
+    let wanted = mutant::select(&mutants, words)?;
+    let all = wanted.iter().flat_map(|&mutant| mutant.checks.iter().map(move |check| (mutant, check)));
     let (open, mut checks): (Vec<_>, Vec<_>) = all.partition(|(_, check)| matches!(check, Check::Open(_)));
     if words.is_empty() {
         open.iter().for_each(|(mutant, _)| println!("{:<44} open", mutant.name));
     } else {
         checks.extend(open);
     }
-    ensure!(!checks.is_empty(), "no such mutant");
     let suites = checks.iter().map(|(_, check)| check.suite()).collect();
     let programs = crate::test::prepare(|| Programs::build(root, &mutants, &suites))?;
     let trial = Trial { programs, is_named: !words.is_empty(), healthy: Mutex::default() };
 
     // What takes longest comes first, so that no core is idle at the end.
     checks.sort_by_key(|(_, check)| (*check.suite() != Suite::Real, !matches!(check, Check::Seeds { .. })));
+    let total = checks.len();
     let (left, survivors) = (Mutex::new(checks.into_iter()), Mutex::new(Vec::new()));
     let work = || -> anyhow::Result<()> {
         loop {
@@ -51,7 +50,8 @@ pub fn run(root: &Path, words: &[String]) -> anyhow::Result<()> {
                 survivors.lock().expect("no check panics").push(mutant.name.clone());
             }
             let (name, check, seconds) = (&mutant.name, check.to_string(), started.elapsed().as_secs());
-            println!("{name:<44} {check:<28} {seconds:>4} s  {}", caught.as_deref().unwrap_or("SURVIVED"));
+            let verdict = caught.map_or("SURVIVED".into(), |how| format!("caught: {how}"));
+            println!("{name:<44} {check:<28} {seconds:>4} s  {verdict}");
         }
     };
     thread::scope(|scope| {
@@ -61,6 +61,7 @@ pub fn run(root: &Path, words: &[String]) -> anyhow::Result<()> {
     })?;
     let survivors = survivors.into_inner()?;
     ensure!(survivors.is_empty(), "checks passed although a bug was there: {}", survivors.join(", "));
+    println!("{total} checks have caught their bugs, and none has missed one");
     Ok(())
 }
 
@@ -87,12 +88,13 @@ impl Trial {
                 return Ok(Some(failures(&text(&ran))));
             }
         };
-        for (tried, seed) in (1..).zip((first..count).chain(0..first)) {
+        for seed in (first..count).chain(0..first) {
             if let Some(verdict) = self.programs.run_seed(seed, &[number])? {
                 if self.healthy.lock().expect("no check panics").insert(seed) {
                     ensure!(self.programs.run_seed(seed, &[])?.is_none(), "seed {seed} fails without the bug too");
                 }
-                return Ok(Some(format!("{tried} seeds tried: {verdict:.160}")));
+                let replay = format!("PLANTED={number} target/mutants/target/debug/sim --seed {seed} --trace FILE");
+                return Ok(Some(format!("{verdict:.400}\n    replay: {replay}")));
             }
         }
         Ok(None)

@@ -51,6 +51,12 @@ impl Program {
         Ok(lines.lines().filter_map(|line| line.strip_suffix(": test")).map(String::from).collect())
     }
 
+    /// Whether its arguments leave none of its tests.
+    pub fn is_filtered_out(&self) -> bool {
+        let listed = || self.command().args(&self.arguments).args(["--list", "--format=terse"]).output();
+        !self.arguments.is_empty() && listed().is_ok_and(|listed| listed.status.success() && listed.stdout.is_empty())
+    }
+
     #[cfg(test)]
     pub fn fake(package: &str, name: &str) -> Self {
         let environment = [("CARGO_PKG_NAME".into(), package.into())].into();
@@ -87,4 +93,19 @@ pub fn record_command(arguments: &[String]) -> anyhow::Result<()> {
     let environment: Vec<_> = env::vars_os().collect();
     let line = serde_json::to_string(&(path::absolute(program)?, arguments, env::current_dir()?, environment))?;
     Ok(writeln!(File::options().append(true).open(records)?, "{line}")?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_program_without_a_test_of_that_name_is_filtered_out() {
+        let this = |filter: &str| Program {
+            path: env::current_exe().unwrap(),
+            arguments: vec![filter.into()],
+            ..Program::fake("xtask", "xtask")
+        };
+        assert!(this("no_such_test").is_filtered_out() && !this("is_filtered_out").is_filtered_out());
+    }
 }

@@ -1,0 +1,154 @@
+//! The arguments of `cargo xtask sim`. Each one has an effect, or is refused.
+
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use anyhow::{Context, bail, ensure};
+
+use crate::mutants::mutant;
+use crate::step::ROOT;
+
+/// Ways in which an operation can fail: values for `--error` of the simulation.
+pub const ERRORS: [&str; 3] = ["power", "io", "space"];
+
+/// The promises that the design is built on, each with a planted bug that breaks it.
+pub const PROMISES: [(&str, u32); 4] = [
+    ("backups are isolated", 15),
+    ("followers forward or redirect", 29),
+    ("a restore overwrites", 90),
+    ("an unchanged database isn't uploaded again", 28),
+];
+
+/// Only one argument of each of these lists may be given.
+const EXCLUSIVE: [&[&str]; 4] = [
+    &["--seed", "--seeds", "--promises", "--every-operation"],
+    &["--minutes", "--seed", "--promises"],
+    &["--report", "--promises", "--every-operation"],
+    &["--twice", "--every-operation"],
+];
+
+pub struct Options {
+    pub variation: Variation,
+    /// The numbers of the runs.
+    pub seeds: Range<u64>,
+    /// No run starts after this time.
+    pub time: Option<Duration>,
+    /// Where to write the report (`--report`). Without it, a sweep with a time limit writes to `target/sim/report.md`,
+    /// and other sweeps write none.
+    pub report: Option<PathBuf>,
+    pub is_twice: bool,
+}
+
+/// What changes from one run to the next.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Variation {
+    Seeds,
+    /// These seeds. The first ones find the bugs of [`PROMISES`].
+    Promises([u64; 8]),
+    /// The disk operation that fails. The seed is always this one.
+    Operations(u64),
+}
+
+impl Variation {
+    /// Returns the seed and the other arguments of the run with this number.
+    pub fn arguments(self, number: u64) -> (u64, Vec<String>) {
+        match self {
+            Self::Seeds => (number, Vec::new()),
+            Self::Promises(seeds) => (seeds[number as usize], Vec::new()),
+            Self::Operations(seed) => {
+                let nth = (number / ERRORS.len() as u64).to_string();
+                let error = ERRORS[number as usize % ERRORS.len()].to_string();
+                (seed, vec!["--fail-at".to_string(), nth, "--error".to_string(), error])
+            }
+        }
+    }
+}
+
+pub fn parse(arguments: &[String]) -> anyhow::Result<Options> {
+    let mut options = Options { variation: Variation::Seeds, seeds: 0..0, time: None, report: None, is_twice: false };
+    let (mut rest, mut given) = (arguments.iter().map(String::as_str), Vec::new());
+    while let Some(argument) = rest.next() {
+        let lists = EXCLUSIVE.iter().filter(|list| list.contains(&argument));
+        if let Some(other) = lists.flat_map(|list| *list).find(|other| given.contains(*other)) {
+            bail!("{argument} can't be used with {}{other}", if *other == argument { "another " } else { "" });
+        }
+        given.push(argument);
+        options.take(argument, &mut rest).with_context(|| argument.to_string())?;
+    }
+    if options.variation == Variation::Seeds && options.seeds.is_empty() {
+        let needed = "one of --seed N, --seeds A..B, --promises, --minutes M, --every-operation N is needed";
+        ensure!(options.time.is_some(), needed);
+        // Use the current time as the first seed, so that each sweep has new ones. It runs far fewer than one in a millisecond.
+        options.seeds = SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis() as u64..u64::MAX;
+    }
+    ensure!(options.seeds.end < u64::MAX || options.time.is_some(), "--seeds A.. needs --minutes M");
+    Ok(options)
+}
+
+impl Options {
+    fn take<'a>(&mut self, argument: &str, rest: &mut impl Iterator<Item = &'a str>) -> anyhow::Result<()> {
+        let mut value = || rest.next().context("it needs a value");
+        match argument {
+            "--twice" => self.is_twice = true,
+            "--promises" => (self.variation, self.seeds) = (Variation::Promises(promising_seeds()?), 0..8),
+            "--seed" => {
+                let seed: u64 = value()?.parse()?;
+                self.seeds = seed..seed.checked_add(1).context("it is too large")?;
+            }
+            "--every-operation" => self.variation = Variation::Operations(value()?.parse()?),
+            "--seeds" => {
+                let (start, end) = value()?.split_once("..").context("it takes A..B")?;
+                self.seeds = start.parse()?..if end.is_empty() { u64::MAX } else { end.parse()? };
+                ensure!(!self.seeds.is_empty(), "there is no seed in {:?}, which doesn't include its end", self.seeds);
+            }
+            "--minutes" => {
+                let time = Duration::try_from_secs_f64(value()?.parse::<f64>()? * 60.0).ok();
+                self.time = Some(time.filter(|time| !time.is_zero()).context("it takes a number above 0")?);
+            }
+            "--report" => self.report = Some(value()?.into()),
+            "--without" | "--luck" | "--trace" | "--scenario" => bail!("only target/debug/sim has this argument"),
+            _ => bail!("unknown argument"),
+        }
+        Ok(())
+    }
+}
+
+/// Returns the seeds that the patches of [`PROMISES`] name, and then the first others.
+fn promising_seeds() -> anyhow::Result<[u64; 8]> {
+    let mutants = mutant::read(Path::new(ROOT))?;
+    let seed = |(_, bug): &(&str, u32)| {
+        let seed = mutants.iter().find(|mutant| mutant.number == *bug).and_then(mutant::Mutant::seed);
+        seed.with_context(|| format!("the planted bug {bug} names no seed"))
+    };
+    let named: Vec<u64> = PROMISES.iter().map(seed).collect::<anyhow::Result<_>>()?;
+    let mut seeds = named.iter().copied().chain((0..).filter(|seed| !named.contains(seed)));
+    Ok(std::array::from_fn(|_| seeds.next().expect("there are enough numbers")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parsed(line: &str) -> Result<Options, String> {
+        parse(&line.split(' ').map(String::from).collect::<Vec<_>>()).map_err(|error| format!("{error:#}"))
+    }
+
+    #[test]
+    fn an_argument_without_an_effect_is_refused() {
+        for (line, why) in [
+            ("--seed 1 --seed 2", "--seed can't be used with another --seed"),
+            ("--seed 1 --seeds 2..3", "--seeds can't be used with --seed"),
+            ("--promises --seed 1", "--seed can't be used with --promises"),
+            ("--every-operation 1 --twice", "--twice can't be used with --every-operation"),
+            ("--minutes 0", "--minutes: it takes a number above 0"),
+            ("--minutes nan", "--minutes: it takes a number above 0"),
+            ("--seeds 5..5", "--seeds: there is no seed in 5..5, which doesn't include its end"),
+            ("--seed x", "--seed: invalid digit found in string"),
+        ] {
+            assert_eq!(parsed(line).err().as_deref(), Some(why));
+        }
+        assert_eq!(parsed("--seeds 3.. --minutes 1 --twice --report r").unwrap().seeds.start, 3);
+        assert!(matches!(parsed("--promises").unwrap().variation, Variation::Promises(_)));
+    }
+}
