@@ -17,6 +17,8 @@ const NO_PROMISE: &str = "<!-- no promise -->";
 /// Sections in which each item needs a mark.
 const SECTIONS: [&str; 2] = ["What is promised", "What to expect"];
 
+const REFERRING: [&str; 7] = ["It ", "They ", "So ", "Then ", "This ", "That ", "But "];
+
 /// Returns `text` without links, and with single spaces.
 fn plain(text: &str) -> String {
     let mut parts = text.split("](");
@@ -35,8 +37,11 @@ fn marks(page: &str) -> Vec<(&str, String)> {
             .iter()
             .fold(&page[..at], |text, end| text.rsplit(end).next().unwrap_or(text));
         let text = plain(before);
-        let sentence = if text.contains(" | ") { &text } else { text.rsplit(". ").next().unwrap_or_default() };
-        (content, sentence.replace(" | ", ": ").replace("**", ""))
+        let text = text.trim_start_matches("- ");
+        // A sentence that refers to the one before it needs that one too.
+        let is_start = |at: &usize| !REFERRING.iter().any(|word| text[*at..].starts_with(word));
+        let start = text.rmatch_indices(". ").map(|(at, _)| at + 2).find(is_start).filter(|_| !text.contains(" | "));
+        (content, text[start.unwrap_or(0)..].replace(" | ", ": ").replace("**", ""))
     };
     page.match_indices(MARK).map(mark).collect()
 }
@@ -110,7 +115,7 @@ fn no_promise_is_overlooked() {
 
 #[test]
 fn marks_and_items_are_found() {
-    let page = "# A page\nSo. It [never](x.md)\nends.<!-- promise: end 7 --> So\n\n## What is promised\n\n| a | b |\n|---|---|\n| c | d |\n\n- one\n  more\n- two\n\n## Other\n- three\n";
-    assert_eq!(marks(page), [("end 7", "It never ends.".to_string())]);
+    let page = "# A page\nSo. One. It [never](x.md)\nends.<!-- promise: end 7 --> So\n\n## What is promised\n\n| a | b |\n|---|---|\n| c | d |\n\n- one\n  more\n- two\n\n## Other\n- three\n";
+    assert_eq!(marks(page), [("end 7", "One. It never ends.".to_string())]);
     assert_eq!(items(page), ["| c | d |", "- one  more", "- two"]);
 }
