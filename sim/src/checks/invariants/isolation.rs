@@ -44,7 +44,7 @@ mod tests {
         history.backup(Some(7), 8, VACUUMED, Content { hash: 0, ..content });
         assert_eq!(history.violation(), None);
         history.backup(Some(7), 7, Form::PLAIN, content);
-        assert!(history.violation().unwrap().contains("at 7 has"));
+        assert!(history.violation().unwrap().contains("the state at its index, 7"));
 
         for (form, found) in
             [(Form::PLAIN, Content { hash: 0, ..content }), (VACUUMED, Content { without_rowids: 0, ..content })]

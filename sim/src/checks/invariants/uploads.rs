@@ -98,7 +98,7 @@ mod tests {
         assert_eq!(check_reported("n1", 9, &good), Ok(()));
         assert!(check_reported("n1", 8, &good).unwrap_err().contains("never got"));
         let twice = [upload("", 1, 3), upload("", 1, 3)];
-        assert!(check(&twice, Some(3), true).unwrap_err().contains("twice"));
+        assert!(check(&twice, Some(3), true).unwrap_err().contains("uploaded again"));
         assert_eq!(check(&twice, Some(3), false), Ok(()));
         let back = [upload("", 2, 9), upload("", 1, 3)];
         assert!(check(&back, Some(3), true).unwrap_err().contains("older"));
