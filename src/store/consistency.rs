@@ -119,7 +119,9 @@ impl Consistency {
 
     /// Whether this node leads a cluster that still waits for the backup that it starts from.
     pub fn awaits_backup(&self) -> bool {
-        self.awaits_backup.load(Ordering::Relaxed) && !self.was_written() && self.leadership.is_leader()
+        // Raft also takes a write into the log of a leader that has no quorum for a moment.
+        let leads = || self.leadership.is_leader() || self.raft.is_leader();
+        self.awaits_backup.load(Ordering::Relaxed) && !self.was_written() && leads()
     }
 
     /// Lets the cluster start with an empty database instead of a backup.
