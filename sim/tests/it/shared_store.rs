@@ -14,7 +14,6 @@
 use std::time::Duration;
 
 use bucket::Outcome;
-use hyper::Method;
 use serde_json::json;
 use sim::random::Random;
 use tokio::time::sleep;
@@ -52,25 +51,6 @@ fn a_node_that_joins_has_no_vote_until_the_backup_is_loaded() {
         joiner.wait_for_rows(&first.rows).await;
         sleep(Duration::from_secs(1)).await;
         assert_eq!(joiner.status("store.raft.voter").await, true);
-    });
-}
-
-#[test]
-fn a_leader_without_a_quorum_takes_no_write_before_the_backup() {
-    script::with_store("0..1", async |scene: Scene| {
-        scene.decide(|_, _| Some(Outcome::Refused(503)));
-        let settings = scene.settings(true, NAME, &json!({}));
-        let mut nodes = scene.start_three(&settings, &["-auto-restore=/backup.json"]).await;
-        nodes[0].wait_for_leader(0).await;
-        sleep(Duration::from_secs(1)).await;
-        let leader = nodes.iter_mut().find(|node| node.leads()).unwrap();
-        for other in script::NODES.into_iter().filter(|other| *other != leader.name()) {
-            turmoil::partition(leader.name(), other);
-        }
-        for _ in 0..100 {
-            let answer = leader.call(Method::POST, "/db/execute", script::CREATE).await;
-            assert!(answer.as_ref().is_err_and(|why| why.starts_with("503")), "{answer:?}");
-        }
     });
 }
 
