@@ -268,6 +268,10 @@ fn set_length(response: &mut Response, call: &Call) {
 fn fail(call: &Call, failure: Failure) -> Response {
     let mut response = response::failed(call.route.endpoint, &failure, Options::read("", &call.query));
     match failure {
+        // The node that has forwarded it waits for the end of the election.
+        Failure::LeaderNotFound if call.is_forwarded && call.route.endpoint == Endpoint::Stream => {
+            response.extensions_mut().insert(NotLeader(String::new()));
+        }
         Failure::LeaderNotFound => call.api.metrics.http.leader_not_found.increment(),
         Failure::Panicked => call.api.metrics.http.num_panics.increment(),
         Failure::OtherLeader(address) => drop(response.extensions_mut().insert(NotLeader(address))),

@@ -255,3 +255,30 @@ fn a_request_waits_for_the_end_of_an_election() {
         assert_eq!((answer.status, &answer.json().unwrap_or_default()["results"][0]["type"]), (200, &json!("ok")));
     });
 }
+
+/// The read replica still hears a leader that has no quorum. That leader finds out so only while it prepares the write.
+#[test]
+fn a_request_waits_for_a_leader_that_loses_its_quorum() {
+    script::cluster(1, &["n1", VOTER, script::NON_VOTER], &[], async |mut nodes, mut disks| {
+        let names = script::begin_with_table(&mut nodes, &mut disks).await;
+        let replica = names.iter().position(|name| *name == script::NON_VOTER).unwrap();
+        for (count, (asked, delay_ms)) in (1..).zip([(replica, 700), (0, 0)]) {
+            hand_over(&mut nodes[0], names[0]).await;
+            let (baton, _) = send(&mut nodes[asked], &Value::Null, "SELECT 1").await;
+            turmoil::partition("n1", VOTER);
+            if asked == 0 {
+                // A transfer of leadership ends the read lease at once.
+                let _ = nodes[0].post("/leader", "", Duration::from_millis(100)).await;
+            }
+            sleep(Duration::from_millis(delay_ms)).await;
+            let repair = async {
+                sleep(Duration::from_secs(2)).await;
+                turmoil::repair("n1", VOTER);
+            };
+            let write = json!({"type": "execute", "stmt": {"sql": "INSERT INTO t VALUES(1)"}});
+            let body = json!({"baton": baton, "requests": [write]}).to_string();
+            let (answer, ()) = tokio::join!(nodes[asked].post("/v3/pipeline", body, CALL_TIMEOUT), repair);
+            assert_eq!((answer.unwrap().status, rows(&mut nodes[0]).await), (200, json!(count)));
+        }
+    });
+}

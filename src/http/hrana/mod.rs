@@ -112,37 +112,49 @@ async fn answer<T: DeserializeOwned>(
 ) -> Result<Response, Failure> {
     let (bytes, mut held) = receive::collect(&call, body).await?;
     let began = Instant::now();
-    let failure = match proxy::forward(&call, params.forwarding, bytes.clone()).await {
+    let mut failure = match proxy::forward(&call, params.forwarding, bytes.clone()).await {
         Ok(Some(response)) => return Ok(response),
         Ok(None) => None,
         Err(failure @ (Failure::LeaderNotFound | Failure::Transport(_))) => Some(failure),
         Err(failure) => return Err(failure),
     };
-    call.api.memory.grow(&mut held, MEMORY_FACTOR * bytes.len())?;
-    let parsed = contain(|| serde_json::from_slice(&bytes))?;
-    let (baton, requests) = split(parsed.map_err(|error| Failure::InvalidJson(cause(error)))?);
-    let baton = baton.map_or(Some(Baton::default()), |text| Baton::parse(&text));
-    let baton = baton.ok_or_else(|| Failure::invalid("invalid baton"))?;
-    let may_write = requests.iter().any(task::may_write);
-    if let Some(failure) = failure {
-        let request = election::Undelivered { failure, began, may_write, busy_timeout: baton.settings.busy_timeout() };
-        if let Some(response) = Box::pin(request.forward(&call, params.forwarding, &bytes)).await? {
-            return Ok(response);
+    let (body, is_error, may_write) = loop {
+        call.api.memory.grow(&mut held, MEMORY_FACTOR * bytes.len())?;
+        let parsed = contain(|| serde_json::from_slice(&bytes))?;
+        let (baton, requests) = split(parsed.map_err(|error| Failure::InvalidJson(cause(error)))?);
+        let baton = baton.map_or(Some(Baton::default()), |text| Baton::parse(&text));
+        let baton = baton.ok_or_else(|| Failure::invalid("invalid baton"))?;
+        let may_write = requests.iter().any(task::may_write);
+        if let Some(failure) = failure {
+            let busy_timeout = baton.settings.busy_timeout();
+            let request = election::Undelivered { failure, began, may_write, busy_timeout };
+            if let Some(response) = Box::pin(request.forward(&call, params.forwarding, &bytes)).await? {
+                return Ok(response);
+            }
         }
-    }
-    let (streams, user, random) = (&call.api.streams, user(&call), baton.random);
-    let key = (random != 0 && may_write).then(|| RequestKey::new(random, user, &bytes));
-    let mark = key.map_or(0, |key| key.mark);
-    let work = Work { call: call.clone(), form, baton, requests, mark, body_bytes: bytes.len(), _held: held };
-    let repeatable = Some(bytes).filter(|_| !may_write);
-    let (body, is_error) = match key {
-        Some(key) => (streams.run_once(key, user, async |kept| Ok(work.run(kept).await?.0)).await?, false),
-        None => {
-            Box::pin(work.run(streams.take(random, user).await)).await.map(|(done, is_error)| (done.body, is_error))?
+        let (streams, user, random) = (&call.api.streams, user(&call), baton.random);
+        let key = (random != 0 && may_write).then(|| RequestKey::new(random, user, &bytes));
+        let mark = key.map_or(0, |key| key.mark);
+        let work = Work { call: call.clone(), form, baton, requests, mark, body_bytes: bytes.len(), _held: held };
+        let ran = match key {
+            Some(key) => {
+                streams.run_once(key, user, async |kept| Ok(work.run(kept).await?.0)).await.map(|body| (body, false))
+            }
+            None => {
+                Box::pin(work.run(streams.take(random, user).await)).await.map(|(done, is_error)| (done.body, is_error))
+            }
+        };
+        match ran {
+            // This node has stopped leading before the first statement.
+            Err(Failure::LeaderNotFound) => {
+                (failure, held) = (Some(Failure::LeaderNotFound), call.api.memory.reservation())
+            }
+            ran => break ran.map(|(body, is_error)| (body, is_error, may_write))?,
         }
     };
     // The reads may have met damage, and another node has taken over.
-    if let Some(bytes) = repeatable.filter(|_| call.store().is_ok_and(|store| store.damage().avoids_own_file()))
+    if !may_write
+        && call.store().is_ok_and(|store| store.damage().avoids_own_file())
         && let Some(response) = Box::pin(proxy::forward(&call, params.forwarding, bytes)).await?
     {
         return Ok(response);
