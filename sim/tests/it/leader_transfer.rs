@@ -118,9 +118,11 @@ fn a_node_that_leads_again_replaces_a_removed_backup() {
     });
 }
 
-async fn download_slowly(scene: Scene) {
-    /// A download has several steps, and each takes this long.
-    const STEP: Duration = Duration::from_secs(10);
+/// A download has several steps, and each takes this long.
+const STEP: Duration = Duration::from_secs(10);
+
+/// Starts a cluster that restores a backup slowly. Returns the rows in the backup, and the nodes with the leader first.
+async fn start_downloads(scene: &Scene) -> (Vec<String>, [Node; 3]) {
     let settings = scene.settings(true, NAME, &json!({}));
     let mut lost = scene.start("lost", settings.clone(), BACKUP, 0).await;
     lost.write().await;
@@ -135,11 +137,15 @@ async fn download_slowly(scene: Scene) {
     sleep(Duration::from_secs(2)).await;
     let first = nodes.iter().position(Node::leads).expect("there is a leader");
     nodes.rotate_left(first);
-    let [slow, fast, _] = &mut nodes;
+    (lost.rows, nodes)
+}
+
+async fn download_slowly(scene: Scene) {
+    let (rows, [slow, fast, _]) = &mut start_downloads(&scene).await;
     fast.speed_up();
     lead(fast).await;
-    fast.wait_for_rows(&lost.rows).await;
-    fast.rows = lost.rows;
+    fast.wait_for_rows(rows).await;
+    fast.rows.clone_from(rows);
     fast.write().await;
 
     lead(slow).await;
@@ -152,4 +158,27 @@ async fn download_slowly(scene: Scene) {
     sleep(STEP + Duration::from_secs(5)).await;
     assert_eq!(downloads(slow).await, Some(1), "the download does not end");
     assert_eq!(slow.read("strong").await, Some(Ok(fast.rows.clone())));
+}
+
+/// A read replica still hears a leader that has lost its quorum, and sends it queued writes.
+#[test]
+fn a_leader_without_a_quorum_takes_no_write_before_the_backup() {
+    script::with_store("0..1", async |scene| {
+        let (rows, [slow, second, third]) = &mut start_downloads(&scene).await;
+        let mut replica = scene.join("r1", slow).await;
+        call(&mut replica, Method::GET, "/status", Value::Null).await;
+        sleep(Duration::from_secs(2)).await;
+
+        second.kill().await;
+        third.kill().await;
+        // The write arrives after the lease of 500 ms has run out, and before Raft refuses entries, at 625 ms.
+        sleep(Duration::from_millis(480)).await;
+        let write = json!(["CREATE TABLE IF NOT EXISTS early(a)"]);
+        call(&mut replica, Method::POST, "/db/execute?queue", write).await;
+        sleep(Duration::from_secs(1)).await;
+
+        second.start().await;
+        [&slow, &second].into_iter().for_each(|node| node.speed_up());
+        replica.wait_for_rows(rows).await;
+    });
 }
