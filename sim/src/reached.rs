@@ -118,6 +118,8 @@ pub const ALL: &[&str] = &[
     "uploads: old answer",
     "uploads: no answer",
     "history: line begun",
+    "history: end of the timeline found",
+    "power failures: foreseen",
     "history: lines",
     "history: ends",
     "history: log of another node",

@@ -35,7 +35,7 @@ use tokio::sync::oneshot;
 
 pub use error::Error;
 pub use memory::weight;
-pub use start::was_used;
+pub use start::{repair, was_used};
 
 use crate::types::{Entry, LogId, TypeConfig, Vote};
 use memory::Memory;

@@ -319,6 +319,9 @@ impl Checkpointer {
         if retention.is_past_a_follower(upto) {
             self.world.chaos.reached("log purged past a follower");
         }
+        if upto > 0 && retention.archived.is_some_and(|archived| upto >= archived) {
+            self.world.chaos.reached("log purged past the archive");
+        }
         if upto > 0
             && let Err(error) = self.purge_in_steps(upto).await
         {

@@ -109,6 +109,8 @@ impl Parts {
         let free_space = Arc::new(FreeSpace::new(world, &paths, observed.clone(), past.clone()));
         let temporaries = part!(Temporaries { world, paths });
         let leadership = part!(Leadership { options, raft, free_space; lease: ReadLease::default() });
+        let leased = Arc::downgrade(&leadership);
+        world.chaos.opened(Box::new(move || leased.upgrade()?.read_lease_term()));
         let members = part!(Members {
             world, options, metrics, raft, client, observed, leadership;
             join_lock: Default::default(),

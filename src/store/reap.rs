@@ -29,7 +29,7 @@ const REMOVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Removes dead nodes while this node leads. Returns at once if no limit is set.
 pub async fn watch(store: Store) {
-    let Parts { options, raft, metrics, .. } = &*store.parts;
+    let Parts { world, options, raft, metrics, .. } = &*store.parts;
     let options = &options.reap;
     if *options == Options::default() {
         return;
@@ -43,6 +43,7 @@ pub async fn watch(store: Store) {
             continue;
         }
         for (node, kind) in dead(raft, options, &mut leading) {
+            world.chaos.reached("members: taken for dead");
             match store.members().remove(node.as_str(), REMOVE_TIMEOUT).await {
                 Ok(()) => {
                     tracing::info!("successfully reaped {kind} node {node}: it was unreachable for too long");

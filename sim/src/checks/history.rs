@@ -10,6 +10,7 @@ use super::invariants;
 use super::invariants::changes::Deliveries;
 use super::invariants::elections::Leaders;
 use super::invariants::logs::{Appended, Entries};
+use super::invariants::members::Members;
 use super::invariants::metadata::{self, Metadata};
 use super::operations::{Answer, Claim, DatabaseState, Index, Operation, Operations, Outcome, Work};
 use crate::database::backup_form::Form;
@@ -48,6 +49,11 @@ pub struct History {
     terms: BTreeMap<String, u64>,
     entries: Entries,
     metadata: metadata::MetadataByIndex,
+    pub members: Members,
+    /// The entries after which a load is in progress.
+    pub loading: BTreeSet<Index>,
+    /// When a leader has last found the end of the log archive, which it must do before it continues there.
+    pub archive_found: Duration,
     violation: Option<String>,
     /// The node that was booted, by the index of each boot.
     pub booted: BTreeMap<Index, String>,
@@ -222,11 +228,17 @@ impl History {
     pub fn lead(&mut self, term: u64, node: &str) {
         let is_another = self.leader().is_some_and(|before| before != node);
         let result = invariants::elections::check(term, node, &mut self.leaders);
-        self.record_check(result);
+        self.record_check(result.and_then(|()| self.members.check_election(node)));
         self.reached.note("terms with a leader");
         if is_another {
             self.reached.note("terms: another node leads");
         }
+    }
+
+    /// Checks that `node` may have a read lease in `term` now.
+    pub fn lease(&mut self, node: &str, term: u64) {
+        let indexes = (self.members.of(node).applied, self.operations.last_index(self.baseline));
+        self.record_check(invariants::leases::check(node, term, indexes, &self.leaders));
     }
 
     /// The leader of the newest term.
@@ -238,6 +250,7 @@ impl History {
     pub fn append(&mut self, node: &str, entry: Appended) {
         let term = self.terms.entry(node.into()).or_default();
         *term = entry.term.max(*term);
+        self.members.of(node).has_entries = true;
         let result = invariants::logs::check(node, entry, &mut self.entries);
         self.record_check(result);
     }
@@ -290,6 +303,8 @@ impl History {
     /// Records that `node` is in sync with its leader. `baseline` is [`History::baseline`] from when it was asked. From now
     /// on, reads of its own data must show everything that clients had seen by then.
     pub fn catch_up(&mut self, node: &str, baseline: Index) {
+        let (applied, seen) = (self.members.of(node).applied, self.operations.last_index(baseline));
+        self.record_check(invariants::reads::check_in_sync(node, applied, seen));
         let known = self.local_baselines.entry(node.into()).or_default();
         *known = baseline.max(*known);
     }

@@ -10,6 +10,9 @@ use crate::world::trace::{HASH_START, fold};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// A request waits for an election for as long as its stream's `busy_timeout`. No client sets a shorter one than this.
+pub const BUSY_TIMEOUT_MS: u128 = 300;
+
 pub struct Stream<'a> {
     pub client: &'a mut Client,
     pub baton: Value,
@@ -59,7 +62,10 @@ impl<'a> Stream<'a> {
 
     async fn send(&mut self, request: Value) -> Option<Ran> {
         let body = json!({"baton": self.baton, "requests": [request]}).to_string();
+        let began = tokio::time::Instant::now();
         let answer = self.client.post("/v3/pipeline", body, CALL_TIMEOUT).await.ok()?;
+        let is_early = answer.status == 503 && began.elapsed().as_millis() < BUSY_TIMEOUT_MS;
+        assert!(!is_early || !answer.text().contains("leader not found"), "answers: {request} waits for no election");
         let mut answer = answer.json().filter(|parsed| answer.status == 200 && parsed["baton"].is_string())?;
         let mut result = answer["results"][0].take();
         self.baton = answer["baton"].take();

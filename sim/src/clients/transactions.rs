@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::http::Client;
-use super::stream::{Failed, Stream};
+use super::stream::{BUSY_TIMEOUT_MS, Failed, Stream};
 use crate::checks::invariants::answers::UNSEEN;
 use crate::checks::invariants::reads;
 use crate::checks::operations::{Answer, Claim, Seen, Work};
@@ -54,8 +54,8 @@ pub async fn call(
 ) -> bool {
     let mut caller = Caller { stream: Stream::new(client), foreign_keys: None, random, shared };
     // If a pragma reached other clients, the model would differ.
-    let pragma =
-        caller.random.one_of(["foreign_keys=ON", "foreign_keys=OFF", "recursive_triggers=ON", "busy_timeout=300"]);
+    let busy = format!("busy_timeout={BUSY_TIMEOUT_MS}");
+    let pragma = caller.random.one_of(["foreign_keys=ON", "foreign_keys=OFF", "recursive_triggers=ON", &busy]);
     if caller.random.chance(2, 3) {
         let Some(ran) = caller.run(&format!("PRAGMA {pragma}")).await else { return false };
         caller.foreign_keys = pragma.strip_prefix("foreign_keys=").filter(|_| ran.is_ok()).map(|value| value == "ON");
@@ -203,6 +203,11 @@ impl Caller<'_> {
                 }
                 Err(failed) if failed.code == "ARGS_INVALID" => {
                     self.shared.history().record_violation(format!("answers: operation {op} gets {failed:?}"));
+                    return None;
+                }
+                // Statements that are on their way already must not run by themselves.
+                Err(failed) if failed.code == "SQLITE_BUSY" => {
+                    self.stream.execute(&append(op)).await;
                     return None;
                 }
                 Err(_) => return None,

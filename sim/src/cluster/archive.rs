@@ -67,14 +67,15 @@ impl Observer for RestoreObserver {
     }
 }
 
-/// Waits until the last change, `changed`, is archived, and checks that this happened by the time `due`. Then restores
+/// Waits until the last change, `changed`, is archived, and checks that this took no longer than `delay_max` after the
+/// nodes were `ready` and their leader had found the end of the timeline. Then restores
 /// recovery points of the timelines, each with the SQLite that it needs: `worlds` has the old one and the new one. If
 /// the nodes' clocks agree, a restore by time must have everything that was applied before that time, and nothing from
 /// long after it. `is_alone`: no other cluster uses the store. `is_unbroken`: nothing has happened that ends a timeline.
 /// Recovery points that need one of the `lost` objects may be gone, but the leader has to heal the newest one.
 pub async fn check(
     worlds: &[World; 2],
-    (changed, due): (Index, Duration),
+    (changed, ready, delay_max): (Index, Duration, Duration),
     [clocks_agree, is_alone, is_unbroken]: [bool; 3],
     lost: &[String],
     mut random: Random,
@@ -94,6 +95,7 @@ pub async fn check(
             }
         }
     };
+    let due = ready.max(shared.history().archive_found) + delay_max;
     if archived > due {
         let violation = format!("archive: the change at {changed} was archived after {archived:?}, and not by {due:?}");
         return shared.history().record_violation(violation);

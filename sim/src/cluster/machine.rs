@@ -2,17 +2,20 @@
 
 mod command_line;
 mod observer;
+mod power;
 
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use generator::rqlite::Files;
 use parking_lot::{Mutex, MutexGuard};
 use rqlite::world::disk::replace_small;
 use rqlite::world::host::{Facts, Host};
 use rqlite::world::runtime::{run_gated, scope};
-use rqlite::world::{Disk, Entropy, Open, World};
+use rqlite::world::{Disk, Entropy, LeaseTerm, Open, World};
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::archive;
@@ -85,6 +88,11 @@ struct ProcessState {
     is_corrupted: bool,
     /// See [`Machine::inherit`].
     inherited: Files,
+    /// The read lease of the process, with the runtime whose clock it follows.
+    lease: Option<(LeaseTerm, Handle)>,
+    /// When the node last began to lead.
+    elected: Duration,
+    log: power::LogProgress,
 }
 
 impl Machine {
@@ -109,6 +117,7 @@ impl Machine {
             _vfs: Arc::new(vfs),
         };
         machine.prepare_disk();
+        machine.watch_syncs();
         machine
     }
 
@@ -149,6 +158,7 @@ impl Machine {
             state.process
         };
         self.shared.history().begin(&self.name);
+        self.record_program();
         let content = |name: &str| self.disk.content(&Path::new(DATA).join(name));
         let kept = takeover::check(&self.name, &self.state().inherited, content);
         self.shared.history().record_check(kept);
@@ -171,6 +181,11 @@ impl Machine {
         let result = scope(seed.fork("tasks").next(), run_gated(self.gate.clone(), run)).await;
         // A process that has ended must not write any more.
         self.disk.cut();
+        if result.is_ok() && self.name.starts_with('r') && self.options.has_flag("-raft-cluster-remove-shutdown") {
+            let mut history = self.shared.history();
+            let left = history.members.check_left(&self.name);
+            history.record_check(left);
+        }
         self.end(match result {
             Err(rqlite::node::Error::Canceled(_)) => Ok(()),
             // It was asked to stop, and says that it has found no leader to leave.
@@ -207,7 +222,7 @@ impl Machine {
             let directory = Path::new(DATA).join("raft");
             let remove =
                 || self.disk.remove(&directory.join("peers.json")).and_then(|()| self.disk.sync_dir(&directory));
-            self.disk.undisturbed(remove).expect("the file is still there");
+            history.record_check(self.disk.undisturbed(remove).map_err(|error| format!("stops: peers.json: {error}")));
         } else {
             state.was_full |= self.disk.was_full();
             history.reached.note("stops");
@@ -372,7 +387,7 @@ impl Machine {
             self.disk.undisturbed(|| self.prepare_disk());
             state.inherited.clear();
         }
-        state.has_ended = false;
+        (state.has_ended, state.lease, state.log) = (false, None, Default::default());
         state.is_disturbed = self.disk.is_armed() || self.disk.is_limited();
         if self.disk.is_limited() {
             self.shared.history().reached.note("restarts: on a full disk");

@@ -127,7 +127,7 @@ pub async fn work(mut random: Random, machines: Vec<Machine>, gap_ms: (u64, u64)
 
 /// Writes a `peers.json` for all nodes that have any data of the cluster, even if they were removed before. The other
 /// nodes join the recovered cluster as new ones.
-pub fn give_peers<'a>(machines: impl Iterator<Item = &'a Machine>) {
+pub fn give_peers<'a>(machines: impl Iterator<Item = &'a Machine>, shared: &Shared) {
     let survivors: Vec<&Machine> = machines.filter(|machine| machine.has_data()).collect();
     let peer = |machine: &&Machine| {
         let (id, is_voter) = (machine.name(), machine.name().starts_with('n'));
@@ -136,5 +136,6 @@ pub fn give_peers<'a>(machines: impl Iterator<Item = &'a Machine>) {
     let peers: Value = survivors.iter().map(peer).collect();
     for machine in &survivors {
         machine.give_peers(&peers.to_string());
+        shared.history().members.of(machine.name()).is_to_recover = true;
     }
 }

@@ -133,7 +133,7 @@ impl Director {
             Nameless => shared.network.set_dns_down(true),
             Loss(thousandths) => lose(sim, &names, thousandths as f64 / 1000.0),
             Slow(ms) => slow_down(sim, &names, ms),
-            GivePeers => give_peers(machines.iter().map(|nemesis| &nemesis.machine)),
+            GivePeers => give_peers(machines.iter().map(|nemesis| &nemesis.machine), shared),
             CopyId(who) | CopyDirectory(who) => {
                 let at = self.named(who, machines, shared)[0];
                 let spare = self.spare.as_ref().expect("every cluster has a spare machine");

@@ -113,6 +113,7 @@ impl MachineNemesis {
             let end = self.power();
             return self.take_down(sim, now, end);
         }
+        self.machine.check_lease();
         match self.state {
             FaultState::Calm(next) if now >= next && is_active && !self.faults.is_empty() => self.inject(sim, now),
             FaultState::Disturbed(fault, until) if now >= until => {

@@ -143,7 +143,7 @@ impl Nemesis {
         self.recovery = None;
         self.shared.trace.line(format_args!("fault peers.json for all"));
         self.machines.iter_mut().for_each(|nemesis| nemesis.interrupt(sim, now));
-        give_peers(self.machines.iter().map(|nemesis| &nemesis.machine));
+        give_peers(self.machines.iter().map(|nemesis| &nemesis.machine), &self.shared);
     }
 
     /// Takes all machines down for good.

@@ -9,6 +9,7 @@ use rqlite::format_version::LATEST;
 
 use super::cluster::{Cluster, Node};
 use super::faults::Fault;
+use super::faults::NetworkFault::{Delay, Depose, Hold, OneWay, Partition};
 use super::scenarios::Scenario;
 use super::settings::{self, DELIVERY, FLAGS};
 use super::steps::Step;
@@ -102,6 +103,23 @@ impl Options {
         self.node.flags.iter().any(|flag| flag.split('=').next() == Some(name))
     }
 
+    /// Returns the value of a flag that is a time.
+    fn time(&self, name: &str) -> Option<Duration> {
+        let value = self.node.flags.iter().find_map(|flag| flag.strip_prefix(name)?.strip_prefix('='))?;
+        let (number, unit_ms) = value.strip_suffix("ms").map_or((value.trim_end_matches('s'), 1_000), |ms| (ms, 1));
+        Some(Duration::from_millis(number.parse::<u64>().expect("it is in whole seconds or milliseconds") * unit_ms))
+    }
+
+    pub fn heartbeat_timeout(&self) -> Duration {
+        self.time("-raft-heartbeat-timeout").unwrap_or(Duration::from_secs(1))
+    }
+
+    /// The shortest time after which a silent member is removed.
+    pub fn reap_timeout(&self) -> Duration {
+        let times = ["-raft-reap-node-timeout", "-raft-reap-read-only-node-timeout"].map(|name| self.time(name));
+        times.into_iter().flatten().min().unwrap_or(Duration::MAX)
+    }
+
     /// Whether read replicas can drop out of the cluster without an operator.
     pub fn loses_members(&self) -> bool {
         self.has_flag("-raft-reap-read-only-node-timeout")
@@ -115,6 +133,7 @@ impl Options {
             .with_settings(random.fork("settings"))
             .with_workloads(random.fork("workloads"))
             .with_other_clusters(random.fork("clusters"))
+            .with_storm(random.fork("storm"))
     }
 
     /// The part of [`Options::draw`] that scenarios and directed tests build on: sizes, speeds and faults, but no further features.
@@ -255,6 +274,25 @@ impl Options {
             // A recovery that lacks an object must fail.
             storage.losses = 0;
         }
+        self
+    }
+
+    /// Gives every third cluster of three or more voters a *storm*: its leader changes all the time, its nodes are slow or die, and more
+    /// clients have a request under way when that happens.
+    fn with_storm(mut self, mut random: Random) -> Self {
+        if self.cluster.voters < 3 || !random.chance(1, 3) {
+            return self;
+        }
+        let (cluster, workload) = (&mut self.cluster, &mut self.workload);
+        cluster.faults = vec![(Depose, 4), (Delay, 3), (Hold, 1), (OneWay, 1), (Partition, 1)];
+        (cluster.fault_gap_ms, cluster.operator_gap_ms, cluster.mistake) = ((800, 3_500), (300, 2_000), None);
+        self.faults = vec![(Fault::SlowDisk, 8), (Fault::Freeze, 3), (Fault::Kill, 4), (Fault::ReadError, 1)];
+        self.fault_gap_ms = (300, 1_500);
+        (workload.probes, workload.probe_levels) = (3, &["weak", "linearizable", "none", IN_SYNC, FRESH]);
+        (workload.writes, workload.transactions, workload.backups) = (40, 40, 12);
+        (workload.loads, workload.texts, workload.value_bytes) = (random.one_of([0, 6]), 6, 2_000);
+        (workload.are_queued, workload.has_stream, workload.lull_ms) = (random.chance(1, 2), true, None);
+        self.clients = 12;
         self
     }
 

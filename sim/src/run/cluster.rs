@@ -9,7 +9,7 @@ use rqlite::world::runtime::scope;
 
 use super::final_checks;
 use super::phases::Phases;
-use crate::checks::invariants::model;
+use crate::checks::invariants::{model, warnings};
 use crate::checks::operations::Index;
 use crate::clients::http::{Client, HTTP_PORT};
 use crate::clients::{self, balancer, past, undo};
@@ -23,7 +23,7 @@ use crate::nemesis::Nemesis;
 use crate::plan::options::{Options, Origin};
 use crate::random::Random;
 use crate::reached::Reached;
-use crate::world::log::HealthLog;
+use crate::world::log::NodeLogs;
 use crate::world::trace::Trace;
 
 /// The operations of each cluster have numbers of their own, from a multiple of this.
@@ -37,7 +37,7 @@ pub struct Clusters {
     outsider: Shared,
     store: Option<Store>,
     is_seeded: bool,
-    log: HealthLog,
+    log: NodeLogs,
 }
 
 /// Where the data comes from that a cluster begins with.
@@ -60,11 +60,11 @@ pub struct Cluster {
     heritage: Option<Heritage>,
     /// The cluster whose phases this one follows, if it is a neighbour.
     main: Option<Shared>,
-    log: HealthLog,
+    log: NodeLogs,
 }
 
 impl Clusters {
-    pub fn new(options: &Options, is_seeded: bool, trace: Trace, log: HealthLog) -> Self {
+    pub fn new(options: &Options, is_seeded: bool, trace: Trace, log: NodeLogs) -> Self {
         let (outsider, weather) = (Shared::new(trace, 0), Random::new(options.seed).fork("weather"));
         let store = options.storage.map(|storage| Store::new(storage, weather, &outsider));
         Self { all: Rc::default(), outsider, store, is_seeded, log }
@@ -121,6 +121,10 @@ impl Clusters {
 
     /// Compares everything that was seen of each cluster with its model.
     pub fn judge(&self) -> Result<(), String> {
+        let has_lost = self.store.as_ref().is_some_and(|store| !store.lost().is_empty());
+        if self.all.borrow()[0].options.scenario.is_none() {
+            self.log.warnings().iter().try_for_each(|warning| warnings::check(warning, has_lost))?;
+        }
         for Cluster { shared, heritage, .. } in self.all.borrow().iter().rev() {
             if let Some(Heritage { from, promised }) = heritage {
                 let claim = model::inherited(&shared.history(), *promised, &shared.scratch)?;
@@ -215,7 +219,8 @@ impl Cluster {
             add("undo", undo::run(client("undo"), random("undo"), options.workload, shared).boxed_local());
         }
         if is_drawn {
-            let balancer = balancer::run(client("balancer"), random("balancer"), self.log.clone(), shared.clone());
+            let (log, timeout) = (self.log.clone(), options.heartbeat_timeout());
+            let balancer = balancer::run(client("balancer"), random("balancer"), log, timeout, shared.clone());
             add("balancer", balancer.boxed_local());
         }
         let check = final_checks::check_everything(client("check"), machines, options, store.as_ref(), shared);

@@ -29,8 +29,6 @@ const TRIES: usize = 60;
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Timeout of requests that a node can answer without work.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
-/// A new leader tests the store and reads the end of the timeline before it uploads anything.
-const TIMELINE_READING: Duration = Duration::from_secs(2);
 /// A read that goes through the log.
 const STRONG_READ: &str = "/db/query?level=strong&q=SELECT%201";
 
@@ -102,12 +100,13 @@ pub async fn check_everything(
                     && !options.cluster.begins_old
                     && options.cluster.recovery.is_none()
                     && options.disk_bytes.is_none()
+                    && shared.history().reached.count("history: given up on a full disk") == 0
                     && store.lost().is_empty()
                     && shared.history().booted.is_empty();
                 let worlds = [false, true].map(|is_upgraded| machines[0].restorer(&random, is_upgraded));
                 archive::check(
                     &worlds,
-                    (index, ready + TIMELINE_READING + every * 2),
+                    (index, ready, every * 2),
                     [clocks_agree, is_alone, is_unbroken],
                     &store.lost(),
                     random,

@@ -19,7 +19,7 @@ use crate::driver::{self, Network};
 use crate::plan::options::{Options, Origin};
 use crate::reached::Reached;
 use crate::world::clock;
-use crate::world::log::HealthLog;
+use crate::world::log::NodeLogs;
 use crate::world::trace::{Digest, Trace};
 use cluster::Clusters;
 
@@ -52,7 +52,7 @@ pub struct Report {
 pub fn run(options: &Options, manner: &Manner<'_>) -> anyhow::Result<Report> {
     let trace = manner.trace.map_or(Ok(Trace::silent()), Trace::start).context("cannot create the file of --trace")?;
     driver::enter(manner.is_seeded.then_some(options.seed));
-    let log = HealthLog::default();
+    let log = NodeLogs::new(trace.clone());
     tracing::subscriber::set_global_default(log.clone())?;
     let clusters = Clusters::new(options, manner.is_seeded, trace.clone(), log);
     let network = Network { tick_ms: 1, latency_ms: options.latency_ms, window: 65_536, is_shuffled: true };

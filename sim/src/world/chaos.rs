@@ -2,8 +2,10 @@
 //!
 //! Fault model: for each named path, the seed decides whether it is taken never, one time in four, or always.
 
+use std::ops::RangeInclusive;
+
 use parking_lot::Mutex;
-use rqlite::world::{Chaos, Look};
+use rqlite::world::{Chaos, LeaseTerm, Look};
 use rusqlite::Connection;
 
 use super::trace::Trace;
@@ -17,15 +19,21 @@ pub trait Observer: Send + Sync {
     fn restored(&self, _entry: &Look<'_>) {}
     /// See [`Chaos::appended`].
     fn appended(&self, _index: u64, _term: u64, _previous: Option<u64>, _payload: &[u8]) {}
+    /// See [`Chaos::logged`].
+    fn logged(&self, _next: RangeInclusive<u64>) {}
+
+    /// See [`Chaos::opened`].
+    fn opened(&self, _lease: LeaseTerm) {}
+
     /// See [`Chaos::reached`].
     fn reached(&self, _what: &'static str) {}
     /// See [`Chaos::leads`].
     fn leads(&self, _term: u64) {}
-    /// See [`Chaos::setup`].
+    /// See [`Chaos::engine`].
     fn engine(&self, real: String) -> String {
         real
     }
-    /// See [`Chaos::format_version`].
+    /// See [`Chaos::level`].
     fn level(&self, real: u32) -> u32 {
         real
     }
@@ -77,6 +85,14 @@ impl Chaos for SimChaos {
 
     fn appended(&self, index: u64, term: u64, previous: Option<u64>, payload: &[u8]) {
         self.observer.appended(index, term, previous, payload);
+    }
+
+    fn logged(&self, next: RangeInclusive<u64>) {
+        self.observer.logged(next);
+    }
+
+    fn opened(&self, lease: LeaseTerm) {
+        self.observer.opened(lease);
     }
 
     fn reached(&self, what: &'static str) {

@@ -22,6 +22,7 @@
 mod content;
 mod directory;
 mod file;
+mod foresight;
 mod state;
 
 use std::any::Any;
@@ -29,8 +30,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -103,6 +104,7 @@ struct Shared {
     clock: Option<Arc<dyn Clock>>,
     trace: Trace,
     state: Mutex<DiskState>,
+    watcher: OnceLock<foresight::Watcher>,
 }
 
 impl SimDisk {
@@ -132,7 +134,8 @@ impl SimDisk {
             random: Random::new(seed).fork("disk"),
             ..DiskState::default()
         };
-        Self { shared: Arc::new(Shared { name: name.into(), clock, trace, state: Mutex::new(state) }) }
+        let (state, watcher) = (Mutex::new(state), OnceLock::new());
+        Self { shared: Arc::new(Shared { name: name.into(), clock, trace, state, watcher }) }
     }
 
     /// Number of operations so far that changed something.
@@ -502,6 +505,7 @@ impl Disk for SimDisk {
     }
 
     fn sync_dir(&self, directory: &Path) -> io::Result<()> {
+        self.announce_sync(directory);
         self.change("sync-dir", directory, |state, _| {
             let inode = state.find(directory).ok_or(io::ErrorKind::NotFound)?;
             state.directory(inode)?.sync();

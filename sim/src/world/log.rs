@@ -1,4 +1,4 @@
-//! Reads what the nodes log about their readiness.
+//! Reads what the nodes log about their readiness, and their warnings.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -6,7 +6,9 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tracing::field::Field;
 use tracing::span::{Attributes, Id, Record};
-use tracing::{Event, Metadata, Subscriber};
+use tracing::{Event, Level, Metadata, Subscriber};
+
+use super::trace::Trace;
 
 /// What the log of one machine says.
 #[derive(Clone, Copy, Default)]
@@ -18,25 +20,39 @@ pub struct Said {
 }
 
 /// Receives the lines of all machines. Clones share them.
-#[derive(Clone, Default)]
-pub struct HealthLog(Arc<Mutex<Machines>>);
+#[derive(Clone)]
+pub struct NodeLogs(Arc<Mutex<Machines>>, Trace);
 
 #[derive(Default)]
 struct Machines {
     all: Vec<(String, Said)>,
     /// Position of the one that runs now. turmoil enters a span with its name.
     running: usize,
+    /// Warnings and errors, each with its machine.
+    warnings: Vec<String>,
 }
 
-impl HealthLog {
+impl NodeLogs {
+    /// Warnings also go to `trace`.
+    pub fn new(trace: Trace) -> Self {
+        Self(Arc::default(), trace)
+    }
+
+    pub fn warnings(&self) -> Vec<String> {
+        self.0.lock().warnings.clone()
+    }
+
     pub fn of(&self, machine: &str) -> Said {
         self.0.lock().all.iter().find(|(name, _)| name == machine).map_or_else(Said::default, |(_, said)| *said)
     }
 }
 
-impl Subscriber for HealthLog {
+impl Subscriber for NodeLogs {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        metadata.target().starts_with("rqlite_http::health") || metadata.is_span() && metadata.name() == "node"
+        let is_warning = metadata.target().starts_with("rqlite") && *metadata.level() <= Level::WARN;
+        is_warning
+            || metadata.target().starts_with("rqlite_http::health")
+            || metadata.is_span() && metadata.name() == "node"
     }
 
     fn new_span(&self, span: &Attributes<'_>) -> Id {
@@ -52,10 +68,15 @@ impl Subscriber for HealthLog {
     }
 
     fn event(&self, event: &Event<'_>) {
-        let Machines { all, running } = &mut *self.0.lock();
-        let said = &mut all[*running].1;
+        let Machines { all, running, warnings } = &mut *self.0.lock();
+        let (name, said) = &mut all[*running];
         event.record(&mut |_: &Field, line: &dyn Debug| {
             let line = format!("{line:?}");
+            if *event.metadata().level() <= Level::WARN {
+                let warning = format!("{name} warns: {}", line.replace('\n', " "));
+                self.1.line(format_args!("{warning}"));
+                warnings.push(warning);
+            }
             if line.starts_with("not ready") {
                 *said = Said { is_unready: true, reasons: said.reasons + 1 };
             } else if line.starts_with("this node is ready") {

@@ -10,6 +10,7 @@
 //! TIME NODE|network fault ...                                   a fault begins or ends
 //! TIME CLIENT call|answer ...                                   a client's request, or its result
 //! TIME NODE chaos|reached ...                                   the server takes a rare path, or reports an event
+//! TIME NODE warns: TEXT                                         a warning or an error in the node's log
 //! TIME s3 OPERATION KEY OUTCOME                                 a request to the object store
 //! TIME phase|step ...                                           the next phase, or the next step of a scenario
 //! TIME undo|backup|archive ...                                  what a client or a check has found

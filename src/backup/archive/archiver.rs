@@ -239,6 +239,9 @@ impl Archiver {
             Some(at) if now.abs_diff(at.compared) < self.scan_interval() => at,
             known => {
                 let mut found = self.find(&*bucket, progress, memory).await?;
+                if known.is_none() {
+                    self.world.chaos.reached("history: end of the timeline found");
+                }
                 if let Some(known) = known.filter(|at| at.timeline == found.timeline) {
                     (found.work, found.latest) = (known.work, found.latest.max(known.latest));
                 }

@@ -1,6 +1,11 @@
 //! Hooks for the simulation in a running node. It takes rare paths more often, and checks the node after each applied
 //! entry.
 
+use std::ops::RangeInclusive;
+
+/// Returns the term in which a node would now answer a weak read without asking the others.
+pub type LeaseTerm = Box<dyn Fn() -> Option<u64> + Send + Sync>;
+
 /// How a node came to the state after an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
@@ -36,6 +41,12 @@ pub trait Chaos: Send + Sync {
 
     /// Called before an entry is appended to the log; `previous` is the term of the one before it.
     fn appended(&self, _index: u64, _term: u64, _previous: Option<u64>, _payload: &[u8]) {}
+
+    /// Called after a batch of changes to the log. A start must now find its end in `next`: all durable entries, and none that weren't written.
+    fn logged(&self, _next: RangeInclusive<u64>) {}
+
+    /// Called at each start, with the means to look at the read lease at any time.
+    fn opened(&self, _lease: LeaseTerm) {}
 
     /// Called when something rare has just happened. `sim/src/reached.rs` lists what must happen at least once in a
     /// long sweep.

@@ -22,7 +22,7 @@ pub mod stack;
 
 use std::sync::Arc;
 
-pub use chaos::{Chaos, Look, Origin};
+pub use chaos::{Chaos, LeaseTerm, Look, Origin};
 pub use clock::Clock;
 pub use disk::{Disk, File, Open, Stat};
 pub use entropy::Entropy;

@@ -103,6 +103,11 @@ pub(crate) fn start(disk: &dyn Disk, paths: &Paths) -> Result<Started, Error> {
     apply(disk, paths, file, scan)
 }
 
+/// Does to the log in `directory` (`DATA/raft`) what a start does. Returns the index after its last entry.
+pub fn repair(disk: &dyn Disk, directory: &Path) -> Result<u64, Error> {
+    Ok(start(disk, &Paths::new(directory))?.next)
+}
+
 /// Whether the log in `directory` (`DATA/raft`) has ever held a vote or an entry. Opening a log for the first time
 /// leaves at most an empty vote file.
 pub fn was_used(disk: &dyn Disk, directory: &Path) -> io::Result<bool> {

@@ -266,6 +266,7 @@ impl Writer {
             return;
         }
         assert!(self.durable_next <= self.next, "the log counts entries as durable that were never written");
+        self.world.chaos.logged(self.durable_next..=self.next);
         if let Some(active) = &self.active {
             assert!(active.segment.first <= self.next, "the log ends before its last segment");
         }

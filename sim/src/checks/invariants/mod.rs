@@ -20,6 +20,9 @@
 //! | [`takeover`] | rqlite's files stay whole | at each start |
 //! | [`elections`] | a term has one leader | at each new leader |
 //! | [`logs`] | entries with the same index and term are equal, and so are all before | at each appended entry |
+//! | [`leases`] | a node with a read lease has all that was seen, and no successor | at each step |
+//! | [`durability`] | a power failure would take nothing that a node counts on | at each new `db.state`, at some syncs of the log |
+//! | [`members`] | votes, format versions and removals wait for the members | at each applied entry, at stops |
 //! | [`convergence`] | every node reaches the same index | at the end |
 //! | [`fingerprints`] | only a node with the required SQLite changes the database | at each applied entry |
 //! | [`format_versions`] | no node applies a format version that it doesn't know | at each applied entry |
@@ -29,6 +32,7 @@
 //! | [`retention`] | no retained recovery point needs a removed object | at the end |
 //! | [`roots`] | the root of a base backup is written after the objects that it needs | at the end |
 //! | [`readiness`] | a node that is ready serves, and one that isn't has logged why | at each health check |
+//! | [`warnings`] | no node warns of a loss that hasn't happened | at the end of a random run |
 //! | [`stops`] | a node stops only for a reason, and starts when nothing prevents it | at each stop, at the end |
 
 /// Returns the formatted violation unless the condition holds.
@@ -45,13 +49,16 @@ pub mod acknowledged;
 pub mod answers;
 pub mod changes;
 pub mod convergence;
+pub mod durability;
 pub mod elections;
 pub mod fingerprints;
 pub mod format_versions;
 pub mod forwarding;
 pub mod integrity;
 pub mod isolation;
+pub mod leases;
 pub mod logs;
+pub mod members;
 pub mod metadata;
 pub mod model;
 pub mod once;
@@ -68,6 +75,7 @@ pub mod takeover;
 pub mod temporary;
 pub mod undo;
 pub mod uploads;
+pub mod warnings;
 
 #[cfg(test)]
 pub mod tests {

@@ -46,6 +46,12 @@ pub fn check_fresh(
     Ok(())
 }
 
+/// Checks a node that says that it is in sync, and has `applied` the entries up to an index. Clients had `seen` one when it was asked.
+pub fn check_in_sync(node: &str, applied: Index, seen: Index) -> Result<(), String> {
+    ensure!(applied >= seen, "reads: {node} says that it is in sync at index {applied}, after index {seen} was seen");
+    Ok(())
+}
+
 /// Checks that all rows of one answer show the state `first`, even if the database was replaced while they were read.
 pub fn check_rows(rows: impl Iterator<Item = Option<Mark>>, first: Mark) -> Result<(), String> {
     match rows.enumerate().find(|(_, mark)| *mark != Some(first)) {
@@ -103,6 +109,7 @@ mod tests {
         assert!(check(Some("b"), Some(at(7))).is_err());
         assert!(check(None, None).is_err());
         assert!(check(Some("a"), None).is_ok());
+        assert!(super::check_in_sync("a", 7, 7).is_ok() && super::check_in_sync("a", 6, 7).is_err());
     }
 
     #[test]

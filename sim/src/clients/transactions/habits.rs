@@ -57,7 +57,9 @@ impl Caller<'_> {
         let inserted = self.stream.execute(&append(op)).await?.ok()?;
         self.committed(op, vec![inserted.clone()], "transactions: whole");
         self.pause().await;
-        let (id, asked) = (&inserted["last_insert_id"], self.run("SELECT last_insert_rowid()").await?.ok()?);
+        let question = self.random.one_of(["SELECT", "UPDATE counter SET n = n RETURNING"]);
+        let (id, asked) =
+            (&inserted["last_insert_id"], self.run(&format!("{question} last_insert_rowid()")).await?.ok()?);
         Some((asked["values"][0][0] != *id).then(|| format!("last_insert_rowid() after row {id} is {asked}")))
     }
 }

@@ -1,12 +1,15 @@
 //! Passes on to the history what happens inside a node.
 
+use std::ops::RangeInclusive;
+
 use rqlite::raft::applied::Applied;
-use rqlite::world::{Clock, Look, Origin};
+use rqlite::world::{Clock, LeaseTerm, Look, Origin};
+use tokio::runtime::Handle;
 
 use super::{Machine, ProcessState};
 use crate::checks::invariants::logs::Appended;
 use crate::checks::invariants::metadata::Metadata;
-use crate::checks::invariants::{fingerprints, format_versions};
+use crate::checks::invariants::{fingerprints, format_versions, members};
 use crate::checks::operations::DatabaseState;
 use crate::database::{images, incremental, ops};
 use crate::random::Random;
@@ -32,6 +35,22 @@ impl Machine {
         self.state().is_corrupted
     }
 
+    /// Checks the read lease of the node, which must be running.
+    pub fn check_lease(&self) {
+        let term = self.state().lease.as_ref().and_then(|(term, runtime)| {
+            let _clock = runtime.enter();
+            term()
+        });
+        term.into_iter().for_each(|term| self.shared.history().lease(&self.name, term));
+    }
+
+    /// Records which format versions the new process knows.
+    pub(super) fn record_program(&self) {
+        let mut history = self.shared.history();
+        let known = &mut history.members.of(&self.name).format_version;
+        *known = self.known_format_version(&self.state()).max(*known);
+    }
+
     /// Returns the highest format version that the node's process knows.
     fn known_format_version(&self, state: &ProcessState) -> u32 {
         if self.options.cluster.begins_old && !state.is_upgraded {
@@ -53,6 +72,9 @@ impl Observer for Machine {
         // The harness reads here, not the node. So no fault may happen here, and only the result is traced.
         let read = self.disk.undisturbed(|| {
             let mut history = self.shared.history();
+            let member = history.members.of(&self.name);
+            (member.applied, member.has_entries) = (member.applied.max(index), true);
+            history.loading.extend(entry.open_load.map(|_| index));
             let mark = ops::mark(connection)?;
             let new = ops::newest(connection, mark, |op| history.is_new(op))?;
             if is_corrupted {
@@ -94,6 +116,8 @@ impl Observer for Machine {
                 history.reached.note("stops: disk full, and applied again");
             }
         }
+        let result = history.members.check(metadata);
+        history.record_check(result);
     }
 
     fn reached(&self, what: &'static str) {
@@ -110,6 +134,13 @@ impl Observer for Machine {
             if std::mem::take(&mut state.snapshots_begun) > 1 {
                 history.reached.note("snapshots: installed after an attempt that was interrupted");
             }
+        } else if what == "history: end of the timeline found" {
+            history.archive_found = clock::elapsed();
+        } else if what == "log purged past the archive" && self.disk.is_limited() {
+            history.reached.note("history: given up on a full disk");
+        } else if what == "members: taken for dead" {
+            let (reap, led) = (self.options.reap_timeout(), clock::elapsed() - state.elected);
+            history.record_check(members::check_reaping(&self.name, led, reap));
         } else if what == "attestation: wrong data found" && !state.is_corrupted {
             history.record_violation(format!("attestation: {} gives up data that is right", self.name));
         }
@@ -119,6 +150,15 @@ impl Observer for Machine {
         let payload = fold(HASH_START, payload);
         self.state().last_appended = index;
         self.shared.history().append(&self.name, Appended { index, term, previous_term, payload });
+    }
+
+    fn logged(&self, next: RangeInclusive<u64>) {
+        self.check_log(next);
+    }
+
+    fn opened(&self, lease: LeaseTerm) {
+        self.state().lease = Some((lease, Handle::current()));
+        self.shared.history().members.of(&self.name).is_to_recover = false;
     }
 
     fn engine(&self, real: String) -> String {
@@ -133,6 +173,7 @@ impl Observer for Machine {
 
     fn leads(&self, term: u64) {
         self.shared.trace.line(format_args!("{} leads in term {term}", self.name));
+        self.state().elected = clock::elapsed();
         self.shared.history().lead(term, &self.name);
     }
 }

@@ -187,6 +187,17 @@ impl Content {
         self.durable.set_len(self.now.len());
     }
 
+    /// Returns the offset of the first byte that isn't durable as it reads now.
+    pub fn first_volatile(&self) -> Option<u64> {
+        let in_page = |(number, page): (usize, &Option<Page>)| {
+            let pages = [page.as_ref(), self.durable.pages.get(number).and_then(Option::as_ref)];
+            let [now, durable] = pages.map(|page| page.unwrap_or(&ZEROS));
+            let differs = || now.iter().zip(durable.iter()).position(|(now, durable)| now != durable);
+            Some((number * PAGE + (!Arc::ptr_eq(now, durable)).then(differs)??) as u64)
+        };
+        self.now.pages.iter().enumerate().find_map(in_page).filter(|offset| *offset < self.now.len())
+    }
+
     /// Applies a power failure: only the durable bytes, and `survivors` of the other changes, are left.
     pub fn power_fail(&mut self, survivors: Survivors, random: &mut Random) {
         self.fail_sync(survivors, random);

@@ -87,6 +87,7 @@ impl File for SimFile {
     }
 
     fn sync(&self) -> io::Result<()> {
+        self.disk.announce_sync(self.path.as_ref().as_ref());
         self.operate(Operation::Sync, format_args!("sync {}", self.path), |state, failure| {
             let state = &mut *state;
             if let Some(error) = failure {

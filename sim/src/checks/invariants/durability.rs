@@ -1,0 +1,69 @@
+//! The power may fail at any moment. So the log must open whatever survives, with exactly the entries that the node counts on, and
+//! `db.state` must name nothing that isn't durable. Real power failures hit only a few of these moments, and a quorum hides what one node loses.
+//!
+//! Source: `docs/design/hazards.md#h1`, `#h2`, `#h7`.
+
+use std::ops::RangeInclusive;
+use std::path::Path;
+
+use rqlite::db::database::Paths;
+use rqlite::db::state::DbState;
+use rqlite::raft::log;
+use rqlite::world::Disk;
+
+use crate::world::disk::{PowerFailure, SimDisk};
+
+/// Sizes of the headers of a WAL, and of each of its frames.
+const WAL_HEADERS: (u64, u64) = (32, 24);
+
+/// Checks that the log in `data` would open after a power failure, and that the index after its last entry would be in `next`.
+pub fn check_log(disk: &SimDisk, data: &Path, next: RangeInclusive<u64>, mode: PowerFailure) -> Result<(), String> {
+    let raft = data.join("raft");
+    let found = log::repair(&disk.after_power_failure(&[&raft, &raft.join("log")], mode), &raft);
+    let found = found.map_err(|error| format!("after a power failure, its log wouldn't open: {error}"))?;
+    ensure!(next.contains(&found), "after a power failure, its log would end before {found}, not in {next:?}");
+    Ok(())
+}
+
+/// Checks the files that a new `db.state` relies on. `has_moved`: it is at a later entry than the one before it.
+pub fn check_state(disk: &SimDisk, data: &Path, state: &DbState, has_moved: bool) -> Result<(), String> {
+    let paths = Paths::new(data);
+    let mut needed = vec![match &state.checkpointing {
+        None => (paths.main(state.generation), u64::MAX),
+        Some(checkpointing) => {
+            let (wal, mut page) = (paths.wal(state.generation), [0; 4]);
+            let read = disk.open(&wal, rqlite::world::Open::Read).and_then(|file| file.read_at(&mut page, 8));
+            read.map_err(|error| format!("db.state needs the WAL: {error}"))?;
+            (wal, WAL_HEADERS.0 + checkpointing.frames * (WAL_HEADERS.1 + u64::from(u32::from_be_bytes(page))))
+        }
+    }];
+    // The entries that have recorded these changes are never applied again.
+    let changes = disk.list(&paths.changes()).unwrap_or_default().into_iter().filter(|_| has_moved);
+    needed.extend(changes.map(|name| (paths.changes().join(name), u64::MAX)));
+    for (path, length) in needed {
+        let volatile = disk.first_volatile(&path).filter(|offset| *offset < length);
+        ensure!(volatile.is_none(), "db.state needs {}, which isn't durable at {volatile:?}", path.display());
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use rqlite::world::Open;
+
+    use super::*;
+
+    #[test]
+    fn what_a_power_failure_would_take_is_found() {
+        let (disk, data, state) = (SimDisk::new(1), Path::new("/"), DbState::default());
+        assert_eq!(check_log(&disk, data, 0..=0, PowerFailure::DropAll), Ok(()));
+        assert!(check_log(&disk, data, 1..=2, PowerFailure::DropAll).unwrap_err().contains("would end before 0"));
+
+        disk.create_dir(Path::new("/db")).unwrap();
+        let main = disk.open(Path::new("/db/0.sqlite"), Open::Create).unwrap();
+        main.write_at(b"rows", 5_000).unwrap();
+        assert!(check_state(&disk, data, &state, true).unwrap_err().contains("isn't durable at Some(5000)"));
+        main.sync().unwrap();
+        assert_eq!(check_state(&disk, data, &state, true), Ok(()));
+    }
+}

@@ -1,0 +1,114 @@
+//! The cluster doesn't get ahead of its members: one gets its vote only when it has a part of the log, and the format version rises only when
+//! all of them know it. A member is reaped only after the whole timeout, and one that says that it has left is gone. The first
+//! election after a recovery waits for all nodes.
+//!
+//! Source: `docs/guide/clusters.md`, `docs/design/format-versions.md`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use rqlite::raft::applied::Applied;
+
+use crate::checks::operations::Index;
+
+/// What is known of a machine, over all its processes.
+#[derive(Clone, Copy, Default)]
+pub struct Member {
+    pub applied: Index,
+    pub has_entries: bool,
+    /// Whether it has got a `peers.json`, and hasn't opened its database since.
+    pub is_to_recover: bool,
+    /// The highest format version that one of its programs has known.
+    pub format_version: u32,
+}
+
+#[derive(Default)]
+pub struct Members {
+    by_name: BTreeMap<String, Member>,
+    /// The state after the newest entry that any node has applied.
+    newest: Applied,
+}
+
+impl Members {
+    pub fn of(&mut self, name: &str) -> &mut Member {
+        if !self.by_name.contains_key(name) {
+            self.by_name.insert(name.into(), Member::default());
+        }
+        self.by_name.get_mut(name).expect("it is there now")
+    }
+
+    /// Checks the state after an entry, unless that was applied before.
+    pub fn check(&mut self, now: Applied) -> Result<(), String> {
+        let index = |applied: &Applied| applied.last_applied.map(|id| id.index);
+        if index(&now) <= index(&self.newest) {
+            return Ok(());
+        }
+        let before = std::mem::replace(&mut self.newest, now);
+        let (now, old) = (&self.newest, before.membership.membership());
+        let is_next = index(&before).map(|index| index + 1) == index(now) && before.incarnation == now.incarnation;
+        for (id, _) in now.membership.membership().nodes().filter(|_| is_next && !before.cluster_id.is_empty()) {
+            let Some(member) = self.by_name.get(id.as_str()) else { continue };
+            let (risen, known) = (now.format_version, member.format_version);
+            ensure!(
+                risen == before.format_version || risen <= known,
+                "members: the format version rises to {risen}, but {id} knows only {known}"
+            );
+            let votes = [old, now.membership.membership()].map(|members| members.voter_ids().any(|voter| voter == *id));
+            ensure!(votes != [false, true] || member.has_entries, "members: {id} gets a vote, but has no entry");
+        }
+        Ok(())
+    }
+
+    /// Checks that a node may be elected now.
+    pub fn check_election(&self, leader: &str) -> Result<(), String> {
+        let absent = self.by_name.iter().find(|(_, member)| member.is_to_recover).map(|(name, _)| name);
+        ensure!(
+            absent.is_none(),
+            "members: {leader} is elected, although {absent:?} may have the only copy of a write"
+        );
+        Ok(())
+    }
+
+    /// Checks a node with `-raft-cluster-remove-shutdown` that has stopped without an error.
+    pub fn check_left(&self, name: &str) -> Result<(), String> {
+        let is_there = self.newest.membership.membership().nodes().any(|(id, _)| id.as_str() == name);
+        ensure!(!is_there, "members: {name} has stopped without leaving its cluster");
+        Ok(())
+    }
+}
+
+/// Checks a leader that reaps a member after it has `led` for this long. It can't know who has answered earlier leaders.
+pub fn check_reaping(leader: &str, led: Duration, timeout: Duration) -> Result<(), String> {
+    ensure!(led >= timeout, "members: {leader} reaps one after {led:?}, not {timeout:?}");
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use rqlite::raft::convert::log_id;
+    use rqlite::raft::types::{Membership, Node, NodeId, StoredMembership};
+
+    use super::*;
+
+    #[test]
+    fn a_cluster_that_gets_ahead_of_a_member_is_found() {
+        let state = |index, voters: &[&str], format_version| {
+            let nodes = BTreeMap::from(["a", "b"].map(|id| (NodeId::from(id), Node::default())));
+            let voters: BTreeSet<NodeId> = voters.iter().map(|id| NodeId::from(*id)).collect();
+            let membership = StoredMembership::new(None, Membership::new(vec![voters], nodes).unwrap());
+            let (last_applied, cluster_id) = (Some(log_id(1, index)), "c".into());
+            Applied { last_applied, membership, format_version, cluster_id, ..Applied::default() }
+        };
+        let mut members = Members::default();
+        members.of("b").format_version = 2;
+        members.check(state(1, &["a"], 2)).unwrap();
+        assert!(members.check(state(2, &["a"], 3)).unwrap_err().contains("b knows only 2"));
+        assert!(members.check(state(3, &["a", "b"], 3)).unwrap_err().contains("b gets a vote"));
+        assert!(members.check_left("b").is_err() && members.check_left("c").is_ok());
+        members.of("b").is_to_recover = true;
+        assert!(members.check_election("a").is_err());
+        assert!(check_reaping("a", Duration::from_secs(1), Duration::from_secs(6)).is_err());
+    }
+}
