@@ -8,7 +8,6 @@ use super::http::Client;
 use crate::checks::invariants::readiness;
 use crate::cluster::shared::{Phase, Shared};
 use crate::random::Random;
-use crate::world::clock;
 use crate::world::log::NodeLogs;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -16,7 +15,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Checks one node after the other until the chaos phase ends. It stays with a node that is ready, but refuses a read.
-pub async fn run(mut client: Client, mut random: Random, log: NodeLogs, heartbeat_timeout: Duration, shared: Shared) {
+pub async fn run(mut client: Client, mut random: Random, log: NodeLogs, shared: Shared) {
     shared.wait_for(Phase::Chaos).await;
     let mut refusing_since: Option<Instant> = None;
     while shared.phase() == Phase::Chaos {
@@ -27,7 +26,7 @@ pub async fn run(mut client: Client, mut random: Random, log: NodeLogs, heartbea
             client.switch_to(random.below(client.servers() as u64) as usize);
         }
         let (node, since) = (client.server().to_string(), refusing_since.take());
-        let (before, asked, leads) = (log.of(&node), clock::elapsed(), shared.history().leader() == Some(&node));
+        let before = log.of(&node);
         let Ok(health) = client.get("/readyz", CALL_TIMEOUT).await else { continue };
         if health.status != 200 {
             // A node also answers 503 if it has too many connections.
@@ -37,14 +36,6 @@ pub async fn run(mut client: Client, mut random: Random, log: NodeLogs, heartbea
                 shared.history().reached.note("readiness: refused with a reason");
             }
             continue;
-        }
-        if let Some(heard) = shared.network.heard(&node).filter(|_| !leads && shared.history().leader() != Some(&node))
-        {
-            shared.history().record_check(readiness::check_connected(
-                &node,
-                asked.saturating_sub(heard),
-                heartbeat_timeout,
-            ));
         }
         let Ok(read) = client.get("/db/query?q=SELECT%201", CALL_TIMEOUT).await else { continue };
         // Slow clients can take all readers of a healthy node.

@@ -2,6 +2,7 @@
 
 mod backups;
 pub mod balancer;
+pub mod elections;
 pub mod http;
 pub mod loads;
 pub mod past;

@@ -75,6 +75,9 @@ pub async fn travel(mut client: Client, mut random: Random, options: &Options, s
 
 async fn back_up(client: &mut Client, form: Form, index: Index, shared: &Shared) {
     let answer = client.get(&format!("{}&at=recent/{index}&timeout=5s", form.path()), Duration::from_secs(8)).await;
+    if let Some(answer) = answer.as_ref().ok().filter(|answer| answer.body.starts_with(b"parameter ")) {
+        shared.history().record_violation(format!("past: a backup is refused: {}", answer.text()));
+    }
     if let Some(answer) = answer.ok().filter(|answer| answer.status == 200) {
         shared.check_backup(None, form, Some(index), &answer.body);
         shared.history().reached.note("past: read from a node");

@@ -164,7 +164,7 @@ async fn read_fresh(client: &mut Client, random: &mut Random, shared: &Shared) -
 }
 
 /// Waits until a node says that it is in sync with its leader, then reads the node's own data.
-async fn read_in_sync(client: &mut Client, shared: &Shared) -> bool {
+pub async fn read_in_sync(client: &mut Client, shared: &Shared) -> bool {
     let (node, baseline) = (client.server().to_string(), shared.history().baseline());
     let result = client.get("/readyz?sync&timeout=4s", Duration::from_secs(5)).await;
     if !result.is_ok_and(|answer| answer.status == 200) {

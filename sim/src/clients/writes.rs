@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use generator::Schema;
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
 use super::http::{Answer, CallOptions, Client, Disconnect, Reply};
 use crate::checks::history::History;
@@ -19,6 +20,10 @@ use crate::random::Random;
 
 /// How long most clients wait for an answer.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A leader without a quorum gives up a write only after the heartbeat timeout, and no run has a shorter one than this.
+const PATIENCE_MIN: Duration = Duration::from_millis(600);
+const GIVEN_UP: &str = "writes: pending when the lease expired";
 
 /// Creates the schema. Returns whether there was an answer.
 pub async fn create_schema(client: &mut Client, workload: &Workload, shared: &Shared) -> bool {
@@ -245,7 +250,13 @@ async fn execute_with(
         7 => CallOptions::new(timeout).slow(Duration::from_millis(id % 40)),
         _ => CallOptions::new(timeout),
     };
+    let events = || ["terms with a leader", GIVEN_UP].map(|what| shared.history().reached.count(what));
+    let (began, before) = (Instant::now(), events());
     let mut result = client.post(&path, body.clone(), call_options).await;
+    let is_early = began.elapsed() < PATIENCE_MIN && events()[0] == before[0] && events()[1] > before[1];
+    if is_early && result.as_ref().is_ok_and(|answer| answer.text().contains("leadership lost")) {
+        shared.history().record_violation(format!("answers: operation {id} is given up before anybody can be elected"));
+    }
     if let Ok(Answer { status: 301, location, .. }) = &result {
         // A node that redirects has done nothing, so the client asks the leader.
         let leader = shared.history().redirect(location.as_deref().unwrap_or_default(), term)?;

@@ -10,15 +10,13 @@ use crate::plan::options::Options;
 use crate::random::Random;
 use crate::world::disk::{Counted, Error, Failure, PowerFailure};
 
-/// The lanes that can be slow by themselves.
-const LANES: [&str; 6] = ["writer", "raft-log", "reader", "backup", "checkpoint", "spool"];
-
 /// Injects faults into one machine, as the seed decides.
 pub struct MachineNemesis {
     /// The random numbers of the current fault.
     random: Random,
     numbered: Numbered,
     faults: Vec<(Fault, u64)>,
+    slow_lanes: &'static [&'static str],
     gap_ms: (u64, u64),
     pub machine: Machine,
     state: FaultState,
@@ -55,6 +53,7 @@ impl MachineNemesis {
             random: numbered.random(),
             numbered,
             faults: options.faults.clone(),
+            slow_lanes: options.slow_lanes,
             // With more machines, each has faults less often.
             gap_ms: (options.fault_gap_ms.0 * nodes, options.fault_gap_ms.1 * nodes),
             machine,
@@ -217,7 +216,7 @@ impl MachineNemesis {
                 if self.random.chance(2, 5) {
                     self.machine.disk.set_slowness(time);
                 } else {
-                    let lane = self.random.one_of(LANES);
+                    let lane = self.slow_lanes[self.random.below(self.slow_lanes.len() as u64) as usize];
                     self.shared.trace.line(format_args!("{} fault lane {lane} takes {time:?}", self.machine.name()));
                     self.machine.disk.slow_down(lane, time);
                 }

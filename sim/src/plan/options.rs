@@ -64,6 +64,8 @@ pub struct Options {
     pub clock_drift_ms: i64,
     /// Longest service time of a job on a lane.
     pub lane_longest_ms: u64,
+    /// The lanes that a fault can slow down by themselves.
+    pub slow_lanes: &'static [&'static str],
     pub clients: u64,
     pub workload: Workload,
     /// The faults that this run can have on each machine, with their weights.
@@ -103,21 +105,11 @@ impl Options {
         self.node.flags.iter().any(|flag| flag.split('=').next() == Some(name))
     }
 
-    /// Returns the value of a flag that is a time.
-    fn time(&self, name: &str) -> Option<Duration> {
-        let value = self.node.flags.iter().find_map(|flag| flag.strip_prefix(name)?.strip_prefix('='))?;
-        let (number, unit_ms) = value.strip_suffix("ms").map_or((value.trim_end_matches('s'), 1_000), |ms| (ms, 1));
-        Some(Duration::from_millis(number.parse::<u64>().expect("it is in whole seconds or milliseconds") * unit_ms))
-    }
-
-    pub fn heartbeat_timeout(&self) -> Duration {
-        self.time("-raft-heartbeat-timeout").unwrap_or(Duration::from_secs(1))
-    }
-
     /// The shortest time after which a silent member is removed.
     pub fn reap_timeout(&self) -> Duration {
-        let times = ["-raft-reap-node-timeout", "-raft-reap-read-only-node-timeout"].map(|name| self.time(name));
-        times.into_iter().flatten().min().unwrap_or(Duration::MAX)
+        let values = self.node.flags.iter().filter_map(|flag| flag.strip_prefix("-raft-reap-")?.split_once('='));
+        let seconds = values.map(|(_, time)| time.trim_end_matches('s').parse().expect("it is in whole seconds"));
+        seconds.min().map_or(Duration::MAX, Duration::from_secs)
     }
 
     /// Whether read replicas can drop out of the cluster without an operator.
@@ -155,6 +147,7 @@ impl Options {
             clock_offset_ms: random.below(4_000_000) as i64 - 2_000_000,
             clock_drift_ms: random.below(2_000) as i64 - 1_000,
             lane_longest_ms: random.one_of([0, 2, 10, 40]),
+            slow_lanes: &["writer", "raft-log", "reader", "backup", "checkpoint", "spool"],
             clients: random.between(3, 7),
             workload: Workload {
                 writes: 60,
@@ -288,11 +281,12 @@ impl Options {
         (cluster.fault_gap_ms, cluster.operator_gap_ms, cluster.mistake) = ((800, 3_500), (300, 2_000), None);
         self.faults = vec![(Fault::SlowDisk, 8), (Fault::Freeze, 3), (Fault::Kill, 4), (Fault::ReadError, 1)];
         self.fault_gap_ms = (300, 1_500);
-        (workload.probes, workload.probe_levels) = (3, &["weak", "linearizable", "none", IN_SYNC, FRESH]);
+        workload.probe_levels = &["weak", "linearizable", "none", IN_SYNC, FRESH];
         (workload.writes, workload.transactions, workload.backups) = (40, 40, 12);
         (workload.loads, workload.texts, workload.value_bytes) = (random.one_of([0, 6]), 6, 2_000);
         (workload.are_queued, workload.has_stream, workload.lull_ms) = (random.chance(1, 2), true, None);
-        self.clients = 12;
+        (workload.probes, workload.follows_elections, self.clients) = (2, true, 10);
+        self.slow_lanes = &["writer"];
         self
     }
 

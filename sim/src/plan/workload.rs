@@ -30,6 +30,7 @@ pub const WRITES: Workload = Workload {
     schema_seed: 0,
     undoes: false,
     travels: false,
+    follows_elections: false,
     queue_is_transaction: false,
     lull_ms: None,
 };
@@ -74,6 +75,8 @@ pub struct Workload {
     pub undoes: bool,
     /// Whether one more client asks for the past.
     pub travels: bool,
+    /// Whether more clients ask each new leader at once.
+    pub follows_elections: bool,
     /// Whether the nodes have `-write-queue-tx`. Then a queued write that fails would undo others.
     pub queue_is_transaction: bool,
     /// When clients stop writing, counted from the start of the chaos phase, and for how long. Faults go on.

@@ -12,7 +12,7 @@ use super::phases::Phases;
 use crate::checks::invariants::{model, warnings};
 use crate::checks::operations::Index;
 use crate::clients::http::{Client, HTTP_PORT};
-use crate::clients::{self, balancer, past, undo};
+use crate::clients::{self, balancer, elections, past, undo};
 use crate::cluster::endpoint::{self, Endpoint};
 use crate::cluster::machine::{self, Machine};
 use crate::cluster::object_store::{self, Store};
@@ -215,12 +215,14 @@ impl Cluster {
         if options.workload.travels {
             add("past", past::travel(client("past"), random("past"), options, shared).boxed_local());
         }
+        for kind in elections::KINDS.into_iter().filter(|_| options.workload.follows_elections) {
+            add(kind, elections::follow(client(kind), kind, random(kind), shared).boxed_local());
+        }
         if options.workload.undoes {
             add("undo", undo::run(client("undo"), random("undo"), options.workload, shared).boxed_local());
         }
         if is_drawn {
-            let (log, timeout) = (self.log.clone(), options.heartbeat_timeout());
-            let balancer = balancer::run(client("balancer"), random("balancer"), log, timeout, shared.clone());
+            let balancer = balancer::run(client("balancer"), random("balancer"), self.log.clone(), shared.clone());
             add("balancer", balancer.boxed_local());
         }
         let check = final_checks::check_everything(client("check"), machines, options, store.as_ref(), shared);

@@ -1,7 +1,7 @@
 //! The power may fail at any moment. So the log must open whatever survives, with exactly the entries that the node counts on, and
 //! `db.state` must name nothing that isn't durable. Real power failures hit only a few of these moments, and a quorum hides what one node loses.
 //!
-//! Source: `docs/design/hazards.md#h1`, `#h2`, `#h7`.
+//! Source: `docs/design/hazards.md#h1`, `#h2`, `#h6`, `#h7`.
 
 use std::ops::RangeInclusive;
 use std::path::Path;
@@ -22,6 +22,15 @@ pub fn check_log(disk: &SimDisk, data: &Path, next: RangeInclusive<u64>, mode: P
     let found = log::repair(&disk.after_power_failure(&[&raft, &raft.join("log")], mode), &raft);
     let found = found.map_err(|error| format!("after a power failure, its log wouldn't open: {error}"))?;
     ensure!(next.contains(&found), "after a power failure, its log would end before {found}, not in {next:?}");
+    Ok(())
+}
+
+/// Checks the log in `data` before its vote file is replaced. Raft takes all entries before a vote for durable.
+pub fn check_vote(disk: &SimDisk, data: &Path) -> Result<(), String> {
+    let log = data.join("raft/log");
+    let last = disk.list(&log).unwrap_or_default().pop();
+    let volatile = last.as_ref().and_then(|name| disk.first_volatile(&log.join(name)));
+    ensure!(volatile.is_none(), "the vote file overtakes {last:?}, which isn't durable at {volatile:?}");
     Ok(())
 }
 
@@ -58,6 +67,10 @@ mod tests {
         let (disk, data, state) = (SimDisk::new(1), Path::new("/"), DbState::default());
         assert_eq!(check_log(&disk, data, 0..=0, PowerFailure::DropAll), Ok(()));
         assert!(check_log(&disk, data, 1..=2, PowerFailure::DropAll).unwrap_err().contains("would end before 0"));
+
+        disk.create_dir(Path::new("/raft/log")).unwrap();
+        disk.open(Path::new("/raft/log/0.seg"), Open::Create).unwrap().write_at(b"entry", 0).unwrap();
+        assert!(check_vote(&disk, data).is_err());
 
         disk.create_dir(Path::new("/db")).unwrap();
         let main = disk.open(Path::new("/db/0.sqlite"), Open::Create).unwrap();

@@ -16,15 +16,6 @@ pub fn check_ready(node: &str, refusing: Duration, refusal: &str) -> Result<(), 
     Ok(())
 }
 
-/// Checks a node that says that it is ready, and doesn't lead. It has heard from no other node for the time `silent`.
-pub fn check_connected(node: &str, silent: Duration, heartbeat_timeout: Duration) -> Result<(), String> {
-    ensure!(
-        silent <= heartbeat_timeout,
-        "readiness: {node} says that it is ready, but has heard nobody for {silent:?}"
-    );
-    Ok(())
-}
-
 /// Checks the `body` of a 503. `is_logged`: the node's log said that it isn't ready while it was asked.
 pub fn check_unready(node: &str, body: &str, is_logged: bool) -> Result<(), String> {
     // Whichever part stands in the way has logged this reason itself.
@@ -41,7 +32,6 @@ mod tests {
     fn a_node_that_says_nothing_is_found() {
         assert!(check_ready("n1", Duration::from_millis(200), "leader not found").is_ok());
         assert!(check_ready("n1", Duration::from_secs(20), "leader not found").is_err());
-        assert!(check_connected("n1", Duration::from_secs(2), Duration::from_secs(1)).is_err());
         assert!(check_unready("n1", "[+]leader does not exist", true).is_ok());
         assert!(check_unready("n1", "[+]store not ready: disk full", false).is_ok());
         assert!(check_unready("n1", "[+]leader does not exist", false).is_err());

@@ -56,6 +56,10 @@ impl Machine {
                     let result = disk.undisturbed(|| check_state(disk, checkpoint, &history));
                     return record(&name, result, &mut history);
                 }
+                _ if path.ends_with("raft/vote.tmp") => {
+                    let result = disk.undisturbed(|| durability::check_vote(disk, Path::new(DATA)));
+                    return record(&name, result, &mut shared.history());
+                }
                 Some(extension) if extension == "seg" => random.chance(1, 20),
                 _ => path.ends_with("raft") && random.chance(1, 2),
             };
