@@ -12,6 +12,7 @@ use super::invariants::elections::Leaders;
 use super::invariants::logs::{Appended, Entries};
 use super::invariants::members::Members;
 use super::invariants::metadata::{self, Metadata};
+use super::invariants::proposals::Proposals;
 use super::operations::{Answer, Claim, DatabaseState, Index, Operation, Operations, Outcome, Work};
 use crate::database::backup_form::Form;
 use crate::database::content::Content;
@@ -48,6 +49,7 @@ pub struct History {
     /// See [`History::term`].
     terms: BTreeMap<String, u64>,
     entries: Entries,
+    proposals: Proposals,
     metadata: metadata::MetadataByIndex,
     pub members: Members,
     /// The entries after which a load is in progress.
@@ -139,6 +141,13 @@ impl History {
     pub fn refuse(&mut self, id: OpId) {
         self.operation(id).outcome = Outcome::Refused;
         self.record_check(invariants::refused::check(id, self.operations.index_of.get(&id).copied()));
+    }
+
+    /// Records that the operation was refused before it could reach a log.
+    pub fn deny(&mut self, id: OpId) {
+        self.refuse(id);
+        let result = self.proposals.deny(id);
+        self.record_check(result);
     }
 
     fn operation(&mut self, id: OpId) -> &mut Operation {
@@ -247,11 +256,12 @@ impl History {
     }
 
     /// Records that `node` appended an entry to its log.
-    pub fn append(&mut self, node: &str, entry: Appended) {
+    pub fn append(&mut self, node: &str, entry: Appended, command: &[u8]) {
         let term = self.terms.entry(node.into()).or_default();
         *term = entry.term.max(*term);
         self.members.of(node).has_entries = true;
         let result = invariants::logs::check(node, entry, &mut self.entries);
+        let result = result.and_then(|()| self.proposals.append((entry.index, entry.term), command));
         self.record_check(result);
     }
 

@@ -88,6 +88,7 @@ pub async fn disconnect_during_load(client: &mut Client, random: &mut Random, sh
         images::good(op, random, &WRITES, &shared.scratch).file
     };
     shared.history().call(Work::BadLoad);
+    shared.history().deny(op);
     let (sent, length) = (random.below(body.len() as u64) as usize, body.len());
     let result =
         client.post("/db/load", body, CallOptions::new(TIMEOUT).disconnecting(Disconnect::Sending(sent))).await;
@@ -127,6 +128,7 @@ pub async fn text(client: &mut Client, random: &mut Random, value_bytes: u64, sh
             history.reached.note("texts: refused");
             history.refuse(id);
         }
+        None if answer.status == 503 && is_certain_refusal(&answer) => history.deny(id),
         None if is_certain_refusal(&answer) => history.refuse(id),
         None => {
             history.reached.note("loads: unknown");

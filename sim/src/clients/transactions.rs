@@ -179,7 +179,12 @@ impl Caller<'_> {
                 Some(Err(failed)) if !failed.is_unknown() => {
                     let mut history = self.shared.history();
                     history.reached.note("transactions: commit refused");
-                    history.refuse(op);
+                    let is_unproposed = earlier == 0 && failed.message.contains("there was an election");
+                    if is_unproposed {
+                        history.deny(op)
+                    } else {
+                        history.refuse(op)
+                    }
                     return true;
                 }
                 _ => self.before_another_try().await,

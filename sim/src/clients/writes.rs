@@ -97,7 +97,7 @@ async fn send_truncated(
     let sent = random.below(body.len() as u64) as usize;
     let path = if random.chance(1, 3) { "/db/execute?queue&wait".into() } else { path("/db/execute", transaction) };
     let id = shared.history().call(Work::Execute { statements, transaction });
-    shared.history().refuse(id);
+    shared.history().deny(id);
     let body_delay = Duration::from_millis(random.below(300));
     let call_options =
         CallOptions::new(CALL_TIMEOUT).delaying_body(body_delay).disconnecting(Disconnect::Sending(sent));
@@ -143,7 +143,7 @@ pub async fn push(
             Some(id)
         }
         Ok(answer) if is_refusal(&answer) => {
-            history.refuse(id);
+            history.deny(id);
             None
         }
         _ => {
@@ -315,7 +315,7 @@ fn record_reply(id: OpId, transaction: bool, result: Reply, timeout: Duration, s
             507 => history.reached.note("writes: refused for lack of space"),
             _ => {}
         }
-        history.refuse(id);
+        history.deny(id);
         return None;
     }
     let parsed = result.ok().filter(|answer| answer.status == 200).and_then(|answer| answer.json());

@@ -7,6 +7,7 @@
 //! | [`once`] | every operation is applied once, in the order of the log | at each applied entry |
 //! | [`queued`] | a graceful shutdown flushes queued writes | at a stop after all other faults |
 //! | [`refused`] | what was refused, or never asked for, doesn't happen | at each refusal and applied entry |
+//! | [`proposals`] | no request is in two entries, and one that was turned away is in none | at each refusal and appended entry |
 //! | [`replay`] | an index gives the same state whenever it is applied | at each applied entry |
 //! | [`reads`] | a read shows a state that existed, and none older than what was seen before | at each read |
 //! | [`isolation`] | a backup is the state at its index, and holds all that was acknowledged before | at each backup |
@@ -63,6 +64,7 @@ pub mod metadata;
 pub mod model;
 pub mod once;
 pub mod overwrite;
+pub mod proposals;
 pub mod queued;
 pub mod readiness;
 pub mod reads;

@@ -146,10 +146,10 @@ impl Observer for Machine {
         }
     }
 
-    fn appended(&self, index: u64, term: u64, previous_term: Option<u64>, payload: &[u8]) {
-        let payload = fold(HASH_START, payload);
+    fn appended(&self, index: u64, term: u64, previous_term: Option<u64>, command: &[u8]) {
+        let payload = fold(HASH_START, command);
         self.state().last_appended = index;
-        self.shared.history().append(&self.name, Appended { index, term, previous_term, payload });
+        self.shared.history().append(&self.name, Appended { index, term, previous_term, payload }, command);
     }
 
     fn logged(&self, next: RangeInclusive<u64>) {
