@@ -183,8 +183,10 @@ impl Machine {
         self.disk.cut();
         if result.is_ok() && self.name.starts_with('r') && self.options.has_flag("-raft-cluster-remove-shutdown") {
             let mut history = self.shared.history();
+            // A leader that passes over entries doesn't show what it commits.
+            let is_visible = history.reached.count("engines: entries passed over") == 0;
             let left = history.members.check_left(&self.name);
-            history.record_check(left);
+            history.record_check(if is_visible { left } else { Ok(()) });
         }
         self.end(match result {
             Err(rqlite::node::Error::Canceled(_)) => Ok(()),

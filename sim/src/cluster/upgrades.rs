@@ -12,7 +12,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Upgrades `machines`, and waits until all of them run the new version. Counts as one of the clients.
 pub async fn work(mut random: Random, machines: Vec<Machine>, shared: Shared) {
     shared.wait_for(Phase::Chaos).await;
-    let mut waiting = machines.clone();
+    let (mut waiting, mut last): (_, Vec<Machine>) = (machines.clone(), Vec::new());
+    // Operators often begin with the voters.
+    if random.fork("replicas").chance(1, 2) {
+        last.extend(waiting.extract_if(.., |machine| machine.name().starts_with('r')));
+    }
     while !waiting.is_empty() {
         tokio::time::sleep(Duration::from_millis(random.between(500, 8_000))).await;
         let machine = waiting.swap_remove(random.below(waiting.len() as u64) as usize);
@@ -22,6 +26,14 @@ pub async fn work(mut random: Random, machines: Vec<Machine>, shared: Shared) {
         if random.chance(2, 3) {
             machine.ask_to_stop();
         }
+    }
+    if !last.is_empty() {
+        machines
+            .iter()
+            .filter(|machine| machine.name().starts_with('n') && !machine.is_upgraded())
+            .for_each(Machine::ask_to_stop);
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        last.iter().for_each(Machine::install);
     }
     // A node that joins late may only begin now, still with the old version, so each is asked until it has the new one.
     while let Some(machine) = machines.iter().find(|machine| !machine.is_upgraded() && !shared.is_lost()) {

@@ -133,6 +133,15 @@ impl MachineNemesis {
         self.heal();
     }
 
+    /// Half of the time, keeps a machine that is down so for some seconds more.
+    pub fn delay_start(&mut self) {
+        if let FaultState::Down(until) = &mut self.state
+            && self.random.fork("late").chance(1, 2)
+        {
+            *until += Duration::from_secs(4);
+        }
+    }
+
     /// Names of all faults that were injected, by which a run can leave them out.
     pub fn names(&self) -> &[String] {
         &self.numbered.names

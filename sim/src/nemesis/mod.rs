@@ -143,6 +143,8 @@ impl Nemesis {
         self.recovery = None;
         self.shared.trace.line(format_args!("fault peers.json for all"));
         self.machines.iter_mut().for_each(|nemesis| nemesis.interrupt(sim, now));
+        // The operator gets to the last machine later.
+        self.machines.iter_mut().skip(2).last().into_iter().for_each(MachineNemesis::delay_start);
         give_peers(self.machines.iter().map(|nemesis| &nemesis.machine), &self.shared);
     }
 
