@@ -121,6 +121,7 @@ pub const ALL: &[&str] = &[
     "history: end of the timeline found",
     "history: given up on a full disk",
     "log purged past the archive",
+    "leases: given up",
     "members: taken for dead",
     "power failures: foreseen",
     "history: lines",

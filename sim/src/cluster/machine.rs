@@ -90,8 +90,10 @@ struct ProcessState {
     inherited: Files,
     /// The read lease of the process, with the runtime whose clock it follows.
     lease: Option<(LeaseTerm, Handle)>,
-    /// When the node last began to lead.
-    elected: Duration,
+    /// When the node last began to lead, and in which term.
+    elected: (Duration, u64),
+    /// The last term in which the process has begun a transfer of leadership.
+    given_up: u64,
     log: power::LogProgress,
 }
 
@@ -389,7 +391,7 @@ impl Machine {
             self.disk.undisturbed(|| self.prepare_disk());
             state.inherited.clear();
         }
-        (state.has_ended, state.lease, state.log) = (false, None, Default::default());
+        (state.has_ended, state.lease, state.given_up, state.log) = (false, None, 0, Default::default());
         state.is_disturbed = self.disk.is_armed() || self.disk.is_limited();
         if self.disk.is_limited() {
             self.shared.history().reached.note("restarts: on a full disk");

@@ -40,6 +40,7 @@ impl Members {
         let deadline = Instant::now() + timeout;
         let _suspended = self.leadership.lease.suspend();
         self.leadership.lease.end(self.raft.transfer_leadership(to).await?);
+        self.world.chaos.reached("leases: given up");
         // If nobody has taken over within these two timeouts, nobody will.
         let timing = &self.options.timing;
         let give_up_at = Instant::now() + timing.heartbeat_timeout + timing.election_timeout;

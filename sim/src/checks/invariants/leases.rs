@@ -14,6 +14,13 @@ pub fn check(node: &str, term: u64, (applied, seen): (Index, Index), leaders: &L
     Ok(())
 }
 
+/// Checks a lease in `term` of a node that has last begun a transfer of leadership in the term `given_up`. Even if nobody takes over, the
+/// others no longer wait for that lease.
+pub fn check_kept(node: &str, term: u64, given_up: u64) -> Result<(), String> {
+    ensure!(term > given_up, "leases: {node} has one in term {term}, in which it has begun to hand over");
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -23,5 +30,6 @@ mod tests {
         let leaders = Leaders::from([(1, "a".into()), (3, "b".into())]);
         assert!(check("b", 3, (7, 7), &leaders).is_ok());
         assert!(check("b", 3, (6, 7), &leaders).is_err() && check("a", 1, (7, 7), &leaders).is_err());
+        assert!(check_kept("b", 3, 1).is_ok() && check_kept("b", 3, 3).is_err());
     }
 }

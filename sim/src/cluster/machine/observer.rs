@@ -9,7 +9,7 @@ use tokio::runtime::Handle;
 use super::{Machine, ProcessState};
 use crate::checks::invariants::logs::Appended;
 use crate::checks::invariants::metadata::Metadata;
-use crate::checks::invariants::{fingerprints, format_versions, members};
+use crate::checks::invariants::{fingerprints, format_versions, leases, members};
 use crate::checks::operations::DatabaseState;
 use crate::database::{images, incremental, ops};
 use crate::random::Random;
@@ -41,7 +41,10 @@ impl Machine {
             let _clock = runtime.enter();
             term()
         });
-        term.into_iter().for_each(|term| self.shared.history().lease(&self.name, term));
+        let Some(term) = term else { return };
+        let mut history = self.shared.history();
+        history.lease(&self.name, term);
+        history.record_check(leases::check_kept(&self.name, term, self.state().given_up));
     }
 
     /// Records which format versions the new process knows.
@@ -138,8 +141,10 @@ impl Observer for Machine {
             history.archive_found = clock::elapsed();
         } else if what == "log purged past the archive" && self.disk.is_limited() {
             history.reached.note("history: given up on a full disk");
+        } else if what == "leases: given up" {
+            state.given_up = state.elected.1;
         } else if what == "members: taken for dead" {
-            let (reap, led) = (self.options.reap_timeout(), clock::elapsed() - state.elected);
+            let (reap, led) = (self.options.reap_timeout(), clock::elapsed() - state.elected.0);
             history.record_check(members::check_reaping(&self.name, led, reap));
         } else if what == "attestation: wrong data found" && !state.is_corrupted {
             history.record_violation(format!("attestation: {} gives up data that is right", self.name));
@@ -173,7 +178,7 @@ impl Observer for Machine {
 
     fn leads(&self, term: u64) {
         self.shared.trace.line(format_args!("{} leads in term {term}", self.name));
-        self.state().elected = clock::elapsed();
+        self.state().elected = (clock::elapsed(), term);
         self.shared.history().lead(term, &self.name);
     }
 }
