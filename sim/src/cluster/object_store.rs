@@ -157,7 +157,8 @@ impl Faults for StoreFaults {
             Outcome::Stale => "uploads: old answer",
             Outcome::Never => {
                 // After the first base backup has failed, the leader pauses for as long as that took (`FIRST_BACKOFF_FACTOR`).
-                let pauses = if key.contains("/base/") || key.contains("/pages/") { FIRST_BACKOFF_FACTOR } else { 0 };
+                let is_for_base = key.contains("/base/") || key.contains("/pages/") || what == "ListMultipartUploads";
+                let pauses = if is_for_base { FIRST_BACKOFF_FACTOR } else { 0 };
                 let mut until = self.waiting_until.lock();
                 *until = (clock::elapsed() + REQUEST_TIMEOUT * (1 + pauses)).max(*until);
                 "uploads: no answer"
@@ -296,4 +297,35 @@ impl Store {
 /// Whether a text, such as the name of an object in the log archive, has the id of the cluster with this history.
 pub fn is_own(text: &str, shared: &Shared) -> bool {
     shared.history().cluster_ids.iter().any(|id| !id.is_empty() && text.contains(id))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::world::trace::Trace;
+
+    #[test]
+    fn a_base_backup_without_an_answer_blocks_a_node_for_the_pause_too() {
+        let drawn = (0..).find_map(|seed| Storage::draw(Random::new(seed))).unwrap();
+        let storage = Storage { unanswered: 1_000, has_outages: false, ..drawn };
+        for (what, key, timeouts) in
+            [("PutObject", "t/log/1", 1), ("PutObject", "t/base/1", 2), ("ListMultipartUploads", "", 2)]
+        {
+            let store = Store::new(storage, Random::new(1), &Shared::new(Trace::silent(), 0));
+            store.faults.fate(what, key);
+            assert_eq!(*store.faults.waiting_until.lock(), REQUEST_TIMEOUT * timeouts, "{what} {key}");
+        }
+    }
+
+    #[test]
+    fn faults_pause_for_a_restore_that_takes_long() {
+        let drawn = (0..).find_map(|seed| Storage::draw(Random::new(seed))).unwrap();
+        let shared = Shared::new(Trace::silent(), 0);
+        let store = Store::new(Storage { unanswered: 1_000, has_outages: false, ..drawn }, Random::new(1), &shared);
+        for (awaits_data, is_late) in [(false, true), (true, false), (true, true)] {
+            shared.history().prepare(0, awaits_data, false);
+            shared.set_lacks_writes(is_late);
+            assert_eq!(store.faults.fate("GetObject", NAME) == Outcome::Done, awaits_data && is_late);
+        }
+    }
 }
