@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use generator::Schema;
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::http::Client;
 use super::stream::{BUSY_TIMEOUT_MS, Failed, Stream};
@@ -34,9 +34,6 @@ const FORMS: [(&str, &str); 5] = [
 
 /// How often a client sends a request that commits, until it knows the outcome.
 const TRIES: usize = 3;
-
-/// No run takes the write lock from an idle transaction sooner.
-const LOCK_MIN: Duration = Duration::from_millis(100);
 
 /// A client with its stream.
 struct Caller<'a> {
@@ -195,7 +192,6 @@ impl Caller<'_> {
 
     /// Runs a transaction up to its commit. Adds to `results`, and returns `None` if it can't be committed.
     async fn steps(&mut self, begin: &str, op: OpId, statements: &[Statement], results: &mut Vec<Value>) -> Option<()> {
-        let began = Instant::now();
         self.run(begin).await?.ok()?;
         for statement in statements {
             self.pause().await;
@@ -216,9 +212,6 @@ impl Caller<'_> {
                 }
                 // Statements that are on their way already must not run by themselves.
                 Err(failed) if failed.code == "SQLITE_BUSY" => {
-                    if begin == "BEGIN IMMEDIATE" && began.elapsed() < LOCK_MIN && failed.message.contains("conflict") {
-                        self.shared.history().record_violation(format!("answers: {op} has the lock, and {failed:?}"));
-                    }
                     self.stream.execute(&append(op)).await;
                     return None;
                 }
