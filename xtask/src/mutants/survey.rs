@@ -14,7 +14,7 @@ use anyhow::ensure;
 use super::mutant::{self, Mutant, Suite};
 use super::programs::Programs;
 
-/// About as many seeds as two cores run in five minutes.
+/// Two cores run so many seeds in five to eight minutes.
 const SEEDS: u64 = 80;
 
 pub fn run(root: &Path, words: &[String]) -> anyhow::Result<()> {
