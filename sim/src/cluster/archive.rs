@@ -67,9 +67,10 @@ impl Observer for RestoreObserver {
     }
 }
 
-/// Waits until the last change, `changed`, is archived, and checks that this took no longer than `delay_max` after the
-/// nodes were `ready` and their leader had found the end of the timeline. Then restores
-/// recovery points of the timelines, each with the SQLite that it needs: `worlds` has the old one and the new one. If
+/// Waits until the last change, `changed`, is archived. That may take `delay_max`, counted from when the nodes were `ready` and their
+/// leader had found the end of the timeline.
+///
+/// Then restores recovery points of the timelines, each with the SQLite that it needs: `worlds` has the old one and the new one. If
 /// the nodes' clocks agree, a restore by time must have everything that was applied before that time, and nothing from
 /// long after it. `is_alone`: no other cluster uses the store. `is_unbroken`: nothing has happened that ends a timeline.
 /// Recovery points that need one of the `lost` objects may be gone, but the leader has to heal the newest one.

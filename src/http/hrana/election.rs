@@ -15,7 +15,7 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A request that has not reached a leader.
+/// A request that has not reached a leader, or whose node has stopped leading before the first statement.
 pub(super) struct Undelivered {
     pub failure: Failure,
     /// When the request arrived.

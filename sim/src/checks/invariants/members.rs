@@ -1,6 +1,9 @@
-//! The cluster doesn't get ahead of its members: one gets its vote only when it has a part of the log, and the format version rises only when
-//! all of them know it. A member is reaped only after the whole timeout, and one that says that it has left is gone. The first
-//! election after a recovery waits for all nodes.
+//! The cluster doesn't get ahead of its members:
+//!
+//! - a member gets its vote only when it has a part of the log;
+//! - the format version rises only when all members know it;
+//! - the first election after a recovery waits for all nodes;
+//! - a member is reaped only after the whole timeout, and one that says that it has left is gone.
 //!
 //! Source: `docs/guide/clusters.md`, `docs/design/format-versions.md`.
 
