@@ -23,6 +23,9 @@ use rqlite_store::{self as store, Store};
 /// How often a leader checks whether it may load the backup.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// Longest pause before a leader that hasn't handed over is asked again.
+const ASK_INTERVAL_MAX: Duration = Duration::from_secs(60);
+
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Pause before a failed download is tried again. It doubles after each failure.
@@ -42,6 +45,15 @@ pub enum Error {
     Load { from: String, source: store::Error },
 }
 
+/// What a leader does when a node with a backup asks to lead.
+enum Asked {
+    /// It restores the backup itself, or has data.
+    Restores,
+    /// Its followers know it, but it doesn't act as a leader until a quorum has answered.
+    HasNoQuorum,
+    SteppedDown,
+}
+
 pub struct Restore {
     pub world: World,
     pub store: Store,
@@ -59,13 +71,13 @@ impl Restore {
     pub fn run(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             let location = &self.settings.location;
-            let mut asked = None;
+            let mut restorer = None;
             loop {
                 if self.store.consistency().was_written() {
                     return Ok(());
                 }
                 if !self.store.is_leader() {
-                    self.follow(&mut asked).await;
+                    self.follow(&mut restorer).await;
                     continue;
                 }
                 if !self.store.leadership().has_read_lease() {
@@ -108,14 +120,14 @@ impl Restore {
         })
     }
 
-    /// Waits until this node leads, or its leader changes. `asked` is the id of the last leader that was asked to hand over.
-    async fn follow(&self, asked: &mut Option<String>) {
+    /// Waits until this node leads, or its leader changes. `restorer` is the id of the last leader that restores the backup itself.
+    async fn follow(&self, restorer: &mut Option<String>) {
         let asking = async {
-            if let Some(leader) =
-                self.store.leader().filter(|leader| leader.id != self.node_id && asked.as_ref() != Some(&leader.id))
+            let is_to_ask = |leader: &Member| leader.id != self.node_id && restorer.as_ref() != Some(&leader.id);
+            if let Some(leader) = self.store.leader().filter(is_to_ask)
+                && self.keep_asking(&leader).await
             {
-                *asked = Some(leader.id.clone());
-                self.ask_to_lead(&leader).await;
+                *restorer = Some(leader.id);
             }
         };
         tokio::select! {
@@ -126,19 +138,43 @@ impl Restore {
         }
     }
 
-    /// Asks the leader to transfer leadership to this node, unless the leader restores the backup itself.
-    async fn ask_to_lead(&self, leader: &Member) {
-        let (address, id) = (&leader.node.raft_addr, &leader.id);
-        let asking = async {
-            if !self.client.describe(address, LEADER_TIMEOUT).await?.is_empty {
-                tracing::info!("node {id} leads, and restores the backup");
-                return Ok(());
+    /// Asks `leader` for as long as it leads an empty database. Returns whether it restores the backup itself.
+    async fn keep_asking(&self, leader: &Member) -> bool {
+        let id = &leader.id;
+        let mut pause = POLL_INTERVAL;
+        while self.store.leader().is_some_and(|now| now.id == *id) && !self.store.consistency().was_written() {
+            match self.ask_to_lead(leader).await {
+                Ok(Asked::Restores) => return true,
+                // A leader that has stepped down may be elected again.
+                Ok(Asked::HasNoQuorum | Asked::SteppedDown) => {}
+                Err(error) => {
+                    tracing::warn!(
+                        "node {id} may begin without the backup ({error}): start all nodes with -auto-restore"
+                    );
+                }
             }
+            tokio::select! {
+                biased;
+                () = self.store.wait_for_role_change() => {}
+                () = sleep(pause) => pause = ASK_INTERVAL_MAX.min(pause * 2),
+            }
+        }
+        false
+    }
+
+    /// Asks the leader to transfer leadership to this node, unless the leader restores the backup itself.
+    async fn ask_to_lead(&self, leader: &Member) -> Result<Asked, cluster::client::Error> {
+        let (address, id) = (&leader.node.raft_addr, &leader.id);
+        let description = self.client.describe(address, LEADER_TIMEOUT).await?;
+        if description.is_empty {
             tracing::info!("node {id} leads without -auto-restore; asking it to let this node lead");
-            self.client.step_down(address, Some(&self.node_id), LEADER_TIMEOUT).await
-        };
-        if let Err(error) = asking.await {
-            tracing::warn!("node {id} may begin without the backup ({error}): start all nodes with -auto-restore");
+            self.client.step_down(address, Some(&self.node_id), LEADER_TIMEOUT).await?;
+            Ok(Asked::SteppedDown)
+        } else if description.members.is_empty() {
+            Ok(Asked::HasNoQuorum)
+        } else {
+            tracing::info!("node {id} leads, and restores the backup");
+            Ok(Asked::Restores)
         }
     }
 

@@ -95,14 +95,14 @@ impl ClusterService {
             },
             Kind::Describe(_) => {
                 self.metrics.cluster.num_get_node_api_resp.increment();
-                let members = self.store.members().list();
+                let (members, is_leader) = (self.store.members().list(), self.store.is_leader());
                 Answer::Description(Description {
                     commit_index: self.store.consistency().acknowledged_index(),
                     leader_raft_addr: self.leader_address(),
                     is_member: !members.is_empty(),
-                    members: members.into_iter().filter(|_| self.store.is_leader()).map(|member| member.id).collect(),
+                    members: members.into_iter().filter(|_| is_leader).map(|member| member.id).collect(),
                     is_outvoted: self.store.sqlite_upgrade().is_outvoted(),
-                    is_empty: self.store.is_leader()
+                    is_empty: is_leader
                         && !self.store.consistency().was_written()
                         && !self.store.consistency().awaits_backup(),
                 })

@@ -2,7 +2,8 @@
 //!
 //! - it uploads a base backup. Its upload is completed all the same, and the next leader goes on with it;
 //! - it watches the newest backup, and does so again when it leads for the second time;
-//! - it downloads the backup that the cluster starts from. The next leader is faster, and what it has acknowledged stays.
+//! - it downloads the backup that the cluster starts from. The next leader is faster, and what it has acknowledged stays;
+//! - it has no backup to start from, and another node has one.
 
 use std::time::Duration;
 
@@ -121,15 +122,22 @@ fn a_node_that_leads_again_replaces_a_removed_backup() {
 /// A download has several steps, and each takes this long.
 const STEP: Duration = Duration::from_secs(10);
 
-/// Starts a cluster that restores a backup slowly. Returns the rows in the backup, and the nodes with the leader first.
-async fn start_downloads(scene: &Scene) -> (Vec<String>, [Node; 3]) {
+const RESTORE: &[&str] = &["-auto-restore=/backup.json"];
+
+/// Loses a cluster that has made a backup. Returns the settings of the backup, and its rows.
+async fn leave_a_backup(scene: &Scene) -> (Value, Vec<String>) {
     let settings = scene.settings(true, NAME, &json!({}));
     let mut lost = scene.start("lost", settings.clone(), BACKUP, 0).await;
     lost.write().await;
     lost.wait_for_backup().await;
     lost.lose().await;
+    (settings, lost.rows)
+}
 
-    let mut nodes = scene.start_three(&settings, &["-auto-restore=/backup.json"]).await;
+/// Starts a cluster that restores a backup slowly. Returns the rows in the backup, and the nodes with the leader first.
+async fn start_downloads(scene: &Scene) -> (Vec<String>, [Node; 3]) {
+    let (settings, rows) = leave_a_backup(scene).await;
+    let mut nodes = scene.start_three(&settings, RESTORE).await;
     for node in &nodes {
         node.slow_down("fetch", STEP);
     }
@@ -137,7 +145,7 @@ async fn start_downloads(scene: &Scene) -> (Vec<String>, [Node; 3]) {
     sleep(Duration::from_secs(2)).await;
     let first = nodes.iter().position(Node::leads).expect("there is a leader");
     nodes.rotate_left(first);
-    (lost.rows, nodes)
+    (rows, nodes)
 }
 
 async fn download_slowly(scene: Scene) {
@@ -180,5 +188,18 @@ fn a_leader_without_a_quorum_takes_no_write_before_the_backup() {
         second.start().await;
         [&slow, &second].into_iter().for_each(|node| node.speed_up());
         replica.wait_for_rows(rows).await;
+    });
+}
+
+/// With slow logs, a follower knows its leader before the leader has heard from a quorum.
+#[test]
+fn a_leader_hands_over_for_the_backup_once_it_has_a_quorum() {
+    script::with_store("0..2", async |scene| {
+        let (settings, rows) = leave_a_backup(&scene).await;
+        let mut nodes = scene.start_each(&settings, [&[], RESTORE, &[]]).await;
+        nodes.iter().for_each(|node| node.slow_down("raft-log", Duration::from_millis(200)));
+        nodes[0].wait_for_leader(0).await;
+        assert!(!nodes[1].leads(), "nobody has to hand over");
+        nodes[0].wait_for_rows(&rows).await;
     });
 }

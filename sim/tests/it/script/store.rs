@@ -144,8 +144,13 @@ impl Scene {
 
     /// Starts a new cluster of three nodes.
     pub async fn start_three(&self, settings: &Value, flags: &'static [&'static str]) -> [Node; 3] {
+        self.start_each(settings, [flags; 3]).await
+    }
+
+    /// Does the same, with other flags for each node.
+    pub async fn start_each(&self, settings: &Value, flags: [&'static [&'static str]; 3]) -> [Node; 3] {
         let shared = self.stage.history();
-        let nodes = NODES.map(|name| self.node(name, flags, 0, 3, &shared));
+        let nodes = [0, 1, 2].map(|number| self.node(NODES[number], flags[number], 0, 3, &shared));
         for node in &nodes {
             launch(node, settings).await;
         }
