@@ -108,8 +108,8 @@ impl Options {
     /// The shortest time after which a silent member is removed.
     pub fn reap_timeout(&self) -> Duration {
         let values = self.node.flags.iter().filter_map(|flag| flag.strip_prefix("-raft-reap-")?.split_once('='));
-        let seconds = values.map(|(_, time)| time.trim_end_matches('s').parse().expect("it is in whole seconds"));
-        seconds.min().map_or(Duration::MAX, Duration::from_secs)
+        let times = values.map(|(_, time)| rqlite::go::Duration::parse(time).expect("it is a duration").to_std());
+        times.min().unwrap_or(Duration::MAX)
     }
 
     /// Whether read replicas can drop out of the cluster without an operator.

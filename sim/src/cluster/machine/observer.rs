@@ -128,26 +128,28 @@ impl Observer for Machine {
         let mut history = self.shared.history();
         history.reached.note(what);
         let mut state = self.state();
-        if what == "engines: entries recomputed" {
-            state.recomputes_until = state.last_appended;
-        } else if what == "snapshots: begun" {
-            state.snapshots_begun += 1;
-        } else if what == "snapshots: installed" {
-            state.is_corrupted = false;
-            if std::mem::take(&mut state.snapshots_begun) > 1 {
-                history.reached.note("snapshots: installed after an attempt that was interrupted");
+        match what {
+            "engines: entries recomputed" => state.recomputes_until = state.last_appended,
+            "snapshots: begun" => state.snapshots_begun += 1,
+            "snapshots: installed" => {
+                state.is_corrupted = false;
+                if std::mem::take(&mut state.snapshots_begun) > 1 {
+                    history.reached.note("snapshots: installed after an attempt that was interrupted");
+                }
             }
-        } else if what == "history: end of the timeline found" {
-            history.archive_found = clock::elapsed();
-        } else if what == "log purged past the archive" && self.disk.is_limited() {
-            history.reached.note("history: given up on a full disk");
-        } else if what == "leases: given up" {
-            state.given_up = state.elected.1;
-        } else if what == "members: taken for dead" {
-            let (reap, led) = (self.options.reap_timeout(), clock::elapsed() - state.elected.0);
-            history.record_check(members::check_reaping(&self.name, led, reap));
-        } else if what == "attestation: wrong data found" && !state.is_corrupted {
-            history.record_violation(format!("attestation: {} gives up data that is right", self.name));
+            "history: end of the timeline found" => history.archive_found = clock::elapsed(),
+            "log purged past the archive" if self.disk.is_limited() => {
+                history.reached.note("history: given up on a full disk");
+            }
+            "leases: given up" => state.given_up = state.elected.1,
+            "members: taken for dead" => {
+                let (reap, led) = (self.options.reap_timeout(), clock::elapsed() - state.elected.0);
+                history.record_check(members::check_reaping(&self.name, led, reap));
+            }
+            "attestation: wrong data found" if !state.is_corrupted => {
+                history.record_violation(format!("attestation: {} gives up data that is right", self.name));
+            }
+            _ => {}
         }
     }
 
