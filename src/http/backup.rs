@@ -77,7 +77,14 @@ pub(crate) async fn present(call: Call, Params(wanted): Params<Wanted>) -> Resul
     }
     let transfer = call.transfer_permit()?;
     let options = Options { format, compress, noleader, timeout: forwarding.timeout.or_default() };
-    let backup = call.store()?.backups().backup(options).await?;
+    let backup = match call.store()?.backups().backup(options).await {
+        Err(rqlite_store::Error::LeadershipLost) => {
+            drop(transfer);
+            let response = proxy::forward(&call, forwarding, Bytes::new()).await?;
+            return relay(&call, response.ok_or(Failure::LeaderNotFound)?).await;
+        }
+        backup => backup?,
+    };
     let index = HeaderValue::from(backup.index);
     let mut response = send(&call, wanted.fmt, backup, transfer).await?;
     *call.api.last_backup.lock() = Some(call.api.world.clock.unix_now());

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use self::gzip::Gzip;
 use super::checkpoint::{BlockingReaders, Checkpointer};
-use super::consistency::Consistency;
+use super::consistency::{Consistency, is_too_new};
 use super::damage::{Damage, Sign, Weight};
 use super::fatal::Fatal;
 use super::free_space::FreeSpace;
@@ -128,7 +128,7 @@ impl Backups {
     /// client asks for this node's own state.
     ///
     /// Errors: [`Error::LeaderNotFound`]; [`Error::NotReady`]; after the timeout [`Error::LoadInProgress`] or
-    ///         [`Error::TooBusy`].
+    ///         [`Error::TooBusy`]; [`Error::LeadershipLost`] if another leader has written before the backup could begin.
     pub async fn backup(&self, options: Options) -> Result<Backup, Error> {
         Ok(self.backup_with_state(options).await?.0)
     }
@@ -146,6 +146,9 @@ impl Backups {
             Some(self.leadership.term())
         };
         let (Pinned { pin, index }, applied, running) = self.pin_main_file(deadline).await?;
+        if term.is_some_and(|term| is_too_new(applied.last_change, term)) {
+            return Err(Error::LeadershipLost);
+        }
         let producer = self.producer(&self.world, pin, options.format).await?;
         let backup = Backup::new(self, &self.world, producer, options.compress, running);
         Ok((Backup { index: index.unwrap_or(0), term, ..backup }, applied))

@@ -45,10 +45,10 @@ pub enum ReadBasis {
     Own,
     /// The node leads in this term, and its read lease was valid when the read began.
     Lease(u64),
-    /// A quorum has confirmed that the node leads.
-    Quorum,
-    /// A strong read first writes an empty entry to the log. The node has applied it, at this index.
-    Entry(u64),
+    /// A quorum has confirmed that the node leads in this term.
+    Quorum(u64),
+    /// A strong read first writes an empty entry to the log. The node has applied it.
+    Entry { index: u64, term: u64 },
 }
 
 /// Why leadership could not be confirmed.
@@ -195,6 +195,7 @@ impl Consistency {
                 return Err(Error::NotReady);
             }
         }
+        let term = self.leadership.term();
         match level {
             ConsistencyLevel::None => Ok(ReadBasis::Own),
             // Raft has stopped, so it can confirm nothing. A valid lease then means that this node is the only voter.
@@ -206,13 +207,13 @@ impl Consistency {
                 Some(term) => Ok(ReadBasis::Lease(term)),
                 // A leader that was just elected, or that is handing over leadership, has no valid read lease. It asks
                 // the others.
-                None => self.read_index(timeout).await.map(|()| ReadBasis::Quorum),
+                None => self.read_index(timeout).await.map(|()| ReadBasis::Quorum(term)),
             },
-            ConsistencyLevel::Linearizable => self.read_index(timeout).await.map(|()| ReadBasis::Quorum),
+            ConsistencyLevel::Linearizable => self.read_index(timeout).await.map(|()| ReadBasis::Quorum(term)),
             ConsistencyLevel::Strong => {
                 let index = self.barrier().await?;
                 self.strong_read_term.store(self.raft.state().term(), Ordering::Relaxed);
-                Ok(ReadBasis::Entry(index))
+                Ok(ReadBasis::Entry { index, term })
             }
         }
     }
@@ -221,6 +222,11 @@ impl Consistency {
     /// reading. If the lease has run out meanwhile, a quorum has to confirm that this node still leads in the same
     /// term.
     pub(crate) async fn confirm_lease(&self, basis: ReadBasis) -> Result<(), Error> {
+        if let ReadBasis::Quorum(term) | ReadBasis::Entry { term, .. } = basis
+            && is_too_new(self.observed.lock().last_change, term)
+        {
+            return Err(Error::LeaderNotFound);
+        }
         let ReadBasis::Lease(term) = basis else { return Ok(()) };
         if self.leadership.read_lease_term() == Some(term) {
             return Ok(());
@@ -250,6 +256,12 @@ impl Consistency {
     pub fn commit_index(&self) -> u64 {
         self.raft.state().local_committed().map_or(0, |id| id.index)
     }
+}
+
+/// Whether a state with this `last_change` is too new for a node that has led in `term`. As a follower it may have applied a write before
+/// its successor, whose reads would then show less.
+pub(crate) fn is_too_new(last_change: Option<LogId>, term: u64) -> bool {
+    last_change.is_some_and(|id| id.leader_id.term > term)
 }
 
 /// Lets a quorum confirm that this node leads.

@@ -34,8 +34,8 @@ impl Reads {
     /// Returns the index of the entry that was written for the read, if there is one.
     pub fn index(&self) -> Option<u64> {
         match self.basis {
-            ReadBasis::Entry(index) => Some(index),
-            ReadBasis::Own | ReadBasis::Lease(_) | ReadBasis::Quorum => None,
+            ReadBasis::Entry { index, .. } => Some(index),
+            ReadBasis::Own | ReadBasis::Lease(_) | ReadBasis::Quorum(_) => None,
         }
     }
 }

@@ -6,7 +6,7 @@ use hyper::Method;
 use tokio::time::sleep;
 
 use crate::script::{
-    self, CALL_TIMEOUT, CREATE, INSERT, NODES, NON_VOTER, Pair, begin_with_table, execute, insert_large_row,
+    self, CALL_TIMEOUT, CREATE, INSERT, NODES, NON_VOTER, Pair, begin_with_table, execute, hand_over, insert_large_row,
     leader_position, retry_get, retry_post, rows_at_once,
 };
 
@@ -83,6 +83,53 @@ fn the_backup_of_a_new_leader_has_all_acknowledged_writes() {
             }
         };
         assert!(String::from_utf8_lossy(&backup).contains("CREATE TABLE last"), "the backup lacks the last write");
+    });
+}
+
+#[test]
+fn a_late_read_shows_nothing_that_the_next_leader_lacks() {
+    overtake("reader", "/db/query?level=linearizable&q=SELECT+name+FROM+sqlite_schema");
+}
+
+#[test]
+fn a_late_strong_read_shows_nothing_that_the_next_leader_lacks() {
+    overtake("reader", "/db/query?level=strong&q=SELECT+name+FROM+sqlite_schema");
+}
+
+#[test]
+fn a_late_backup_shows_nothing_that_the_next_leader_lacks() {
+    overtake("checkpoint", "/db/backup?fmt=sql");
+}
+
+/// A quorum confirms the leader for a request, which then waits for `lane`. Meanwhile the leader becomes a follower, and applies a
+/// write before its successor does. A client that has seen this write must see it again.
+fn overtake(lane: &'static str, path: &'static str) {
+    script::cluster(1, &NODES, &[], async move |mut nodes, mut disks| {
+        let [_, successor, _] = begin_with_table(&mut nodes, &mut disks).await;
+        let [mut old, mut new, mut third] = nodes;
+        // With a long WAL, a backup begins with a checkpoint in the background.
+        insert_large_row(&mut old).await;
+        insert_large_row(&mut old).await;
+        retry_get(&mut new, "/readyz?sync").await;
+        retry_get(&mut third, "/readyz?sync").await;
+
+        disks[0].hold_up(lane, Duration::from_secs(4));
+        let read_twice = async {
+            let first = old.get(path, CALL_TIMEOUT).await.unwrap();
+            let again = third.get("/db/query?level=linearizable&q=SELECT+name+FROM+sqlite_schema", CALL_TIMEOUT);
+            (first, again.await.unwrap())
+        };
+        let write = async {
+            sleep(Duration::from_millis(500)).await;
+            hand_over(&mut new, successor).await;
+            disks[1].hold_up("writer", Duration::from_secs(8));
+            let written = new.post("/db/execute", r#"["CREATE TABLE latest(a)"]"#, CALL_TIMEOUT).await;
+            assert_eq!(written.unwrap().status, 200);
+        };
+        let ((first, again), ()) = tokio::join!(read_twice, write);
+        assert_eq!((first.status, again.status), (200, 200));
+        let [first, again] = [first, again].map(|answer| String::from_utf8_lossy(&answer.body).contains("latest"));
+        assert!(again || !first, "a table has appeared and vanished");
     });
 }
 
