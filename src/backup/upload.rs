@@ -24,6 +24,10 @@ use rqlite_store::backup::{Backup, DatabaseState, Options, SealedBackup};
 /// Label of a copy: the version of the object that was copied.
 const COPY_OF: &str = "rqlite-copy-of";
 
+/// How often the store must forbid a copy before the backup is replaced without one, and the pause in between.
+const COPY_ATTEMPTS: u32 = 4;
+const COPY_PAUSE: Duration = Duration::from_secs(1);
+
 /// A backup that holds the current state, or one that is recent enough.
 pub(crate) struct Current {
     pub name: String,
@@ -206,7 +210,7 @@ impl<'a> Upload<'a> {
         let cluster = || identity::state(&found.labels).map_or("before".into(), |state| state.cluster_id);
         match owner {
             Owner::Ours(_) => Ok(()),
-            Owner::Origin => match self.keep_copy(found, &cluster()).await {
+            Owner::Origin => match self.insist_on_copy(found, &cluster()).await {
                 // The account may only write the backup itself.
                 Err(Failure::Store(Error::Forbidden(why))) => {
                     tracing::warn!(
@@ -233,6 +237,18 @@ impl<'a> Upload<'a> {
                  copied and replaced"
             ))),
         }
+    }
+
+    /// Does the same as [`Self::keep_copy`], but takes no single 403 for a missing permission: it may come from a proxy, or from credentials
+    /// that are being renewed.
+    async fn insist_on_copy(&self, found: &ObjectInfo, owner: &str) -> Result<(), Failure> {
+        for _ in 1..COPY_ATTEMPTS {
+            match self.keep_copy(found, owner).await {
+                Err(Failure::Store(Error::Forbidden(_))) => tokio::time::sleep(COPY_PAUSE).await,
+                copied => return copied,
+            }
+        }
+        self.keep_copy(found, owner).await
     }
 
     /// Copies the old backup to a name of its own before it is replaced. Only the newest copy of each cluster is kept.

@@ -131,7 +131,23 @@ async fn share_a_store(scene: Scene) {
 
 #[test]
 fn the_backup_of_a_lost_cluster_stays_until_it_is_copied() {
-    script::with_store(SEEDS, async |scene| {
+    copy_although(|scene, aside| scene.refuse(None, aside));
+}
+
+/// A proxy may answer 403, and so does S3 while credentials are renewed.
+#[test]
+fn the_backup_of_a_lost_cluster_is_copied_after_a_passing_403() {
+    copy_although(|scene, aside| {
+        let (aside, mut left) = (aside.to_string(), 0..2);
+        scene.decide(move |what, key| {
+            (what == "PutObject" && key == aside && left.next().is_some()).then_some(Outcome::Refused(403))
+        });
+    });
+}
+
+/// A cluster takes over from a lost one. `disturb` gets the name that the lost one's backup is to be copied to.
+fn copy_although(disturb: fn(&Scene, &str)) {
+    script::with_store(SEEDS, async move |scene| {
         let settings = scene.settings(true, NAME, &json!({}));
         let mut first = scene.start("first", settings.clone(), BACKUP, 0).await;
         first.write().await;
@@ -139,7 +155,7 @@ fn the_backup_of_a_lost_cluster_stays_until_it_is_copied() {
         let aside = first.own_prefix().await;
         first.lose().await;
         scene.remove_heartbeat();
-        scene.refuse(None, &aside);
+        disturb(&scene, &aside);
 
         let flags = &["-auto-backup=/backup.json", "-auto-restore=/backup.json"];
         let mut successor = scene.start("successor", settings, flags, 0).await;
