@@ -154,7 +154,8 @@ impl Undo<'_> {
         let Some(now) = &pair.now else { return Ok(None) };
         // The data of a virtual table is only sound as a whole.
         let is_redefined = |owner: &String| self.migration.old.iter().any(|old| old.name == *owner);
-        if pair.way == Way::Rebuild || pair.owner.as_ref().is_some_and(is_redefined) {
+        let is_altered = pair.way == Way::Rebuild || pair.is_renamed() && !now.is_virtual;
+        if is_altered || pair.owner.as_ref().is_some_and(is_redefined) {
             plan.check_table(&now.name)?;
         }
         if pair.way == Way::Rebuild {

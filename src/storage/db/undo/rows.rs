@@ -95,6 +95,12 @@ impl Pair {
         self.before.as_ref().or(self.after.as_ref()).expect("one of the states has it")
     }
 
+    /// Whether the write has renamed the table or its columns.
+    pub(super) fn is_renamed(&self) -> bool {
+        let both = self.before.as_ref().zip(self.after.as_ref());
+        both.is_some_and(|(old, new)| (&old.name, &old.columns) != (&new.name, &new.columns))
+    }
+
     /// Returns the condition for its rows `w` in `change` that go back.
     pub(super) fn going(&self) -> String {
         format!("w.pair={} AND w.fate={}", self.number, Fate::GoesBack)
@@ -249,9 +255,7 @@ impl Undo<'_> {
         let states = self.states;
         for pair in &self.pairs {
             let name = &pair.after.as_ref().unwrap_or(pair.table()).name;
-            let is_renamed = |(old, new): (&Table, &Table)| (&old.name, &old.columns) != (&new.name, &new.columns);
-            let is_replaced =
-                pair.way == Way::Rebuild || pair.before.as_ref().zip(pair.after.as_ref()).is_some_and(is_renamed);
+            let is_replaced = pair.way == Way::Rebuild || pair.is_renamed();
             if is_replaced && pair.after.is_some() && !states.is_unwritten_since(states.after, name)? {
                 return Err(Error::Refused(format!(
                     "the table {} has been written to since",

@@ -476,6 +476,9 @@ fn a_plan_does_nothing_if_what_it_relies_on_has_changed() {
         ("INSERT INTO p VALUES(3, 0)", "INSERT INTO c VALUES(3)", false),
         ("DELETE FROM c", "DELETE FROM p WHERE id = 1", false),
         ("CREATE TABLE new(a)", "INSERT INTO new VALUES(1)", false),
+        ("ALTER TABLE other RENAME TO new", "INSERT INTO c VALUES(2)", true),
+        ("ALTER TABLE other RENAME TO new", "INSERT INTO new VALUES(1)", false),
+        ("ALTER TABLE other RENAME a TO b", "INSERT INTO other VALUES(1)", false),
         ("INSERT INTO f VALUES('one')", "INSERT INTO f VALUES('two')", false),
     ] {
         let mut fixture = Fixture::new(setup, write, Some(""));
