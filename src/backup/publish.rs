@@ -198,14 +198,21 @@ async fn test(bucket: &dyn Bucket, probe: &str) -> Result<Capabilities, Error> {
     Ok(Capabilities { is_conditional, may_read: may_read(bucket, probe).await })
 }
 
-/// Whether the account may read an object that exists. One refusal may have another reason.
+/// Whether the account may read an object that exists.
 pub(crate) async fn may_read(bucket: &dyn Bucket, name: &str) -> bool {
-    for _ in 0..5 {
-        if !matches!(bucket.head(name).await, Err(Error::Forbidden(_))) {
-            return true;
+    let found = insist_on_head(bucket, name).await;
+    !matches!(found, Err(Error::Forbidden(_)))
+}
+
+/// Returns the metadata of an object. One 403 may have another reason than a missing permission, so it takes five in a row to fail.
+pub(crate) async fn insist_on_head(bucket: &dyn Bucket, name: &str) -> Result<Option<ObjectInfo>, Error> {
+    for _ in 1..5 {
+        match bucket.head(name).await {
+            Err(Error::Forbidden(_)) => {}
+            found => return found,
         }
     }
-    false
+    bucket.head(name).await
 }
 
 #[cfg(test)]

@@ -135,6 +135,27 @@ fn a_damaged_backup_is_replaced_although_uploads_fail() {
     });
 }
 
+/// Without the full backup's metadata, the end of the log archive would pass for the newest state.
+#[test]
+fn a_restore_asks_again_for_a_backup_that_was_forbidden() {
+    script::with_store("0..2", async |scene| {
+        let mut cluster = scene.start_first(&json!({"history": {"every": "1s"}})).await;
+        cluster.write().await;
+        cluster.wait_for_archive().await;
+        scene.decide(|_, key| key.contains(".history/").then_some(Outcome::Refused(400)));
+        cluster.write().await;
+        cluster.wait_for_backup().await;
+        cluster.lose().await;
+
+        let mut left = 0..2;
+        scene.decide(move |what, key| {
+            let is_refused = what == "HeadObject" && key == NAME && left.next().is_some();
+            Some(if is_refused { Outcome::Refused(403) } else { Outcome::Done })
+        });
+        assert_eq!(scene.restored(NAME, &json!({})).await, cluster.rows);
+    });
+}
+
 #[test]
 fn a_restore_waits_for_the_newest_segment() {
     script::with_store("0..4", async |scene| {

@@ -4,6 +4,7 @@ use crate::catalogue::Catalogue;
 use crate::config::Restore;
 use crate::error::RestoreError;
 use crate::identity;
+use crate::publish::insist_on_head;
 use rqlite_net::objects::{Bucket, Error, Labels, Location};
 use rqlite_store::backup::DatabaseState;
 
@@ -75,7 +76,7 @@ async fn timed(
 }
 
 async fn head(bucket: &dyn Bucket, name: &str) -> Result<Option<FullBackup>, RestoreError> {
-    match bucket.head(name).await {
+    match insist_on_head(bucket, name).await {
         Ok(found) => Ok(found.map(|found| FullBackup { name: name.into(), labels: Some(found.labels) })),
         Err(Error::Forbidden(_)) => Ok(Some(FullBackup { name: name.into(), labels: None })),
         Err(error) => Err(error.into()),

@@ -69,6 +69,10 @@ impl Newest {
                 return Ok(newest);
             }
         };
+        // An account that may list objects is told if one is missing.
+        if let Some(FullBackup { name, labels: None }) = &newest.backup {
+            newest.warnings.push(format!("the account may not read {name}, which may be newer than the log archive"));
+        }
         let heartbeat = StoredHeartbeat::read(bucket, name).await?;
         if let Some(cluster) = chosen {
             newest.take(bucket, &archives, &cluster, &heartbeat).await?;
