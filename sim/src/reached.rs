@@ -32,6 +32,7 @@ pub const ALL: &[&str] = &[
     "changes: compared",
     "disks: nearly full throughout",
     "disks: full, and reads go on",
+    "disks: power lost midway",
     "disks: too little space for writes",
     "calls",
     "operations: done",

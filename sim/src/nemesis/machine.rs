@@ -102,13 +102,17 @@ impl MachineNemesis {
             }
             return;
         }
+        let is_powered = self.machine.disk.is_powered();
+        if !is_powered {
+            self.count(Fault::PowerLossMidway);
+            self.shared.history().reached.note("disks: power lost midway");
+        }
         if self.machine.has_ended() {
             // The process has ended by itself. The machine may run on, or lose its power.
             let end = if self.random.chance(1, 2) { End::Kill } else { self.power() };
             return self.take_down(sim, now, end);
         }
-        if !self.machine.disk.is_powered() {
-            self.count(Fault::PowerLossMidway);
+        if !is_powered {
             let end = self.power();
             return self.take_down(sim, now, end);
         }

@@ -33,6 +33,7 @@ scenarios! {
     s30_a_node_that_starts_on_a_full_disk
     s30_a_follower_whose_disk_is_full_during_an_installation
     s30_a_follower_whose_disk_fails
+    f81_a_power_failure_that_ends_the_process_is_counted
     f29_a_database_that_differs_is_found
     f29_another_result_is_found
     f29_a_lost_bit_is_found

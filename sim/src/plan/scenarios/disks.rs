@@ -66,6 +66,13 @@ pub const ALL: &[Scenario] = &[
         reaches: &["stops"],
         ..BASE
     },
+    // The power fails during a write, and the process ends before the nemesis has seen that. It still counts as a fault.
+    Scenario {
+        name: "f81_a_power_failure_that_ends_the_process_is_counted",
+        steps: &[Wait(2_000), Arm(Follower, "/db/", Error::PowerCut), Down(Same), Wait(2_000)],
+        reaches: &["disks: power lost midway"],
+        ..BASE
+    },
     // One node is corrupt in a way that no client's statement reveals. Only the comparison of the files can find it.
     Scenario {
         name: "f29_a_database_that_differs_is_found",
