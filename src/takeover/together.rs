@@ -2,6 +2,7 @@
 //! anybody, so no other service runs yet.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
@@ -50,7 +51,7 @@ struct Takeover<'a> {
     world: &'a World,
     options: &'a Options,
     /// Is `None` only after the end.
-    directory: Lane<Option<Directory>>,
+    directory: &'a Lane<Option<Directory>>,
     survey: Survey,
     /// What others are told. It is durable.
     ballot: Mutex<Ballot>,
@@ -67,36 +68,50 @@ pub fn run<'a>(
     options: &'a Options,
 ) -> BoxFuture<'a, Result<(Directory, Outcome), Error>> {
     Box::pin(async move {
-        let (state, source, disk) = (directory.state(), directory.source(), world.disk.clone());
+        let (state, source) = (directory.state(), directory.source());
         let directory = Lane::start(&*world.lanes, "takeover", Some(directory));
-        (options.on_wait)("reading the files of rqlite".into());
-        let survey = directory.call(move |_| Survey::read(&*disk, &source)).await?;
-        let is_voter = survey.member(&options.node_id)?.is_voter;
-        survey.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
-        tracing::info!("taking over the data of rqlite, whose log ends with {} on this node", survey.position);
-        let ballot = Mutex::new(Ballot {
-            position: survey.position,
-            is_voter,
-            foreign_keys: options.foreign_keys,
-            choice: state.choice,
-        });
-        let takeover = Takeover { world, options, directory, survey, ballot, callers: Mutex::default() };
-        let deciding = async {
-            match state.outcome {
-                // The store may not have got the file. Nobody has seen it then, so it doesn't matter if this one differs.
-                Some(outcome) if outcome.has_won => takeover.replay().await.map(|()| outcome),
-                Some(outcome) => Ok(outcome),
-                None => takeover.decide().await,
-            }
-        };
-        let answer = |theirs: &Hello| takeover.answer(theirs);
-        let outcome = tokio::select! {
-            biased;
-            outcome = deciding => outcome?,
-            never = greeting::refuse_all(listener, &answer) => never,
-        };
-        Ok((takeover.directory.call(Option::take).await.expect("it is taken once"), outcome))
+        let outcome = find_outcome(world, &directory, listener, options, state, source).await;
+        // After a failure, the directory removes what was made when it is dropped. On its lane, the process might end before that.
+        let directory = directory.call(Option::take).await.expect("it is taken once");
+        Ok((directory, outcome?))
     })
+}
+
+async fn find_outcome(
+    world: &World,
+    directory: &Lane<Option<Directory>>,
+    listener: &mut dyn Listener,
+    options: &Options,
+    state: State,
+    source: PathBuf,
+) -> Result<Outcome, Error> {
+    let disk = world.disk.clone();
+    (options.on_wait)("reading the files of rqlite".into());
+    let survey = directory.call(move |_| Survey::read(&*disk, &source)).await?;
+    let is_voter = survey.member(&options.node_id)?.is_voter;
+    survey.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+    tracing::info!("taking over the data of rqlite, whose log ends with {} on this node", survey.position);
+    let ballot = Mutex::new(Ballot {
+        position: survey.position,
+        is_voter,
+        foreign_keys: options.foreign_keys,
+        choice: state.choice,
+    });
+    let takeover = Takeover { world, options, directory, survey, ballot, callers: Mutex::default() };
+    let deciding = async {
+        match state.outcome {
+            // The store may not have got the file. Nobody has seen it then, so it doesn't matter if this one differs.
+            Some(outcome) if outcome.has_won => takeover.replay().await.map(|()| outcome),
+            Some(outcome) => Ok(outcome),
+            None => takeover.decide().await,
+        }
+    };
+    let answer = |theirs: &Hello| takeover.answer(theirs);
+    tokio::select! {
+        biased;
+        outcome = deciding => outcome,
+        never = greeting::refuse_all(listener, &answer) => never,
+    }
 }
 
 impl Takeover<'_> {
