@@ -256,6 +256,11 @@ impl Transaction {
         self.hold.iter().for_each(Hold::pause);
     }
 
+    /// Gives up the write lock. The transaction stays open, and is checked at its commit like any that has lost the lock.
+    pub fn release_write_lock(&self) {
+        self.hold.iter().for_each(Hold::release);
+    }
+
     /// Runs a statement. If it needs to write, it fails with `refusal`, or waits for the write lock.
     ///
     /// After the inner error, the statement has done nothing. After the outer one, the transaction is over, and nothing of it has

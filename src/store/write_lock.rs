@@ -161,6 +161,11 @@ impl Hold {
         }
     }
 
+    /// Lets the next write go ahead, as if this holder's time was over.
+    pub(crate) fn release(&self) {
+        self.0.lock().guard = None;
+    }
+
     /// Keeps the lock until the next pause. Returns false if it is lost already.
     pub(crate) fn keep(&self) -> bool {
         let mut holder = self.0.lock();

@@ -1,11 +1,14 @@
-//! Conflicts of transactions that random runs rarely have: there, a transaction whose reads are outdated mostly has such a write too.
+//! Conflicts of transactions, and waits for the write lock, that random runs rarely have.
 
+use std::time::Duration;
+
+use serde_json::json;
 use sim::clients::stream::Stream;
 use sim::database::execute::statement;
 
 use crate::script::{self, CREATE, INSERT, Pair, VOTER, execute, get};
 
-/// The other write doesn't touch what the transaction writes.
+/// The other write doesn't touch what the transaction writes. In a random run, it mostly does.
 #[test]
 fn a_transaction_whose_read_is_outdated_is_not_committed() {
     script::pair(VOTER, async |Pair { mut leader, mut follower, .. }| {
@@ -25,5 +28,42 @@ fn a_transaction_whose_read_is_outdated_is_not_committed() {
         }
         let counted = get(&mut leader, "/db/query?q=SELECT+count(*)+FROM+counted").await;
         assert_eq!(counted["results"][0]["values"][0][0], 1);
+    });
+}
+
+/// If each abandoned request held the lock until its idle timeout, clients that time out would never commit again.
+#[test]
+fn requests_whose_clients_have_hung_up_keep_nobody_waiting() {
+    const FLAGS: &[&str] = &["-write-lock-idle-timeout=1h", "-write-lock-timeout=1h"];
+    const WRITE: &str = "INSERT INTO t VALUES(1)";
+    const PATIENCE: Duration = Duration::from_millis(500);
+    script::cluster(1, &["n1", VOTER], FLAGS, async |[mut leader, mut follower], _| {
+        execute(&mut leader, CREATE).await;
+        let mut holder = Stream::new(&mut leader);
+        holder.sequence("BEGIN IMMEDIATE").await.unwrap().unwrap();
+
+        // The hang-up has to reach the leader through a follower too.
+        let (baton, mut abandoned) = (holder.baton, Vec::new());
+        for client in [&mut leader, &mut follower] {
+            let mut stream = Stream::new(client);
+            stream.sequence("BEGIN").await.unwrap().unwrap();
+            let request = json!({"baton": stream.baton, "requests": [{"type": "sequence", "sql": WRITE}]}).to_string();
+            assert!(client.post("/v3/pipeline", request.clone(), PATIENCE).await.is_err(), "it waits for the lock");
+            abandoned.push(request);
+        }
+        let mut holder = Stream { client: &mut leader, baton };
+        // Meanwhile, the news of the last hang-up reaches the leader.
+        for _ in 0..3 {
+            holder.sequence("SELECT 1").await.unwrap().unwrap();
+        }
+        holder.sequence("COMMIT").await.unwrap().unwrap();
+        let written = leader.post("/db/execute", INSERT, PATIENCE).await;
+        assert!(written.is_ok_and(|answer| answer.status == 200), "an abandoned transaction has the lock");
+
+        // A client that sends its request again gets the answer, and can still commit.
+        let answer = follower.post("/v3/pipeline", abandoned.remove(0), PATIENCE).await.unwrap().json().unwrap();
+        let mut resumed = Stream { client: &mut follower, baton: answer["baton"].clone() };
+        resumed.sequence("COMMIT").await.unwrap().unwrap();
+        assert_eq!(script::rows(&mut leader).await, 2);
     });
 }

@@ -39,7 +39,7 @@ use super::{proxy, receive, response, results};
 use baton::Baton;
 use messages::{Cursor, CursorHead, Error, Execute, Pipeline, PipelineResponse, Request, Single, StreamResult};
 use params::StreamParams;
-use responses::{RESPONSE_BYTES_MAX, RequestKey};
+use responses::{RESPONSE_BYTES_MAX, RequestKey, Waiters};
 use rqlite_base::panics::contain;
 use rqlite_storage::db::ledger::Ledger;
 use runner::{Outcome, Runner};
@@ -138,10 +138,13 @@ async fn answer<T: DeserializeOwned>(
         let work = Work { call: call.clone(), form, baton, requests, mark, body_bytes: bytes.len(), _held: held };
         let ran = match key {
             Some(key) => {
-                streams.run_once(key, user, async |kept| Ok(work.run(kept).await?.0)).await.map(|body| (body, false))
+                let run = async |kept, waiters| Ok(work.run(kept, Some(waiters)).await?.0);
+                let (response, _waiter) = streams.run_once(key, user, run);
+                response.await.map(|body| (body, false))
             }
             None => {
-                Box::pin(work.run(streams.take(random, user).await)).await.map(|(done, is_error)| (done.body, is_error))
+                let kept = streams.take(random, user).await;
+                Box::pin(work.run(kept, None)).await.map(|(done, is_error)| (done.body, is_error))
             }
         };
         match ran {
@@ -174,8 +177,8 @@ fn user(call: &Call) -> Option<&str> {
 
 impl Work {
     /// Runs the requests on the stream that this node has `kept`, or that the baton describes. Also returns whether the whole
-    /// response is an error.
-    async fn run(self, kept: Option<Stream>) -> Result<(Completed, bool), Failure> {
+    /// response is an error. Only a request that goes on when its client hangs up has `waiters`.
+    async fn run(self, kept: Option<Stream>, waiters: Option<Waiters>) -> Result<(Completed, bool), Failure> {
         let Self { call, form, baton, requests, mark, body_bytes, _held } = self;
         let store = call.store()?;
         let had_transaction = baton.transaction.is_some();
@@ -189,6 +192,10 @@ impl Work {
             let mut random = [0; 16];
             call.api.world.entropy.fill(&mut random);
             stream.pause();
+            // The client will never get this baton, unless it sends the request again. Other writes must not wait for that.
+            if waiters.is_some_and(|waiters| waiters.are_gone()) {
+                stream.release_write_lock();
+            }
             (stream.baton.random, stream.baton.from) = (u128::from_le_bytes(random), store.log().applied_end().next);
             let is_kept = stream.must_be_kept();
             let old = if is_logged { None } else { stream.baton.to_old_text(is_kept) };

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use futures::future::{BoxFuture, Shared};
 use sha2::{Digest, Sha256};
+use tokio::sync::watch;
 
 use crate::error::Failure;
 
@@ -20,6 +21,24 @@ pub(crate) const RESPONSE_BYTES_MAX: usize = 256 << 10;
 
 /// A response that may still be pending: a client may retry before its first request is done.
 pub(crate) type SharedResponse = Shared<BoxFuture<'static, Result<Bytes, Failure>>>;
+
+/// Counts the clients that wait for a response: the one that sent the request, and any that have sent it again. Cloning is cheap.
+#[derive(Clone, Default)]
+pub(crate) struct Waiters(watch::Sender<()>);
+
+impl Waiters {
+    /// Counts one more client, until the result is dropped.
+    pub(crate) fn add(&self) -> Waiter {
+        self.0.subscribe()
+    }
+
+    pub(crate) fn are_gone(&self) -> bool {
+        self.0.is_closed()
+    }
+}
+
+/// One of the [`Waiters`]. It is dropped with the client's request when the client hangs up.
+pub(crate) type Waiter = watch::Receiver<()>;
 
 /// Identifies a request, and its retries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,25 +58,25 @@ impl RequestKey {
 
 #[derive(Default)]
 pub(crate) struct ResponseCache {
-    responses: BTreeMap<RequestKey, SharedResponse>,
+    responses: BTreeMap<RequestKey, (SharedResponse, Waiters)>,
     /// The requests and sizes of complete responses, oldest first. `bytes` is their total size.
     complete: VecDeque<(RequestKey, usize)>,
     bytes: usize,
 }
 
 impl ResponseCache {
-    pub(crate) fn get(&self, request: RequestKey) -> Option<SharedResponse> {
+    pub(crate) fn get(&self, request: RequestKey) -> Option<(SharedResponse, Waiters)> {
         self.responses.get(&request).cloned()
     }
 
     /// Returns the responses to all requests with this baton.
     pub(crate) fn of_baton(&self, baton: u128) -> Vec<SharedResponse> {
         let requests = RequestKey { baton, mark: 0 }..=RequestKey { baton, mark: u64::MAX };
-        self.responses.range(requests).map(|(_, response)| response.clone()).collect()
+        self.responses.range(requests).map(|(_, (response, _))| response.clone()).collect()
     }
 
-    pub(crate) fn insert(&mut self, request: RequestKey, response: SharedResponse) {
-        self.responses.insert(request, response);
+    pub(crate) fn insert(&mut self, request: RequestKey, response: SharedResponse, waiters: Waiters) {
+        self.responses.insert(request, (response, waiters));
     }
 
     /// Records the length of the completed response to `request`; `None` drops the response.

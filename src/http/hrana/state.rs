@@ -91,6 +91,13 @@ impl Stream {
         }
     }
 
+    /// Lets the open transaction, if there is one, go on without the write lock.
+    pub(crate) fn release_write_lock(&self) {
+        if let TransactionState::Open(Open { transaction, .. }) = &self.state {
+            transaction.release_write_lock();
+        }
+    }
+
     /// Frees what an abandoned stream holds. Returns whether it had an open transaction.
     pub(crate) fn expire(&mut self) -> bool {
         self.texts.clear();

@@ -11,7 +11,7 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
-use super::responses::{RequestKey, ResponseCache, SharedResponse};
+use super::responses::{RequestKey, ResponseCache, SharedResponse, Waiter, Waiters};
 use super::state::Stream;
 use crate::error::{Failure, cause};
 use rqlite_base::world::spawn;
@@ -60,30 +60,34 @@ impl Streams {
     }
 
     /// Runs a request that may write, and gives it the stream as [`Streams::take`] does. It runs to its end even if the client stops
-    /// waiting, and a retry gets the same response.
+    /// waiting, and a retry gets the same response. The client counts among the request's [`Waiters`] for as long as the
+    /// caller keeps the [`Waiter`].
     pub(crate) fn run_once<F: Future<Output = Result<Completed, Failure>> + Send>(
         &self,
         request: RequestKey,
         user: Option<&str>,
-        work: impl FnOnce(Option<Stream>) -> F + Send + 'static,
-    ) -> SharedResponse {
+        work: impl FnOnce(Option<Stream>, Waiters) -> F + Send + 'static,
+    ) -> (SharedResponse, Waiter) {
         let mut registry = self.0.lock();
-        if let Some(response) = registry.responses.get(request) {
-            return response;
+        if let Some((response, waiters)) = registry.responses.get(request) {
+            return (response, waiters.add());
         }
         let (kept, earlier) = registry.take(request.baton, user);
         let streams = self.clone();
+        let waiters = Waiters::default();
+        let waiter = waiters.add();
+        let watched = waiters.clone();
         let running = spawn(async move {
             join_all(earlier).await;
-            let done = work(kept).await;
+            let done = work(kept, watched).await;
             let length = done.as_ref().ok().filter(|done| done.is_final).map(|done| done.body.len());
             streams.0.lock().responses.completed(request, length);
             done.map(|done| done.body)
         });
         let response = async { running.await.unwrap_or_else(|error| Err(Failure::Internal(cause(error)))) };
         let response = response.boxed().shared();
-        registry.responses.insert(request, response.clone());
-        response
+        registry.responses.insert(request, response.clone(), waiters);
+        (response, waiter)
     }
 
     /// Keeps a stream until its next request. If there are too many streams, it is dropped and only the next request fails: this
