@@ -117,6 +117,24 @@ void rqlite_set_changes(sqlite3 *db, sqlite3_int64 nChange, sqlite3_int64 nTotal
   db->nTotalChange = nTotal;
 }
 
+/*
+** Makes the result of an SQL function a blob of n bytes, and returns them for the caller to fill. Returns 0, and sets the error, if the
+** memory is refused. It allocates exactly what sqlite3_result_blob() does for SQLITE_TRANSIENT, but the caller needs no buffer of its
+** own. The caller has checked n against SQLITE_LIMIT_LENGTH.
+*/
+unsigned char *rqlite_result_blob_to_fill(sqlite3_context *pCtx, int n){
+  Mem *pOut = pCtx->pOut;
+  if( sqlite3VdbeMemClearAndResize(pOut, MAX(n,32)) ){
+    sqlite3_result_error_nomem(pCtx);
+    return 0;
+  }
+  pOut->n = n;
+  pOut->flags = MEM_Blob;
+  pOut->enc = pCtx->enc;
+  memset(pOut->z, 0, n);
+  return (unsigned char*)pOut->z;
+}
+
 /* Returns how many bytes the journals of the open transaction have: its own, and that of its savepoints. */
 sqlite3_int64 rqlite_journal_bytes(sqlite3 *db){
   Pager *pPager = sqlite3BtreePager(db->aDb[0].pBt);

@@ -50,6 +50,13 @@ fn a_statement_that_makes_large_values() {
     check("/db/execute", body, |status, text| status == 200 && text.contains("rows_affected"));
 }
 
+/// `randomblob()` is our own function, so the limit has to hold for its memory too.
+#[test]
+fn a_random_value_beyond_the_limit() {
+    let body = br#"["INSERT INTO t VALUES(max(randomblob(400000000), randomblob(1000000000)))"]"#;
+    check("/db/execute", body, |status, text| status == 200 && text.contains("needs more than 431 MiB"));
+}
+
 /// All nodes must refuse such a statement, also those that have enough memory for it.
 #[test]
 fn the_voter_with_the_least_memory_decides() {

@@ -16,6 +16,7 @@ pub use rusqlite::*;
 unsafe extern "C" {
     /// In `sqlite.c`.
     fn rqlite_set_changes(db: *mut ffi::sqlite3, changes: i64, total: i64);
+    fn rqlite_result_blob_to_fill(context: *mut ffi::sqlite3_context, length: c_int) -> *mut u8;
     fn rqlite_journal_bytes(db: *mut ffi::sqlite3) -> i64;
     fn rqlite_wal_end(db: *mut ffi::sqlite3, salt: *mut c_uint) -> c_uint;
     fn rqlite_wal_page(db: *mut ffi::sqlite3, frame: c_uint) -> c_uint;
@@ -34,6 +35,27 @@ unsafe extern "C" {
 pub fn set_changes(connection: &Connection, changes: i64, total: i64) {
     // SAFETY: the connection is open.
     unsafe { rqlite_set_changes(connection.handle(), changes, total) }
+}
+
+/// Makes the result of an SQL function a blob of `length` bytes in SQLite's own memory, and lets `fill` write them. Returns false, and
+/// sets the function's error, if SQLite's allocator refuses the memory.
+///
+/// # Safety
+///
+/// `context` must belong to the running function, and `length` must be from 0 to the connection's `SQLITE_LIMIT_LENGTH`.
+pub unsafe fn result_blob_with(
+    context: *mut ffi::sqlite3_context,
+    length: c_int,
+    fill: impl FnOnce(&mut [u8]),
+) -> bool {
+    // SAFETY: see above. The callee returns NULL, or `length` initialised bytes that nothing else uses until the function returns.
+    unsafe {
+        let bytes = rqlite_result_blob_to_fill(context, length);
+        if !bytes.is_null() {
+            fill(std::slice::from_raw_parts_mut(bytes, length as usize));
+        }
+        !bytes.is_null()
+    }
 }
 
 /// Returns how many bytes the journals of the open transaction have: its own, and that of its savepoints.

@@ -5,11 +5,11 @@
 //! (`docs/design/hazards.md#h11`). SQL text is never rewritten, so the functions also work in DEFAULTs, triggers, views
 //! and nested expressions.
 
+use std::ffi::c_int;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use rusqlite::functions::{Context, FunctionFlags};
-use rusqlite::types::ValueRef;
 use rusqlite::{Connection, Error, Result, ffi};
 
 use super::entry;
@@ -35,15 +35,14 @@ pub(super) fn install(connection: &Connection, total_before: &Arc<AtomicI64>) ->
         // Like SQLite's own random(), this never returns the smallest integer, for which abs() would overflow.
         Ok(if random < 0 { -(random & i64::MAX) } else { random })
     })?;
-    connection.create_scalar_function("randomblob", 1, FLAGS, |context| {
-        let length = integer(context.get_raw(0)).max(1);
-        if length > LENGTH_MAX {
-            return Err(Error::UserFunctionError("string or blob too big".into()));
-        }
-        let mut blob = vec![0; length as usize];
-        fill(&mut blob);
-        Ok(blob)
-    })?;
+    // SAFETY: the connection is open, and the function has no state.
+    let code = unsafe {
+        let (db, name, state) = (connection.handle(), c"randomblob".as_ptr(), std::ptr::null_mut());
+        ffi::sqlite3_create_function_v2(db, name, 1, FLAGS.bits(), state, Some(randomblob), None, None, None)
+    };
+    if code != ffi::SQLITE_OK {
+        return Err(Error::SqliteFailure(ffi::Error::new(code), None));
+    }
     let before = total_before.clone();
     connection.create_scalar_function("total_changes", 0, FLAGS, move |context| {
         Ok(total_changes(context)? - before.load(Ordering::Relaxed))
@@ -53,6 +52,22 @@ pub(super) fn install(connection: &Connection, total_before: &Arc<AtomicI64>) ->
         let rowid = unsafe { ffi::sqlite3_last_insert_rowid(context.get_connection()?.handle()) };
         Ok(if rowid == NO_ROWID { 0 } else { rowid })
     })
+}
+
+/// Writes the blob straight into SQLite's memory, whose allocator enforces the statement's limit. rusqlite's interface would need a buffer
+/// of ours first, and a node that lacks the memory for that buffer would end each time it applies the entry.
+unsafe extern "C" fn randomblob(context: *mut ffi::sqlite3_context, _: c_int, arguments: *mut *mut ffi::sqlite3_value) {
+    // SAFETY: SQLite passes the context of the call and one value, which are valid during the call. The length is within the limit.
+    unsafe {
+        let length = integer(*arguments).max(1);
+        if length > LENGTH_MAX {
+            return ffi::sqlite3_result_error(context, c"string or blob too big".as_ptr(), -1);
+        }
+        if !rusqlite::result_blob_with(context, length as c_int, fill) {
+            // Earlier releases drew the bytes before they failed. Later statements of the entry must get the same numbers as there.
+            entry::skip_sql(length as usize);
+        }
+    }
 }
 
 fn total_changes(context: &Context<'_>) -> Result<i64> {
@@ -72,20 +87,28 @@ fn fill(bytes: &mut [u8]) {
 }
 
 /// Converts an argument to an integer, like `sqlite3_value_int64`.
-fn integer(value: ValueRef<'_>) -> i64 {
-    match value {
-        ValueRef::Integer(integer) => integer,
-        ValueRef::Real(real) => real as i64,
-        ValueRef::Null => 0,
-        ValueRef::Text(text) | ValueRef::Blob(text) => {
-            // SQLite uses the longest prefix that is a number.
-            let text = String::from_utf8_lossy(text);
-            let text = text.trim_start();
-            let end = text
-                .char_indices()
-                .find(|&(n, c)| !(c.is_ascii_digit() || (n == 0 && (c == '-' || c == '+'))))
-                .map_or(text.len(), |(n, _)| n);
-            text[..end].parse().unwrap_or(0)
+///
+/// # Safety
+/// `value` must be an argument of the running function.
+unsafe fn integer(value: *mut ffi::sqlite3_value) -> i64 {
+    // SAFETY: see above. SQLite's pointer is valid for the length that it reports afterwards.
+    let text = unsafe {
+        let start = match ffi::sqlite3_value_type(value) {
+            ffi::SQLITE_TEXT => ffi::sqlite3_value_text(value),
+            ffi::SQLITE_BLOB => ffi::sqlite3_value_blob(value).cast(),
+            _ => return ffi::sqlite3_value_int64(value),
+        };
+        if start.is_null() {
+            return 0;
         }
-    }
+        std::slice::from_raw_parts(start, ffi::sqlite3_value_bytes(value) as usize)
+    };
+    // SQLite uses the longest prefix that is a number.
+    let text = String::from_utf8_lossy(text);
+    let text = text.trim_start();
+    let end = text
+        .char_indices()
+        .find(|&(n, c)| !(c.is_ascii_digit() || (n == 0 && (c == '-' || c == '+'))))
+        .map_or(text.len(), |(n, _)| n);
+    text[..end].parse().unwrap_or(0)
 }

@@ -105,6 +105,36 @@ pub(crate) fn fill_sql(bytes: &mut [u8]) -> bool {
     with(|entry| entry.streams().sql.fill_bytes(bytes)).is_some()
 }
 
+/// Moves the stream of [`fill_sql`] on as far as filling `bytes` bytes would.
+pub(crate) fn skip_sql(bytes: usize) {
+    with(|entry| {
+        let sql = &mut entry.streams().sql;
+        sql.set_word_pos(sql.get_word_pos() + bytes.div_ceil(size_of::<u32>()) as u128);
+    });
+}
+
 fn with<R>(work: impl FnOnce(&mut Entry) -> R) -> Option<R> {
     CURRENT.with(|current| current.borrow_mut().as_mut().map(work))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn skipping_bytes_is_like_drawing_them() {
+        let next_after = |pass: &dyn Fn()| {
+            scope(0, b"seed", || {
+                let mut next = [0; 8];
+                fill_sql(&mut next[..3]);
+                pass();
+                fill_sql(&mut next);
+                next
+            })
+        };
+        for bytes in [1, 4, 5, 252, 256, 257, 100_001] {
+            let drawn = next_after(&|| assert!(fill_sql(&mut vec![0; bytes])));
+            assert_eq!(next_after(&|| skip_sql(bytes)), drawn, "{bytes}");
+        }
+    }
 }
