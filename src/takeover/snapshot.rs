@@ -143,11 +143,7 @@ fn directories(disk: &dyn Disk, folder: &Path) -> Result<Vec<(Position, PathBuf)
 fn parts_of_v10(disk: &dyn Disk, snapshots: &[(Position, PathBuf)]) -> Result<(Part, Vec<Part>), Error> {
     let mut wals = Vec::new();
     for (_, directory) in snapshots.iter().rev() {
-        // A checksum names its file too, so that one that is missing is noticed.
-        let mut files: Vec<_> = names(disk, directory)?.iter().map(|name| name.replace(CHECKSUM, "")).collect();
-        files.retain(|name| name == "data.db" || name.ends_with(".wal"));
-        files.sort();
-        files.dedup();
+        let files = files_of_v10(names(disk, directory)?);
         if files.is_empty() {
             return Err(Error::damaged(directory, "this snapshot has neither a database nor a WAL"));
         }
@@ -160,6 +156,19 @@ fn parts_of_v10(disk: &dyn Disk, snapshots: &[(Position, PathBuf)]) -> Result<(P
         }
     }
     Err(Error::damaged(&snapshots[0].1, "neither this snapshot nor a later one has a database"))
+}
+
+/// Takes the `names` in the directory of a snapshot. Returns, sorted, the database and the WALs that it must have.
+///
+/// A checksum names its file too, so that a missing file is noticed. But a node that joins a cluster can receive a database with WALs.
+/// When rqlite later merges these into the database, it removes all of them, and leaves their checksums behind.
+fn files_of_v10(names: Vec<String>) -> Vec<String> {
+    let is_merged = names.iter().any(|name| name == "data.db") && !names.iter().any(|name| name.ends_with(".wal"));
+    let mut files: Vec<_> = names.iter().map(|name| name.replace(CHECKSUM, "")).collect();
+    files.retain(|name| name == "data.db" || (name.ends_with(".wal") && !is_merged));
+    files.sort();
+    files.dedup();
+    files
 }
 
 fn checked_part(disk: &dyn Disk, path: PathBuf) -> Result<Part, Error> {
@@ -196,4 +205,25 @@ pub(crate) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
 fn json<T: for<'a> Deserialize<'a>>(disk: &dyn Disk, path: &Path) -> io::Result<T> {
     let bytes = read_small(disk, path)?.ok_or(io::ErrorKind::NotFound)?;
     serde_json::from_slice(&bytes).map_err(|error| invalid(format!("it is damaged ({error})")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn files(names: &str) -> String {
+        files_of_v10(names.split(' ').map(String::from).collect()).join(" ")
+    }
+
+    #[test]
+    fn checksums_of_merged_wals_are_ignored() {
+        assert_eq!(files("meta.json data.db data.db.crc32 data-0.wal.crc32 data-1.wal.crc32"), "data.db");
+    }
+
+    #[test]
+    fn any_other_checksum_asks_for_its_file() {
+        assert_eq!(files("meta.json 7.wal.crc32"), "7.wal");
+        assert_eq!(files("meta.json data.db.crc32"), "data.db");
+        assert_eq!(files("data.db data-0.wal.crc32 data-1.wal data-1.wal.crc32"), "data-0.wal data-1.wal data.db");
+    }
 }

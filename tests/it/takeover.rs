@@ -182,6 +182,21 @@ fn what_rqlite_has_written_is_taken_over_whole() {
     }
 }
 
+/// A node that has joined a running rqlite keeps the checksum of a WAL that rqlite has since merged into the database.
+#[test]
+fn the_checksum_of_a_merged_wal_is_no_damage() {
+    let mut node = Node::temporary(&[]);
+    let members = [("1".to_string(), node.raft(), true)];
+    let database = fs::read(concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/sqlite/chinook/chinook.sqlite")).unwrap();
+    let mut files = theirs::snapshot(2, 10, &members, database, true);
+    let (name, checksum) = files.iter().find(|(name, _)| name.ends_with(".crc32")).unwrap().clone();
+    files.push((name.replace("data.db", "data-00000000.wal"), checksum));
+    files.push(theirs::log(11, &[(2, Entry::sql(&["DELETE FROM Artist WHERE ArtistId > 7"]))]));
+    put(&node, &files);
+    node.start();
+    assert_eq!(node.query("SELECT count(*) FROM Artist"), [json!([7])]);
+}
+
 #[test]
 fn too_few_voters_wait_and_change_nothing() {
     for name in ["refused-minority", "refused-replica-alone"] {
