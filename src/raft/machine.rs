@@ -206,7 +206,7 @@ impl Machine {
             fault: None,
         };
         machine.set_capture().map_err(|fault| OpenError::Fault { path: paths.changes(), fault })?;
-        machine.set_defensive_mode().map_err(|fault| OpenError::Fault { path: machine.paths.directory(), fault })?;
+        machine.follow_rules().map_err(|fault| OpenError::Fault { path: machine.paths.directory(), fault })?;
         machine.observe(None);
         machine.restart_attestation();
         if let Some(id) = machine.applied.last_applied {
@@ -674,10 +674,10 @@ impl Machine {
         self.database.writer().set_foreign_keys(on)
     }
 
-    /// Switches SQLite's defensive mode on or off, as the fingerprint for the next entries requires.
-    fn set_defensive_mode(&mut self) -> Result<(), Fault> {
-        let is_defensive = fingerprint::is_defensive(self.log_fingerprint());
-        self.database.writer().set_defensive(is_defensive).map(drop)
+    /// Makes the writer follow the rules that the next entries were written under.
+    fn follow_rules(&mut self) -> Result<(), Fault> {
+        let rules = fingerprint::Rules::of(self.log_fingerprint());
+        self.database.writer().follow(rules)
     }
 
     /// Returns the fingerprint of the SQLite that the next entries were written for; empty if it isn't known.
@@ -696,7 +696,7 @@ impl Machine {
         self.wal_bytes = 0;
         self.cluster.set(self.applied.cluster_info());
         self.set_foreign_keys(self.applied.foreign_keys)?;
-        self.set_defensive_mode()?;
+        self.follow_rules()?;
         self.set_capture()?;
         self.current.set_generation(self.database.generation());
         self.is_vacuum_unfinished = false;

@@ -75,6 +75,36 @@ fn writes_to_shadow_tables_succeed_only_in_entries_of_old_rules() {
     assert!(node.run(WRITES[0]).contains("may not be modified"));
 }
 
+/// An application can define functions of its own, and use them in defaults. As in SQLite, only a statement that needs such a default fails.
+#[test]
+fn a_default_with_an_unknown_function_fails_only_where_it_is_needed() {
+    let mut node = Node::new();
+    node.run("CREATE TABLE users(id TEXT PRIMARY KEY DEFAULT (uuid()), name)");
+    assert_eq!(node.run("INSERT INTO users VALUES ('a1', 'Ann')"), "1/1");
+    assert_eq!(node.run("UPDATE users SET name = 'Anne' WHERE id = 'a1'"), "1/1");
+    assert_eq!(node.value("SELECT id || name FROM users"), "a1Anne");
+    assert_eq!(node.run("INSERT INTO users(name) VALUES ('Bo')"), "unknown function: uuid()");
+    assert!(node.run("CREATE TABLE t(v DEFAULT (LOAD_EXTENSION('x')))").contains("not authorized"));
+}
+
+/// Version 0.3.0 refused such a default. Its client was told so, and the statement must not succeed if a newer version applies it again.
+#[test]
+fn a_default_with_an_unknown_function_fails_in_entries_of_old_rules() {
+    const CREATE: &str = "CREATE TABLE users(id DEFAULT (uuid()))";
+    let ours = fingerprint::sqlite_fingerprint();
+    let instance = "this node";
+    let mut node = Node::new();
+    node.machine().set_instance(instance);
+    node.apply(settings(&format!("{} rules 9", ours.split_once(" rules ").unwrap().0)));
+    node.apply(request(&[CREATE, "CREATE TABLE other(v)"]));
+    let recompute = Recompute { fingerprint: ours, instance: instance.into(), format_version: LATEST };
+    node.apply(Command { kind: Some(Kind::Recompute(recompute)), ..request(&[]) });
+    node.apply_missing();
+    assert_eq!(node.value("SELECT group_concat(name) FROM sqlite_schema"), "other");
+    node.run(CREATE);
+    assert_eq!(node.value("SELECT count(*) FROM sqlite_schema"), "2");
+}
+
 /// A dump of a virtual table writes to its shadow tables. It says so first, and is checked at the end.
 #[test]
 fn only_a_dump_may_write_to_shadow_tables() {

@@ -202,7 +202,7 @@ impl Machine {
         }
         // The node that sends a load may not be able to complete it any more.
         self.load = None;
-        self.set_defensive_mode()
+        self.follow_rules()
     }
 
     /// From now on, the log may contain what only this format version knows.

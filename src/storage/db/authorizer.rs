@@ -85,6 +85,8 @@ pub(super) struct Authorizer {
     loading: AtomicBool,
     /// The running statement is an ALTER TABLE.
     altering: AtomicBool,
+    /// See [`Rules::allows_unknown_functions`](super::fingerprint::Rules::allows_unknown_functions).
+    allows_unknown_functions: AtomicBool,
     seen: AtomicU32,
     /// Like `seen`, but since the request began.
     seen_in_request: AtomicU32,
@@ -126,6 +128,7 @@ impl Authorizer {
             stepping: AtomicBool::new(false),
             loading: AtomicBool::new(false),
             altering: AtomicBool::new(false),
+            allows_unknown_functions: AtomicBool::new(true),
             seen: AtomicU32::new(0),
             seen_in_request: AtomicU32::new(0),
             refusal: Mutex::default(),
@@ -170,6 +173,11 @@ impl Authorizer {
     /// Sets whether the statements that follow belong to a loaded SQL text.
     pub(crate) fn set_loading(&self, loading: bool) {
         self.loading.store(loading, Ordering::Relaxed);
+    }
+
+    /// Sets whether SQL may name functions that don't exist. Returns whether it could before.
+    pub(crate) fn allow_unknown_functions(&self, allows: bool) -> bool {
+        self.allows_unknown_functions.swap(allows, Ordering::Relaxed)
     }
 
     /// Returns and clears what was seen since the last call, as bits of [`seen`].
@@ -278,7 +286,7 @@ impl Authorizer {
             | ffi::SQLITE_CREATE_TEMP_TABLE
             | ffi::SQLITE_CREATE_TEMP_TRIGGER
             | ffi::SQLITE_CREATE_TEMP_VIEW => self.refuse(TEMPORARY),
-            ffi::SQLITE_FUNCTION => is_function_allowed(second.unwrap_or_default()),
+            ffi::SQLITE_FUNCTION => self.allows_function(second.unwrap_or_default()),
             ffi::SQLITE_TRANSACTION => {
                 self.see(match first {
                     "BEGIN" => seen::BEGIN,
@@ -353,6 +361,13 @@ impl Authorizer {
                 true
             }
         }
+    }
+
+    /// SQLite also asks about the functions in a column's DEFAULT whenever the column is used, even if they don't exist. A database of
+    /// another program can have such defaults. SQLite itself fails any statement that would really call such a function.
+    fn allows_function(&self, name: &str) -> bool {
+        let is_refused = || REFUSED_FUNCTIONS.iter().any(|refused| refused.eq_ignore_ascii_case(name));
+        is_function_allowed(name) || (self.allows_unknown_functions.load(Ordering::Relaxed) && !is_refused())
     }
 
     fn see_pragma(&self, name: &str, value: Option<&str>) {
@@ -573,16 +588,18 @@ fn is_function_allowed(name: &str) -> bool {
     FUNCTIONS.binary_search(&name.to_ascii_lowercase().as_str()).is_ok() || extensions::has_function(name)
 }
 
-/// SQLite's functions whose value depends only on the database, the arguments and the log entry. Not in the list:
-/// `load_extension`, `sqlite_log`, and `fts3_tokenizer`, which returns a memory address. `sqlite_rename_table` and
+/// SQLite's functions whose value depends only on the database, the arguments and the log entry. `sqlite_rename_table` and
 /// similar functions belong to ALTER TABLE; SQLite doesn't let clients call them.
 const FUNCTIONS: &[&str] = include!("functions.in");
+
+/// All other functions of SQLite. `fts3_tokenizer` returns a memory address, and the others act on the process.
+const REFUSED_FUNCTIONS: [&str; 3] = ["fts3_tokenizer", "load_extension", "sqlite_log"];
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// A new version of SQLite has new functions. Each of them must be added to the list, or left out on purpose,
+    /// A new version of SQLite has new functions. Each of them must be added to one of the two lists
     /// before that version is used.
     #[test]
     fn every_function_of_this_sqlite_is_classified() {
@@ -593,7 +610,7 @@ mod tests {
         let unknown: Vec<_> = names.map(Result::unwrap).filter(|name| !is_function_allowed(name)).collect();
         let mut unknown: Vec<_> = unknown.iter().map(String::as_str).collect();
         unknown.sort();
-        assert_eq!(unknown, ["fts3_tokenizer", "load_extension", "sqlite_log"]);
+        assert_eq!(unknown, REFUSED_FUNCTIONS);
         assert!(FUNCTIONS.is_sorted());
     }
 }

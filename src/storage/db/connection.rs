@@ -23,8 +23,8 @@ use rqlite_import::own_dump::TextEncoding;
 /// `sqlite/`, which SQLite's own version doesn't cover, and `vacuum`). The text of an error doesn't count.
 ///
 /// An entry of older rules must still have its result, since a node may have to apply it again with this program: see
-/// [`fingerprint::is_defensive`](super::fingerprint::is_defensive).
-pub(crate) const RULES_VERSION: u32 = 9;
+/// [`fingerprint::Rules`](super::fingerprint::Rules).
+pub(crate) const RULES_VERSION: u32 = 10;
 
 /// Size in bytes of a connection's page cache.
 pub(super) const CACHE_BYTES: i64 = 8 << 20;

@@ -27,11 +27,27 @@ const RULES: &str = " rules ";
 /// The first rules under which SQLite refuses statements that could damage the database.
 const DEFENSIVE: u32 = 8;
 
-/// Whether SQLite refuses statements that could damage the database, for entries that belong to `fingerprint`. Before, clients
-/// could write to the tables behind virtual tables. What was acknowledged then must not fail if it is applied again.
-pub fn is_defensive(fingerprint: &str) -> bool {
-    let version = fingerprint.split_once(RULES).map(|(_, version)| version.split(' ').next().unwrap_or_default());
-    version.and_then(|version| version.parse().ok()).is_none_or(|version: u32| version >= DEFENSIVE)
+/// The first rules under which the DEFAULT of a column may name a function that doesn't exist.
+const UNKNOWN_FUNCTIONS: u32 = 10;
+
+/// What has changed between versions of our own rules. An entry must have the same result whenever it is applied, so the writer follows the
+/// rules that the entry was written under.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Rules {
+    /// Whether SQLite refuses statements that could damage the database. Before, clients could write to the tables behind virtual tables.
+    pub is_defensive: bool,
+    /// Whether a function that doesn't exist fails only the statements that would call it. Before, a DEFAULT with such a function failed
+    /// every statement that used its column.
+    pub allows_unknown_functions: bool,
+}
+
+impl Rules {
+    /// Returns the rules for entries that belong to `fingerprint`. If it names none, they are this program's.
+    pub fn of(fingerprint: &str) -> Self {
+        let version = fingerprint.split_once(RULES).map(|(_, version)| version.split(' ').next().unwrap_or_default());
+        let version = version.and_then(|version| version.parse().ok()).unwrap_or(super::connection::RULES_VERSION);
+        Self { is_defensive: version >= DEFENSIVE, allows_unknown_functions: version >= UNKNOWN_FUNCTIONS }
+    }
 }
 
 /// Returns SQLite's compile-time options, sorted.
@@ -65,6 +81,7 @@ mod tests {
 
     #[test]
     fn entries_of_older_rules_may_do_more() {
+        let is_defensive = |fingerprint: &str| Rules::of(fingerprint).is_defensive;
         let now = format!(" rules {}", crate::db::connection::RULES_VERSION);
         assert!(is_defensive(&sqlite_fingerprint()) && is_defensive(""));
         assert!(!is_defensive(&sqlite_fingerprint().replace(&now, " rules 7")));

@@ -12,6 +12,7 @@ use super::capture::Capture;
 use super::connection::Connection;
 use super::determinism::NO_ROWID;
 use super::fault::{self, Failure, Fault};
+use super::fingerprint::Rules;
 use super::growth::{self, Count};
 use super::main_file::COUNTERS;
 use super::value::StatementResult;
@@ -125,8 +126,19 @@ impl Writer {
         self.connection.set_foreign_keys(on).map_err(Fault::of)
     }
 
+    /// Sets the rules for the entries that follow.
+    pub fn follow(&mut self, rules: Rules) -> Result<(), Fault> {
+        if self.connection.authorizer.allow_unknown_functions(rules.allows_unknown_functions)
+            != rules.allows_unknown_functions
+        {
+            // The authorizer is asked only when a statement is prepared.
+            self.connection.statements.clear();
+        }
+        self.set_defensive(rules.is_defensive).map(drop)
+    }
+
     /// Sets whether SQLite refuses statements that could damage the database. Returns whether it did so before.
-    pub fn set_defensive(&mut self, on: bool) -> Result<bool, Fault> {
+    pub(super) fn set_defensive(&mut self, on: bool) -> Result<bool, Fault> {
         let before = self.connection.is_defensive().map_err(Fault::of)?;
         if before != on {
             // SQLite would prepare the cached statements again while they run.
