@@ -1,5 +1,6 @@
 //! `cargo xtask console`: builds `src/console/dist`, which the server contains. It is in the repository, so that nobody
-//! needs Node.js to build the server. Types and lints are checked first, those of the browser tests too.
+//! needs Node.js to build the server. Types and lints are checked first, those of the browser tests too, and the tests that need
+//! no browser run.
 //!
 //! `--check` leaves `dist` as it is, and fails if the source gives other files. `--test` does the same, and then visits
 //! each page with Chromium. `--pictures` also renews the pictures in the guide. The pages come from the server that the
@@ -37,6 +38,7 @@ fn build(folder: &str) -> anyhow::Result<()> {
     step(&["npm", "ci", "--no-audit", "--no-fund"])?;
     step(&["npm", "run", "types"])?;
     step(&["npm", "run", "lint"])?;
+    step(&["npm", "test"])?;
     step(&["npm", "run", "build", "--", "--emptyOutDir", "--outDir", folder])
 }
 

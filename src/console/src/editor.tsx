@@ -1,6 +1,6 @@
 import { acceptCompletion, closeCompletion } from '@codemirror/autocomplete';
 import { SQLite, sql } from '@codemirror/lang-sql';
-import { HighlightStyle, ensureSyntaxTree, syntaxHighlighting } from '@codemirror/language';
+import { HighlightStyle, syntaxHighlighting } from '@codemirror/language';
 import { Compartment, EditorState, Prec } from '@codemirror/state';
 import { EditorView, keymap } from '@codemirror/view';
 import { tags } from '@lezer/highlight';
@@ -49,7 +49,6 @@ export function SqlEditor({ text, names, onChange, onRun, editorRef }: Props) {
   const open = useEffectEvent(() => {
     const read = () => {
       const { state } = viewRef.current!;
-      ensureSyntaxTree(state, state.doc.length, 1000);
       const { from, to, empty } = state.selection.main;
       return empty ? statements(state, 0, state.doc.length) : statements(state, from, to);
     };

@@ -1,4 +1,4 @@
-import { syntaxTree } from '@codemirror/language';
+import { SQLite } from '@codemirror/lang-sql';
 import type { EditorState } from '@codemirror/state';
 
 /**
@@ -12,8 +12,9 @@ export function statements(state: EditorState, from: number, to: number): string
     if (start >= 0) found.push(state.sliceDoc(start, at));
     [start, words] = [-1, []];
   };
-  // The grammar knows where strings, quoted names and comments are.
-  syntaxTree(state).iterate({
+  // The grammar knows where strings, quoted names and comments are. The editor's own syntax tree won't do, because it only reaches a
+  // little beyond what has been on the screen.
+  SQLite.language.parser.parse(state.doc.toString()).iterate({
     from,
     to,
     enter: ({ name, from: begin, to: after, node }) => {
