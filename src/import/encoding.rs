@@ -6,7 +6,7 @@
 //! A dump may have any bytes that its database had. They stay as they are if the dump says so, or if it has the form that nodes
 //! write and can't be in a code page.
 
-use std::io::{self, Read};
+use std::io::{self, Read, Seek};
 use std::ops::Range;
 
 use chardetng::{EncodingDetector, Iso2022JpDetection, Utf8Detection};
@@ -52,9 +52,8 @@ pub fn unicode(start: &[u8]) -> Option<DetectedEncoding> {
     Some(DetectedEncoding { encoding, has_bom: is_marked, guessed_from: None })
 }
 
-/// Reads a text to its end to find out its encoding.
-pub fn detect(mut text: impl Read) -> Result<DetectedEncoding, Error> {
-    let mut detector = EncodingDetector::new(Iso2022JpDetection::Deny);
+/// Reads a text from its start to its end to find out its encoding. A text in a code page is read twice.
+pub fn detect(mut text: impl Read + Seek) -> Result<DetectedEncoding, Error> {
     let mut non_ascii = NonAscii::default();
     let mut chunk = vec![0; CHUNK_BYTES];
     let mut kept = 0;
@@ -78,7 +77,6 @@ pub fn detect(mut text: impl Read) -> Result<DetectedEncoding, Error> {
                 return Ok(DetectedEncoding { encoding, has_bom: is_marked, guessed_from: None });
             }
         }
-        detector.feed(&bytes[kept..], is_end);
         let left = non_ascii.count(bytes, is_end);
         if is_end {
             break;
@@ -101,8 +99,23 @@ pub fn detect(mut text: impl Read) -> Result<DetectedEncoding, Error> {
     if is_binary {
         return Err(Error::unusable("the file isn't text, and its format isn't known"));
     }
-    let encoding = detector.guess(None, Utf8Detection::Deny);
+    let encoding = guess_code_page(text, &mut chunk).map_err(Error::Read)?;
     Ok(DetectedEncoding { encoding, has_bom: is_marked, guessed_from: Some(line) })
+}
+
+/// Reads a text again, through the buffer `chunk`, and guesses its code page. From the first character outside of ASCII on, this costs
+/// several times as much as loading the text, so it is only done for a text that is known not to be Unicode.
+fn guess_code_page(mut text: impl Read + Seek, chunk: &mut [u8]) -> io::Result<&'static Encoding> {
+    text.rewind()?;
+    let mut detector = EncodingDetector::new(Iso2022JpDetection::Deny);
+    loop {
+        let length = read_full(&mut text, chunk)?;
+        let is_end = length < chunk.len();
+        detector.feed(&chunk[..length], is_end);
+        if is_end {
+            return Ok(detector.guess(None, Utf8Detection::Deny));
+        }
+    }
 }
 
 /// Detects UTF-16 by its byte-order mark, or by the zero bytes that it has beside each Latin character.
@@ -273,6 +286,10 @@ mod tests {
 
     use super::*;
 
+    fn detect(text: &[u8]) -> Result<DetectedEncoding, Error> {
+        super::detect(io::Cursor::new(text))
+    }
+
     const WESTERN: &str = "name,city\nZoë Müller,Köln\nJosé García,Cádiz\nFrançois Lefèvre,Orléans\n";
 
     #[test]
@@ -300,6 +317,26 @@ mod tests {
             assert_eq!(found.encoding, encoding, "{name}");
             assert_eq!(read(bytes, found).unwrap(), text, "{name}");
         }
+    }
+
+    #[test]
+    fn only_a_text_that_is_not_unicode_is_read_again_for_a_guess() {
+        struct Once<'a>(&'a [u8]);
+        impl Read for Once<'_> {
+            fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+                self.0.read(buffer)
+            }
+        }
+        impl Seek for Once<'_> {
+            fn seek(&mut self, _: io::SeekFrom) -> io::Result<u64> {
+                Err(io::ErrorKind::NotSeekable.into())
+            }
+        }
+        let text = "x".repeat(3 * CHUNK_BYTES) + "\n" + WESTERN;
+        assert_eq!(super::detect(Once(text.as_bytes())).unwrap().encoding, UTF_8);
+        let western = WINDOWS_1252.encode(&text).0;
+        assert!(matches!(super::detect(Once(&western)), Err(Error::Read(_))));
+        assert_eq!(detect(&western).unwrap().encoding, WINDOWS_1252);
     }
 
     #[test]
