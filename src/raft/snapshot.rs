@@ -95,7 +95,7 @@ pub struct SnapshotSender {
 }
 
 /// The snapshots that are being sent. Until a snapshot has arrived, the log entries after it aren't purged. Otherwise
-/// the receiver would need the next snapshot at once (docs/design/known-bugs.md#s56).
+/// the receiver would need the next snapshot at once (docs/design/hazards.md#s56).
 #[derive(Clone, Default)]
 pub struct Outgoing(Arc<Mutex<Vec<(u64, u64)>>>, Arc<AtomicU64>);
 

@@ -26,7 +26,7 @@ pub struct Target {
 
 /// Opens a connection to `target`, which is tried both at `address`, where the members have it, and at the address that
 /// it last reported. A node that has moved may be needed for the very quorum that commits its new address
-/// (docs/design/known-bugs.md#s28).
+/// (docs/design/hazards.md#s28).
 pub(super) async fn open(
     client: &peer::Client,
     target: &Target,

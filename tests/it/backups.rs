@@ -42,7 +42,7 @@ fn get(node: &Node, path: &str) -> impl Read + use<> {
     answer.into_body().into_with_config().limit(u64::MAX).reader()
 }
 
-/// Memory doesn't grow with the database (`docs/design/known-bugs.md#s16`).
+/// Memory doesn't grow with the database (`docs/design/hazards.md#s16`).
 #[cfg(target_os = "linux")]
 #[test]
 fn s16_memory_is_bounded_whatever_the_size() {
@@ -80,7 +80,7 @@ fn s16_memory_is_bounded_whatever_the_size() {
 }
 
 /// While some clients have stopped reading, the node still takes snapshots, and others get their backups
-/// (`docs/design/known-bugs.md#s7`, `docs/design/known-bugs.md#s31`).
+/// (`docs/design/hazards.md#s7`, `docs/design/hazards.md#s31`).
 #[test]
 fn s31_clients_that_stop_reading_stop_nobody() {
     let directory = tempfile::tempdir().unwrap();

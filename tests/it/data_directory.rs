@@ -99,7 +99,7 @@ fn a_directory_of_another_node_or_of_a_newer_format_is_refused_and_untouched() {
     }
 }
 
-/// A start that fails leaves the database as it is, and can be tried again (`docs/design/known-bugs.md#s22`). It may
+/// A start that fails leaves the database as it is, and can be tried again (`docs/design/hazards.md#s22`). It may
 /// have written the end of the log once more, with the same content.
 #[test]
 fn s22_a_start_that_fails_leaves_the_database_as_it_is() {

@@ -2,7 +2,7 @@
 //! database, and which files are in `tmp/` and `db/`.
 //!
 //! `docs/differences-from-rqlite.md` says what rqlite does with the files that are refused here. The S numbers in names
-//! are those of `docs/design/known-bugs.md`.
+//! are those of `docs/design/hazards.md`.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -424,7 +424,7 @@ mod s17_texts {
     }
 }
 
-/// No file of the old database stays beside the new one (`docs/design/known-bugs.md#s50`).
+/// No file of the old database stays beside the new one (`docs/design/hazards.md#s50`).
 #[test]
 fn s50_nothing_stays_beside_a_loaded_file() {
     let mut old = Old::new();
@@ -441,7 +441,7 @@ fn s50_nothing_stays_beside_a_loaded_file() {
     }
 }
 
-/// Quotes in the path do no harm, because a path is never part of an SQL statement (`docs/design/known-bugs.md#s24`).
+/// Quotes in the path do no harm, because a path is never part of an SQL statement (`docs/design/hazards.md#s24`).
 #[test]
 fn s24_quotes_and_spaces_in_the_data_path() {
     let directory = tempfile::tempdir().unwrap();

@@ -37,7 +37,7 @@ fn s27_all_addresses_of_a_cluster_change_at_once_and_settings_stay() {
     let mut cluster = Cluster::form(3);
     cluster.nodes[0].post("/db/execute", CREATE);
     // This setting is replicated, so a recovery keeps it, whatever flags the nodes start with
-    // (`docs/design/known-bugs.md#s27`).
+    // (`docs/design/hazards.md#s27`).
     cluster.nodes[0].post("/db/execute", r#"["PRAGMA foreign_keys=ON"]"#);
     write(&cluster.nodes[1], 7);
     for node in &mut cluster.nodes {

@@ -27,7 +27,7 @@ pub enum Fault {
     /// The node must stop, and must not acknowledge the data.
     FailedSync,
     /// The disk is nearly full for some seconds. Writes may be refused, but none may be half done. The node must also
-    /// be able to start again (`docs/design/known-bugs.md#s57`).
+    /// be able to start again (`docs/design/hazards.md#s57`).
     FullDisk,
     /// Work on the disk takes longer for some seconds: all of it, or that of one kind of lane, which the others then overtake.
     SlowDisk,
@@ -75,7 +75,7 @@ pub enum NetworkFault {
     /// Messages between all nodes take much longer.
     Slow,
     /// The leader is cut off for about as long as its lease lasts, several times in a row. Others are elected while it
-    /// may still believe that it leads (`docs/design/known-bugs.md#s36`).
+    /// may still believe that it leads (`docs/design/hazards.md#s36`).
     Depose,
     /// Half of what the leader receives from other nodes arrives late, and the other half overtakes it. So the leader
     /// may hear of its successor before or after messages that were sent earlier.

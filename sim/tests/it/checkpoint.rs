@@ -277,7 +277,7 @@ fn a_wal_is_not_trusted_when_the_state_is_clean() {
 }
 
 /// A full disk ends the process. Nothing is lost when there is space again, even if the node was started on the full
-/// disk in between (`docs/design/known-bugs.md#s57`).
+/// disk in between (`docs/design/hazards.md#s57`).
 #[test]
 fn s57_a_full_disk_leaves_a_node_that_starts_again() {
     let mut stopped = 0;

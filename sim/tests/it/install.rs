@@ -1,6 +1,6 @@
 //! Installs snapshots from the leader, while each disk operation fails in turn: the power fails, the process is killed,
-//! or the operation returns EIO or ENOSPC. (`docs/design/hazards.md#h18`, `docs/design/known-bugs.md#s1`,
-//! `docs/design/known-bugs.md#s2`, `docs/design/known-bugs.md#s51`)
+//! or the operation returns EIO or ENOSPC. (`docs/design/hazards.md#h18`, `docs/design/hazards.md#s1`,
+//! `docs/design/hazards.md#s2`, `docs/design/hazards.md#s51`)
 //!
 //! Afterwards the node must have either the state before or the snapshot, each with its own index. A failure before the
 //! swap must change nothing.

@@ -1,7 +1,7 @@
 //! Tests of the simulation and of single parts of the server in the simulated world. Whole simulated clusters run in
 //! child processes, because two of them can't share a process.
 //!
-//! `docs/design/known-bugs.md` and `docs/design/hazards.md` say which test shows what.
+//! `docs/design/hazards.md` says which test shows what.
 // The tests themselves run outside the simulated world, and may use the operating system.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 

@@ -1,7 +1,7 @@
 //! Readers and checkpoints. A checkpoint must come to its end although reads overlap all the time, and although clients
 //! stop reading. It must not hold up writes. If the disk has no space for what a slow client hasn't read yet, only that
-//! client loses its result. (`docs/design/hazards.md#h15`, `docs/design/known-bugs.md#s7`,
-//! `docs/design/known-bugs.md#s31`)
+//! client loses its result. (`docs/design/hazards.md#h15`, `docs/design/hazards.md#s7`,
+//! `docs/design/hazards.md#s31`)
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -2,7 +2,7 @@
 //!
 //! A window of entries is kept unless the log is too long. The leader also keeps what reachable followers still need,
 //! and what follows a snapshot that is being sent: without it, the receiver would need another snapshot right after
-//! this one, again and again (`docs/design/known-bugs.md#s56`). The log that is kept for other nodes is limited in
+//! this one, again and again (`docs/design/hazards.md#s56`). The log that is kept for other nodes is limited in
 //! bytes. A follower that was away for long gets a snapshot. If there is an archive, every node keeps the log until it is
 //! there.
 

@@ -1,7 +1,7 @@
 //! Change data capture is complete: a consumer that applies the delivered changes has the same rows as the database. So
 //! no change is missing, arrives before its commit, or arrives out of order.
 //!
-//! Source: `docs/reference/server.md`; rqlite's issues about lost events (`docs/design/known-bugs.md#s26`).
+//! Source: `docs/reference/server.md`; rqlite's issues about lost events (`docs/design/hazards.md#s26`).
 
 use std::collections::BTreeMap;
 

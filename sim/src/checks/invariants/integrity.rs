@@ -1,6 +1,6 @@
 //! SQLite finds no damage in a database.
 //!
-//! Source: SQLite's `PRAGMA integrity_check`; `docs/design/known-bugs.md#s3`, `#s9`, `#s37`.
+//! Source: SQLite's `PRAGMA integrity_check`; `docs/design/hazards.md#s3`, `#s9`, `#s37`.
 
 use rusqlite::Connection;
 

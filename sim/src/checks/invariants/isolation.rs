@@ -1,7 +1,7 @@
 //! **Backups are isolated.** A backup is the database at the index that its header names, and holds everything that was acknowledged before it
 //! was requested. Whatever arrives complete with status 200 must be a valid backup.
 //!
-//! Source: `docs/reference/backup-and-restore.md`; `docs/design/known-bugs.md#s36`, `#s37`.
+//! Source: `docs/reference/backup-and-restore.md`; `docs/design/hazards.md#s36`, `#s37`.
 
 use crate::checks::operations::{DatabaseState, Index};
 use crate::database::backup_form::{Form, Format};

@@ -4,7 +4,7 @@
 //! it.
 //!
 //! Source: Ongaro, "Consensus: bridging theory and practice", figure 3.2, Log Matching;
-//! `docs/design/known-bugs.md#s55`.
+//! `docs/design/hazards.md#s55`.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,6 @@
 //! Every operation is applied exactly once, in the order of the log.
 //!
-//! Source: `docs/design/known-bugs.md#s2`, `#s20`; `docs/design/hazards.md#h1` (entries that are applied again to a
+//! Source: `docs/design/hazards.md#s2`, `#s20`; `docs/design/hazards.md#h1` (entries that are applied again to a
 //! newer file double its rows).
 
 use crate::checks::operations::{Index, Operations, Work};

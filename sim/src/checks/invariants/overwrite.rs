@@ -1,7 +1,7 @@
 //! **A restore overwrites.** A load replaces the whole database by exactly the loaded file. A cluster that begins with the data of another
 //! one serves nothing before it has that data. [`super::model`] checks that data, and restores of an earlier state.
 //!
-//! Source: `docs/design/known-bugs.md#s50`.
+//! Source: `docs/design/hazards.md#s50`.
 
 use crate::checks::operations::Index;
 use crate::database::ops::OpId;

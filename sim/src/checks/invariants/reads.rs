@@ -31,7 +31,7 @@ pub fn check(level: &str, baseline: Index, mark: Mark, operations: &Operations) 
 /// Checks that `node` was allowed to answer a read with `freshness` that began at `began`: either it leads, or it last
 /// heard from another node (at `heard`) at most `freshness` before the read began.
 ///
-/// Source: `docs/reference/http.md`; `docs/design/known-bugs.md#s21`.
+/// Source: `docs/reference/http.md`; `docs/design/hazards.md#s21`.
 pub fn check_fresh(
     node: &str,
     leader: Option<&str>,

@@ -2,7 +2,7 @@
 //! a node only reports backups that the store has got, and objects of others are left alone. [`super::isolation`] checks
 //! that each backup is the state that it names.
 //!
-//! Source: `docs/design/known-bugs.md#s12`, `#s34`, `#s35`; `docs/design/hazards.md#h17`.
+//! Source: `docs/design/hazards.md#s12`, `#s34`, `#s35`; `docs/design/hazards.md#h17`.
 
 use std::collections::BTreeMap;
 

@@ -5,8 +5,8 @@
 //! must have happened in it. To add a scenario, add a row to the file of its topic, and its name in
 //! `sim/tests/it/scenarios.rs`.
 //!
-//! A name that begins with `s` and a number refers to `docs/design/known-bugs.md`, one with `h` to
-//! `docs/design/hazards.md`. The others, with `f`, play faults that are on neither page; their numbers mean nothing.
+//! A name that begins with `s` and a number refers to a known bug in `docs/design/hazards.md`, one with `h` to
+//! a hazard there. The others, with `f`, play faults that aren't on that page; their numbers mean nothing.
 
 mod backups;
 mod disks;

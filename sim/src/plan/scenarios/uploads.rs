@@ -126,7 +126,7 @@ pub const ALL: &[Scenario] = &[
         ..BASE
     },
     // Leaders change while they upload a backup. An old leader doesn't replace the backup of the new one, and nobody
-    // uploads a state again that is already there (`docs/design/known-bugs.md#s12`).
+    // uploads a state again that is already there (`docs/design/hazards.md#s12`).
     Scenario {
         name: "s34_a_deposed_leader_uploads_nothing",
         workload: MANY,
