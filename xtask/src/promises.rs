@@ -1,49 +1,55 @@
-//! Makes the table in `docs/design/promises.md` of the marks in the pages for users, and of the planted bugs that these name.
+//! Checks that each promise in the pages for users names tests or invariants, and that these exist.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use crate::documents::texts;
-use crate::mutants::mutant::{self, Check};
-use crate::step::ROOT;
 
-const TABLE: &str = "docs/design/promises.md";
-const BEGIN: &str = "<!-- begin of the generated table -->\n";
+const RULES: &str = "docs/design/hazards.md#promises";
+const INVARIANTS: &str = "sim/src/checks/invariants";
 
-/// Comes right after a promise. Readers don't see it.
+/// Comes right after a promise, and is followed by the promise's name and its checks. Readers don't see it.
 const MARK: &str = "<!-- promise: ";
 /// Marks an item that promises nothing under faults.
 const NO_PROMISE: &str = "<!-- no promise -->";
 /// Sections in which each item needs a mark.
 const SECTIONS: [&str; 2] = ["What is promised", "What to expect"];
 
-const REFERRING: [&str; 7] = ["It ", "They ", "So ", "Then ", "This ", "That ", "But "];
-
-/// Returns `text` without links, and with single spaces.
-fn plain(text: &str) -> String {
-    let mut parts = text.split("](");
-    let mut plain = parts.next().unwrap_or_default().to_string();
-    for part in parts {
-        plain += part.split_once(')').map_or(part, |(_, rest)| rest);
-    }
-    plain.replace('[', "").split_whitespace().collect::<Vec<_>>().join(" ")
+/// Returns the name and the checks of each promise in a page.
+fn marks(page: &str) -> Vec<(&str, Vec<&str>)> {
+    let contents = page.split(MARK).skip(1).map(|rest| rest.split_once("-->").expect("a mark ends with -->").0);
+    let words = contents.map(str::split_whitespace);
+    words.map(|mut words| (words.next().expect("a promise has a name"), words.collect())).collect()
 }
 
-/// Returns the content of each mark in a page, with the sentence before it. In a table, that is the row so far.
-fn marks(page: &str) -> Vec<(&str, String)> {
-    let mark = |(at, _): (usize, &str)| {
-        let (content, _) = page[at + MARK.len()..].split_once(" -->").expect("a mark ends with -->");
-        let before = ["\n\n", "\n- ", "\n|", "-->"]
-            .iter()
-            .fold(&page[..at], |text, end| text.rsplit(end).next().unwrap_or(text));
-        let text = plain(before);
-        let text = text.trim_start_matches("- ");
-        // A sentence that refers to the one before it needs that one too.
-        let is_start = |at: &usize| !REFERRING.iter().any(|word| text[*at..].starts_with(word));
-        let start = text.rmatch_indices(". ").map(|(at, _)| at + 2).find(is_start).filter(|_| !text.contains(" | "));
-        (content, text[start.unwrap_or(0)..].replace(" | ", ": ").replace("**", ""))
-    };
-    page.match_indices(MARK).map(mark).collect()
+/// Returns the names of the tests in a formatted source file, without their modules.
+fn tests(source: &str) -> Vec<&str> {
+    let mut names = Vec::new();
+    let mut lines = source.lines().map(str::trim);
+    while let Some(line) = lines.next() {
+        if line == "#[test]" || line.starts_with("#[tokio::test") {
+            let is_code = |line: &&str| !line.starts_with("//");
+            names.extend(lines.by_ref().filter(is_code).find_map(|line| line.split_once("fn ")?.1.split('(').next()));
+        } else if line == "scenarios! {" {
+            // This macro makes a test of each line: `NAME` or `NAME: SEED`.
+            let list = lines.by_ref().take_while(|line| *line != "}");
+            let scenarios = list.filter(|line| !line.is_empty() && !line.starts_with("//"));
+            names.extend(scenarios.filter_map(|line| line.split(':').next()));
+        }
+    }
+    names
+}
+
+/// Returns everything that a mark may name: each test, and each invariant as `invariants::NAME`.
+fn checks(texts: &BTreeMap<PathBuf, String>) -> BTreeSet<String> {
+    let mut checks = BTreeSet::new();
+    for (path, source) in texts.iter().filter(|(path, _)| path.extension().is_some_and(|ending| ending == "rs")) {
+        checks.extend(tests(source).into_iter().map(String::from));
+        if path.parent() == Some(Path::new(INVARIANTS)) && !path.ends_with("mod.rs") {
+            checks.insert(format!("invariants::{}", path.file_stem().unwrap().display()));
+        }
+    }
+    checks
 }
 
 /// Returns the rows of tables and the items of lists in [`SECTIONS`].
@@ -76,30 +82,24 @@ fn pages(texts: &BTreeMap<PathBuf, String>) -> impl Iterator<Item = (&PathBuf, &
 }
 
 #[test]
-fn the_table_has_every_promise_with_its_bugs_and_checks() {
-    let (texts, mutants) = (texts(), mutant::read(Path::new(ROOT)).unwrap());
-    let mut table = String::from("| promise | what the page says | planted bugs | found by |\n|---|---|---|---|\n");
+fn every_promise_names_checks_that_exist() {
+    let texts = texts();
+    let existing = checks(&texts);
+    let mut count = 0;
+    let mut wrong = Vec::new();
     for (path, page) in pages(&texts) {
-        for (content, sentence) in marks(page) {
-            let (name, bugs) =
-                content.split_once(' ').unwrap_or_else(|| panic!("the promise {content} names no planted bug"));
-            let bug = |bug: &str| mutants.iter().find(|mutant| bug.parse() == Ok(mutant.number)).expect(content);
-            let check = |check: &Check| match check {
-                Check::Tests { filter, .. } => format!("`{filter}`"),
-                Check::Seeds { .. } => "random seeds".into(),
-                Check::Open(_) => panic!("nothing finds a bug of {content}"),
-            };
-            let checks: BTreeSet<String> = bugs.split(' ').flat_map(|number| &bug(number).checks).map(check).collect();
-            let (page, checks) = (path.strip_prefix("docs").unwrap().display(), Vec::from_iter(checks).join(", "));
-            table += &format!("| [{name}](../{page}) | {sentence} | {} | {checks} |\n", bugs.replace(' ', ", "));
+        for (promise, named) in marks(page) {
+            count += 1;
+            if named.is_empty() {
+                wrong.push(format!("{}: {promise} names no check", path.display()));
+            }
+            for check in named.into_iter().filter(|check| !existing.contains(*check)) {
+                wrong.push(format!("{}: {promise} names {check}, which is not a test or an invariant", path.display()));
+            }
         }
     }
-    assert!(table.lines().count() > 50);
-    let (head, found) = texts[Path::new(TABLE)].split_once(BEGIN).unwrap();
-    if std::env::var("INSTA_UPDATE").is_ok_and(|mode| mode == "always") {
-        return std::fs::write(Path::new(ROOT).join(TABLE), [head, BEGIN, &table].concat()).unwrap();
-    }
-    assert!(found == table, "{TABLE} is out of date; it says how to write it again");
+    assert!(wrong.is_empty(), "{RULES} says how to mark a promise:\n{}", wrong.join("\n"));
+    assert!(count > 50, "only {count} promises were found");
 }
 
 #[test]
@@ -110,12 +110,21 @@ fn no_promise_is_overlooked() {
         let unmarked = items(page).into_iter().filter(|item| !item.contains(MARK) && !item.contains(NO_PROMISE));
         missing.extend(unmarked.map(|item| format!("{}: {item}", path.display())));
     }
-    assert!(missing.is_empty(), "{TABLE} says how to mark a promise:\n{}", missing.join("\n"));
+    assert!(missing.is_empty(), "{RULES} says how to mark a promise:\n{}", missing.join("\n"));
 }
 
 #[test]
 fn marks_and_items_are_found() {
-    let page = "# A page\nSo. One. It [never](x.md)\nends.<!-- promise: end 7 --> So\n\n## What is promised\n\n| a | b |\n|---|---|\n| c | d |\n\n- one\n  more\n- two\n\n## Other\n- three\n";
-    assert_eq!(marks(page), [("end 7", "One. It never ends.".to_string())]);
+    let page = "# A page\nIt never ends.<!-- promise: end invariants::once a_test --> So\n\n## What is promised\n\n\
+                | a | b |\n|---|---|\n| c | d |\n\n- one\n  more\n- two\n\n## Other\n- three\n";
+    assert_eq!(marks(page), [("end", vec!["invariants::once", "a_test"])]);
     assert_eq!(items(page), ["| c | d |", "- one  more", "- two"]);
+}
+
+#[test]
+fn tests_and_scenarios_are_found_but_no_other_functions() {
+    let source = "fn code() {}\nscenarios! {\n    s1_one\n\n    // Why.\n    s2_two: 3\n}\n#[test]\nfn outer() {}\n\
+                  mod tests {\n    #[tokio::test(start_paused = true)]\n    #[ignore]\n    async fn inner() {}\n\
+                  fn helper() {}\n}\n";
+    assert_eq!(tests(source), ["s1_one", "s2_two", "outer", "inner"]);
 }
