@@ -113,6 +113,7 @@ fn backup_and_restore() {
 }
 
 #[test]
+#[ignore = "needs moto from PyPI: `cargo xtask ci stores` runs it"]
 fn automatic_backups() {
     check("docs/guide/automatic-backups.md");
 }
@@ -133,6 +134,7 @@ fn past() {
 }
 
 #[test]
+#[ignore = "needs Python, Go, Node.js and Java: `cargo xtask ci clients` runs it"]
 fn clients() {
     check("docs/guide/clients.md");
 }

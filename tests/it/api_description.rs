@@ -5,7 +5,7 @@ use std::process::Command;
 
 use harness::node::{Node, get};
 
-/// `cargo xtask test` installs it there.
+/// `cargo xtask clients` installs it there.
 const SCHEMATHESIS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/python/bin/schemathesis");
 
 /// Errors with a status of 500 or more that a node with this state has to give, because rqlite does.
@@ -19,6 +19,7 @@ const EXPECTED: [&str; 6] = [
 ];
 
 #[test]
+#[ignore = "needs Schemathesis: `cargo xtask ci clients` runs it"]
 fn every_answer_is_described() {
     let directory = tempfile::tempdir().unwrap();
     let mut node = Node::new(directory.path(), &[]);
@@ -30,7 +31,7 @@ fn every_answer_is_described() {
         "--checks",
         "not_a_server_error,status_code_conformance,content_type_conformance,response_schema_conformance",
     ]);
-    let output = command.current_dir(directory.path()).output().unwrap();
+    let output = command.current_dir(directory.path()).output().expect("`cargo xtask clients` installs Schemathesis");
     let report = String::from_utf8(output.stdout).unwrap();
     let description = get(&node, "/openapi.json").json();
     let paths = description["paths"].as_object().unwrap().iter();

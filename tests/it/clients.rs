@@ -1,4 +1,4 @@
-//! Programs that use rqlite through the libraries of its clients. `cargo xtask test` installs what they need.
+//! Programs that use rqlite through the libraries of its clients. `cargo xtask clients` installs what they need.
 
 use std::path::Path;
 use std::process::Command;
@@ -11,7 +11,7 @@ const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 /// Runs a program with the address of an empty node. Returns what it prints.
 fn run(program: &str, arguments: &[&str], scheme: &str) -> String {
     let path = Path::new(ROOT).join(program);
-    assert!(path.exists(), "{program} is missing: `cargo xtask test` installs it");
+    assert!(path.exists(), "{program} is missing: `cargo xtask clients` installs it");
     let directory = tempdir().unwrap();
     let mut node = Node::new(directory.path(), &["-fk"]);
     node.start();
@@ -23,6 +23,7 @@ fn run(program: &str, arguments: &[&str], scheme: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs SQLAlchemy and pandas: `cargo xtask ci clients` runs it"]
 fn sqlalchemy_and_pandas() {
     insta::assert_snapshot!(run("target/python/bin/python", &["fixtures/clients/orm.py"], "rqlite+pyrqlite"), @r#"
     Enterprise 2
@@ -38,6 +39,7 @@ fn sqlalchemy_and_pandas() {
 
 /// The page about client libraries says so.
 #[test]
+#[ignore = "needs pyrqlite: `cargo xtask ci clients` runs it"]
 fn faults_of_pyrqlite() {
     let script = "fixtures/clients/pitfalls.py";
     insta::assert_snapshot!(run("target/python/bin/python", &[script], "rqlite+pyrqlite"), @r#"
@@ -53,6 +55,7 @@ fn faults_of_pyrqlite() {
 }
 
 #[test]
+#[ignore = "needs Go and gorqlite: `cargo xtask ci clients` runs it"]
 fn database_sql_and_gorqlite() {
     insta::assert_snapshot!(run("target/clients/gorqlite", &[], "http"), @r#"
     inserted 2 last id 2

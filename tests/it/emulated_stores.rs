@@ -1,5 +1,5 @@
 //! Automatic backups to object stores that others have written: moto, which behaves like S3, and an emulator of Google
-//! Cloud Storage. `cargo xtask test` installs both.
+//! Cloud Storage. `cargo xtask servers` installs both.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -24,8 +24,8 @@ struct Store {
 
 impl Store {
     fn start(program: &str, arguments: impl Fn(&str) -> Vec<String>) -> Store {
-        let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("target/python/bin").join(program);
-        assert!(path.exists(), "{} is missing: `cargo xtask test` installs it", path.display());
+        let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("target/emulators/bin").join(program);
+        assert!(path.exists(), "{} is missing: `cargo xtask servers` installs it", path.display());
         let address = free_address();
         let port = address.rsplit_once(':').unwrap().1;
         let mut command = Command::new(path);
@@ -49,6 +49,7 @@ impl Drop for Store {
 }
 
 #[test]
+#[ignore = "needs moto: `cargo xtask ci stores` runs it"]
 fn backups_go_to_moto() {
     let store = Store::start("moto_server", |port| ["-H", "127.0.0.1", "-p", port].map(String::from).into());
     ureq::put(format!("http://{}/backups", store.address)).send_empty().unwrap();
@@ -60,6 +61,7 @@ fn backups_go_to_moto() {
 }
 
 #[test]
+#[ignore = "needs the emulator of Google Cloud Storage: `cargo xtask ci stores` runs it"]
 fn backups_go_to_google() {
     let store = Store::start("gcp-storage-emulator", |port| {
         ["start", "--host", "127.0.0.1", "--port", port, "--in-memory", "--default-bucket", "backups"]

@@ -64,44 +64,58 @@ fn the_names_of_all_metrics() {
 /// Returns the samples of a page, as Prometheus' official library reads it.
 fn samples(page: &str, content_type: &str) -> BTreeSet<String> {
     let root = concat!(env!("CARGO_MANIFEST_DIR"), "/");
-    let mut parser = Command::new(format!("{root}target/python/bin/python"));
+    let mut parser = Command::new(format!("{root}target/emulators/bin/python"));
     parser.args([&format!("{root}fixtures/clients/exposition.py"), content_type]);
     let parser = parser.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
-    let mut parser = parser.expect("`cargo xtask test` installs Python's packages");
+    let mut parser = parser.expect("`cargo xtask servers` installs Python's packages");
     parser.stdin.take().unwrap().write_all(page.as_bytes()).unwrap();
     let output = parser.wait_with_output().unwrap();
     assert!(output.status.success(), "the page isn't valid as {content_type}:\n{page}");
     String::from_utf8(output.stdout).unwrap().lines().map(String::from).collect()
 }
 
+const OPEN_METRICS_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+const TEXT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+
 #[test]
+#[ignore = "needs Prometheus' library for Python: `cargo xtask ci stores` runs it"]
 fn each_format_has_the_same_samples() {
     let directory = tempfile::tempdir().unwrap();
     let node = start(directory.path());
     let late = ["rqlite_backup_age_seconds", "rqlite_history_age_seconds", "endpoint=\"/metrics\""];
     node.wait_until(|node| late.iter().all(|name| page(node).contains(name)));
+    let open = samples(&page(&node), OPEN_METRICS_TYPE);
+    let text = node.request("GET", "/metrics", &[("Accept", "text/plain")], Vec::new()).into_body();
+    assert_eq!(samples(&String::from_utf8(text).unwrap(), TEXT_TYPE), open);
+    assert!(open.contains("rqlite_http_executions_total [] counter"), "{open:?}");
+}
+
+#[test]
+fn the_headers_of_a_request_choose_format_and_compression() {
+    let directory = tempfile::tempdir().unwrap();
+    let node = start(directory.path());
     let get = |method, accept, encoding| {
         let answer = node.request(method, "/metrics", &[("Accept", accept), ("Accept-Encoding", encoding)], Vec::new());
         let header = |name| answer.headers().get(name).map_or("", |value| value.to_str().unwrap()).to_string();
         (header("content-type"), header("content-encoding"), answer.into_body())
     };
     let (kind, encoding, open) = get("GET", OPEN_METRICS, "identity");
-    assert_eq!((kind.as_str(), encoding.as_str()), ("application/openmetrics-text; version=1.0.0; charset=utf-8", ""));
-    let open = samples(&String::from_utf8(open).unwrap(), &kind);
+    assert_eq!((kind.as_str(), encoding.as_str()), (OPEN_METRICS_TYPE, ""));
+    assert!(open.ends_with(b"# EOF\n"));
 
     let (kind, encoding, compressed) = get("GET", "text/plain", "gzip");
-    assert_eq!((kind.as_str(), encoding.as_str()), ("text/plain; version=0.0.4; charset=utf-8", "gzip"));
+    assert_eq!((kind.as_str(), encoding.as_str()), (TEXT_TYPE, "gzip"));
     let mut text = String::new();
     GzDecoder::new(&compressed[..]).read_to_string(&mut text).unwrap();
     assert!(!text.contains("# EOF") && !text.contains("# UNIT"), "{text}");
-    assert_eq!(samples(&text, &kind), open);
-    assert!(open.contains("rqlite_http_executions_total [] counter"), "{open:?}");
+    assert!(text.contains("\nrqlite_leader 1\n"), "{text}");
 
     let (kind, _, body) = get("HEAD", "*/*", "identity");
-    assert_eq!((kind.as_str(), body.len()), ("text/plain; version=0.0.4; charset=utf-8", 0));
+    assert_eq!((kind.as_str(), body.len()), (TEXT_TYPE, 0));
 }
 
 #[test]
+#[ignore = "needs Prometheus: `cargo xtask ci stores` runs it"]
 fn an_alert_fires_when_backups_stop() {
     let directory = tempfile::tempdir().unwrap();
     let node = start(directory.path());
@@ -124,13 +138,14 @@ fn an_alert_fires_when_backups_stop() {
 
 /// The collector is made of OpenTelemetry's own definitions.
 #[test]
+#[ignore = "needs an OTLP collector: `cargo xtask ci stores` runs it"]
 fn counters_are_reported_to_a_collector() {
     let address = free_address();
     let port = address.rsplit_once(':').unwrap().1;
     let root = concat!(env!("CARGO_MANIFEST_DIR"), "/");
-    let mut collector = Command::new(format!("{root}target/python/bin/python"));
+    let mut collector = Command::new(format!("{root}target/emulators/bin/python"));
     collector.args([&format!("{root}fixtures/clients/collector.py"), port]).stdout(Stdio::piped());
-    let collector = collector.spawn().expect("`cargo xtask test` installs Python's packages");
+    let collector = collector.spawn().expect("`cargo xtask servers` installs Python's packages");
     let directory = tempfile::tempdir().unwrap();
     let flags = ["-otlp-endpoint", &address, "-otlp-insecure", "-otlp-interval", "500ms", "-node-id", "n7"];
     let mut node = Node::new(directory.path(), &flags);
@@ -160,12 +175,13 @@ impl Drop for Process {
 }
 
 #[test]
+#[ignore = "needs an OTLP collector: `cargo xtask ci stores` runs it"]
 fn a_hosted_collector_gets_its_key_and_rejects_a_part() {
     let address = free_address();
     let root = concat!(env!("CARGO_MANIFEST_DIR"), "/");
-    let mut collector = Command::new(format!("{root}target/python/bin/python"));
+    let mut collector = Command::new(format!("{root}target/emulators/bin/python"));
     collector.args([&format!("{root}fixtures/clients/hosted_collector.py"), address.rsplit_once(':').unwrap().1]);
-    let collector = collector.stdout(Stdio::piped()).spawn().expect("`cargo xtask test` installs Python's packages");
+    let collector = collector.stdout(Stdio::piped()).spawn().expect("`cargo xtask servers` installs Python's packages");
     let mut collector = Process(collector);
     let directory = tempfile::tempdir().unwrap();
     let flags = ["-otlp-endpoint", &address, "-otlp-insecure", "-otlp-interval", "500ms", "-node-id", "n7"];

@@ -15,17 +15,11 @@ const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 /// Returns the documents of a YAML file.
 pub fn read(file: &str) -> Vec<Value> {
     let script = "import json, sys, yaml; print(json.dumps(list(yaml.safe_load_all(open(sys.argv[1])))))";
-    let output = python().args(["-c", script, file]).output().unwrap();
+    // Only the system's own Python finds Debian's python3-yaml.
+    let output = Command::new("/usr/bin/python3").args(["-c", script, file]).current_dir(ROOT).output();
+    let output = output.expect("`cargo xtask test` installs Python");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     serde_json::from_slice(&output.stdout).unwrap()
-}
-
-fn python() -> Command {
-    let python = Path::new(ROOT).join("target/python/bin/python");
-    assert!(python.exists(), "{} is missing: `cargo xtask test` installs it", python.display());
-    let mut command = Command::new(python);
-    command.current_dir(ROOT);
-    command
 }
 
 pub fn text(value: &Value) -> String {
@@ -111,9 +105,11 @@ fn the_entrypoint_knows_all_flags() {
 }
 
 #[test]
+#[ignore = "needs kubernetes-validate: `cargo xtask ci clients` runs it"]
 fn the_manifests_are_valid() {
-    let checked =
-        python().args(["-m", "kubernetes_validate", "--strict", "packaging/kubernetes.yaml"]).output().unwrap();
+    let mut python = Command::new(Path::new(ROOT).join("target/python/bin/python"));
+    python.args(["-m", "kubernetes_validate", "--strict", "packaging/kubernetes.yaml"]).current_dir(ROOT);
+    let checked = python.output().expect("`cargo xtask clients` installs Python's packages");
     assert!(checked.status.success(), "{}", String::from_utf8_lossy(&checked.stdout));
 }
 

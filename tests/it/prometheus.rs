@@ -10,7 +10,7 @@ use tempfile::TempDir;
 
 pub const ALERTS: &str = include_str!("../../docs/monitoring/alerts.yaml");
 
-/// `cargo xtask test` unpacks it there.
+/// `cargo xtask servers` unpacks it there.
 const PROGRAM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/prometheus/usr/bin/prometheus");
 
 /// It is killed when it goes out of scope.
@@ -46,7 +46,7 @@ impl Prometheus {
             .current_dir(directory.path())
             .stderr(Stdio::null())
             .spawn()
-            .unwrap_or_else(|error| panic!("{PROGRAM}: {error}; `cargo xtask test` installs it"));
+            .unwrap_or_else(|error| panic!("{PROGRAM}: {error}; `cargo xtask servers` installs it"));
         Self { process, address, _directory: directory }
     }
 

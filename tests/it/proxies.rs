@@ -1,5 +1,5 @@
 //! Backups and other requests through proxies: nginx with a plain `proxy_pass`, and nginx and HAProxy with the settings in
-//! `docs/guide/proxies.md`. A test is skipped if its proxy isn't installed; `cargo xtask ci stores` installs both.
+//! `docs/guide/proxies.md`. `cargo xtask servers` installs both.
 
 mod proxy;
 mod relay;
@@ -65,38 +65,44 @@ fn with_http_10_every_backup_has_its_length() {
 }
 
 #[test]
+#[ignore = "needs nginx: `cargo xtask ci stores` runs it"]
 fn plain_nginx_passes_no_cut_backup_for_whole() {
     kill_during_backups(Settings::PlainNginx, |cluster| &cluster.nodes[cluster.leader(0)]);
 }
 
 #[test]
+#[ignore = "needs nginx: `cargo xtask ci stores` runs it"]
 fn plain_nginx_passes_no_cut_backup_of_a_follower_for_whole() {
     kill_during_backups(Settings::PlainNginx, Cluster::follower);
 }
 
 #[test]
+#[ignore = "needs nginx: `cargo xtask ci stores` runs it"]
 fn nginx_of_the_guide_passes_no_cut_backup_for_whole() {
     kill_during_backups(Settings::Nginx, Cluster::follower);
 }
 
 #[test]
+#[ignore = "needs HAProxy: `cargo xtask ci stores` runs it"]
 fn haproxy_of_the_guide_passes_no_cut_backup_for_whole() {
     kill_during_backups(Settings::Haproxy, Cluster::follower);
 }
 
 #[test]
+#[ignore = "needs nginx: `cargo xtask ci stores` runs it"]
 fn nginx_of_the_guide_serves_clients() {
     serve_clients(Settings::Nginx);
 }
 
 #[test]
+#[ignore = "needs HAProxy: `cargo xtask ci stores` runs it"]
 fn haproxy_of_the_guide_serves_clients() {
     serve_clients(Settings::Haproxy);
 }
 
 /// Downloads every form with curl and the shell, from the node that `choose` returns, and kills that node in the middle.
 fn kill_during_backups(settings: Settings, choose: fn(&Cluster) -> &Node) {
-    let Some(program) = settings.program() else { return };
+    let program = settings.program();
     let cluster = Cluster::form(2);
     let (node, directory) = (choose(&cluster), cluster.directory.path());
     fill(node, LARGE_MB);
@@ -126,7 +132,7 @@ fn kill_during_backups(settings: Settings, choose: fn(&Cluster) -> &Node) {
 
 /// Tries what the guide says that the settings are for. The first of the three nodes is down.
 fn serve_clients(settings: Settings) {
-    let Some(program) = settings.program() else { return };
+    let program = settings.program();
     let cluster = Cluster::form_with(1, &["-http-allow-hosts", "db.example.com"]);
     let (node, directory) = (&cluster.nodes[0], cluster.directory.path());
     fill(node, 3);

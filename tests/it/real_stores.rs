@@ -1,5 +1,5 @@
-//! Backups, the log archive, drills and restores on object stores that people run: Ceph's gateway and SeaweedFS. A test is skipped if its
-//! store isn't installed; `cargo xtask servers` installs both.
+//! Backups, the log archive, drills and restores on object stores that people run: Ceph's gateway and SeaweedFS.
+//! `cargo xtask servers` installs both.
 
 use std::env::consts::ARCH;
 use std::fs::{self, File};
@@ -26,7 +26,7 @@ const KEYS: [&str; 2] = ["id", "secret"];
 #[test]
 #[ignore = "starts a Ceph cluster: `cargo xtask ci stores` runs it"]
 fn a_database_is_recovered_from_ceph() {
-    let Some(store) = Store::ceph() else { return };
+    let store = Store::ceph();
     let said = store.recover();
     assert!(said.contains("ok      conditional write (replace), with the ETag of If-Match unquoted"), "{said}");
     assert_eq!(said.matches("multipart): the store ignores the condition").count(), 2, "{said}");
@@ -37,7 +37,7 @@ fn a_database_is_recovered_from_ceph() {
 #[test]
 #[ignore = "starts SeaweedFS: `cargo xtask ci stores` runs it"]
 fn a_database_is_recovered_from_seaweedfs() {
-    let Some(store) = Store::seaweedfs() else { return };
+    let store = Store::seaweedfs();
     let said = store.recover();
     assert!(said.lines().all(|line| line.starts_with("ok ")), "{said}");
     store.reads_encrypted_pages();
@@ -61,12 +61,9 @@ impl Drop for Store {
     }
 }
 
-fn is_installed(program: &str) -> bool {
-    let is_there = Path::new(program).exists();
-    if !is_there {
-        eprintln!("skipped: {program} is missing; `cargo xtask servers` installs it");
-    }
-    is_there
+#[track_caller]
+fn assert_installed(program: &str) {
+    assert!(Path::new(program).exists(), "{program} is missing: `cargo xtask servers` installs it");
 }
 
 #[track_caller]
@@ -87,10 +84,11 @@ impl Store {
     }
 
     /// Starts a monitor, one OSD that keeps its data in memory, and the gateway.
-    fn ceph() -> Option<Self> {
+    fn ceph() -> Self {
         const CLUSTER: &str = "7a1f6c1e-0000-4000-8000-000000000001";
         const OSD: &str = "7a1f6c1e-0000-4000-8000-000000000002";
-        let mut store = is_installed(&format!("{CEPH}/usr/bin/radosgw")).then(Self::new)?;
+        assert_installed(&format!("{CEPH}/usr/bin/radosgw"));
+        let mut store = Self::new();
         let (root, monitor) = (store.directory.path().display().to_string(), free_address());
         let libraries = format!("{CEPH}/usr/lib/{ARCH}-linux-gnu");
         let settings = format!(
@@ -148,11 +146,12 @@ impl Store {
             "radosgw-admin user create --uid t --display-name t --access-key {id} --secret {secret}"
         )));
         store.spawn(&mut ceph("radosgw -f -n client.admin"));
-        Some(store.with_bucket())
+        store.with_bucket()
     }
 
-    fn seaweedfs() -> Option<Self> {
-        let mut store = is_installed(WEED).then(Self::new)?;
+    fn seaweedfs() -> Self {
+        assert_installed(WEED);
+        let mut store = Self::new();
         let root = store.directory.path().to_path_buf();
         let credentials = [json!({"accessKey": KEYS[0], "secretKey": KEYS[1]})];
         let accounts = json!({"identities": [{"name": "t", "credentials": credentials, "actions": ["Admin"]}]});
@@ -188,7 +187,7 @@ impl Store {
             weed.arg(format!("-{name}.localSocket={}/{name}.sock", root.display()));
         }
         store.spawn(&mut weed);
-        Some(store.with_bucket())
+        store.with_bucket()
     }
 
     fn spawn(&mut self, command: &mut Command) {

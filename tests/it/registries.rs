@@ -1,4 +1,4 @@
-//! Nodes find each other through etcd and Consul. etcd is the real one; `cargo xtask test` unpacks it. Consul's key-value
+//! Nodes find each other through etcd and Consul. etcd is the real one; `cargo xtask servers` unpacks it. Consul's key-value
 //! store is played by a small server.
 
 use std::collections::BTreeMap;
@@ -29,6 +29,7 @@ impl Drop for Etcd {
 }
 
 #[test]
+#[ignore = "needs etcd: `cargo xtask ci stores` runs it"]
 fn nodes_find_each_other_through_etcd() {
     let directory = tempfile::tempdir().unwrap();
     let (client, peer) = (free_address(), format!("http://{}", free_address()));
@@ -48,7 +49,7 @@ fn nodes_find_each_other_through_etcd() {
         &format!("default={peer}"),
     ];
     let started = Command::new(ETCD).args(arguments).current_dir(directory.path()).stderr(Stdio::null()).spawn();
-    let _etcd = Etcd(started.unwrap_or_else(|error| panic!("{ETCD}: {error}; `cargo xtask test` installs it")));
+    let _etcd = Etcd(started.unwrap_or_else(|error| panic!("{ETCD}: {error}; `cargo xtask servers` installs it")));
     find_each_other("etcd-kv", &json!({"endpoints": [client]}));
 }
 

@@ -301,6 +301,7 @@ fn a_node_with_unusable_certificates_does_not_start() {
 
 /// The collector asks for a certificate. The node checks the collector's, unless it is told not to.
 #[test]
+#[ignore = "needs an OTLP collector: `cargo xtask ci stores` runs it"]
 fn counters_are_reported_over_tls() {
     let authority = Authority::new();
     let (ours, theirs) = (authority.issue("node"), authority.issue("collector"));
@@ -308,10 +309,10 @@ fn counters_are_reported_over_tls() {
     let root = concat!(env!("CARGO_MANIFEST_DIR"), "/");
     for trust in [["-otlp-ca-cert", &authority.file()], ["-otlp-no-verify", "-otlp-interval=500ms"]] {
         let address = free_address();
-        let mut collector = Command::new(format!("{root}target/python/bin/python"));
+        let mut collector = Command::new(format!("{root}target/emulators/bin/python"));
         collector.args([&format!("{root}fixtures/clients/collector.py"), address.rsplit_once(':').unwrap().1]);
         collector.args([&theirs.key, &theirs.certificate, Path::new(&authority.file())]).stdout(Stdio::piped());
-        let collector = collector.spawn().expect("`cargo xtask test` installs Python's packages");
+        let collector = collector.spawn().expect("`cargo xtask servers` installs Python's packages");
         let directory = tempfile::tempdir().unwrap();
         let mut node = Node::new(directory.path(), &["-otlp-endpoint", &address, "-otlp-interval=500ms"]);
         node.add_flags(&["-otlp-cert", &path(&ours.certificate), "-otlp-key", &path(&ours.key)]);

@@ -91,6 +91,7 @@ fn imports_and_exports() {
 
 /// `SEEDS=0..500` tries more tables.
 #[test]
+#[ignore = "needs pandas and openpyxl: `cargo xtask ci clients` runs it"]
 fn random_tables_of_other_programs_keep_their_meaning() {
     let (node, directory, root) = (Node::start(), tempfile::tempdir().unwrap(), env!("CARGO_MANIFEST_DIR"));
     let ran = Command::new(format!("{root}/target/python/bin/python"))
@@ -99,7 +100,7 @@ fn random_tables_of_other_programs_keep_their_meaning() {
         .args([node.address.port().to_string(), std::env::var("SEEDS").unwrap_or("0..12".into())])
         .current_dir(&directory)
         .output()
-        .expect("`cargo xtask test` installs Python's packages");
+        .expect("`cargo xtask clients` installs Python's packages");
     assert!(ran.status.success(), "{}", String::from_utf8_lossy(&ran.stderr));
     println!("{}", String::from_utf8_lossy(&ran.stdout));
 }

@@ -4,8 +4,8 @@ use std::env;
 
 use anyhow::Context;
 
+use crate::packages::{install, is_installed};
 use crate::step::cargo;
-use crate::test::{install, is_installed};
 
 pub fn run(arguments: &[String]) -> anyhow::Result<()> {
     if arguments.iter().any(|name| name == "counts") && !is_installed("valgrind") {

@@ -13,8 +13,8 @@ use std::{env, fs};
 
 use anyhow::{Context, bail, ensure};
 
+use crate::packages::{install, install_from_pypi, is_installed};
 use crate::step::{ROOT, build_release};
-use crate::test::{install, install_from_pypi, is_installed};
 
 const CONSOLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../src/console");
 /// Node.js from PyPI, because the one in Debian is too old for today's tools.

@@ -9,8 +9,8 @@ use std::{env, fs};
 
 use anyhow::{Context, bail};
 
+use crate::packages::{install, install_from_pypi, is_installed};
 use crate::step::{ROOT, cargo, output, run_to};
-use crate::test::{install, install_from_pypi, is_installed};
 use crate::tool;
 
 /// Where everything goes.

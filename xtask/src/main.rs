@@ -5,12 +5,12 @@ mod audit;
 mod bench;
 mod check;
 mod ci;
+mod clients;
 mod console;
 mod dist;
 #[cfg(test)]
 mod documents;
 mod fix;
-mod frameworks;
 mod fuzz;
 mod install;
 #[cfg(test)]
@@ -19,6 +19,7 @@ mod licenses;
 mod mutants;
 mod old_data;
 mod older;
+mod packages;
 #[cfg(test)]
 mod promises;
 mod report;
@@ -38,10 +39,19 @@ type Verb = (&'static str, &'static str, fn(&[String]) -> anyhow::Result<()>);
 const VERBS: &[Verb] = &[
     ("check", "format, lints, tests, a short simulation sweep; writes nothing", check::run),
     ("test", "[ARGUMENTS]: installs what the tests need, then runs `cargo test --workspace ARGUMENTS`", test::run),
-    ("prepare", "only installs what the tests need", |_| test::install_all()),
+    ("prepare", "only installs what `test` needs", |_| test::install_all()),
     ("ci", "[SLICE... | --oldest | --all] [--minutes N]: runs the long checks, or lists them", ci::run),
-    ("servers", "unpacks Ceph, SeaweedFS, nginx and HAProxy in target, for the tests that need them", servers::run),
-    ("frameworks", "installs SQLAlchemy, Django, Drizzle and GORM in target, for their tests", frameworks::run),
+    (
+        "clients",
+        "[python | go | js | java | frameworks]...: installs other people's clients, for the slice `clients`",
+        clients::run,
+    ),
+    ("frameworks", "the same as `clients frameworks`", |_| clients::install_frameworks()),
+    (
+        "servers",
+        "[emulators | etcd | prometheus | proxies | ceph | seaweedfs]...: puts other people's servers into target, for the slice `stores`",
+        servers::run,
+    ),
     ("console", "[--check | --test [--pictures]]: builds the console, checks it, or tests it", console::run),
     ("licenses", "updates the list that /licenses shows; run it after a change of dependencies", licenses::run),
     ("fix", "formats the code, and applies clippy's automatic fixes", fix::run),

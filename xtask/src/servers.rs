@@ -1,34 +1,57 @@
-//! `cargo xtask servers`: puts the object stores and proxies into `target` that some tests run against. They are too large for every run
-//! of CI, so those tests are skipped without them. Nothing is installed in the system, because that would start services.
+//! `cargo xtask servers`: puts other people's servers into `target`, for the tests of the slices `stores` and `alerts`. No server is
+//! installed in the system, because that would start services.
 
 use std::fs;
 use std::process::Command;
 
 use anyhow::{Context, ensure};
 
+use crate::packages::{Installer, TARGET, apt_get, install, install_from_pypi, is_installed, run_installers, unpack};
 use crate::step::run_to;
-use crate::test::{TARGET, apt_get, install, is_installed};
 
-/// The folder in `target`, a program that the tests expect there, and Debian's packages.
-const FROM_DEBIAN: [(&str, &str, &[&str]); 3] = [
-    ("ceph", "usr/bin/radosgw", &["radosgw", "ceph-mon", "ceph-osd", "ceph-base", "ceph-common"]),
-    ("nginx", "usr/sbin/nginx", &["nginx"]),
-    ("haproxy", "usr/sbin/haproxy", &["haproxy"]),
+const INSTALLERS: [Installer; 6] = [
+    ("emulators", install_emulators),
+    ("etcd", || unpack("etcd-server", "usr/bin/etcd")),
+    ("prometheus", || unpack("prometheus", "usr/bin/prometheus")),
+    ("proxies", install_proxies),
+    ("ceph", install_ceph),
+    ("seaweedfs", install_seaweedfs),
+];
+
+/// Emulators of S3 and Google Cloud Storage, the libraries of the OTLP collectors in `fixtures/clients`, and Prometheus' parser.
+const FROM_PYPI: [&str; 5] = [
+    "moto[server]==5.2.7",
+    "gcp-storage-emulator==2026.7.19",
+    "grpcio==1.86.1",
+    "opentelemetry-proto==1.46.2",
+    "prometheus-client==0.27.0",
 ];
 
 const SEAWEEDFS: &str = "seaweedfs=4.18";
 
-pub fn run(_arguments: &[String]) -> anyhow::Result<()> {
+pub fn run(names: &[String]) -> anyhow::Result<()> {
+    run_installers(&INSTALLERS, names)
+}
+
+fn install_emulators() -> anyhow::Result<()> {
+    install_from_pypi(&format!("{TARGET}/emulators"), &FROM_PYPI)
+}
+
+fn install_proxies() -> anyhow::Result<()> {
+    unpack_with_dependencies("nginx", "usr/sbin/nginx", &["nginx"])?;
+    unpack_with_dependencies("haproxy", "usr/sbin/haproxy", &["haproxy"])
+}
+
+fn install_ceph() -> anyhow::Result<()> {
     // Ceph's command line needs Debian's own Python.
     if !fs::exists("/usr/bin/python3")? {
         install(&["python3"])?;
     }
-    for (folder, program, packages) in FROM_DEBIAN {
-        let directory = format!("{TARGET}/{folder}");
-        if !fs::exists(format!("{directory}/{program}"))? {
-            unpack(&directory, packages).with_context(|| format!("cannot unpack {}", packages.join(", ")))?;
-        }
-    }
+    let packages = ["radosgw", "ceph-mon", "ceph-osd", "ceph-base", "ceph-common"];
+    unpack_with_dependencies("ceph", "usr/bin/radosgw", &packages)
+}
+
+fn install_seaweedfs() -> anyhow::Result<()> {
     let directory = format!("{TARGET}/seaweedfs");
     if fs::exists(format!("{directory}/bin/weed"))? {
         return Ok(());
@@ -39,8 +62,12 @@ pub fn run(_arguments: &[String]) -> anyhow::Result<()> {
     run_to(&format!("install {SEAWEEDFS}"), Command::new(conda).args(create))
 }
 
-/// Unpacks `packages` into `directory`, with the dependencies that the system lacks.
-fn unpack(directory: &str, packages: &[&str]) -> anyhow::Result<()> {
+/// Unpacks Debian's `packages` into a `folder` of `target`, with the dependencies that the system lacks, unless `program` is there already.
+fn unpack_with_dependencies(folder: &str, program: &str, packages: &[&str]) -> anyhow::Result<()> {
+    let directory = format!("{TARGET}/{folder}");
+    if fs::exists(format!("{directory}/{program}"))? {
+        return Ok(());
+    }
     apt_get(&["update", "-q"])?;
     let planned =
         Command::new("apt-get").args(["install", "--simulate", "--no-install-recommends"]).args(packages).output()?;
@@ -53,11 +80,11 @@ fn unpack(directory: &str, packages: &[&str]) -> anyhow::Result<()> {
     let script =
         r#"apt-get download -q "$@" && for deb in *.deb; do dpkg --extract "$deb" . && rm "$deb" || exit; done"#;
     run_to(
-        "download them",
+        &format!("download {}", packages.join(", ")),
         Command::new("sh").args(["-c", script, "sh"]).args(packages).args(missing).current_dir(&partial),
     )?;
-    if fs::exists(directory)? {
-        fs::remove_dir_all(directory)?;
+    if fs::exists(&directory)? {
+        fs::remove_dir_all(&directory)?;
     }
     Ok(fs::rename(partial, directory)?)
 }

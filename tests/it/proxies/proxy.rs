@@ -39,25 +39,20 @@ pub struct Proxy {
 }
 
 impl Settings {
-    /// Returns the path of the proxy's program. If there is none, says that the test is skipped.
-    pub fn program(self) -> Option<PathBuf> {
+    /// Returns the path of the proxy's program.
+    pub fn program(self) -> PathBuf {
         let name = self.name();
         let path = env::var_os("PATH").unwrap_or_default();
         let directories = [self.unpacked().join("usr/sbin")].into_iter().chain(env::split_paths(&path));
         let found = directories.map(|directory| directory.join(name)).find(|program| program.is_file());
-        if found.is_none() {
-            eprintln!(
-                "skipped: {name} is neither in target/{name}/usr/sbin nor on PATH; `cargo xtask ci stores` installs it"
-            );
-        }
-        found
+        found.unwrap_or_else(|| panic!("{name} is missing: `cargo xtask servers` installs it"))
     }
 
     fn name(self) -> &'static str {
         if self == Self::Haproxy { "haproxy" } else { "nginx" }
     }
 
-    /// Returns the directory into which `cargo xtask ci stores` unpacks Debian's packages.
+    /// Returns the directory into which `cargo xtask servers` unpacks Debian's packages.
     fn unpacked(self) -> PathBuf {
         Path::new(env!("CARGO_MANIFEST_DIR")).join("target").join(self.name())
     }

@@ -13,7 +13,7 @@ use harness::node::Node;
 use harness::wait::eventually;
 use serde_json::json;
 
-/// The names of the clients, and their programs with their arguments. `cargo xtask test` installs what they need.
+/// The names of the clients, and their programs with their arguments. `cargo xtask clients` installs what they need.
 const CLIENTS: [(&str, &[&str]); 3] = [
     ("go", &["target/clients/libsql"]),
     ("js", &["node", "target/clients/js/shop.mjs"]),
@@ -28,7 +28,7 @@ impl Client {
         let root = Path::new(env!("CARGO_MANIFEST_DIR"));
         let mut command = Command::new(program[0]);
         if program[0].contains('/') {
-            assert!(root.join(program[0]).exists(), "{} is missing: `cargo xtask test` installs it", program[0]);
+            assert!(root.join(program[0]).exists(), "{} is missing: `cargo xtask clients` installs it", program[0]);
             command = Command::new(root.join(program[0]));
         }
         command.args(&program[1..]).args([name, &transfers.to_string()]).args(nodes.iter().map(|node| node.url("")));
@@ -93,7 +93,8 @@ fn run(transfers: usize, kills: usize) {
 }
 
 #[test]
-fn no_money_is_lost_in_three_languages() {
+#[ignore = "needs libSQL's libraries: `cargo xtask ci clients` runs it"]
+fn no_money_is_lost_in_three_languages_in_a_short_run() {
     run(40, 2);
 }
 

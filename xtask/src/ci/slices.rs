@@ -108,11 +108,14 @@ pub const SLICES: &[Slice] = &[
     Slice {
         name: "migration",
         about: "data from the tables of other programs arrives unchanged",
-        steps: &[Step {
-            name: "imports",
-            minutes: 8,
-            work: Work::Tests(&["random_tables_of_other_programs"], Development, Seeds("SEEDS")),
-        }],
+        steps: &[
+            xtask("install pandas and openpyxl", &["clients", "python"]),
+            Step {
+                name: "imports",
+                minutes: 8,
+                work: Work::Tests(&["random_tables_of_other_programs"], Development, Seeds("SEEDS")),
+            },
+        ],
     },
     Slice {
         name: "history",
@@ -156,9 +159,22 @@ pub const SLICES: &[Slice] = &[
     },
     Slice {
         name: "clients",
-        about: "frameworks, and transfers of money, through libSQL's client libraries",
+        about: "other people's client libraries, frameworks and validators",
         steps: &[
-            xtask("install the frameworks", &["frameworks"]),
+            xtask("install the libraries", &["clients", "python", "go", "js", "java"]),
+            tests(
+                "libraries and validators",
+                &[
+                    "rqlite::guides::clients",
+                    "rqlite::it::api_description::",
+                    "rqlite::it::clients::",
+                    "rqlite::it::packaging::the_manifests_are_valid",
+                    "no_money_is_lost_in_three_languages_in_a_short_run",
+                    "random_tables_of_other_programs",
+                ],
+                Development,
+            ),
+            xtask("install the frameworks", &["clients", "frameworks"]),
             tests("frameworks", &["rqlite::it::frameworks::"], Release),
             Step {
                 name: "transfers",
@@ -174,9 +190,24 @@ pub const SLICES: &[Slice] = &[
     },
     Slice {
         name: "stores",
-        about: "backups to Ceph and SeaweedFS; requests through nginx and HAProxy",
+        about: "other people's servers: object stores, etcd, Prometheus, OTLP collectors and proxies",
         steps: &[
-            xtask("install the servers", &["servers"]),
+            xtask("install the small servers", &["servers", "emulators", "etcd", "prometheus"]),
+            tests(
+                "emulated stores, etcd and monitoring",
+                &[
+                    "rqlite::guides::automatic_backups",
+                    "rqlite::it::emulated_stores::",
+                    "rqlite::it::monitoring::a_hosted_collector_gets_its_key",
+                    "rqlite::it::monitoring::an_alert_fires_when_backups_stop",
+                    "rqlite::it::monitoring::counters_are_reported_to_a_collector",
+                    "rqlite::it::monitoring::each_format_has_the_same_samples",
+                    "rqlite::it::registries::nodes_find_each_other_through_etcd",
+                    "rqlite::it::tls::counters_are_reported_over_tls",
+                ],
+                Development,
+            ),
+            xtask("install the proxies and object stores", &["servers", "proxies", "ceph", "seaweedfs"]),
             tests("object stores", &["rqlite::it::real_stores::"], Release),
             tests("proxies", &["rqlite::it::proxies::"], Release),
         ],
@@ -184,7 +215,10 @@ pub const SLICES: &[Slice] = &[
     Slice {
         name: "alerts",
         about: "each shipped alert fires in Prometheus for its cause, and none in a rolling restart",
-        steps: &[tests("on real nodes", &["rqlite::it::alerts::"], Development)],
+        steps: &[
+            xtask("install Prometheus", &["servers", "prometheus"]),
+            tests("on real nodes", &["rqlite::it::alerts::"], Development),
+        ],
     },
     Slice {
         name: "upgrade",

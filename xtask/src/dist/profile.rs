@@ -12,8 +12,8 @@ use std::{env, fs};
 use anyhow::{Context, ensure};
 
 use super::{CARGO_PROFILE, program};
+use crate::packages::{install, is_installed};
 use crate::step::{cargo, output, run_shown};
-use crate::test::{install, is_installed};
 
 const DIRECTORY: &str = "target/profile";
 

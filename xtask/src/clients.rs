@@ -1,0 +1,116 @@
+//! `cargo xtask clients`: puts other people's client libraries, frameworks and validators into `target`, for the tests of the slice
+//! `clients`. The runtimes of their languages are installed in the system.
+
+use std::fs;
+use std::process::Command;
+
+use anyhow::Context;
+
+use crate::packages::{Installer, TARGET, install_from_pypi, install_missing, run_installers};
+use crate::step::run_to;
+
+const INSTALLERS: [Installer; 5] = [
+    ("python", install_python),
+    ("go", install_go),
+    ("js", install_js),
+    ("java", install_java),
+    ("frameworks", install_frameworks),
+];
+
+const SOURCE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../fixtures/clients");
+
+/// Clients of rqlite and libSQL, writers of tables, a validator of Kubernetes manifests, and an OpenAPI fuzzer.
+const FROM_PYPI: [&str; 9] = [
+    "sqlalchemy-rqlite==2.0",
+    "pyrqlite==2.2.3",
+    "sqlalchemy-libsql==0.2.0",
+    "libsql-experimental==0.0.55",
+    "SQLAlchemy==2.0.59",
+    "pandas==3.1.2",
+    "openpyxl==3.1.5",
+    "kubernetes-validate==1.37.0",
+    "schemathesis==4.32.5",
+];
+
+const FROM_NPM: [&str; 3] = ["rqlite-js@2.5.7", "@babel/runtime@8.1.8", "@libsql/client@0.18.0"];
+
+/// The folders in `fixtures/clients` that contain a program in Go.
+const GO_CLIENTS: [&str; 2] = ["gorqlite", "libsql"];
+
+const FRAMEWORKS_FROM_PYPI: [&str; 7] = [
+    "SQLAlchemy==2.0.59",
+    "sqlalchemy-libsql==0.2.0",
+    "libsql-experimental==0.0.55",
+    "pytest==9.2.0",
+    // django-libsql needs `index_together`, which Django 5.1 has removed.
+    "Django==4.2.30",
+    "django-libsql==0.1.3",
+    "libsql-client==0.3.1",
+];
+
+const FRAMEWORKS_FROM_NPM: [&str; 3] = ["@libsql/client@0.18.0", "drizzle-orm@0.45.4", "drizzle-kit@0.31.11"];
+
+pub fn run(names: &[String]) -> anyhow::Result<()> {
+    run_installers(&INSTALLERS, names)
+}
+
+fn install_python() -> anyhow::Result<()> {
+    install_from_pypi(&format!("{TARGET}/python"), &FROM_PYPI)
+}
+
+fn install_go() -> anyhow::Result<()> {
+    for name in GO_CLIENTS {
+        let mut go = go_build(name, &format!("{TARGET}/clients/{name}"))?;
+        run_to(&format!("build the client {name}"), &mut go)?;
+    }
+    Ok(())
+}
+
+fn install_js() -> anyhow::Result<()> {
+    let directory = format!("{TARGET}/clients/js");
+    install_from_npm(&directory, &FROM_NPM)?;
+    // The program finds its libraries only from there.
+    fs::copy(format!("{SOURCE}/libsql/shop.mjs"), format!("{directory}/shop.mjs")).context("cannot copy a client")?;
+    Ok(())
+}
+
+fn install_java() -> anyhow::Result<()> {
+    install_missing(&[("java", "default-jdk-headless")])
+}
+
+/// Installs what the programs in `fixtures/clients/frameworks` need.
+pub fn install_frameworks() -> anyhow::Result<()> {
+    install_from_pypi(&format!("{TARGET}/frameworks/python"), &FRAMEWORKS_FROM_PYPI)?;
+
+    let directory = format!("{TARGET}/frameworks/js");
+    install_from_npm(&directory, &FRAMEWORKS_FROM_NPM)?;
+    // The programs find their libraries only from there.
+    let mut copy = Command::new("cp");
+    copy.args(["-R", "counters.mjs", "drizzle", &directory]).current_dir(format!("{SOURCE}/frameworks"));
+    run_to("copy the programs", &mut copy)?;
+
+    // GORM's dialector imports a driver for SQLite files, which the program doesn't use. With cgo, that would compile SQLite.
+    let mut go = go_build("frameworks/gorm", &format!("{TARGET}/frameworks/gorm"))?;
+    run_to("build the program for GORM", go.env("CGO_ENABLED", "0"))
+}
+
+/// Installs Go, and returns the command that builds `program` from a folder of `fixtures/clients`.
+fn go_build(folder: &str, program: &str) -> anyhow::Result<Command> {
+    install_missing(&[("go", "golang")])?;
+    let mut go = Command::new("go");
+    go.args(["build", "-o", program, "."]).current_dir(format!("{SOURCE}/{folder}"));
+    Ok(go)
+}
+
+/// Installs Node.js, and puts these packages into `directory`, unless they are there already.
+fn install_from_npm(directory: &str, packages: &[&str]) -> anyhow::Result<()> {
+    install_missing(&[("node", "nodejs"), ("npm", "npm")])?;
+    let (installed, wanted) = (format!("{directory}/installed"), packages.join(" "));
+    if fs::read_to_string(&installed).is_ok_and(|versions| versions == wanted) {
+        return Ok(());
+    }
+    let mut npm = Command::new("npm");
+    npm.args(["install", "--silent", "--no-audit", "--no-fund", "--prefix", directory]).args(packages);
+    run_to(&format!("install {wanted}"), &mut npm)?;
+    fs::write(installed, wanted).context("cannot note what is installed")
+}
