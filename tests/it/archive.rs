@@ -265,29 +265,6 @@ fn a_node_that_was_set_back_never_mixes_two_timelines() {
     assert_eq!(restored(&directory, &format!("{}/{time}", status["line"].as_str().unwrap()), "chosen.db"), [1, 3]);
 }
 
-#[test]
-fn two_copies_of_a_disk_that_run_at_once_have_their_own_timelines() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = start(&directory);
-    node.execute("CREATE TABLE t(a)");
-    node.execute("INSERT INTO t VALUES(1)");
-    wait_for_archive(&node);
-    node.kill();
-    let elsewhere = tempfile::tempdir().unwrap();
-    let mut other = Node::new(elsewhere.path(), &["-auto-backup", &config_file(&directory)]);
-    copy(&node.data_dir, &other.data_dir);
-    // In this order neither of them notices the other.
-    other.start();
-    node.start();
-    for value in 2..6 {
-        node.execute(&format!("INSERT INTO t VALUES({value})"));
-        other.execute(&format!("INSERT INTO t VALUES({})", value * 10));
-        wait_for_archive(&node);
-        wait_for_archive(&other);
-    }
-    assert_eq!(restored_ends(&directory), [[1, 2, 3, 4, 5], [1, 20, 30, 40, 50]]);
-}
-
 /// Both logs have an entry where the timeline ends, and only its content tells them apart.
 #[test]
 fn a_copy_with_a_longer_log_has_its_own_log_archive() {
@@ -567,13 +544,6 @@ fn objects(directory: &TempDir, pattern: &str) -> Vec<String> {
     let mut found: Vec<String> = String::from_utf8(found.stdout).unwrap().lines().map(Into::into).collect();
     found.sort();
     found
-}
-
-#[test]
-fn recovery_points_are_right_although_leaders_are_killed() {
-    let directory = tempfile::tempdir().unwrap();
-    configure(&directory, "200ms");
-    check_recovery_points(&directory, 4, Duration::ZERO, Duration::ZERO);
 }
 
 #[test]

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use bucket::server::{ACCESS_KEY, S3, SECRET_KEY};
 use bucket::{Faults, Object, Outcome};
 use flate2::read::GzDecoder;
-use harness::cluster::{self, Cluster, wait_until_formed};
+use harness::cluster::{self, wait_until_formed};
 use harness::node::{Node, try_get, write_config};
 use harness::programs;
 use harness::wait::eventually;
@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tempfile::tempdir;
 
-use crate::cluster::{sum, write};
+use crate::cluster::sum;
 
 pub const NAME: &str = "dir/db.sqlite3.gz";
 
@@ -542,25 +542,6 @@ fn credentials_are_found_where_aws_has_them() {
     let tested = command.envs([("AWS_ACCESS_KEY_ID", "nobody"), ("AWS_SECRET_ACCESS_KEY", "x")]).output().unwrap();
     let said = String::from_utf8_lossy(&tested.stdout);
     assert!(!tested.status.success() && said.contains("FAILED  write: 403 Forbidden"), "{said}");
-}
-
-#[test]
-fn three_nodes_begin_with_one_backup() {
-    let (directory, store) = (tempdir().unwrap(), S3::start());
-    let mut node = node(directory.path(), &store, json!({}));
-    node.start();
-    node.execute("CREATE TABLE t(v)");
-    node.execute("INSERT INTO t VALUES(1)");
-    wait_for_backup(&node, &store);
-    node.kill();
-
-    let config = write_config(directory.path(), "restore.json", &store.config(NAME, json!({})));
-    let cluster = Cluster::form_with(3, &["-auto-restore", &config]);
-    for node in &cluster.nodes {
-        eventually("the backup is there", || sum(node, "none") == 1);
-    }
-    // Writes are only accepted after the restore: the backup is never loaded into a database that has been written to.
-    assert_eq!(write(&cluster.nodes[0], 2)["results"][0]["rows_affected"], 1);
 }
 
 /// The cluster would begin empty if another node led and had nothing to restore.

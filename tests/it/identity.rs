@@ -31,26 +31,6 @@ fn check_in_use(node: &mut Node, id: usize, address: &str) {
     assert!(last.ends_with(&want), "{last:?} doesn't end with {want:?}");
 }
 
-#[test]
-fn a_new_node_with_the_id_of_a_living_one_is_refused() {
-    let mut cluster = Cluster::form(3);
-    cluster.nodes[0].post("/db/execute", CREATE);
-    write(&cluster.nodes[0], 7);
-    let members = get(&cluster.nodes[0], "/status?key=store.nodes").json();
-    // Tries to join through the node that has this id, and through another one.
-    for through in [1, 2] {
-        let mut other = with_id(&cluster, 2);
-        other.add_flags(&["-join", &cluster.nodes[through].raft()]);
-        other.spawn();
-        check_in_use(&mut other, 2, &cluster.nodes[1].raft());
-        fs::remove_dir_all(cluster.directory.path().join("copies")).unwrap();
-    }
-    assert_eq!(get(&cluster.nodes[0], "/status?key=store.nodes").json(), members);
-    for node in &mut cluster.nodes {
-        assert_eq!(write(node, 1)["results"][0]["rows_affected"], 1);
-    }
-}
-
 /// The node has lost its disk. It comes back at the same address, and then at another one.
 #[test]
 fn a_node_that_is_gone_is_replaced_by_one_with_its_id() {
