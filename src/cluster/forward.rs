@@ -264,7 +264,8 @@ pub(super) async fn serve(connection: &mut Connection, forward: Forward, api: &A
     drop(sender);
     let answered = match answered {
         Some(answered) => answered,
-        None => connection.with_keep_alives(answering).await?,
+        // If the client hangs up, the other node closes this connection. The API must learn of that as it does from a client of its own.
+        None => connection.while_awaited(answering).await?,
     };
     match answered {
         Ok(response) => {

@@ -212,6 +212,22 @@ impl Connection {
         }
     }
 
+    /// Server side: does the same as [`Connection::with_keep_alives`] after the whole request has arrived. The other side has nothing more
+    /// to send then, so this also listens, and fails as soon as the connection is closed. Keep-alives alone notice that a second later.
+    pub async fn while_awaited<T>(&mut self, work: impl Future<Output = T>) -> Result<T, Error> {
+        let mut work = pin!(work);
+        loop {
+            tokio::select! {
+                biased;
+                done = work.as_mut() => return Ok(done),
+                part = timeout(KEEP_ALIVE_INTERVAL, self.next_part()) => if let Ok(part) = part {
+                    return Err(part.err().unwrap_or(Error::Protocol("more came after the end of the request")));
+                },
+            }
+            self.send_keep_alive().await?;
+        }
+    }
+
     /// Server side: begins an answer that is followed by a stream. It is sent together with what follows, or by
     /// [`Connection::flush`].
     pub async fn begin_reply(&mut self, answer: Bytes) -> Result<(), Error> {
