@@ -305,6 +305,9 @@ fn an_entry_that_was_passed_over_is_not_restored() {
     node.start();
     // A new leader archives at once, and after that not before the hour is over.
     wait_for_archive(&node);
+    // It also looks whether a full backup is due. That makes a checkpoint, and an entry before a checkpoint can't be skipped any more.
+    let rounds = ["num_uploads_ok", "num_uploads_skipped", "num_uploads_skipped_id"];
+    node.wait_until(|node| rounds.iter().any(|name| crate::auto_backups::counter(node, name) > 0));
     node.execute("INSERT INTO t VALUES(1)");
     node.execute("INSERT INTO t VALUES(2)");
     let index = node.status("store.db_applied_index").to_string();
