@@ -18,6 +18,10 @@ use crate::wait::{WAIT_TIMEOUT, in_time};
 /// How often a waiting test checks the node.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
+/// Makes nodes elect a leader in half of the default time. The lease keeps its default of 500 ms, which these timeouts may not undercut: with
+/// a shorter one, leaders on a busy machine would step down in the middle of a test.
+const SHORT_TIMEOUTS: [&str; 2] = ["-raft-heartbeat-timeout=500ms", "-raft-election-timeout=500ms"];
+
 /// A node that can be started again and again. It is killed when it goes out of scope.
 pub struct Node {
     /// The server that the next start runs.
@@ -27,6 +31,8 @@ pub struct Node {
     log: PathBuf,
     http: String,
     raft: String,
+    /// These come before the `flags`, which can so replace them.
+    timeouts: &'static [&'static str],
     flags: Vec<String>,
     environment: Vec<(String, String)>,
     /// Arguments of `ulimit`.
@@ -53,6 +59,7 @@ impl Node {
             log: directory.join("log"),
             http: free_address(),
             raft: free_address(),
+            timeouts: &SHORT_TIMEOUTS,
             flags: flags.iter().map(|flag| flag.to_string()).collect(),
             environment: Vec::new(),
             limits: Vec::new(),
@@ -108,6 +115,11 @@ impl Node {
         self.wrapper = command.iter().map(|word| word.to_string()).collect();
     }
 
+    /// Gives the node Raft's default timeouts instead of short ones, from the next start on.
+    pub fn use_default_timeouts(&mut self) {
+        self.timeouts = &[];
+    }
+
     /// Replaces all flags, from the next start on.
     pub fn set_flags(&mut self, flags: &[&str]) {
         self.flags = flags.iter().map(|flag| flag.to_string()).collect();
@@ -147,7 +159,7 @@ impl Node {
         let mut command = Command::new("sh");
         command.args(["-c", &format!("{limits}exec \"$0\" \"$@\"")]).args(&self.wrapper).arg(&self.program);
         command.args(["-node-id", "1", "-http-addr", &self.http, "-raft-addr", &self.raft]);
-        command.args(&self.flags).arg(&self.data_dir).envs(self.environment.iter().cloned());
+        command.args(self.timeouts).args(&self.flags).arg(&self.data_dir).envs(self.environment.iter().cloned());
         command
     }
 

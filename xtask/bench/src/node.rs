@@ -21,6 +21,7 @@ impl Node {
     pub fn start(directory: &Path, flags: &[&str]) -> anyhow::Result<Self> {
         fs::create_dir_all(directory)?;
         let mut process = harness::node::Node::new(directory, flags);
+        process.use_default_timeouts();
         process.start();
         Ok(Self { idle: process.memory("VmRSS:"), process })
     }

@@ -256,7 +256,10 @@ pub fn highest_format_version(current: &Path) -> u64 {
 }
 
 fn form(count: usize, program: &Path) -> harness::cluster::Cluster {
-    harness::cluster::Cluster::form_in(tempfile::tempdir().unwrap(), count, |node| node.program = program.into())
+    harness::cluster::Cluster::form_in(tempfile::tempdir().unwrap(), count, |node| {
+        node.program = program.into();
+        node.use_default_timeouts();
+    })
 }
 
 /// Versions before 0.2.0 don't report their format version.

@@ -15,7 +15,9 @@ pub const TIME: Duration = Duration::from_secs(2);
 /// A node in a new directory, which isn't started yet.
 pub fn prepare(directory: &Path, flags: &[&str]) -> Node {
     fs::create_dir_all(directory).unwrap();
-    Node::new(directory, flags)
+    let mut node = Node::new(directory, flags);
+    node.use_default_timeouts();
+    node
 }
 
 /// Starts a node, and waits until it is ready.
@@ -28,7 +30,7 @@ pub fn start(directory: &Path, flags: &[&str]) -> Node {
 /// Forms a cluster of three nodes, which has the table of [`create`].
 pub fn three(directory: &Path) -> Cluster {
     fs::create_dir_all(directory).unwrap();
-    let cluster = Cluster::form_in(tempfile::tempdir_in(directory).unwrap(), 3, |_| {});
+    let cluster = Cluster::form_in(tempfile::tempdir_in(directory).unwrap(), 3, Node::use_default_timeouts);
     create(&cluster.nodes[0]);
     cluster
 }
