@@ -27,6 +27,8 @@ pub(crate) struct Snapshot {
     pub database: Part,
     /// To be applied to the database in this order.
     pub wals: Vec<Part>,
+    /// Checksums beside the database whose WALs are taken to be merged into it ([`files_of_v10`]).
+    pub leftovers: Vec<String>,
 }
 
 /// A file of a snapshot.
@@ -66,6 +68,10 @@ impl Snapshot {
             (false, false) => return Err(unfinished(&data.join(V8))),
         };
         let (position, directory) = new.last().or(old.last()).expect("one list isn't empty");
+        let mut leftovers = names(disk, database.path.parent().expect("a file has a directory"))?;
+        let is_used = |name: &String| wals.iter().any(|wal| with_suffix(&wal.path, CHECKSUM).ends_with(name));
+        leftovers
+            .retain(|name| name.strip_suffix(CHECKSUM).is_some_and(|file| file.ends_with(".wal")) && !is_used(name));
         let path = directory.join("meta.json");
         let members = json::<Meta>(disk, &path).and_then(|Meta { term, index, configuration }| {
             if *position != (Position { term, index }) {
@@ -73,7 +79,13 @@ impl Snapshot {
             }
             configuration.members()
         });
-        Ok(Some(Self { position: *position, members: members.map_err(Error::reading(&path))?, database, wals }))
+        Ok(Some(Self {
+            position: *position,
+            members: members.map_err(Error::reading(&path))?,
+            database,
+            wals,
+            leftovers,
+        }))
     }
 
     pub(crate) fn parts(&self) -> impl Iterator<Item = &Part> {

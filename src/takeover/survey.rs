@@ -52,11 +52,21 @@ impl Survey {
             part.read(disk, |_, _| Ok(()))?;
         }
         let position = snapshot.as_ref().map(|snapshot| snapshot.position).unwrap_or_default();
+        // Nothing in the files tells a WAL that was merged from one that was lost, so the operator has to know.
+        let unproved = snapshot.iter().filter(|snapshot| !snapshot.leftovers.is_empty()).map(|snapshot| {
+            format!(
+                "{} has {} beside it, but no WAL. rqlite leaves such checksums behind when it merges a snapshot's WALs, and that is \
+                 assumed here; if somebody has deleted a WAL instead, its writes are missing",
+                snapshot.database.path.display(),
+                snapshot.leftovers.join(", ")
+            )
+        });
+        let warnings = unproved.collect();
         let mut survey = Self {
             position,
             members: snapshot.as_ref().map(|snapshot| snapshot.members.clone()).unwrap_or_default(),
             writes: 0,
-            warnings: Vec::new(),
+            warnings,
             written_in: position.term,
             directory: directory.into(),
             snapshot,

@@ -193,8 +193,13 @@ fn the_checksum_of_a_merged_wal_is_no_damage() {
     files.push((name.replace("data.db", "data-00000000.wal"), checksum));
     files.push(theirs::log(11, &[(2, Entry::sql(&["DELETE FROM Artist WHERE ArtistId > 7"]))]));
     put(&node, &files);
+    // A WAL that somebody has deleted would look the same.
+    let warning = "has data-00000000.wal.crc32 beside it, but no WAL";
+    let (is_ok, said) = task(&node, "-check-takeover");
+    assert!(is_ok && said.contains(warning), "{said}");
     node.start();
     assert_eq!(node.query("SELECT count(*) FROM Artist"), [json!([7])]);
+    assert!(node.log().contains(warning), "{}", node.log());
 }
 
 #[test]
