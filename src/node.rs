@@ -490,6 +490,7 @@ async fn open(
             entries: config.snapshot.entries,
             wal_bytes: config.snapshot.wal_bytes.unwrap_or(0),
             interval: config.snapshot.interval,
+            away_after: config.snapshot.away_after,
         },
         recent_past: config.recent_past,
         maintenance: maintenance::Options {

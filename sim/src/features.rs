@@ -1,6 +1,6 @@
 //! The features of the server, and which of them have met in a run. Each is tried alone by its own tests; bugs hide where two meet.
 //!
-//! `xtask sim` makes a table of all pairs. A sweep of two hundred seeds or more fails if a pair that can occur never has.
+//! `xtask sim` makes a table of all pairs. A sweep that is long enough to check its coverage fails if a pair that can occur never has.
 
 use crate::plan::options::{Options, Origin};
 use crate::reached::Reached;

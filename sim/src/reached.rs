@@ -1,7 +1,7 @@
 //! Counts what happens in a run. Runs in which nothing happened prove nothing, even if all of them pass.
 //!
-//! `xtask sim` adds up the counts of all runs. A sweep of two hundred seeds or more fails if one of [`ALL`] is still
-//! zero.
+//! `xtask sim` adds up the counts of all runs. A sweep that is long enough to check its coverage fails if one of [`ALL`] is
+//! still zero.
 
 use std::collections::BTreeMap;
 
@@ -120,8 +120,6 @@ pub const ALL: &[&str] = &[
     "uploads: no answer",
     "history: line begun",
     "history: end of the timeline found",
-    "history: given up on a full disk",
-    "log purged past the archive",
     "leases: given up",
     "members: taken for dead",
     "power failures: foreseen",
@@ -156,13 +154,16 @@ pub const ALL: &[&str] = &[
     "stops: disk full, and applied again",
 ];
 
-/// Events that a sweep needn't reach, because they follow from an operator's mistakes. Scenarios reach them.
+/// Events that a sweep needn't reach, because they follow from an operator's mistakes, or need more than a random run is likely to
+/// have. Scenarios reach them.
 const SCENARIOS: &[&str] = &[
     "attestation: wrong data found",
     "engines: entries recomputed",
     "history: entries missing after a change of SQLite",
     "history: entries missing before a change of SQLite",
+    "history: given up on a full disk",
     "history: unclear times",
+    "log purged past the archive",
     "members: clock set wrong",
     "members: kept out",
     "members: a replaced leader was asked",

@@ -25,7 +25,7 @@ use rqlite_cluster::discovery;
 use rqlite_cluster::queue;
 use rqlite_net::otlp;
 use rqlite_net::tls;
-use rqlite_store::{reap, timing::Timing, write_lock};
+use rqlite_store::{checkpoint, reap, timing::Timing, write_lock};
 
 /// The configuration of a node. All values have been checked.
 #[derive(Clone, Debug, PartialEq)]
@@ -126,6 +126,8 @@ pub struct Snapshot {
     pub wal_bytes: Option<u64>,
     /// How often both conditions are checked.
     pub interval: Duration,
+    /// See [`checkpoint::Options::away_after`].
+    pub away_after: Duration,
 }
 
 /// What the command line asks the process to do.
@@ -342,6 +344,7 @@ fn config(args: &Arguments, cwd: &Path) -> Result<Config, Error> {
             entries: Some(args.uint("raft-snap")).filter(|entries| *entries > 0).unwrap_or(8192),
             wal_bytes: Some(args.uint("raft-snap-wal-size")).filter(|bytes| *bytes > 0),
             interval: args.duration("raft-snap-int").to_std(),
+            away_after: checkpoint::AWAY_AFTER,
         },
         optimize_interval: args.duration("auto-optimize-int").to_std(),
         attest_interval: args.duration("attest-int").to_std(),
@@ -529,7 +532,12 @@ mod tests {
                 timeout: Duration::from_millis(50),
                 transaction: false,
             },
-            snapshot: Snapshot { entries: 8192, wal_bytes: Some(4_194_304), interval: Duration::from_secs(10) },
+            snapshot: Snapshot {
+                entries: 8192,
+                wal_bytes: Some(4_194_304),
+                interval: Duration::from_secs(10),
+                away_after: Duration::from_secs(30),
+            },
             optimize_interval: Duration::from_secs(24 * 3600),
             attest_interval: Duration::from_secs(24 * 3600),
             vacuum_interval: Duration::ZERO,

@@ -74,7 +74,12 @@ pub struct Options {
     /// `-raft-snap-int`: how often both conditions are checked. The real interval is longer by a random part, at most
     /// twice as long.
     pub interval: Duration,
+    /// The log isn't kept for a follower that has not answered for this long. No flag sets this; the simulation shortens it.
+    pub away_after: Duration,
 }
+
+/// The usual value of [`Options::away_after`].
+pub const AWAY_AFTER: Duration = Duration::from_secs(30);
 
 /// Which part of the log is purged after a checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -59,6 +59,8 @@ pub struct History {
     violation: Option<String>,
     /// The node that was booted, by the index of each boot.
     pub booted: BTreeMap<Index, String>,
+    /// The nodes whose disks have had a fault.
+    pub disturbed: BTreeSet<String>,
     /// When the entry at an index was first applied: since the start of the run, and by the node's clock if that was right.
     pub applied_at: BTreeMap<Index, (Duration, Option<Duration>)>,
     /// The value that a client has last written to each register, or read there.

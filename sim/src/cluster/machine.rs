@@ -230,7 +230,8 @@ impl Machine {
         } else {
             state.was_full |= self.disk.was_full();
             history.reached.note("stops");
-            history.record_check(stops::check(&reason, state.is_disturbed));
+            let is_disturbed = state.is_disturbed || history.disturbed.iter().any(|node| stops::blames(&reason, node));
+            history.record_check(stops::check(&reason, is_disturbed));
         }
     }
 
@@ -379,6 +380,7 @@ impl Machine {
     /// (`checks/invariants/stops.rs`).
     pub fn disturb(&self) {
         self.state().is_disturbed = true;
+        self.shared.history().disturbed.insert(self.name.clone());
     }
 
     /// Prepares the machine for a new process.

@@ -8,6 +8,7 @@ use crate::cluster::endpoint;
 use crate::cluster::machine::Machine;
 use crate::cluster::operator::give_peers;
 use crate::cluster::shared::{Order, Shared};
+use crate::plan::steps::SOON_AWAY;
 use crate::plan::steps::Step::{self, *};
 use crate::plan::steps::Who::{self, *};
 use crate::random::Random;
@@ -63,6 +64,7 @@ impl Director {
             });
             let is_done = match step {
                 Wait(ms) => now >= began + Duration::from_millis(*ms),
+                Away => now >= began + SOON_AWAY + Duration::from_secs(1),
                 Until(_) => count > before,
                 Down(who) => {
                     let named = self.named(*who, machines, shared);
@@ -120,7 +122,7 @@ impl Director {
     ) {
         let names = names(machines);
         match step {
-            Wait(_) | Until(_) | Down(_) | Lead(_) => unreachable!("`step` handles the steps that wait"),
+            Wait(_) | Away | Until(_) | Down(_) | Lead(_) => unreachable!("`step` handles the steps that wait"),
             Heal => {
                 shared.network.end_delays();
                 shared.network.set_dns_down(false);

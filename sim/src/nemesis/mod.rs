@@ -31,6 +31,8 @@ pub struct Nemesis {
     boots: usize,
     /// Number of loads that [`NetworkNemesis::inject_soon`] was called for.
     loads: u64,
+    /// Number of commits of loads that [`NetworkNemesis::depose_during_round_trip`] was called for.
+    commits: u64,
     /// Whether the nodes have been restarted for the final checks.
     is_finished: bool,
 }
@@ -68,6 +70,7 @@ impl Nemesis {
             recovery: options.cluster.recovery,
             boots: 0,
             loads: 0,
+            commits: 0,
             is_finished: false,
         }
     }
@@ -171,6 +174,11 @@ impl Nemesis {
             self.network.inject_soon(now);
         }
         self.loads = loads;
+        let commits = history.reached.count("loads: commit proposed");
+        if commits > self.commits {
+            self.network.depose_during_round_trip(now);
+        }
+        self.commits = commits;
         self.network.leader = history.leader().map(str::to_string);
     }
 

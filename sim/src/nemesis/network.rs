@@ -19,6 +19,7 @@ pub struct NetworkNemesis {
     gap_ms: (u64, u64),
     /// Longest time that a segment takes without a fault.
     latency_ms: u64,
+    tick_ms: u64,
     shared: Shared,
     /// When the next fault begins, or the present one ends.
     next: Duration,
@@ -43,6 +44,7 @@ impl NetworkNemesis {
             faults: faults.clone(),
             gap_ms: *fault_gap_ms,
             latency_ms: options.latency_ms.1,
+            tick_ms: options.tick_ms,
             shared: shared.clone(),
             next: crate::world::clock::elapsed() + Duration::from_millis(fault_gap_ms.1),
             present: None,
@@ -105,6 +107,16 @@ impl NetworkNemesis {
         if self.present.is_none() && self.random.chance(1, 2) {
             self.next = now + Duration::from_millis(self.random.below(150));
             self.pauses_next = self.random.chance(1, 2);
+        }
+    }
+
+    /// Called when the commit of a load is proposed. Now and then the leader is cut off while the entry and its answers are on their way, so
+    /// that the next leader may have to complete the load.
+    pub fn depose_during_round_trip(&mut self, now: Duration) {
+        if self.present.is_none() && self.random.chance(1, 4) {
+            self.next = now + Duration::from_millis(self.random.below(2 * (self.latency_ms + self.tick_ms)));
+            self.pauses_next = false;
+            self.again = self.again.max(1);
         }
     }
 

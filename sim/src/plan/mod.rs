@@ -9,4 +9,5 @@ pub mod scenarios;
 pub mod settings;
 pub mod steps;
 pub mod storage;
+mod swarm;
 pub mod workload;

@@ -1,18 +1,19 @@
 //! The options of a run: sizes, speeds, the mix of calls, and which faults are possible.
 //!
-//! Each seed leaves out some kinds of calls and faults, so that the others meet more often.
+//! Each seed leaves out some kinds of calls and faults, so that the others meet more often. [`super::swarm`] does the same for features.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rqlite::format_version::LATEST;
+use rqlite::store::checkpoint::AWAY_AFTER;
 
 use super::cluster::{Cluster, Node};
 use super::faults::Fault;
 use super::faults::NetworkFault::{Delay, Depose, Hold, OneWay, Partition};
 use super::scenarios::Scenario;
 use super::settings::{self, DELIVERY, FLAGS};
-use super::steps::Step;
+use super::steps::{SOON_AWAY, Step};
 use super::storage::Storage;
 use super::workload::{FRESH, IN_SYNC, PROBED, WRITES, Workload};
 use crate::random::Random;
@@ -57,6 +58,11 @@ pub struct Options {
     /// Planned length of the phase with calls and faults, in simulated seconds. It begins when the schema is there; the
     /// final checks follow it.
     pub seconds: u64,
+    /// With fewer acknowledged writes than this, or fewer than twice as many calls, a random run proves nothing.
+    pub writes_min: u64,
+    /// How long each machine runs before the next one does. Most of a run's cost is in its ticks, so long ones make it cheap. Short ones
+    /// let messages arrive at more different times.
+    pub tick_ms: u64,
     /// Shortest and longest time that a segment takes through the network.
     pub latency_ms: (u64, u64),
     pub clock_offset_ms: i64,
@@ -73,6 +79,8 @@ pub struct Options {
     /// Shortest and longest time between two faults.
     pub fault_gap_ms: (u64, u64),
     pub node: Node,
+    /// The leader keeps no log for a follower that has been silent for this long.
+    pub away_after: Duration,
     /// Size of each disk in bytes, if the disks are nearly full throughout the run. `None`: there is plenty of space.
     pub disk_bytes: Option<u64>,
     pub cluster: Cluster,
@@ -125,7 +133,9 @@ impl Options {
             .with_settings(random.fork("settings"))
             .with_workloads(random.fork("workloads"))
             .with_other_clusters(random.fork("clusters"))
+            .with_fewer_features(random.fork("features"))
             .with_storm(random.fork("storm"))
+            .with_pace(random.fork("pace"))
     }
 
     /// The part of [`Options::draw`] that scenarios and directed tests build on: sizes, speeds and faults, but no further features.
@@ -143,6 +153,8 @@ impl Options {
             fault_seed: seed,
             left_out: BTreeSet::new(),
             seconds: random.between(40, 44),
+            writes_min: 100,
+            tick_ms: 1,
             latency_ms: (latency, latency + random.below(12)),
             clock_offset_ms: random.below(4_000_000) as i64 - 2_000_000,
             clock_drift_ms: random.below(2_000) as i64 - 1_000,
@@ -174,6 +186,7 @@ impl Options {
                 snapshot_interval_ms: random.between(100, 5_000),
                 flags: &[],
             },
+            away_after: AWAY_AFTER,
             disk_bytes: None,
             cluster: Cluster::draw(Random::new(seed).fork("cluster")),
             delivers_changes: false,
@@ -322,6 +335,8 @@ impl Options {
     pub fn directed(seed: u64, scenario: &'static Scenario) -> Self {
         Self {
             seconds: 120,
+            tick_ms: scenario.tick_ms,
+            away_after: if scenario.steps.contains(&Step::Away) { SOON_AWAY } else { AWAY_AFTER },
             clients: 8,
             workload: scenario.workload,
             faults: Vec::new(),

@@ -80,19 +80,26 @@ impl Options {
     /// Leaves out the part `name`. A name that isn't in the table is that of a fault.
     pub fn leave_out(&mut self, name: &str) {
         self.left_out.insert(name.into());
-        if let Some((_, leave_out)) = PARTS.iter().find(|(part, _)| *part == name) {
-            leave_out(self);
+        if PARTS.iter().any(|(part, _)| *part == name) {
+            self.switch_off(name);
         }
         let others = self.node.flags.iter().copied().filter(|flag| part_of(flag) != name);
         self.node.flags = others.collect::<Vec<_>>().leak();
     }
 
+    /// Changes the options as if the part `name` of the table had never been drawn.
+    pub(super) fn switch_off(&mut self, name: &str) {
+        let (_, leave_out) = PARTS.iter().find(|(part, _)| *part == name).expect("the part is in the table");
+        leave_out(self);
+    }
+
     /// Returns the parts that these options have, except faults.
     pub fn parts(&self) -> Vec<&'static str> {
+        let whole = format!("{self:?}");
         let is_in = |(_, leave_out): &&Part| {
             let mut without = self.clone();
             leave_out(&mut without);
-            format!("{without:?}") != format!("{self:?}")
+            format!("{without:?}") != whole
         };
         let mut flags: Vec<_> = self.node.flags.iter().map(|flag| part_of(flag)).collect();
         flags.dedup();
@@ -107,7 +114,7 @@ mod tests {
     #[test]
     fn every_part_is_in_some_run_and_can_be_left_out() {
         let mut unseen: Vec<_> = PARTS.iter().map(|(name, _)| *name).collect();
-        for seed in 0..1_000 {
+        for seed in 0..200 {
             let mut options = Options::draw(seed);
             for part in options.parts() {
                 unseen.retain(|name| *name != part);

@@ -18,7 +18,7 @@ pub const FLAGS: &[(&str, &[&str])] = &[
     ("-log-slow", &["1ms"]),
     ("-mem-limit", &["1073741824"]),
     ("-raft-cluster-remove-shutdown", &["true"]),
-    ("-raft-reap-read-only-node-timeout", &["6s"]),
+    ("-raft-reap-read-only-node-timeout", &["2s", "6s"]),
     ("-raft-remove-shutdown", &["true"]),
     ("-raft-shutdown-stepdown", &["false"]),
     ("-recent-past", &["0s", "3s"]),

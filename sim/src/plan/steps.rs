@@ -1,8 +1,13 @@
 //! What can happen in a scenario, and what a careless operator does.
 
+use std::time::Duration;
+
 use crate::world::disk::Error;
 use Step::*;
 use Who::*;
+
+/// A short time after which a silent follower counts as away.
+pub const SOON_AWAY: Duration = Duration::from_secs(2);
 
 /// The nodes that a step is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,6 +27,9 @@ pub enum Who {
 pub enum Step {
     /// Waits for this many milliseconds.
     Wait(u64),
+    /// Waits until the leader keeps no log for the nodes that it hasn't heard from since before this step. In a scenario with this step,
+    /// that takes [`SOON_AWAY`] instead of half a minute.
+    Away,
     /// Waits until this event has happened once more (see [`crate::reached`]).
     Until(&'static str),
     /// Waits until the nodes have gone down, because their process ended or their power failed.

@@ -55,7 +55,8 @@ pub fn run(options: &Options, manner: &Manner<'_>) -> anyhow::Result<Report> {
     let log = NodeLogs::new(trace.clone());
     tracing::subscriber::set_global_default(log.clone())?;
     let clusters = Clusters::new(options, manner.is_seeded, trace.clone(), log);
-    let network = Network { tick_ms: 1, latency_ms: options.latency_ms, window: 65_536, is_shuffled: true };
+    let network =
+        Network { tick_ms: options.tick_ms, latency_ms: options.latency_ms, window: 65_536, is_shuffled: true };
     let failure = caught(|| {
         let played = driver::drive(options.seed, network, |driver| play(driver, options.clone(), clusters.clone()));
         played.and_then(|()| clusters.judge()).err()

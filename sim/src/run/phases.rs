@@ -8,15 +8,11 @@ use crate::nemesis::Nemesis;
 use crate::plan::options::{Options, Origin};
 use crate::world::clock;
 
-/// With fewer calls than this, a run proves nothing.
-const CALLS_MIN: u64 = 200;
-/// With fewer acknowledged writes than this, a run proves nothing.
-const ACKNOWLEDGED_MIN: u64 = 100;
 /// With fewer faults than this, a run proves nothing.
 const FAULTS_MIN: usize = 4;
 
-/// If too little has happened, the chaos phase may last this many times its planned length.
-const CHAOS_STRETCH: u32 = 3;
+/// If too little has happened, the chaos phase goes on after its planned length, but not for longer than this.
+const CHAOS_MAX: Duration = Duration::from_secs(120);
 
 /// For so long, faults hit a cluster that doesn't have its data yet. Then they pause.
 const DISTURBED_START: Duration = Duration::from_secs(15);
@@ -62,12 +58,13 @@ impl Phases {
     fn advance(&mut self, sim: &mut turmoil::Sim<'_>, nemesis: &mut Nemesis) -> Result<(), String> {
         let (options, shared, now) = (&self.options, &self.shared, sim.elapsed());
         let (chaos, since, age) = (Duration::from_secs(options.seconds), now - self.began, now - self.started);
-        if since > chaos * CHAOS_STRETCH + Duration::from_secs(400) {
+        if since > chaos.max(CHAOS_MAX) + Duration::from_secs(400) {
             return Err("the run doesn't end".into());
         }
         let awaits_data = shared.history().awaits_data();
         // A run with parts left out is meant to be short.
-        let lack = || too_little(shared).filter(|_| options.only_failure.is_none() && options.left_out.is_empty());
+        let lack =
+            || too_little(shared, options).filter(|_| options.only_failure.is_none() && options.left_out.is_empty());
         if std::mem::replace(&mut self.awaited_data, awaits_data) && !awaits_data {
             shared.set_lacks_writes(false);
         }
@@ -98,7 +95,7 @@ impl Phases {
                     nemesis.end(sim, now);
                 }
             }
-            Phase::Chaos if since > chaos * CHAOS_STRETCH => match lack() {
+            Phase::Chaos if since > CHAOS_MAX => match lack() {
                 Some(lack) => return Err(lack),
                 None => shared.enter(Phase::Draining),
             },
@@ -106,8 +103,8 @@ impl Phases {
             Phase::Chaos if since > chaos && lack().is_none() => shared.enter(Phase::Draining),
             // Faults can keep a small cluster without a leader, and slow reads can take up all the time of its clients.
             Phase::Chaos => {
-                let lacks_writes = shared.history().reached.count("writes") < ACKNOWLEDGED_MIN;
-                shared.set_lacks_writes(lacks_writes && since > chaos * (CHAOS_STRETCH - 1));
+                let lacks_writes = shared.history().reached.count("writes") < options.writes_min;
+                shared.set_lacks_writes(lacks_writes && since > 2 * chaos);
             }
             Phase::Draining if shared.busy_clients() > 0 || main.is_some_and(|main| main < Phase::Healed) => {}
             Phase::Draining if shared.is_lost() => shared.enter(Phase::Lost),
@@ -123,13 +120,15 @@ impl Phases {
 }
 
 /// Returns why the run proves nothing yet: too little has happened.
-fn too_little(shared: &Shared) -> Option<String> {
+fn too_little(shared: &Shared, options: &Options) -> Option<String> {
     let reached = &shared.history().reached;
     let (calls, acknowledged, faults) = (reached.count("calls"), reached.count("writes"), reached.faults().len());
+    let writes_min = options.writes_min;
+    let calls_min = 2 * writes_min;
     match () {
-        () if calls < CALLS_MIN => Some(format!("too little: {calls} calls, {CALLS_MIN} are needed")),
-        () if acknowledged < ACKNOWLEDGED_MIN => {
-            Some(format!("too little: {acknowledged} writes acknowledged, {ACKNOWLEDGED_MIN} are needed"))
+        () if calls < calls_min => Some(format!("too little: {calls} calls, {calls_min} are needed")),
+        () if acknowledged < writes_min => {
+            Some(format!("too little: {acknowledged} writes acknowledged, {writes_min} are needed"))
         }
         () if faults < FAULTS_MIN => Some(format!("too little: {faults} faults, {FAULTS_MIN} are needed")),
         () => None,

@@ -2,7 +2,7 @@
 //!
 //! A restart must find exactly the model's state at one index. This index may not lie before the last finished
 //! checkpoint, nor after the last applied entry. `docs/design/hazards.md#h1` and `docs/design/hazards.md#h2` describe
-//! simpler checkpoints that fail these tests; `sim/mutants/` holds some of them.
+//! simpler checkpoints that fail these tests.
 
 mod blocked;
 mod interrupted;

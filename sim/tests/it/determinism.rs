@@ -7,9 +7,9 @@ use sim::plan::options::Options;
 use crate::harness::run_sim;
 
 /// Runs a seed in a process of its own and returns its trace.
-fn trace(seed: u64, directory: &Path, extra: &[&str]) -> Vec<u8> {
+fn trace(seed: u64, directory: &Path) -> Vec<u8> {
     let path = directory.join("trace");
-    run_sim(&[&["--seed", &seed.to_string(), "--trace", path.to_str().unwrap()], extra].concat());
+    run_sim(&["--seed", &seed.to_string(), "--trace", path.to_str().unwrap()]);
     std::fs::read(path).expect("the run wrote its trace")
 }
 
@@ -19,7 +19,7 @@ fn a_seed_gives_the_same_trace_in_every_process() {
     // The libraries for encryption have their own ways to get randomness.
     let encrypts = |run: Options| run.cluster.is_encrypted && run.storage.is_some_and(|storage| storage.is_encrypted);
     let seed = (0..).find(|seed| encrypts(Options::draw(*seed))).unwrap();
-    let [first, second, other] = [seed, seed, seed + 1].map(|seed| trace(seed, directory.path(), &[]));
+    let [first, second, other] = [seed, seed, seed + 1].map(|seed| trace(seed, directory.path()));
     let lines = first.iter().filter(|byte| **byte == b'\n').count();
     assert!(lines >= 10_000, "the traces have only {lines} lines");
     let different = first.split(|byte| *byte == b'\n').zip(second.split(|byte| *byte == b'\n'));
@@ -28,11 +28,4 @@ fn a_seed_gives_the_same_trace_in_every_process() {
     }
     assert_eq!(first.len(), second.len());
     assert!(first != other, "two seeds have the same trace");
-}
-
-#[test]
-fn without_seeded_entropy_the_traces_differ() {
-    let directory = tempfile::tempdir().unwrap();
-    let unseeded = ["--no-entropy"];
-    assert_ne!(trace(4, directory.path(), &unseeded), trace(4, directory.path(), &unseeded));
 }

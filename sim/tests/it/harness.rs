@@ -2,13 +2,20 @@
 
 use std::path::Path;
 use std::process::Command;
+use std::sync::LazyLock;
 
-use rqlite::world::Disk;
+use rqlite::world::{Disk, World, os};
 use sim::database::scratch::Scratch;
 use sim::world::disk::SimDisk;
 
 /// The environment variable that tells a child process its seed.
 const SEED: &str = "SIM_TEST_SEED";
+
+/// Returns the real world, for tests that replace parts of it many thousand times. Making a new one reads files of the system.
+pub fn real_world() -> World {
+    static WORLD: LazyLock<World> = LazyLock::new(os::world);
+    WORLD.clone()
+}
 
 /// Runs the program `sim`, which must succeed. Returns its output.
 pub fn run_sim(arguments: &[&str]) -> String {

@@ -21,7 +21,7 @@ use rqlite::raft::applied::Applied;
 use rqlite::raft::log::Log;
 use rqlite::raft::machine::{Checkpoint, Machine, Response};
 use rqlite::raft::types::Entry;
-use rqlite::world::{Disk, World, os};
+use rqlite::world::{Disk, World};
 use sim::database::content;
 use sim::database::scratch::Scratch;
 use sim::random::Random;
@@ -131,13 +131,13 @@ impl Host {
             disk: Arc::new(self.disk.clone()),
             entropy: Arc::new(SimEntropy::new(seed.clone())),
             chaos: Arc::new(SimChaos::new("node", seed.clone(), seed, Trace::silent(), small_cache)),
-            ..os::world()
+            ..crate::harness::real_world()
         };
         let data = Path::new(DATA);
         let directory = DataDir::open(&world, data, "1").map_err(|error| error.to_string())?;
         // A data directory without a log is refused, so this creates one. Failures of the log itself are tested in
         // `raft_log`.
-        let plain = World { disk: Arc::new(self.disk.clone()), ..os::world() };
+        let plain = World { disk: Arc::new(self.disk.clone()), ..crate::harness::real_world() };
         let log = || Log::open(&plain, &data.join("raft"), Default::default(), |_| {});
         self.disk.undisturbed(log).map_err(|error| error.to_string())?;
         let paths = Paths::new(data);

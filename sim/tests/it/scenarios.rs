@@ -5,7 +5,7 @@ use sim::plan::scenarios;
 use crate::harness::run_sim;
 
 /// Makes a test of each scenario, with the same name. The seed decides everything that the scenario leaves open. It is 1, unless
-/// a planted bug needs another one.
+/// the scenario reaches its situation only with another one.
 macro_rules! scenarios {
     ($($name:ident $(: $seed:literal)?)*) => {
         $(#[test]
@@ -86,7 +86,7 @@ scenarios! {
     s58_entries_of_earlier_terms
 
     f32_the_history_outlives_its_leaders
-    f32_the_history_outlives_snapshots
+    f32_the_history_outlives_snapshots: 2
     f32_the_history_outlives_a_snapshot_and_a_voter
     f32_a_line_that_begins_twice_follows_the_old_one
     f32_a_dead_store_holds_up_nothing
@@ -95,8 +95,9 @@ scenarios! {
     s34_a_deposed_leader_uploads_nothing
     f32_lost_answers_of_uploads
     s35_a_recovered_cluster_is_backed_up
-    f73_changes_outlive_a_snapshot: 3
+    f73_changes_outlive_a_snapshot: 4
     f78_changes_before_a_snapshot_outlive_the_power
     f79_the_history_outlives_lost_answers
     f77_checkpoints_overtake_automatic_backups
+    f82_a_full_disk_gives_up_the_log_for_the_archive
 }

@@ -89,7 +89,12 @@ impl SingleStore {
             memory: u64::MAX,
             readers: PoolLimits { readers: 1000, spool_bytes, age: Duration::from_secs(300), memory: Limits::NONE },
             // Checkpoints come only when the test asks for one.
-            checkpoint: checkpoint::Options { entries: 1 << 40, wal_bytes: 0, interval: Duration::from_secs(1 << 30) },
+            checkpoint: checkpoint::Options {
+                entries: 1 << 40,
+                wal_bytes: 0,
+                interval: Duration::from_secs(1 << 30),
+                away_after: checkpoint::AWAY_AFTER,
+            },
             recent_past: Duration::from_secs(3600),
             maintenance: maintenance::Options {
                 optimize: Duration::ZERO,

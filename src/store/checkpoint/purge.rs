@@ -6,8 +6,6 @@
 //! bytes. A follower that was away for long gets a snapshot. If there is an archive, every node keeps the log until it is
 //! there.
 
-use std::time::Duration;
-
 use super::Checkpointer;
 use rqlite_raft::log::{GROWTH, SEGMENT_BYTES};
 use rqlite_raft::state::Follower;
@@ -22,9 +20,6 @@ const _: () = assert!(KEPT_BYTES_MAX >= 2 * GROWTH * SEGMENT_BYTES);
 /// Maximum size of the log that is kept until the archive has it, in addition to the size of the database: a load that has just
 /// ended is in both.
 const UNARCHIVED_BYTES_MAX: u64 = 1 << 30;
-
-/// A follower that has not answered for this long counts as away.
-const AWAY_AFTER: Duration = Duration::from_secs(30);
 
 /// The size of the log, and the nodes that still need it.
 #[derive(Clone, Debug, Default)]
@@ -91,7 +86,7 @@ impl Checkpointer {
         let mut followers = Vec::new();
         let mut away = Vec::new();
         for Follower { answered, matched, .. } in self.raft.state().followers() {
-            let is_away = answered.is_none_or(|ago| ago > AWAY_AFTER);
+            let is_away = answered.is_none_or(|ago| ago > self.options.checkpoint.away_after);
             let nodes = if is_away { &mut away } else { &mut followers };
             nodes.push(matched.unwrap_or(0));
         }

@@ -11,6 +11,12 @@ pub fn check(reason: &str, is_disturbed: bool) -> Result<(), String> {
     Ok(())
 }
 
+/// Whether a leader has stopped because the disk of `node` couldn't take the backup that the cluster begins with. A restore that fails
+/// ends the leader, and the next one tries again.
+pub fn blames(reason: &str, node: &str) -> bool {
+    reason.starts_with("failed to auto-restore") && reason.contains(&format!("node {node}: cannot stage the load"))
+}
+
 /// Checks that a copy of the node `original`, which runs at `address`, stopped because the node's id is in use, and for no other
 /// reason.
 pub fn check_copy(original: &str, address: &str, reason: &str) -> Result<(), String> {
@@ -50,5 +56,12 @@ mod tests {
                 .is_ok()
         );
         assert!(check_refused_recovery("node id n1 is in use at x1:4002").is_err());
+    }
+
+    #[test]
+    fn only_a_restore_may_fail_because_of_another_nodes_disk() {
+        let why = "node n3: cannot stage the load: No space left on device";
+        let restore = format!("failed to auto-restore from the store: {why}");
+        assert!(blames(&restore, "n3") && !blames(&restore, "n2") && !blames(why, "n3"));
     }
 }

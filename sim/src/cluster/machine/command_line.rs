@@ -82,7 +82,10 @@ impl Machine {
         }
         arguments.push(DATA.into());
         match config::parse(&arguments, Path::new("/")) {
-            config::Outcome::Run(config) => *config,
+            config::Outcome::Run(mut config) => {
+                config.snapshot.away_after = options.away_after;
+                *config
+            }
             other => panic!("the simulation's command line is wrong: {other:?}"),
         }
     }

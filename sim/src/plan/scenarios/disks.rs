@@ -1,6 +1,6 @@
 //! Scenarios about disks that are full or fail, and data that is wrong.
 
-use super::{AWAY, BASE, CUT, INSTALLED, LOADS, NODE, PURGED, Scenario, TAKEN_OVER, WRITTEN};
+use super::{BASE, CUT, INSTALLED, LOADS, NODE, PURGED, Scenario, TAKEN_OVER, WRITTEN};
 use crate::plan::cluster::Node;
 use crate::plan::steps::Step::{self, *};
 use crate::plan::steps::Who::*;
@@ -50,7 +50,7 @@ pub const ALL: &[Scenario] = &[
         name: "s30_a_follower_whose_disk_is_full_during_an_installation",
         workload: LOADS,
         steps: &[
-            Isolate(Follower), AWAY, PURGED, CUT, Fill(Same, 40_000), Heal, Until("loads"), Until("loads"), Empty(Same),
+            Isolate(Follower), Away, PURGED, CUT, Fill(Same, 40_000), Heal, Until("loads"), Until("loads"), Empty(Same),
             INSTALLED, Wait(1_000),
         ],
         ..BASE
@@ -60,7 +60,7 @@ pub const ALL: &[Scenario] = &[
     Scenario {
         name: "s30_a_follower_whose_disk_fails",
         steps: &[
-            Wait(2_000), Arm(Follower, "/db/", Error::Io), Down(Same), Wait(2_000), Isolate(Follower), AWAY,
+            Wait(2_000), Arm(Follower, "/db/", Error::Io), Down(Same), Wait(2_000), Isolate(Follower), Away,
             PURGED, CUT, Arm(Same, "/tmp/", Error::Io), Heal, INSTALLED, Wait(1_000),
         ],
         reaches: &["stops"],

@@ -28,6 +28,8 @@ pub struct Scenario {
     pub voters: u64,
     pub late: u64,
     pub non_voters: u64,
+    /// See [`Options::tick_ms`](super::options::Options::tick_ms).
+    pub tick_ms: u64,
     pub workload: Workload,
     pub node: Node,
     /// The object store for automatic backups.
@@ -51,6 +53,7 @@ const BASE: Scenario = Scenario {
     voters: 3,
     late: 0,
     non_voters: 0,
+    tick_ms: 10,
     workload: WRITES,
     node: NODE,
     storage: None,
@@ -59,8 +62,6 @@ const BASE: Scenario = Scenario {
     at_most: &[],
 };
 
-/// Keeps a follower away for so long that it needs a snapshot: `store/checkpoint/purge` keeps the log for 30 s.
-const AWAY: Step = Wait(31_000);
 const PURGED: Step = Until("log purged past a follower");
 /// openraft keeps the log entries that it is sending, so it purges them only after sending to the follower has failed
 /// once more.

@@ -1,6 +1,6 @@
 //! Scenarios about reads and writes, also those that a node forwards.
 
-use super::{AWAY, BASE, CUT, INSTALLED, LED, LOADS, MANY, NODE, PURGED, Scenario, WRITTEN};
+use super::{BASE, CUT, INSTALLED, LED, LOADS, MANY, NODE, PURGED, Scenario, WRITTEN};
 use crate::plan::cluster::Node;
 use crate::plan::steps::Step::{self, *};
 use crate::plan::steps::Who::*;
@@ -135,7 +135,7 @@ pub const ALL: &[Scenario] = &[
         node: Node { flags: &["-auto-vacuum-int=200ms"], ..NODE },
         steps: &[
             VACUUMED, VACUUMED, Kill(Leader), Wait(500), Start(Same), VACUUMED, Power(Everyone), Start(Everyone), VACUUMED,
-            Isolate(Follower), AWAY, PURGED, CUT, Heal, INSTALLED, VACUUMED, StepDown, VACUUMED, Wait(5_000),
+            Isolate(Follower), Away, PURGED, CUT, Heal, INSTALLED, VACUUMED, StepDown, VACUUMED, Wait(5_000),
         ],
         ..BASE
     },

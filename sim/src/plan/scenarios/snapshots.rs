@@ -1,6 +1,6 @@
 //! Scenarios about the log and snapshots.
 
-use super::{AWAY, BASE, CUT, INSTALLED, LOADS, MANY, NODE, PURGED, Scenario};
+use super::{BASE, CUT, INSTALLED, LOADS, MANY, NODE, PURGED, Scenario};
 use crate::plan::cluster::Node;
 use crate::plan::steps::Step::{self, *};
 use crate::plan::steps::Who::*;
@@ -16,7 +16,7 @@ pub const ALL: &[Scenario] = &[
     Scenario {
         name: "s01_a_snapshot_that_is_received_and_not_applied",
         steps: &[
-            Isolate(Follower), AWAY, PURGED, CUT, Arm(Same, "/db/", Error::PowerCut), Heal, Down(Same),
+            Isolate(Follower), Away, PURGED, CUT, Arm(Same, "/db/", Error::PowerCut), Heal, Down(Same),
             BEGUN, Arm(Same, "db.state", Error::PowerCut), Down(Same), INSTALLED,
         ],
         reaches: &["snapshots: installed after an attempt that was interrupted"],
@@ -27,7 +27,7 @@ pub const ALL: &[Scenario] = &[
     Scenario {
         name: "s02_what_follows_the_swap_of_a_snapshot_fails",
         steps: &[
-            Isolate(Follower), AWAY, PURGED, CUT, Heal, BEGUN, Arm(Same, "/db/1.sqlite", Error::Io), Down(Same),
+            Isolate(Follower), Away, PURGED, CUT, Heal, BEGUN, Arm(Same, "/db/1.sqlite", Error::Io), Down(Same),
             Until("writes"), Wait(3_000),
         ],
         reaches: &["stops"],
@@ -39,7 +39,7 @@ pub const ALL: &[Scenario] = &[
         name: "s04_kills_during_a_snapshot",
         workload: LOADS,
         steps: &[
-            Isolate(Follower), AWAY, PURGED, CUT, Heal, Slow(50), BEGUN, Kill(Same), Wait(300), Start(Same),
+            Isolate(Follower), Away, PURGED, CUT, Heal, Slow(50), BEGUN, Kill(Same), Wait(300), Start(Same),
             BEGUN, Kill(Leader), Start(Same), INSTALLED, Wait(2_000), Kill(Everyone), Start(Everyone),
             Wait(2_000),
         ],
@@ -51,7 +51,7 @@ pub const ALL: &[Scenario] = &[
     Scenario {
         name: "s08_another_leader_sends_another_snapshot",
         steps: &[
-            Isolate(Follower), AWAY, PURGED, CUT, Heal, Slow(50), BEGUN, Kill(Leader), INSTALLED, Start(Same),
+            Isolate(Follower), Away, PURGED, CUT, Heal, Slow(50), BEGUN, Kill(Leader), INSTALLED, Start(Same),
             Wait(2_000),
         ],
         reaches: &["snapshots: installed after an attempt that was interrupted", "terms: another node leads"],
@@ -62,7 +62,7 @@ pub const ALL: &[Scenario] = &[
         name: "s23_a_read_replica_starts_with_a_purged_log",
         non_voters: 1,
         steps: &[
-            Wait(3_000), Power(Named("r1")), Wait(500), Start(Same), Wait(3_000), Isolate(Named("r1")), AWAY,
+            Wait(3_000), Power(Named("r1")), Wait(500), Start(Same), Wait(3_000), Isolate(Named("r1")), Away,
             PURGED, CUT, Heal, INSTALLED, Kill(Named("r1")), Start(Same), Wait(3_000), Power(Everyone),
             Start(Everyone), Wait(3_000),
         ],
@@ -74,7 +74,7 @@ pub const ALL: &[Scenario] = &[
         name: "s25_a_snapshot_that_stalls_holds_up_no_stop",
         workload: LOADS,
         steps: &[
-            Isolate(Follower), AWAY, PURGED, CUT, Heal, Slow(50), BEGUN, Hold(Same), Stop(Same), Down(Same),
+            Isolate(Follower), Away, PURGED, CUT, Heal, Slow(50), BEGUN, Hold(Same), Stop(Same), Down(Same),
             Heal, BEGUN, Hold(Same), Stop(Leader), Down(Same), Heal, INSTALLED,
         ],
         reaches: &["snapshots: installed after an attempt that was interrupted"],
@@ -95,7 +95,7 @@ pub const ALL: &[Scenario] = &[
         name: "s55_a_conflicting_tail_under_a_snapshot",
         workload: MANY,
         steps: &[
-            Wait(2_000), Isolate(Leader), AWAY, PURGED, CUT, Heal, INSTALLED, Wait(1_000), Power(Named("n1")),
+            Wait(2_000), Isolate(Leader), Away, PURGED, CUT, Heal, INSTALLED, Wait(1_000), Power(Named("n1")),
             Start(Same), Wait(2_000), StepDown, Wait(2_000), StepDown, Wait(2_000),
         ],
         reaches: &["writes: pending when the lease expired"],
@@ -106,7 +106,7 @@ pub const ALL: &[Scenario] = &[
     Scenario {
         name: "s56_one_snapshot_is_enough",
         workload: Workload { filler_bytes: 2 << 20, ..WRITES },
-        steps: &[Isolate(Follower), AWAY, PURGED, CUT, Heal, Slow(100), INSTALLED, Wait(10_000)],
+        steps: &[Isolate(Follower), Away, PURGED, CUT, Heal, Slow(100), INSTALLED, Wait(10_000)],
         at_most: &[("snapshots: begun", 2)],
         ..BASE
     },

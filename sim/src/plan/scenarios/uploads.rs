@@ -1,6 +1,6 @@
 //! Scenarios about automatic backups, the log archive, and change data capture.
 
-use super::{AWAY, BASE, CUT, INSTALLED, LED, MANY, NODE, PURGED, Scenario, TAKEN_OVER, WRITTEN};
+use super::{BASE, CUT, INSTALLED, LED, MANY, NODE, PURGED, Scenario, TAKEN_OVER, WRITTEN};
 use crate::plan::cluster::Node;
 use crate::plan::steps::Step::*;
 use crate::plan::steps::Who::*;
@@ -64,7 +64,8 @@ pub const ALL: &[Scenario] = &[
         workload: Workload { pause_ms: 200, ..LED },
         storage: Some(Storage { archive_ms: Some(30_000), ..STORAGE }),
         steps: &[
-            Lead(Named("n2")), Isolate(Named("n3")), AWAY, PURGED, CUT, Rejoin(Same), INSTALLED, Kill(Named("n1")),
+            Until("history: line begun"), Lead(Named("n2")), Isolate(Named("n3")), Away, PURGED, CUT, Rejoin(Same), INSTALLED,
+            Kill(Named("n1")),
             Lead(Named("n3")), Wait(8_000), Start(Named("n1")), Wait(2_000),
         ],
         reaches: &["history: log of another node"],
@@ -165,7 +166,7 @@ pub const ALL: &[Scenario] = &[
         name: "f73_changes_outlive_a_snapshot",
         workload: Workload { pause_ms: 600, reads: 0, ..LED },
         steps: &[
-            Lead(Named("n1")), Wait(1_000), Isolate(Named("n3")), AWAY, PURGED, Unreachable, CUT, Rejoin(Same), INSTALLED,
+            Lead(Named("n1")), Wait(1_000), Isolate(Named("n3")), Away, PURGED, Unreachable, CUT, Rejoin(Same), INSTALLED,
             Lead(Same), WRITTEN, Heal, Until("changes: delivered"), Wait(3_000),
         ],
         ..BASE
@@ -178,7 +179,7 @@ pub const ALL: &[Scenario] = &[
         // A checkpoint would sync the changes.
         node: Node { snapshot_entries: 200, ..NODE },
         steps: &[
-            Lead(Named("n1")), Unreachable, Wait(2_000), Isolate(Named("n3")), AWAY, PURGED, CUT, Rejoin(Same), INSTALLED,
+            Lead(Named("n1")), Unreachable, Wait(2_000), Isolate(Named("n3")), Away, PURGED, CUT, Rejoin(Same), INSTALLED,
             Unplug(Same), Start(Same), Wait(2_000), Lead(Same), WRITTEN, Heal, Until("changes: delivered"), Wait(3_000),
         ],
         ..BASE
@@ -202,6 +203,20 @@ pub const ALL: &[Scenario] = &[
         storage: Some(STORAGE),
         steps: &[SlowLane(Everyone, "backup", 500), Wait(20_000), SlowLane(Everyone, "backup", 0)],
         reaches: &["uploads"],
+        ..BASE
+    },
+    // The disk has less room than the log takes, and the next upload is far away. The node gives up the log that it has kept for the archive,
+    // instead of running out of space. Afterwards the archive goes on from a new base backup.
+    Scenario {
+        name: "f82_a_full_disk_gives_up_the_log_for_the_archive",
+        voters: 1,
+        workload: Workload { pause_ms: 200, ..WRITES },
+        storage: Some(Storage { archive_ms: Some(10_000), ..STORAGE }),
+        steps: &[
+            Until("history: line begun"), Wait(3_000), Fill(Everyone, 4_000_000), Until("log purged past the archive"), Empty(Everyone),
+            WRITTEN, Wait(2_000),
+        ],
+        reaches: &["history: given up on a full disk"],
         ..BASE
     },
 ];

@@ -131,8 +131,11 @@ impl Drop for SimFile {
     fn drop(&mut self) {
         let mut state = self.disk.state();
         if state.process == self.process {
-            state.inode(self.inode).open -= 1;
-            state.collect();
+            let inode = state.inode(self.inode);
+            inode.open -= 1;
+            if inode.is_orphan {
+                state.collect();
+            }
         }
     }
 }

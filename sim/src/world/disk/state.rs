@@ -50,6 +50,8 @@ pub type Image = (BTreeMap<u64, Inode>, u64);
 pub struct Inode {
     pub kind: Kind,
     pub open: u32,
+    /// Whether no directory named it when unused inodes were last removed. It then exists only as long as it is open.
+    pub is_orphan: bool,
     pub locked: bool,
     pub mtime_ns: i64,
     pub mtime_durable_ns: i64,
@@ -85,7 +87,7 @@ impl Counted {
 
 impl Inode {
     pub fn new(kind: Kind, now_ns: i64) -> Self {
-        Self { kind, open: 0, locked: false, mtime_ns: now_ns, mtime_durable_ns: now_ns }
+        Self { kind, open: 0, is_orphan: false, locked: false, mtime_ns: now_ns, mtime_durable_ns: now_ns }
     }
 }
 
@@ -213,7 +215,10 @@ impl DiskState {
     /// Removes inodes that nothing refers to.
     pub fn collect(&mut self) {
         let reached = self.reached(|directory, reached| reached.extend(directory.inodes()));
-        self.inodes.retain(|number, inode| inode.open > 0 || reached.binary_search(number).is_ok());
+        self.inodes.retain(|number, inode| {
+            inode.is_orphan = reached.binary_search(number).is_err();
+            inode.open > 0 || !inode.is_orphan
+        });
     }
 
     /// Returns the inodes that can be reached from the root, sorted. `names` adds the inodes of one directory.

@@ -16,8 +16,8 @@ use proptest::prelude::*;
 use rqlite::raft::convert::log_id;
 use rqlite::raft::log::{Log, Options};
 use rqlite::raft::types::{Entry, LogId, Payload, TypeConfig, Vote};
+use rqlite::world::World;
 use rqlite::world::lanes::{Job, Jobs, Lanes};
-use rqlite::world::{World, os};
 use sim::random::Random;
 use sim::world::disk::SimDisk;
 use sim::world::entropy::SimEntropy;
@@ -115,7 +115,12 @@ impl Run {
     pub fn new(disk: &SimDisk, options: &Options) -> Self {
         let lanes = ManualLanes::default();
         let entropy = Arc::new(SimEntropy::new(Random::new(disk.changes())));
-        let world = World { disk: Arc::new(disk.clone()), lanes: Arc::new(lanes.clone()), entropy, ..os::world() };
+        let world = World {
+            disk: Arc::new(disk.clone()),
+            lanes: Arc::new(lanes.clone()),
+            entropy,
+            ..crate::harness::real_world()
+        };
         let fatal = Arc::new(Mutex::new(None));
         let reported = fatal.clone();
         let log = Log::open(&world, Path::new("/raft"), options.clone(), move |why| {
