@@ -1,39 +1,33 @@
-//! `cargo xtask mutants`: checks that the tests find bugs. Each `sim/mutants/NN-name.patch` adds one bug, and names the
-//! checks that must fail with it ([`mutant`]).
+//! `cargo xtask mutants`: measures the simulation. Each `sim/mutants/NN-name.patch` plants one bug, which random seeds must find
+//! ([`mutant`]).
 //!
 //! ```text
-//! cargo xtask mutants [NAME...]    runs the checks of all bugs, or of those with these numbers, or with these words in their names
-//! cargo xtask mutants --check      only finds out whether the bugs apply and compile, and their tests exist
-//! cargo xtask mutants --seeds [NAME...]  finds out which bugs random seeds find, and notes a seed in each patch
-//! cargo xtask mutants --carry      rewrites the patches that no longer apply, after a change of the code
+//! cargo xtask mutants [NAME...]           tries all bugs, or those with these numbers, or with these words in their names
+//! cargo xtask mutants --seeds [NAME...]   does the same from seed 0 on, and notes the first seed that finds each bug in its patch
 //! ```
 //!
-//! A single copy of the tree, under `target/mutants/`, contains all bugs, so it is built only once. All bugs are off,
-//! and `PLANTED=NN` switches one on. `PLANTED=NN,MM` switches on several, so that one run of all tests shows which new
-//! bugs they find.
+//! A single copy of the checkout, under `target/mutants/`, contains all bugs, so it is built only once. All bugs are off, and
+//! `PLANTED=NN` switches one on.
 
-mod carry;
-mod compile;
-mod merge;
 pub mod mutant;
-pub mod patch;
-mod programs;
-mod survey;
-mod test_names;
 mod tree;
 mod trial;
 
-use std::path::Path;
+use std::fs;
 
-use anyhow::{Context, bail};
+use anyhow::ensure;
+
+use crate::step::ROOT;
+use trial::Start;
 
 pub fn run(arguments: &[String]) -> anyhow::Result<()> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("xtask has a parent")?;
-    match arguments {
-        [flag] if flag == "--check" => compile::run(root),
-        [flag] if flag == "--carry" => carry::run(root),
-        [flag, words @ ..] if flag == "--seeds" => survey::run(root, words),
-        words if words.iter().all(|word| !word.starts_with("--")) => trial::run(root, words),
-        _ => bail!("usage: cargo xtask mutants [NAME...] | --seeds [NAME...] | --check | --carry"),
-    }
+    let (start, words) = match arguments {
+        [flag, words @ ..] if flag == "--seeds" => (Start::Zero, words),
+        words => (Start::NotedSeed, words),
+    };
+    ensure!(words.iter().all(|word| !word.starts_with('-')), "usage: cargo xtask mutants [--seeds] [NAME...]");
+    let root = fs::canonicalize(ROOT)?;
+    let mutants = mutant::read(&root)?;
+    let wanted = mutant::select(&mutants, words)?;
+    trial::run(&tree::build(&root, &mutants)?, &wanted, start)
 }

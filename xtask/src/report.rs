@@ -1,7 +1,7 @@
 //! Results of a sweep over many seeds, as a Markdown page.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write;
+use std::fmt::{self, Write};
 use std::process::Command;
 use std::time::Duration;
 
@@ -37,6 +37,32 @@ pub struct Failure {
     pub seed: u64,
     /// Further arguments of the run.
     pub extra: Vec<String>,
+}
+
+/// Whether a sweep has reached every rare event, and every pair of features.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Coverage<'a> {
+    Complete,
+    /// So few runs have passed that chance alone explains why `missed` things weren't reached.
+    Unchecked {
+        passed: u64,
+        missed: usize,
+    },
+    Missed(Vec<&'a str>),
+}
+
+impl fmt::Display for Coverage<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Complete => write!(f, "coverage: every rare event and every pair of features was reached"),
+            Self::Unchecked { passed, missed } => write!(
+                f,
+                "coverage NOT CHECKED: that takes {SWEEP_MIN} runs, and {passed} have passed; \
+                 {missed} rare events and pairs of features were not reached"
+            ),
+            Self::Missed(missed) => write!(f, "coverage FAILED: never reached: {}", missed.join(", ")),
+        }
+    }
 }
 
 /// Adds `more` to `counts`.
@@ -75,8 +101,16 @@ impl Sweep {
         )
     }
 
+    pub fn coverage(&self) -> Coverage<'_> {
+        match self.missed() {
+            missed if self.passed > 0 && missed.is_empty() => Coverage::Complete,
+            missed if self.passed < SWEEP_MIN => Coverage::Unchecked { passed: self.passed, missed: missed.len() },
+            missed => Coverage::Missed(missed),
+        }
+    }
+
     /// Returns what no run has reached.
-    pub fn missed(&self) -> Vec<&str> {
+    fn missed(&self) -> Vec<&str> {
         self.reached
             .iter()
             .chain(&self.pairs)
@@ -133,6 +167,18 @@ fn table(heading: &str, counts: &Counts) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_sweep_that_is_too_short_says_that_its_coverage_is_not_checked() {
+        let coverage = |passed: u64, boots: u64| {
+            Sweep { passed, reached: [("boots".into(), boots)].into(), ..Sweep::default() }.coverage().to_string()
+        };
+        assert!(
+            coverage(SWEEP_MIN - 1, 0).starts_with("coverage NOT CHECKED: that takes 200 runs, and 199 have passed")
+        );
+        assert_eq!(coverage(SWEEP_MIN, 0), "coverage FAILED: never reached: boots");
+        assert_eq!(coverage(SWEEP_MIN, 1), Coverage::Complete.to_string());
+    }
 
     #[test]
     fn a_page_shows_what_failed_and_what_was_never_reached() {

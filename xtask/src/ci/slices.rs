@@ -55,7 +55,7 @@ pub const SLICES: &[Slice] = &[
         name: "seeds",
         about: "the simulation, and its scenarios that take seeds",
         steps: &[
-            // This is enough for about 280 seeds. From 200 on, a sweep also fails if it hasn't reached everything.
+            // This must be enough for the seeds that the check of coverage needs (`report::SWEEP_MIN`). The sweep says so if it isn't.
             Step { name: "sweep", minutes: 18, work: Work::Xtask(&["sim", "--seeds", "0.."]) },
             xtask("the same seed gives the same run", &["sim", "--seeds", "0..10", "--twice"]),
             Step {
@@ -72,7 +72,7 @@ pub const SLICES: &[Slice] = &[
     },
     Slice {
         name: "planted-bugs",
-        about: "the tests and the simulation find known bugs",
+        about: "random seeds find known bugs, at least one for each invariant",
         steps: &[xtask("all bugs", &["mutants"])],
     },
     Slice {

@@ -118,8 +118,8 @@ impl Options {
 fn promising_seeds() -> anyhow::Result<[u64; 8]> {
     let mutants = mutant::read(Path::new(ROOT))?;
     let seed = |(_, bug): &(&str, u32)| {
-        let seed = mutants.iter().find(|mutant| mutant.number == *bug).and_then(mutant::Mutant::seed);
-        seed.with_context(|| format!("the planted bug {bug} names no seed"))
+        let seed = mutants.iter().find(|mutant| mutant.number == *bug).map(|mutant| mutant.seed);
+        seed.with_context(|| format!("there is no planted bug {bug}"))
     };
     let named: Vec<u64> = PROMISES.iter().map(seed).collect::<anyhow::Result<_>>()?;
     let mut seeds = named.iter().copied().chain((0..).filter(|seed| !named.contains(seed)));
