@@ -1,11 +1,11 @@
 //! `cargo xtask check`: what CI checks, but quicker. Run it before a commit. It writes nothing but build output.
 
 use crate::step::cargo;
-use crate::test;
+use crate::{cache, test};
 
 pub fn run(_arguments: &[String]) -> anyhow::Result<()> {
     cargo(&["fmt", "--all", "--check"])?;
-    cargo(&["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"])?;
+    cache::around(&cache::target(), || cargo(&["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"]))?;
     test::run(&[])?;
     cargo(&["xtask", "sim", "--seeds", "0..4"])
 }

@@ -3,6 +3,7 @@
 
 mod audit;
 mod bench;
+mod cache;
 mod check;
 mod ci;
 mod clients;
@@ -81,7 +82,7 @@ const VERBS: &[Verb] = &[
     ("old-data", "COMMIT: makes fixtures with the data of an older version, which tests open", old_data::run),
     (
         "mutants",
-        "[--seeds] [NUMBER | WORD]... | --check | --carry: adds known bugs, which the tests must catch",
+        "[--seeds] [NUMBER | WORD]...: plants known bugs, which random seeds of the simulation must find",
         mutants::run,
     ),
 ];

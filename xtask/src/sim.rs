@@ -1,7 +1,7 @@
 //! `cargo xtask sim`: runs seeds of the simulation in child processes, and reports the results.
 //!
-//! The simulation counts what happens in a run. A long sweep fails if something that should happen never did. With
-//! `--minutes`, the results are also written to a report. Unless `--seeds A..` says where to begin, such a sweep has new seeds.
+//! The simulation counts what happens in a run. A long sweep fails if something that should happen never did, and a
+//! shorter one says that it can't check this. With `--minutes`, the results are also written to a report. Unless `--seeds A..` says where to begin, such a sweep has new seeds.
 //!
 //! `--promises` shows how often a few seeds have checked the four promises that the design is built on. For each promise, one of these
 //! seeds fails with its planted bug.
@@ -29,8 +29,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, bail, ensure};
 
-use crate::report::{self, Counts, Failure, SWEEP_MIN, Sweep};
-use crate::step::{ROOT, plain_cargo, run_to};
+use crate::cache;
+use crate::report::{self, Counts, Coverage, Failure, Sweep};
+use crate::step::{ROOT, cargo_for_tests, run_to};
 use child::Ended;
 use options::{ERRORS, Options, PROMISES, Variation};
 
@@ -42,7 +43,7 @@ const SHRINK_TIME: Duration = Duration::from_secs(180);
 /// Runs what the arguments ask for. Returns false if a seed failed, or if a long sweep didn't reach everything.
 pub fn run(arguments: &[String]) -> anyhow::Result<bool> {
     let mut options = options::parse(arguments)?;
-    let binary = build()?;
+    let binary = build_in(Path::new(ROOT), &cache::target())?;
     if let Variation::Operations(seed) = options.variation {
         let ran = run_once(&binary, seed, &["--fail-at".into()], None)?;
         let changes = ran.changes.context("the simulation didn't say how often it changed the disk")?;
@@ -80,12 +81,12 @@ pub fn run(arguments: &[String]) -> anyhow::Result<bool> {
         file.write_all(sweep.page(&version).as_bytes())?;
         println!("report: {}", path.display());
     }
-    let missed = sweep.missed();
-    if options.variation == Variation::Seeds && sweep.passed >= SWEEP_MIN && !missed.is_empty() {
-        println!("never reached: {}", missed.join(", "));
-        return Ok(false);
+    if options.variation != Variation::Seeds {
+        return Ok(sweep.failed.is_empty());
     }
-    Ok(sweep.failed.is_empty())
+    let coverage = sweep.coverage();
+    println!("{coverage}");
+    Ok(sweep.failed.is_empty() && !matches!(coverage, Coverage::Missed(_)))
 }
 
 /// Prints how often each promise was checked. Returns whether all of them were, and held.
@@ -142,15 +143,15 @@ fn sweep(options: &Options, binary: &Path, running: &Path) -> anyhow::Result<Swe
     Ok(Sweep { seeds: format!("`--seeds {:?}`", options.seeds.start..left.start), took: started.elapsed(), ..sweep })
 }
 
-/// Builds the simulation, and returns the path of its binary.
-fn build() -> anyhow::Result<PathBuf> {
-    let root = std::fs::canonicalize(ROOT)?;
+/// Builds the simulation of the workspace at `root` in the directory `target`, and returns the path of its binary.
+pub fn build_in(root: &Path, target: &Path) -> anyhow::Result<PathBuf> {
+    let mut cargo = cargo_for_tests("build");
     // `--test` makes cargo build everything with the same features as `cargo test --workspace`, instead of a second
     // time with others.
-    let build = ["build", "--quiet", "--workspace", "--bin", "sim", "--test", "guides"];
-    run_to("build the simulation", plain_cargo().args(build).current_dir(&root))?;
-    let target = std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root.join("target"), PathBuf::from);
-    Ok(target.join("debug/sim"))
+    cargo.args(["--quiet", "--bin", "sim", "--test", "options"]);
+    cargo.current_dir(root).env("CARGO_TARGET_DIR", target);
+    cache::around(target, || run_to("build the simulation", &mut cargo))?;
+    Ok(std::fs::canonicalize(target)?.join("debug/sim"))
 }
 
 /// Returns the directory for traces and the report: `target/sim`.

@@ -16,6 +16,14 @@ pub fn plain_cargo() -> Command {
     plain(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
 }
 
+/// Returns `cargo VERB --workspace`, for the build that the tests and the simulation share.
+pub fn cargo_for_tests(verb: &str) -> Command {
+    let wrapper = serde_json::json!(concat!(env!("CARGO_MANIFEST_DIR"), "/rustc-for-tests"));
+    let mut cargo = plain_cargo();
+    cargo.args([verb, "--workspace", "--config", &format!("build.rustc-workspace-wrapper={wrapper}")]);
+    cargo
+}
+
 /// Returns a command without the variables that `cargo run` sets for this program. They would make cargo build other
 /// packages again.
 pub fn plain(program: impl AsRef<OsStr>) -> Command {

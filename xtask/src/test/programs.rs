@@ -15,7 +15,8 @@ use std::process::Command;
 use anyhow::{Context, bail, ensure};
 use serde_json::json;
 
-use crate::step::{plain_cargo, run_shown};
+use crate::cache;
+use crate::step::{cargo_for_tests, run_shown};
 
 /// The first argument of `cargo xtask test` when cargo calls it as its runner.
 pub const AS_RUNNER: &str = "--as-runner";
@@ -70,9 +71,10 @@ pub fn collect(arguments: &[&str]) -> anyhow::Result<(anyhow::Result<()>, Vec<Pr
     // `current_exe` names no file any more once cargo has built this program again.
     let this = path::absolute(env::args_os().next().context("this program has no name")?)?;
     let runner = format!("target.'cfg(all())'.runner={}", json!([this, "test", AS_RUNNER, records.path()]));
-    let mut cargo = plain_cargo();
-    cargo.args(["test", "--workspace", "--config", &runner]).args(arguments);
-    let ended = run_shown(&format!("cargo test --workspace {}", arguments.join(" ")), &mut cargo);
+    let mut cargo = cargo_for_tests("test");
+    cargo.args(["--config", &runner]).args(arguments);
+    let shown = format!("cargo test --workspace {}", arguments.join(" "));
+    let ended = cache::around(&cache::target(), || run_shown(&shown, &mut cargo));
 
     let mut programs = Vec::new();
     for line in fs::read_to_string(records.path())?.lines() {
