@@ -102,10 +102,10 @@ pub const ALL: &[Scenario] = &[
         ..BASE
     },
     // A follower on a slow network was away for long. One snapshot is enough to bring it back, however much is written
-    // meanwhile.
+    // meanwhile. The leader stays, because each new one would have to begin again.
     Scenario {
         name: "s56_one_snapshot_is_enough",
-        workload: Workload { filler_bytes: 2 << 20, ..WRITES },
+        workload: Workload { filler_bytes: 2 << 20, keeps_leader: true, ..WRITES },
         steps: &[Isolate(Follower), Away, PURGED, CUT, Heal, Slow(100), INSTALLED, Wait(10_000)],
         at_most: &[("snapshots: begun", 2)],
         ..BASE
