@@ -111,7 +111,7 @@ impl NetworkNemesis {
     }
 
     /// Called when the commit of a load is proposed. Now and then the leader is cut off while the entry and its answers are on their way, so
-    /// that the next leader may have to complete the load.
+    /// that the outcome of the load is unknown.
     pub fn depose_during_round_trip(&mut self, now: Duration) {
         if self.present.is_none() && self.random.chance(1, 4) {
             self.next = now + Duration::from_millis(self.random.below(2 * (self.latency_ms + self.tick_ms)));
