@@ -255,7 +255,7 @@ async fn run_with(
     };
     let Open { queue, cluster: client, .. } = api.open.get().expect("the store is open");
     spawn(peer::server::serve(peers, server(&world, &store, client, &config, &api), shares.peers));
-    spawn(cluster::find_leader::watch(store.clone(), client.clone()));
+    spawn(cluster::find_leader::watch(store.clone(), client.clone(), config.cluster.join.clone()));
     let others = directory.as_ref().and_then(|own| own.others(&config.node_id));
     let forming = async {
         if let Some(others) = others {
