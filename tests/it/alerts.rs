@@ -1,9 +1,12 @@
 //! Each alert of `docs/monitoring/alerts.yaml` fires in a real Prometheus when real nodes are in its condition, and none in a healthy
 //! cluster. The rules are those that ship, so this takes as long as the most patient one waits.
+//!
+//! `tests/it/alert_cases.yaml` has the cases that need hours or exact timing, as series for `promtool`.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::slice::from_ref;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -24,11 +27,21 @@ const EXPECTED: &[(&str, &[&str])] = &[
     ("firewall", &["NotReady"]),
     ("repair", &["NodeRepaired"]),
     ("no majority", &["NodesDiffer"]),
-    ("damage", &["DataDamaged", "NotReady"]),
+    ("damage", &["DataDamaged", "NotReady", "ClusterDown"]),
     ("outside", &["BackupsStopped", "HistoryStopped", "FileRejected", "ChangesNotDelivered"]),
     ("bad store", &["HistoryHasGap", "VerificationFailed"]),
     ("small disk", &["DiskFillsUp"]),
+    ("all down", &["NodeDown", "ClusterDown"]),
+    ("no quorum", &["NodeDown", "NotReady", "ClusterDown"]),
 ];
+
+/// The alerts that only the cases for `promtool` cause.
+const ONLY_IN_CASES: [&str; 2] = ["RqliteDiskSlow", "RqliteLinkSlow"];
+
+const CASES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/alert_cases.yaml");
+
+/// `cargo xtask servers` unpacks it there, with Prometheus.
+const PROMTOOL: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/prometheus/usr/bin/promtool");
 
 /// The most patient rule waits for ten minutes.
 const TIMEOUT: Duration = Duration::from_secs(15 * 60);
@@ -44,7 +57,22 @@ fn expected() -> BTreeSet<(String, String)> {
 fn each_alert_has_a_cause_here() {
     let shipped: BTreeSet<String> =
         ALERTS.lines().filter_map(|line| Some(line.split_once("- alert: ")?.1.into())).collect();
-    assert_eq!(shipped, expected().into_iter().map(|(_, name)| name).collect());
+    let caused: BTreeSet<String> =
+        expected().into_iter().map(|(_, name)| name).chain(ONLY_IN_CASES.map(String::from)).collect();
+    assert_eq!(shipped, caused);
+    let cases = fs::read_to_string(CASES).unwrap();
+    for name in ONLY_IN_CASES {
+        assert!(cases.contains(&format!("alertname=\"{name}\"")), "no case expects {name}");
+    }
+}
+
+#[test]
+#[ignore = "needs promtool: `cargo xtask ci alerts` runs it"]
+fn the_rules_pass_the_cases_for_promtool() {
+    let output = Command::new(PROMTOOL).args(["test", "rules", CASES]).output();
+    let output = output.unwrap_or_else(|error| panic!("{PROMTOOL}: {error}; `cargo xtask servers` installs it"));
+    let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    assert!(output.status.success(), "{stdout}{stderr}");
 }
 
 #[test]
@@ -66,7 +94,8 @@ fn each_alert_fires_for_its_cause_and_for_no_other() {
     let disk = SmallDisk::mount(500).expect("only root can mount a small disk");
     let mut small = Node::new(disk.path(), &[]);
     small.start();
-    let groups: [&[Node]; 9] = [
+    let (mut all_down, mut no_quorum) = (Cluster::form(3), Cluster::form(3));
+    let groups: [&[Node]; 11] = [
         &healthy.nodes,
         &dead_node.nodes,
         &walled.nodes,
@@ -76,6 +105,8 @@ fn each_alert_fires_for_its_cause_and_for_no_other() {
         from_ref(&outside),
         from_ref(&bad_store),
         from_ref(&small),
+        &all_down.nodes,
+        &no_quorum.nodes,
     ];
     groups.into_iter().for_each(fill);
     let groups: Vec<_> =
@@ -87,6 +118,9 @@ fn each_alert_fires_for_its_cause_and_for_no_other() {
     fs::write(outside_at.join("backups"), "no directory").unwrap();
     fs::write(users, "[{").unwrap();
     outside.execute("INSERT INTO t(balance) VALUES (1)");
+    // The leader dies last, so the survivor is a follower. A leader would also report the others as unreachable.
+    elect(&no_quorum, 2);
+    all_down.nodes.iter_mut().chain(&mut no_quorum.nodes[1..]).for_each(Node::kill);
     lose_a_node(&mut dead_node);
     firewall.close();
     for node in [&repair.nodes[0], &damage] {
