@@ -14,14 +14,13 @@ use openraft::errors::{
 };
 use openraft::impls::ProgressResponder;
 use openraft::metrics::{RaftMetrics, RaftServerMetrics, WaitError};
-use openraft::raft::{ClientWriteResponse, Precondition};
-use openraft::storage::{RaftLogReader, RaftLogStorage};
+use openraft::raft::{ClientWriteResponse, Precondition, WriteOption};
+use openraft::storage::RaftLogStorage;
 use openraft::type_config::alias::WatchReceiverOf;
 use openraft::{ChangeMembers, Config, ConfigError, EntryPayload, ReadPolicy, SnapshotPolicy};
 use tokio::sync::Notify;
 use tokio::task::JoinError;
 
-use super::abstention::Abstention;
 use super::contact::Contact;
 use super::log::Log;
 use super::machine::{Machine, Response};
@@ -91,7 +90,6 @@ pub struct Raft {
     pub(super) state_machine: StateMachine,
     pub network: Network,
     pub contact: Contact,
-    pub(super) abstention: Abstention,
     /// Notified when applying entries needs a checkpoint.
     pub checkpoint_due: Arc<Notify>,
 }
@@ -111,8 +109,6 @@ impl Raft {
         Box::pin(async move {
             let StartOptions { world, node_id, heartbeat_timeout, lease_timeout, client, compresses, .. } = start;
             let StartOptions { mut log, machine, on_fatal, .. } = start;
-            // The process before this one has ended, so it can't have promised anything later than now.
-            let abstention = Abstention::begin(lease_timeout);
             // If the node stopped right after a boot, the log that the boot discarded may still be on the disk.
             if let Some(void) = machine.applied().discarded_by_boot {
                 log.purge(void).await?;
@@ -133,16 +129,11 @@ impl Raft {
             let network = Network::new(client, source, attestation, lease_timeout);
             let config = Config { enable_elect: false, ..config(heartbeat_timeout, lease_timeout) };
             let config = Arc::new(config.validate()?);
-            // A node saves its leader's vote before it answers the first message.
-            let is_new = log.read_vote().await?.is_none();
             let core = openraft::Raft::new(node_id.into(), config, network.clone(), log.clone(), state_machine.clone())
                 .await?;
             let state = core.metrics();
             let contact = Contact::default();
-            let raft = Self { core, state, log, machine, state_machine, network, contact, abstention, checkpoint_due };
-            // Nobody else can be elected without the only voter.
-            let votes_alone = raft.membership().await?.membership().voter_ids().eq([node_id.into()]);
-            Ok(Self { abstention: abstention.unless(is_new || votes_alone), ..raft })
+            Ok(Self { core, state, log, machine, state_machine, network, contact, checkpoint_due })
         })
     }
 
@@ -187,7 +178,7 @@ impl Raft {
         &self,
         payloads: impl IntoIterator<Item = Payload>,
     ) -> Result<impl Stream<Item = Result<Response, Error>> + Unpin, Error> {
-        let written = self.core.client_write_many(payloads).await?;
+        let written = self.core.client_write_many(payloads, WriteOption::default()).await?;
         Ok(written.map(|written| {
             let written = written??;
             Ok(fail_if_passed_over(Proposed { index: written.log_id.index, response: written.response })?.response)
@@ -254,9 +245,8 @@ impl Raft {
         Ok(self.core.trigger().elect(false).await?)
     }
 
-    /// Lets this node start elections by itself, once it needn't abstain from them any more.
-    pub async fn begin_elections(&self) {
-        self.abstention.ended().await;
+    /// Lets this node start elections by itself.
+    pub fn begin_elections(&self) {
         self.core.runtime_config().elect(true);
     }
 
@@ -404,9 +394,8 @@ pub(super) fn config(heartbeat_timeout: Duration, lease_timeout: Duration) -> Co
         // The channel needs a slot for each step of the commit index. If it were full, Raft's core would block. But the
         // node has to go on voting and following while it applies a long statement or waits for disk space.
         state_machine_channel_size: Some(1 << 24),
-        // A leader sends entries to its followers before it has synced them itself. If it crashed and then kept leading in the
-        // same term, it could give the index of a lost entry to another entry. Followers that have the lost entry would
-        // never notice.
+        // Otherwise a leader that restarts would begin a new term at once, without a pre-vote. That would depose a successor that
+        // the others have elected meanwhile.
         enable_leader_restore: Some(false),
         ..Default::default()
     }

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use openraft::errors::MembershipError;
+use openraft::errors::NodeNotFound;
 use rqlite_base::format_version::TooNew;
 
 use super::types::{CommittedLeaderId, LogId, Membership, Node, NodeId, StoredMembership, Vote, proto};
@@ -17,7 +17,7 @@ pub enum Error {
     #[error("it can't be decoded: {0}")]
     Decode(#[from] prost::DecodeError),
     #[error("its membership is invalid: {0}")]
-    Membership(#[from] MembershipError<NodeId>),
+    Membership(#[from] NodeNotFound<NodeId>),
     #[error("it has no {0}")]
     Missing(&'static str),
     #[error("its log entries have a gap, or their terms are out of order")]

@@ -17,7 +17,6 @@ pub mod outcomes;
 mod response;
 pub mod state_machine;
 
-mod abstention;
 pub mod contact;
 pub mod convert;
 pub mod network;

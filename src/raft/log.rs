@@ -231,18 +231,6 @@ impl Log {
         memory.committed.max(memory.purged)
     }
 
-    /// Whether `vote` is the last vote that this node has saved, and the log holds `last` and everything before it, all
-    /// of it durable.
-    pub(crate) fn is_durable(&self, vote: &Vote, last: Option<LogId>) -> bool {
-        let memory = self.shared.memory();
-        let is_there =
-            |last: LogId| Some(last) <= memory.purged || (last.index < memory.durable_next && memory.contains(last));
-        memory.stopped.is_none()
-            && memory.pending_truncations == 0
-            && memory.vote.as_ref() == Some(vote)
-            && last.is_none_or(is_there)
-    }
-
     /// Waits until everything that the log has now is durable.
     pub async fn sync(&self) -> io::Result<()> {
         self.durable(|_, done| Job::Sync { done }).await

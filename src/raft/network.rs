@@ -14,14 +14,13 @@ use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable}
 use openraft::network::v2::RaftNetworkV2;
 use openraft::network::{RPCOption, RaftNetworkFactory};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
     VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::SnapshotOf;
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::Notify;
-use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::attestation::{Attestation, Doubt, IndexedDigest};
@@ -29,7 +28,6 @@ use super::rpc::{Answer, Request, check_term, vote_in, vote_of};
 use super::snapshot::{SendError, SnapshotData, SnapshotSender};
 use super::target::{Target, open};
 use super::types::{LogId, Node, NodeId, TypeConfig, Vote, proto};
-use rqlite_base::world::spawn;
 use rqlite_peer::{self as peer, Connection};
 
 /// Extra timeout of an append for each byte of its entries. This assumes at least 250 kB/s.
@@ -196,17 +194,12 @@ impl Addresses {
 #[derive(Clone, Default)]
 pub struct Acknowledgements(Arc<Mutex<BTreeMap<Target, (Vote, LogId)>>>);
 
-/// A heartbeat in flight. Its task returns the connection.
-type Heartbeat = JoinHandle<(Option<Box<Connection>>, Result<Answer, RpcError>)>;
-
 /// Sends requests of one kind to one node.
 pub struct Link {
     network: Network,
     target: Target,
     /// Boxed, because openraft's core copies a future with room for a link about ten times for each write.
     connection: Option<Box<Connection>>,
-    /// A heartbeat that openraft may have given up. Its connection is used again after its answer.
-    heartbeat: Option<Heartbeat>,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
@@ -215,7 +208,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     async fn new_client(&mut self, target: NodeId, node: &Node) -> Link {
         self.addresses.set(&target, &node.raft_addr);
         let target = Target { id: target, instance: node.instance.clone() };
-        Link { network: self.clone(), target, connection: None, heartbeat: None }
+        Link { network: self.clone(), target, connection: None }
     }
 }
 
@@ -297,26 +290,6 @@ impl Link {
             _ => Err(unexpected()),
         }
     }
-
-    /// Sends a heartbeat. openraft waits only a short time for it and then sends the next one. If that needed a new connection, a
-    /// busy machine would answer even later, again and again, and the leader would lose its lease. So the call runs in a
-    /// task.
-    async fn send_heartbeat(&mut self, request: Request, timeout: Duration) -> Result<Answer, RpcError> {
-        if let Some(last) = &mut self.heartbeat {
-            // That answer proves nothing about the time since this heartbeat was sent.
-            self.connection = last.await.ok().and_then(|(connection, _)| connection);
-            self.heartbeat = None;
-        }
-        let (network, target) = (self.network.clone(), self.target.clone());
-        let mut link = Link { network, target, connection: self.connection.take(), heartbeat: None };
-        let call = self.heartbeat.insert(spawn(async move {
-            let answer = link.call(request, timeout).await;
-            (link.connection, answer)
-        }));
-        let (connection, answer) = call.await.map_err(|error| unreachable(&error))?;
-        (self.connection, self.heartbeat) = (connection, None);
-        answer
-    }
 }
 
 impl RaftNetworkV2<TypeConfig> for Link {
@@ -326,7 +299,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
+    ) -> Result<AppendResult<TypeConfig>, RpcError> {
         let vote = request.vote.clone();
         let previous = request.prev_log_id;
         let last = request.entries.last().map(|entry| entry.log_id).or(previous);
@@ -334,23 +307,17 @@ impl RaftNetworkV2<TypeConfig> for Link {
         let message = proto::AppendEntries { findings, ..request.into() };
         let bytes = message.entries.iter().map(Message::encoded_len).sum::<usize>() as u64;
         let timeout = self.network.append_timeout + Duration::from_nanos(bytes * NANOS_PER_BYTE);
-        let is_heartbeat = message.entries.is_empty();
-        let request = Request::Append(message);
-        let answer = if is_heartbeat {
-            self.send_heartbeat(request, timeout).await?
-        } else {
-            self.call(request, timeout).await?
-        };
+        let answer = self.call(Request::Append(message), timeout).await?;
         let Answer::Append(answer) = answer else { return Err(unexpected()) };
         let digest = answer.digest.as_ref().and_then(IndexedDigest::read);
         let doubt = answer.doubt.unwrap_or_default();
         let report = Report { free_bytes: answer.free_bytes, is_waiting: answer.is_waiting, digest, doubt };
         self.network.reports.record(&self.target.id, report);
-        let answer = AppendEntriesResponse::from(answer);
+        let answer = answer.result(previous, last).map_err(|error| unreachable(&error))?;
         let acknowledgements = &self.network.acknowledgements;
         match answer {
-            AppendEntriesResponse::Success => acknowledgements.record(&self.target, &vote, last),
-            AppendEntriesResponse::Conflict if acknowledgements.has_lost_entries(&self.target, &vote, previous) => {
+            Ok(_) => acknowledgements.record(&self.target, &vote, last),
+            Err(AppendError::Conflict { .. }) if acknowledgements.has_lost_entries(&self.target, &vote, previous) => {
                 let text = "it has lost entries that it had acknowledged; remove it, then let it join with an empty data \
                             directory";
                 self.network.client.peers().refused(self.target.id.as_str(), text);

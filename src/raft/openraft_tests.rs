@@ -16,8 +16,8 @@ use openraft::errors::{
 use openraft::network::v2::RaftNetworkV2;
 use openraft::network::{RPCOption, RaftNetworkFactory};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+    VoteResponse,
 };
 use openraft::type_config::alias::SnapshotOf;
 use openraft::{ChangeMembers, EntryPayload};
@@ -146,7 +146,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         _: RPCOption,
-    ) -> Answer<AppendEntriesResponse<TypeConfig>> {
+    ) -> Answer<AppendResult<TypeConfig>> {
         Ok(self.target()?.append_entries(request).await.map_err(failed)?)
     }
 

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::EntryPayload;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse};
+use openraft::raft::{
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest, VoteResponse,
+};
 use prost::Message;
 use rqlite_peer::connection::Received;
 use rqlite_peer::{self as peer, Connection};
@@ -143,27 +145,34 @@ impl TryFrom<proto::AppendEntries> for AppendEntriesRequest<TypeConfig> {
     }
 }
 
-impl From<AppendEntriesResponse<TypeConfig>> for proto::AppendAnswer {
-    fn from(response: AppendEntriesResponse<TypeConfig>) -> Self {
+impl From<AppendResult<TypeConfig>> for proto::AppendAnswer {
+    fn from(result: AppendResult<TypeConfig>) -> Self {
         use proto::append_answer::Refusal;
-        let refusal = match response {
-            AppendEntriesResponse::Success => None,
-            AppendEntriesResponse::PartialSuccess(_) => unreachable!("a node appends either all entries or none"),
-            AppendEntriesResponse::Conflict => Some(Refusal::Conflict(true)),
-            AppendEntriesResponse::HigherVote(vote) => Some(Refusal::HigherVote((&vote).into())),
-        };
-        Self { refusal, free_bytes: 0, is_waiting: false, digest: None, doubt: None }
+        let refusal = result.err().map(|error| match error {
+            AppendError::Conflict { .. } => Refusal::Conflict(true),
+            AppendError::HigherVote(vote) => Refusal::HigherVote((&vote).into()),
+        });
+        Self { refusal, ..Self::default() }
     }
 }
 
-impl From<proto::AppendAnswer> for AppendEntriesResponse<TypeConfig> {
-    fn from(answer: proto::AppendAnswer) -> Self {
+impl proto::AppendAnswer {
+    /// Returns what this answer says about a request whose entries follow `previous`, and end with `last`.
+    pub(crate) fn result(
+        &self,
+        previous: Option<LogId>,
+        last: Option<LogId>,
+    ) -> Result<AppendResult<TypeConfig>, Error> {
         use proto::append_answer::Refusal;
-        match answer.refusal {
-            None => Self::Success,
-            Some(Refusal::Conflict(_)) => Self::Conflict,
-            Some(Refusal::HigherVote(vote)) => Self::HigherVote((&vote).into()),
-        }
+        Ok(match &self.refusal {
+            // A node appends either all entries or none.
+            None => Ok(last),
+            Some(Refusal::Conflict(_)) => Err(AppendError::Conflict {
+                log_id: previous.ok_or(Error::Missing("entry to conflict with"))?,
+                hint: None,
+            }),
+            Some(Refusal::HigherVote(vote)) => Err(AppendError::HigherVote(vote.into())),
+        })
     }
 }
 
@@ -172,18 +181,22 @@ impl From<&VoteRequest<TypeConfig>> for proto::RequestVote {
         Self {
             vote: Some((&request.vote).into()),
             last: proto_id(&request.last_log_id),
-            leadership_transfer: request.leadership_transfer,
+            leadership_transfer: request.leadership_transfer_from.is_some(),
         }
     }
 }
 
-impl TryFrom<proto::RequestVote> for VoteRequest<TypeConfig> {
-    type Error = Error;
-
-    fn try_from(request: proto::RequestVote) -> Result<Self, Error> {
-        let mut converted = VoteRequest::new(vote(&request.vote)?, log_id(&request.last));
-        converted.leadership_transfer = request.leadership_transfer;
-        Ok(converted)
+impl proto::RequestVote {
+    /// Converts the request for a node whose own vote is `ours`.
+    ///
+    /// openraft lets a transfer of leadership override the lease only if the leader that the node follows has asked for it. The
+    /// message doesn't name that leader. But the successor always campaigns in the very next term, and a term has only one
+    /// leader, so the term identifies it.
+    pub(crate) fn convert(&self, ours: &Vote) -> Result<VoteRequest<TypeConfig>, Error> {
+        let mut request = VoteRequest::<TypeConfig>::new(vote(&self.vote)?, log_id(&self.last));
+        let is_next_term = request.vote.leader_id.term.checked_sub(1) == Some(ours.leader_id.term);
+        request.leadership_transfer_from = (self.leadership_transfer && is_next_term).then(|| ours.clone());
+        Ok(request)
     }
 }
 
@@ -267,22 +280,22 @@ mod tests {
     #[test]
     fn answers_survive() {
         let vote = Vote::new(4, NodeId::from("b"));
-        check(AppendEntriesResponse::Success);
-        check(AppendEntriesResponse::Conflict);
-        check(AppendEntriesResponse::HigherVote(vote.clone()));
-
-        #[track_caller]
-        fn check(response: AppendEntriesResponse<TypeConfig>) {
-            assert_eq!(AppendEntriesResponse::from(sent(proto::AppendAnswer::from(response.clone()))), response);
+        let conflict = AppendError::Conflict { log_id: convert::log_id(3, 7), hint: None };
+        for result in [Ok(id(3, 9)), Err(conflict), Err(AppendError::HigherVote(vote.clone()))] {
+            same(sent(proto::AppendAnswer::from(result.clone())).result(id(3, 7), id(3, 9)), result);
         }
 
         for (last, granted) in [(None, true), (id(3, 9), false)] {
             let response = VoteResponse::<TypeConfig>::new(&vote, last, granted);
             same(VoteResponse::try_from(sent(proto::VoteAnswer::from(&response))), response);
         }
-        for leadership_transfer in [true, false] {
-            let request = VoteRequest::<TypeConfig> { vote: vote.clone(), last_log_id: id(1, 2), leadership_transfer };
-            same(VoteRequest::try_from(sent(proto::RequestVote::from(&request))), request);
+        let leader = |term| Vote::new_committed(term, NodeId::from("a"));
+        for leadership_transfer_from in [Some(leader(3)), None] {
+            let request = VoteRequest { vote: vote.clone(), last_log_id: id(1, 2), leadership_transfer_from };
+            let message = sent(proto::RequestVote::from(&request));
+            same(message.convert(&leader(3)), request);
+            // The lease of any other leader still holds.
+            assert_eq!(message.convert(&leader(2)).unwrap().leadership_transfer_from, None);
         }
         let request = TransferLeaderRequest::<TypeConfig>::new(vote, NodeId::from("c"), id(4, 4));
         same(TransferLeaderRequest::try_from(sent(proto::TransferLeader::from(&request))), request);
@@ -327,7 +340,7 @@ mod tests {
     #[test]
     fn messages_without_a_vote_are_refused() {
         assert!(AppendEntriesRequest::try_from(proto::AppendEntries::default()).is_err());
-        assert!(VoteRequest::try_from(proto::RequestVote::default()).is_err());
+        assert!(proto::RequestVote::default().convert(&Vote::new(1, NodeId::default())).is_err());
         assert!(VoteResponse::try_from(proto::VoteAnswer::default()).is_err());
         assert!(TransferLeaderRequest::try_from(proto::TransferLeader::default()).is_err());
         assert!(entry(proto::Entry::default()).is_err());

@@ -1,12 +1,11 @@
 //! Answers the Raft requests of other nodes.
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse};
+use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest};
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::time::{Instant, timeout};
@@ -18,7 +17,7 @@ use super::observed::Observed;
 use super::rpc::{Answer, Request, check_term, vote_of};
 use super::snapshot::receiver::Receiver;
 use super::state_machine::OnFatal;
-use super::types::{TypeConfig, proto};
+use super::types::{Vote, proto};
 use rqlite_base::world::net::BoxFuture;
 use rqlite_peer::identity::is_new;
 use rqlite_peer::server::{IDLE_TIMEOUT, Service};
@@ -127,46 +126,6 @@ impl RaftService {
             })
     }
 
-    /// Appends entries.
-    ///
-    /// A heartbeat is answered as soon as Raft's core has processed it, which restarts the election timer, provided
-    /// that everything it confirms is already durable. Otherwise the answer would wait for the sync of later entries,
-    /// and a slow disk can take longer for that than the leader's lease lasts.
-    async fn append(
-        &self,
-        request: AppendEntriesRequest<TypeConfig>,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, String> {
-        let heartbeat = request.entries.is_empty().then(|| (request.vote.clone(), request.prev_log_id));
-        let mut appended = pin!(self.raft.core.append_entries(request));
-        if let Some((vote, last)) = heartbeat {
-            let confirmed = async {
-                // Raft's core processes this after the heartbeat.
-                let current = self.raft.core.with_raft_state(|state| state.vote_ref().clone()).await;
-                current.is_ok_and(|current| current == vote) && self.raft.log.is_durable(&vote, last)
-            };
-            tokio::select! {
-                biased;
-                answer = &mut appended => return answer.map_err(text),
-                is_confirmed = confirmed => if is_confirmed {
-                    return Ok(AppendEntriesResponse::Success);
-                },
-            }
-        }
-        appended.await.map_err(text)
-    }
-
-    /// Returns a refusal for a candidate while this node abstains from elections (`raft/abstention`). If that ends so soon that
-    /// the candidate still waits, this waits for it instead: after a refusal, the candidate would ask again only much later.
-    async fn abstain(&self) -> Result<Option<VoteResponse<TypeConfig>>, String> {
-        let wait_max = Duration::from_millis(self.raft.core.config().election_timeout_min / 2);
-        if self.raft.abstention.left() <= wait_max {
-            self.raft.abstention.ended().await;
-            return Ok(None);
-        }
-        let vote = self.raft.core.with_raft_state(|state| state.vote_ref().clone()).await.map_err(text)?;
-        Ok(Some(VoteResponse::new(vote, self.raft.log.last(), false)))
-    }
-
     /// Answers a request that arrived at `arrived`. If it is an append, the incarnation of `leader` is adopted first.
     async fn answer(&self, request: Request, arrived: Instant, leader: Option<&Hello>) -> Result<Bytes, String> {
         let answer = match request {
@@ -177,7 +136,7 @@ impl RaftService {
                     self.adopt(leader).await?;
                 }
                 let commit_index = request.leader_commit.map_or(0, |id| id.index);
-                let mut answer = proto::AppendAnswer::from(self.append(request).await?);
+                let mut answer = proto::AppendAnswer::from(self.raft.core.append_entries(request).await.map_err(text)?);
                 answer.free_bytes = (self.free_bytes)();
                 answer.is_waiting = self.observed.lock().is_waiting;
                 answer.doubt = self.attestation().doubt();
@@ -190,21 +149,12 @@ impl RaftService {
                 Answer::Append(answer)
             }
             Request::Vote(request) => {
-                let request = VoteRequest::try_from(request).map_err(text)?;
-                // If the leader hands over, it doesn't rely on its lease any more.
-                let refusal = if request.leadership_transfer { None } else { self.abstain().await? };
-                let answer = match refusal {
-                    Some(refusal) => refusal,
-                    None => self.raft.core.vote(request).await.map_err(text)?,
-                };
-                Answer::Vote((&answer).into())
+                let request = request.convert(&self.vote().await?).map_err(text)?;
+                Answer::Vote((&self.raft.core.vote(request).await.map_err(text)?).into())
             }
             Request::PreVote(request) => {
-                let request = VoteRequest::try_from(request).map_err(text)?;
-                let answer = match self.abstain().await? {
-                    Some(refusal) => refusal,
-                    None => self.raft.core.pre_vote(request).await.map_err(text)?,
-                };
+                let request = request.convert(&self.vote().await?).map_err(text)?;
+                let answer = self.raft.core.pre_vote(request).await.map_err(text)?;
                 if !answer.vote_granted {
                     self.receiver.world.chaos.reached("pre-vote refused");
                 }
@@ -220,6 +170,10 @@ impl RaftService {
             Request::Snapshot(_) | Request::Stage(_) => unreachable!("`serve` answers these requests itself"),
         };
         Ok(answer.into_bytes())
+    }
+
+    async fn vote(&self) -> Result<Vote, String> {
+        self.raft.core.with_raft_state(|state| state.vote_ref().clone()).await.map_err(text)
     }
 
     fn attestation(&self) -> &Attestation {

@@ -58,7 +58,7 @@ pub async fn send_heartbeats(store: Store) {
 /// election after a part of the heartbeat timeout. Never returns.
 pub async fn pace_elections(store: Store) {
     let Parts { options, raft, leadership, .. } = &*store.parts;
-    raft.begin_elections().await;
+    raft.begin_elections();
     loop {
         raft.network.candidacy.notified().await;
         let candidacy = async {
