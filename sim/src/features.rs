@@ -29,6 +29,8 @@ const ALL: &[Feature] = &[
     ("users", |options, _| options.has_flag("-auth")),
     ("TLS", |options, _| options.cluster.is_encrypted),
     ("full disks", |options, _| options.disk_bytes.is_some()),
+    ("distance", |options, _| options.conditions.round_trip_ms > 0),
+    ("slow fsyncs", |options, _| options.conditions.sync_ms > 0),
 ];
 
 /// The pairs that can't occur.

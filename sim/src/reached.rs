@@ -142,7 +142,7 @@ pub const ALL: &[&str] = &[
     "engines: entries passed over",
     "levels: raised",
     "versions: all nodes upgraded",
-    "progress: with a minority down",
+    "progress: with lasting faults",
     "readiness: refused with a reason",
     "changes: delivered",
     "changes: answer lost",

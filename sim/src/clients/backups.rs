@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::http::{CallOptions, Client, Disconnect};
+use super::http::{CallOptions, Client, Disconnect, Reply};
 use crate::cluster::shared::Shared;
 use crate::database::backup_form::Form;
 use crate::random::Random;
@@ -35,5 +35,17 @@ pub async fn backup(client: &mut Client, random: &mut Random, shared: &Shared) -
             true
         }
         _ => options.disconnect.is_some(),
+    }
+}
+
+/// Requests a backup of the leader's database file, and checks it. Returns the reply as the error if there is no backup.
+pub async fn plain(client: &mut Client, shared: &Shared) -> Result<(), Reply> {
+    let baseline = shared.history().baseline();
+    match client.get("/db/backup", Duration::from_secs(20)).await {
+        Ok(answer) if answer.status == 200 => {
+            shared.check_backup(Some(baseline), Form::PLAIN, answer.index, &answer.body);
+            Ok(())
+        }
+        reply => Err(reply),
     }
 }

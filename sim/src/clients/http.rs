@@ -114,13 +114,29 @@ pub struct Client {
     trace: Trace,
     connection: Option<SendRequest<Body>>,
     calls: u64,
+    /// See [`Client::patient`].
+    slowdown: u32,
 }
 
 impl Client {
     /// A client on the machine `name` that calls one of `servers` (`host:port`), and another when it fails.
     pub fn new(name: &str, servers: &[String], network: &NetworkState, trace: Trace) -> Self {
         let net = SimNet::new(name, network, trace.clone());
-        Self { name: name.into(), servers: servers.to_vec(), at: 0, net, trace, connection: None, calls: 0 }
+        Self {
+            name: name.into(),
+            servers: servers.to_vec(),
+            at: 0,
+            net,
+            trace,
+            connection: None,
+            calls: 0,
+            slowdown: 1,
+        }
+    }
+
+    /// Makes this client wait `slowdown` times as long for an answer. Timeouts below a second stay, since these are meant to expire.
+    pub fn patient(self, slowdown: u32) -> Self {
+        Self { slowdown, ..self }
     }
 
     pub fn servers(&self) -> usize {
@@ -171,8 +187,9 @@ impl Client {
         self.calls += 1;
         let (call, length, hash) = (self.calls, body.len(), fold(HASH_START, &body));
         self.trace.line(format_args!("{} call {call} {method} {path} {length} {hash:016x}", self.name));
+        let timeout = options.timeout * if options.timeout < Duration::from_secs(1) { 1 } else { self.slowdown };
         let exchange = self.exchange(method, path, body, options);
-        let result = match tokio::time::timeout(options.timeout, exchange).await {
+        let result = match tokio::time::timeout(timeout, exchange).await {
             Ok(result) => result.map_err(|error| format!("{error:#}")),
             Err(_) => Err("timeout".into()),
         };

@@ -1,6 +1,6 @@
 //! What clients do: writes, transactions, reads at all consistency levels, backups, and loads of valid and invalid files.
 
-mod backups;
+pub mod backups;
 pub mod balancer;
 pub mod elections;
 pub mod http;

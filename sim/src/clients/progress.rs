@@ -1,5 +1,10 @@
-//! Liveness after all other faults have ended. A node flushes its queued writes on a graceful shutdown. With a minority
-//! of the voters down, each of the other nodes serves every request.
+//! Liveness: after the chaos, the cluster has to work even though some faults never end.
+//!
+//! The seed picks a quorum of the voters, which stay healthy and connected. Every other voter, mostly including the leader, gets a
+//! [`LastingFault`]. Writes, reads, transactions and backups must then succeed through each healthy node, each within
+//! [`RECOVERY_TIMEOUT`]. They must do so twice, so that a cluster doesn't pass that only works now and then.
+//!
+//! Before that, a node must flush its queued writes on a graceful shutdown.
 //!
 //! Source: `docs/guide/clusters.md`, `docs/guide/http-api.md#queued-writes`.
 
@@ -9,16 +14,18 @@ use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
 use super::http::Client;
-use super::{reads, writes};
+use super::{backups, reads, transactions, writes};
 use crate::checks::invariants::queued;
 use crate::cluster::machine::Machine;
 use crate::cluster::shared::Shared;
 use crate::database::ops::{OpId, append};
+use crate::nemesis::lasting::LastingFault;
+use crate::plan::options::Options;
 use crate::random::Random;
 
 /// Longest time from the failure of a node until everything works again. An election takes about a second with the
-/// usual timeouts, and four times as long in some runs.
-const RECOVERY_TIMEOUT: Duration = Duration::from_secs(25);
+/// usual timeouts, and four times as long in some runs. So does the time after which a leader gives way, which is five seconds.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(40);
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -31,12 +38,25 @@ const QUEUED: usize = 5;
 enum Call {
     Write,
     QueuedWrite,
-    LinearizableRead,
-    AutoRead,
+    /// A read at this consistency level.
+    Read(&'static str),
+    Transaction,
+    Backup,
 }
 
+/// What must succeed while faults last.
+const CALLS: [Call; 7] = [
+    Call::QueuedWrite,
+    Call::Write,
+    Call::Read("weak"),
+    Call::Read("linearizable"),
+    Call::Read("strong"),
+    Call::Transaction,
+    Call::Backup,
+];
+
 /// Runs these checks. All nodes must be working.
-pub async fn check(client: &mut Client, machines: &[Machine], shared: &Shared) {
+pub async fn check(client: &mut Client, machines: &[Machine], options: &Options, shared: &Shared) {
     let mut random = Random::new(shared.history().next_id()).fork("progress");
     if random.chance(1, 2) {
         let stopped = &machines[random.below(machines.len() as u64) as usize];
@@ -48,25 +68,32 @@ pub async fn check(client: &mut Client, machines: &[Machine], shared: &Shared) {
     for machine in machines {
         call_until_done(Call::QueuedWrite, machine, client, shared).await;
         if voters.contains(&&machine.name().to_string()) {
-            call_until_done(Call::AutoRead, machine, client, shared).await;
+            call_until_done(Call::Read("auto"), machine, client, shared).await;
         }
     }
     random.shuffle(&mut voters);
-    voters.sort_by_key(|id| !members.iter().any(|member| member.is_leader && member.id == **id));
-    let down: Vec<String> = voters[..(voters.len().max(1) - 1) / 2].iter().map(ToString::to_string).collect();
-    if down.is_empty() {
+    if random.chance(3, 4) {
+        voters.sort_by_key(|id| !members.iter().any(|member| member.is_leader && member.id == **id));
+    }
+    voters.truncate((voters.len().max(1) - 1) / 2);
+    let (faulty, healthy): (Vec<_>, Vec<_>) =
+        machines.iter().partition(|machine| voters.iter().any(|id| *id == machine.name()));
+    if faulty.is_empty() {
         return;
     }
-    shared.trace.line(format_args!("only a minority is down: {down:?}"));
-    shared.keep_down(&down);
+    let draw = |machine: &&Machine| (machine.name().to_string(), LastingFault::draw(&mut random));
+    let faults: Vec<_> = faulty.iter().map(draw).collect();
+    faulty.iter().zip(&faults).for_each(|(machine, (_, fault))| fault.begin(machine, machines, shared));
     sleep(RETRY_INTERVAL).await;
-    for machine in machines.iter().filter(|machine| !down.iter().any(|down| down == machine.name())) {
-        for call in [Call::QueuedWrite, Call::Write, Call::LinearizableRead] {
-            call_until_done(call, machine, client, shared).await;
+    for machine in healthy.iter().chain(&healthy) {
+        for call in CALLS {
+            if !succeeds_in_time(call, machine, client, shared).await {
+                return shared.history().record_violation(format!("{}, with {faults:?}", failure(call, machine)));
+            }
         }
     }
-    shared.history().reached.note("progress: with a minority down");
-    shared.keep_down(&[]);
+    shared.history().reached.note("progress: with lasting faults");
+    LastingFault::end_all(machines, options, shared);
 }
 
 /// Checks that a node writes what is queued before it stops.
@@ -137,28 +164,34 @@ async fn wait_until_synced(client: &mut Client, machines: &[Machine], shared: &S
     answer.json()?["nodes"].as_array()?.iter().map(member).collect()
 }
 
-/// Repeats a call to one node until it succeeds. That must not take longer than [`RECOVERY_TIMEOUT`].
+/// Checks that a call to one node succeeds in time, while no node has a fault.
 async fn call_until_done(call: Call, machine: &Machine, client: &mut Client, shared: &Shared) {
+    if !succeeds_in_time(call, machine, client, shared).await {
+        shared.history().record_violation(format!("{}, although nothing is in its way", failure(call, machine)));
+    }
+}
+
+fn failure(call: Call, machine: &Machine) -> String {
+    format!("progress: no {call:?} through {} within {RECOVERY_TIMEOUT:?}", machine.name())
+}
+
+/// Repeats a call to one node until it succeeds. Returns false if that takes longer than [`RECOVERY_TIMEOUT`].
+async fn succeeds_in_time(call: Call, machine: &Machine, client: &mut Client, shared: &Shared) -> bool {
     let deadline = Instant::now() + RECOVERY_TIMEOUT;
-    loop {
+    while Instant::now() < deadline {
         client.switch_to_machine(machine.name());
         let statements = vec![append(shared.history().next_id())];
         let is_done = match call {
             Call::Write => writes::execute(client, statements, true, CALL_TIMEOUT, shared).await.is_some(),
             Call::QueuedWrite => writes::push(client, statements, true, CALL_TIMEOUT, shared).await.is_some(),
-            Call::LinearizableRead => reads::read_at(client, "linearizable", CALL_TIMEOUT, shared).await,
-            Call::AutoRead => reads::read_at(client, "auto", CALL_TIMEOUT, shared).await,
+            Call::Read(level) => reads::read_at(client, level, CALL_TIMEOUT, shared).await,
+            Call::Transaction => transactions::commit_one(client, shared).await.is_some(),
+            Call::Backup => backups::plain(client, shared).await.is_ok(),
         };
         if is_done {
-            return;
-        }
-        if Instant::now() > deadline {
-            let violation = format!(
-                "progress: no {call:?} through {} within {RECOVERY_TIMEOUT:?}, although nothing is in its way",
-                machine.name()
-            );
-            return shared.history().record_violation(violation);
+            return true;
         }
         sleep(RETRY_INTERVAL).await;
     }
+    false
 }

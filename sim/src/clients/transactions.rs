@@ -75,6 +75,18 @@ pub async fn call(
     if kind < 3 { caller.whole(op, &statements).await } else { caller.step_by_step(op, &statements).await }
 }
 
+/// Runs a short transaction in three requests. Returns `None` unless it was committed.
+pub async fn commit_one(client: &mut Client, shared: &Shared) -> Option<()> {
+    let op = shared.history().next_id();
+    let mut caller = Caller { stream: Stream::new(client), foreign_keys: None, random: &mut Random::new(op), shared };
+    shared.history().call(Work::Stream { statements: vec![append(op)], foreign_keys: None });
+    caller.run("BEGIN IMMEDIATE").await?.ok()?;
+    let result = caller.stream.execute(&append(op)).await?.ok()?;
+    caller.run("COMMIT").await?.ok()?;
+    caller.committed(op, vec![result], "transactions: committed");
+    Some(())
+}
+
 impl Caller<'_> {
     async fn run(&mut self, sql: &str) -> Option<Result<Value, Failed>> {
         self.stream.execute(&statement(sql, vec![])).await

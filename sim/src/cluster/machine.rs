@@ -104,6 +104,10 @@ impl Machine {
         let disk = SimDisk::for_node(name, options.seed, clock.clone(), shared.trace.clone());
         let entropy = entropy(Random::new(options.seed).fork(name).fork("sqlite"), is_seeded);
         disk.set_size(options.disk_bytes);
+        disk.set_sync_time(options.sync_time(name));
+        for other in options.cluster.names() {
+            shared.network.set_link(name, &other, options.link(name, &other));
+        }
         // SQLite seeds its random generator from the default VFS, so that must be the simulated one.
         let vfs = vfs::register(&disk, clock.clone(), entropy, &Path::new(DATA).join("tmp"));
         vfs.make_default();

@@ -205,9 +205,14 @@ impl Shared {
         self.stage().is_quiet = is_quiet;
     }
 
-    /// Makes exactly these machines go down, and stay so until the next restart of all nodes. To be called in [`Phase::Healed`].
-    pub fn keep_down(&self, names: &[String]) {
-        self.stage().kept_down = names.to_vec();
+    /// Makes the machine `name` go down, and stay so until the next restart of all nodes. To be called in [`Phase::Healed`].
+    pub fn keep_down(&self, name: &str) {
+        self.stage().kept_down.push(name.into());
+    }
+
+    /// Lets all machines start at that restart.
+    pub fn keep_none_down(&self) {
+        self.stage().kept_down.clear();
     }
 
     /// Whether the machine `name` is to be down.

@@ -1,6 +1,8 @@
 //! The *nemesis* makes things go wrong: it injects the faults of [`crate::plan::faults`] as the seed decides, and plays
 //! scenarios and mistakes of operators.
 
+pub mod lasting;
+
 mod director;
 mod machine;
 mod network;

@@ -2,6 +2,7 @@
 //! leave less to the seed.
 
 pub mod cluster;
+pub mod conditions;
 pub mod faults;
 pub mod options;
 pub mod parts;

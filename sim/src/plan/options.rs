@@ -9,6 +9,7 @@ use rqlite::format_version::LATEST;
 use rqlite::store::checkpoint::AWAY_AFTER;
 
 use super::cluster::{Cluster, Node};
+use super::conditions::Conditions;
 use super::faults::Fault;
 use super::faults::NetworkFault::{Delay, Depose, Hold, OneWay, Partition};
 use super::scenarios::Scenario;
@@ -65,6 +66,7 @@ pub struct Options {
     pub tick_ms: u64,
     /// Shortest and longest time that a segment takes through the network.
     pub latency_ms: (u64, u64),
+    pub conditions: Conditions,
     pub clock_offset_ms: i64,
     /// Milliseconds that the clocks gain in a thousand seconds.
     pub clock_drift_ms: i64,
@@ -136,6 +138,7 @@ impl Options {
             .with_fewer_features(random.fork("features"))
             .with_storm(random.fork("storm"))
             .with_pace(random.fork("pace"))
+            .with_conditions(random.fork("conditions"))
     }
 
     /// The part of [`Options::draw`] that scenarios and directed tests build on: sizes, speeds and faults, but no further features.
@@ -156,6 +159,7 @@ impl Options {
             writes_min: 100,
             tick_ms: 1,
             latency_ms: (latency, latency + random.below(12)),
+            conditions: Conditions::default(),
             clock_offset_ms: random.below(4_000_000) as i64 - 2_000_000,
             clock_drift_ms: random.below(2_000) as i64 - 1_000,
             lane_longest_ms: random.one_of([0, 2, 10, 40]),

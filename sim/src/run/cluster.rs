@@ -197,7 +197,9 @@ impl Cluster {
     fn callers(&self) -> Vec<LocalBoxFuture<'_, ()>> {
         let Self { shared, machines, options, store, .. } = self;
         let servers: Vec<String> = machines.iter().map(|machine| format!("{}:{HTTP_PORT}", machine.name())).collect();
-        let client = |name: &str| Client::new(name, &servers, &shared.network, shared.trace.clone());
+        let client = |name: &str| {
+            Client::new(name, &servers, &shared.network, shared.trace.clone()).patient(options.conditions.slowdown())
+        };
         let random = |name: &str| Random::new(options.seed).fork(name);
         let mut callers = Vec::new();
         let mut add = |name: &str, caller| callers.push(scope(random(name).fork("tasks").next(), caller).boxed_local());

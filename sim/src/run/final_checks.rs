@@ -13,7 +13,7 @@ use crate::checks::invariants;
 use crate::clients::http::{Answer, CallOptions, Client, Disconnect};
 use crate::clients::loads::disconnect_during_load;
 use crate::clients::reads::{LEVELS, read_at};
-use crate::clients::{progress, writes};
+use crate::clients::{backups, progress, writes};
 use crate::cluster::archive;
 use crate::cluster::machine::Machine;
 use crate::cluster::object_store::Store;
@@ -57,7 +57,7 @@ pub async fn check_everything(
             check_archive_catches_up(&mut client, store, shared).await;
         }
         if !machines[0].is_scripted() {
-            progress::check(&mut client, machines, shared).await;
+            progress::check(&mut client, machines, options, shared).await;
         }
         shared.enter(Phase::Checking);
         // Wait until the old processes have ended.
@@ -142,15 +142,10 @@ async fn check_changes_arrive(client: &mut Client, shared: &Shared) {
 
 /// Checks what is in the database at the end.
 async fn check_last_backup(client: &mut Client, shared: &Shared) {
-    let baseline = shared.history().baseline();
     let mut last = None;
     for _ in 0..TRIES {
-        match client.get("/db/backup", Duration::from_secs(20)).await {
-            Ok(answer) if answer.status == 200 => {
-                return shared.check_backup(Some(baseline), Form::PLAIN, answer.index, &answer.body);
-            }
-            answer => last = Some(answer),
-        }
+        let Err(reply) = backups::plain(client, shared).await else { return };
+        last = Some(reply);
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
     shared.history().record_violation(format!("stops: no backup of a healed node: {last:?}"));

@@ -58,7 +58,7 @@ impl Phases {
     fn advance(&mut self, sim: &mut turmoil::Sim<'_>, nemesis: &mut Nemesis) -> Result<(), String> {
         let (options, shared, now) = (&self.options, &self.shared, sim.elapsed());
         let (chaos, since, age) = (Duration::from_secs(options.seconds), now - self.began, now - self.started);
-        if since > chaos.max(CHAOS_MAX) + Duration::from_secs(400) {
+        if since > chaos.max(CHAOS_MAX) + Duration::from_secs(400) * options.conditions.slowdown() {
             return Err("the run doesn't end".into());
         }
         let awaits_data = shared.history().awaits_data();

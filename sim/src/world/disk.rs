@@ -216,6 +216,15 @@ impl SimDisk {
         self.state().slowness
     }
 
+    /// From now on, each fsync takes this long. [`super::lanes`] says who waits for it.
+    pub fn set_sync_time(&self, time: Duration) {
+        self.state().sync_time = time;
+    }
+
+    pub fn sync_time(&self) -> Duration {
+        self.state().sync_time
+    }
+
     /// The next job of the lane called `lane` takes this long.
     pub fn hold_up(&self, lane: &'static str, time: Duration) {
         self.state().held_up = Some((lane, time));

@@ -4,9 +4,14 @@
 //! (`SimDisk::set_slowness`) delays every job. A crash loses the jobs that are still waiting.
 //!
 //! A job that may wait for the network runs on a [`worker`] instead.
+//!
+//! If fsyncs take time (`SimDisk::set_sync_time`), the jobs of Raft's log run on a worker too, and stop in each fsync for that
+//! time. So an entry or a vote is acknowledged exactly as late as on a real disk. Other jobs may hold locks that the node's tasks
+//! need, so they can't stop in the middle. Their lane instead pauses after the job, for as long as its fsyncs would have taken.
 
 mod worker;
 
+use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +22,21 @@ use tokio::sync::{mpsc, oneshot};
 use super::disk::SimDisk;
 use crate::random::Random;
 use worker::Worker;
+
+/// The lane that writes Raft's log.
+const LOG: &str = "raft-log";
+
+thread_local! {
+    /// Whether this thread is the worker of a [`LOG`] lane.
+    static IS_LOG_WORKER: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Is called before an fsync that takes `time`. Stops the current job for so long, if it can be stopped.
+pub(super) fn wait_for_sync(time: Duration) {
+    if IS_LOG_WORKER.get() {
+        worker::sleep(time);
+    }
+}
 
 /// Starts the lanes of a node.
 pub struct SimLanes {
@@ -56,10 +76,21 @@ impl Lanes for SimLanes {
                 } else {
                     tokio::time::sleep(service).await;
                 }
+                let sync_time = disk.sync_time();
                 if may_wait {
                     worker.get_or_insert_with(|| Worker::start(random.next())).run(job).await;
-                } else {
+                } else if sync_time.is_zero() {
                     job();
+                } else if name == LOG {
+                    let job = Box::new(move || {
+                        IS_LOG_WORKER.set(true);
+                        job();
+                    });
+                    worker.get_or_insert_with(|| Worker::start(random.next())).run(job).await;
+                } else {
+                    let before = disk.syncs();
+                    job();
+                    tokio::time::sleep(sync_time * disk.syncs().saturating_sub(before) as u32).await;
                 }
             }
         });

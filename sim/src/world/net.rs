@@ -6,9 +6,12 @@
 //! lead to another machine than before. For a while, names of nodes may not resolve ([`NetworkState::set_dns_down`]).
 //!
 //! A connection takes only a limited number of bytes that its reader has not read yet, so that a slow reader holds up
-//! its writer. turmoil alone has no such limit. Not simulated: bandwidth.
+//! its writer. turmoil alone has no such limit.
+//!
+//! Two nodes can also be far apart ([`Link`]). Then each byte between them arrives later, the bandwidth may be limited, and
+//! opening a connection takes a round trip. The handshake of TLS is made of ordinary bytes, so it takes its round trips too.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::net::SocketAddr;
 use std::ops::Range;
@@ -38,10 +41,33 @@ const NOBODY: u16 = 1;
 /// Maximum number of bytes in flight on a connection, in each direction.
 const WINDOW: usize = 16 << 10;
 
+/// The bandwidth that the window of a long link is made for, if the link has no limit of its own.
+const BYTES_PER_SECOND_MAX: u64 = 10_000_000;
+
+/// What lies between two nodes, on top of the latency that all segments have.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Link {
+    pub one_way: Duration,
+    /// The bandwidth of each connection in each direction.
+    pub bytes_per_second: Option<u64>,
+}
+
+impl Link {
+    /// Returns the number of bytes that may be in flight. Like TCP's, this window grows with the distance.
+    fn window(&self) -> usize {
+        let bytes_per_ms = self.bytes_per_second.unwrap_or(BYTES_PER_SECOND_MAX) / 1_000;
+        WINDOW + (bytes_per_ms * self.one_way.as_millis().min(1_000) as u64) as usize
+    }
+}
+
+/// The machine that has opened a connection, and the one that has accepted it.
+type Ends = (String, String);
+
 /// The state of the network that all machines share.
 #[derive(Clone, Default)]
 pub struct NetworkState {
     windows: Arc<Mutex<BTreeMap<Direction, Window>>>,
+    links: Arc<Mutex<BTreeMap<Ends, Link>>>,
     /// When each machine last received anything from another node.
     heard: Arc<Mutex<BTreeMap<String, Duration>>>,
     /// Machines that receive some data late, with the random numbers that decide which.
@@ -61,6 +87,35 @@ struct Window {
     /// The reader is gone. What is written is lost, and the writer learns of it from the network.
     is_closed: bool,
     writer: Option<Waker>,
+    /// The bytes in flight, in order: when they arrive, and how many they are.
+    arrivals: VecDeque<(Duration, usize)>,
+    /// When the link has sent everything that was written.
+    sent: Duration,
+}
+
+impl Window {
+    /// Notes that `length` bytes were written to `link`.
+    fn send(&mut self, length: usize, link: Link) {
+        let sending = link.bytes_per_second.map_or(0, |rate| length as u64 * 1_000_000 / rate);
+        self.sent = self.sent.max(clock::elapsed()) + Duration::from_micros(sending);
+        self.arrivals.push_back((self.sent + link.one_way, length));
+        self.in_flight += length;
+    }
+
+    /// Notes that `length` bytes were read. Returns when the last of them arrives.
+    fn receive(&mut self, mut length: usize) -> Duration {
+        self.in_flight = self.in_flight.saturating_sub(length);
+        let mut last = Duration::ZERO;
+        while length > 0
+            && let Some((arrives, left)) = self.arrivals.pop_front()
+        {
+            if left > length {
+                self.arrivals.push_front((arrives, left - length));
+            }
+            (last, length) = (last.max(arrives), length.saturating_sub(left));
+        }
+        last
+    }
 }
 
 /// The network as one machine sees it.
@@ -84,8 +139,8 @@ struct Traced {
     net: SimNet,
     ours: SocketAddr,
     theirs: SocketAddr,
-    /// Whether this is a connection between nodes.
-    is_between_nodes: bool,
+    /// The two machines, if this is a connection between nodes.
+    nodes: Option<Ends>,
     /// Data that arrives late, with the timer for its arrival.
     late: Option<(Pin<Box<Sleep>>, Bytes)>,
 }
@@ -111,8 +166,13 @@ impl SimNet {
         let (ours, theirs) = (stream.local_addr()?, stream.peer_addr()?);
         self.trace.line(format_args!("{} net {what} {}-{}", self.name, ours.port(), theirs.port()));
         self.state.open((ours, theirs));
-        let is_between_nodes = [ours, theirs].iter().any(|end| RAFT_PORTS.contains(&end.port()));
-        Ok(Box::new(Traced { stream, net: self.clone(), ours, theirs, is_between_nodes, late: None }))
+        let other = || turmoil::reverse_lookup(theirs.ip()).unwrap_or_default();
+        let nodes = if RAFT_PORTS.contains(&theirs.port()) {
+            Some((self.name.clone(), other()))
+        } else {
+            RAFT_PORTS.contains(&ours.port()).then(|| (other(), self.name.clone()))
+        };
+        Ok(Box::new(Traced { stream, net: self.clone(), ours, theirs, nodes, late: None }))
     }
 }
 
@@ -120,6 +180,15 @@ impl NetworkState {
     /// When the machine `name` last received anything from another node.
     pub fn heard(&self, name: &str) -> Option<Duration> {
         self.heard.lock().get(name).copied()
+    }
+
+    /// From now on, the connections that the node `caller` opens to `callee`, or has opened, go through `link`.
+    pub fn set_link(&self, caller: &str, callee: &str, link: Link) {
+        self.links.lock().insert((caller.into(), callee.into()), link);
+    }
+
+    fn link(&self, nodes: Option<&Ends>) -> Link {
+        nodes.and_then(|nodes| self.links.lock().get(nodes).copied()).unwrap_or_default()
     }
 
     /// From now on, half of what the machine `name` receives from other nodes arrives late, and the other half
@@ -159,7 +228,6 @@ impl NetworkState {
     fn draw_delay(&self, name: &str) -> Option<Duration> {
         let mut delays = self.delays.lock();
         let random = delays.get_mut(name)?;
-        // Less than an eighth of a second: Raft ignores answers to its heartbeats that come later.
         random.chance(1, 2).then(|| Duration::from_millis(random.between(10, 120)))
     }
 
@@ -174,8 +242,8 @@ impl NetworkState {
 
     /// Returns how many of `length` bytes can be written. If the window is full, the task is woken when it has space
     /// again.
-    fn writable(&self, direction: Direction, length: usize, cx: &Context<'_>) -> Poll<usize> {
-        self.with(direction, |window| match WINDOW.saturating_sub(window.in_flight) {
+    fn writable(&self, direction: Direction, link: Link, length: usize, cx: &Context<'_>) -> Poll<usize> {
+        self.with(direction, |window| match link.window().saturating_sub(window.in_flight) {
             _ if window.is_closed => Poll::Ready(length),
             0 => {
                 window.writer = Some(cx.waker().clone());
@@ -185,13 +253,11 @@ impl NetworkState {
         })
     }
 
-    /// Counts bytes that were written or read.
-    fn moved(&self, direction: Direction, written: usize, read: usize) {
-        let writer = self.with(direction, |window| {
-            window.in_flight = (window.in_flight + written).saturating_sub(read);
-            if read > 0 { window.writer.take() } else { None }
-        });
+    /// Takes `length` bytes out of the window, and wakes the writer. Returns how long it still takes until they arrive.
+    fn receive(&self, direction: Direction, length: usize) -> Duration {
+        let (arrives, writer) = self.with(direction, |window| (window.receive(length), window.writer.take()));
         writer.into_iter().for_each(Waker::wake);
+        arrives.saturating_sub(clock::elapsed())
     }
 
     fn close(&self, direction: Direction) {
@@ -217,7 +283,13 @@ impl Net for SimNet {
             let known = || self.known.lock();
             let is_known = known().contains(address);
             self.look_up(address, is_known)?;
-            let stream = TcpStream::connect(self.state.route_of(address)?).await?;
+            let route = self.state.route_of(address)?;
+            let callee = route.rsplit_once(':').map_or("", |(machine, _)| machine);
+            let link = self.state.link(Some(&(self.name.clone(), callee.into())));
+            if !link.one_way.is_zero() {
+                tokio::time::sleep(2 * link.one_way).await;
+            }
+            let stream = TcpStream::connect(route).await?;
             known().insert(address.into());
             self.stream("connect", stream)
         })
@@ -275,14 +347,19 @@ impl AsyncRead for Traced {
             ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
             let read = &buffer.filled()[before..];
             self.line("read", read);
-            self.net.state.moved((self.theirs, self.ours), 0, read.len());
-            if !self.is_between_nodes || read.is_empty() {
+            if read.is_empty() {
                 return Poll::Ready(Ok(()));
             }
-            let Some(delay) = self.net.state.draw_delay(&self.net.name) else {
+            let under_way = self.net.state.receive((self.theirs, self.ours), read.len());
+            let Some(nodes) = &self.nodes else { return Poll::Ready(Ok(())) };
+            // The machines take turns, so their clocks differ by up to a tick. That must not delay anything on a short link.
+            let is_short = self.net.state.link(Some(nodes)) == Link::default();
+            let under_way = if is_short { Duration::ZERO } else { under_way };
+            let delay = under_way + self.net.state.draw_delay(&self.net.name).unwrap_or_default();
+            if delay.is_zero() {
                 self.hear();
                 return Poll::Ready(Ok(()));
-            };
+            }
             self.late = Some((Box::pin(tokio::time::sleep(delay)), Bytes::copy_from_slice(read)));
             buffer.set_filled(before);
         }
@@ -300,9 +377,10 @@ impl AsyncRead for Traced {
 impl AsyncWrite for Traced {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let direction = (self.ours, self.theirs);
-        let writable = ready!(self.net.state.writable(direction, bytes.len(), cx));
+        let link = self.net.state.link(self.nodes.as_ref());
+        let writable = ready!(self.net.state.writable(direction, link, bytes.len(), cx));
         let written = ready!(Pin::new(&mut self.stream).poll_write(cx, &bytes[..writable]))?;
-        self.net.state.moved(direction, written, 0);
+        self.net.state.with(direction, |window| window.send(written, link));
         self.line("write", &bytes[..written]);
         Poll::Ready(Ok(written))
     }

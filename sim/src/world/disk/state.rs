@@ -28,6 +28,8 @@ pub struct DiskState {
     /// Bytes that may be used now. The difference to `size` is taken by other programs.
     pub capacity: u64,
     pub slowness: Duration,
+    /// See [`super::SimDisk::set_sync_time`].
+    pub sync_time: Duration,
     /// See [`super::SimDisk::hold_up`].
     pub held_up: Option<(&'static str, Duration)>,
     /// See [`super::SimDisk::slow_down`].

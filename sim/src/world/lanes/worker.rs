@@ -1,4 +1,4 @@
-//! Runs jobs that wait in the middle of SQLite's work. They need a stack of their own, and so a thread. But only one thread runs at any
+//! Runs jobs that wait in the middle of their work. They need a stack of their own, and so a thread. But only one thread runs at any
 //! time: the simulation stands still while the job runs, and the job while it waits. So a run stays deterministic.
 
 use std::any::Any;
@@ -25,8 +25,14 @@ type Turn = (Duration, Option<Job>);
 
 /// Why the thread has stopped.
 enum Event {
-    Waits(oneshot::Receiver<()>),
+    Waits(Wait),
     Done(Result<(), Box<dyn Any + Send>>),
+}
+
+/// What a job waits for.
+enum Wait {
+    Signal(oneshot::Receiver<()>),
+    Time(Duration),
 }
 
 pub(super) struct Worker {
@@ -56,20 +62,23 @@ impl Worker {
 
     pub(super) async fn run(&mut self, job: Job) {
         let mut job = Some(job);
-        while let Some(signal) = self.take_turn(job.take()) {
-            // The job finds out what has happened.
-            let _ = signal.await;
+        while let Some(wait) = self.take_turn(job.take()) {
+            match wait {
+                // The job finds out what has happened.
+                Wait::Signal(signal) => drop(signal.await),
+                Wait::Time(time) => tokio::time::sleep(time).await,
+            }
         }
     }
 
     /// Lets the thread run until its job ends or waits. Returns what it waits for.
-    fn take_turn(&mut self, job: Option<Job>) -> Option<oneshot::Receiver<()>> {
+    fn take_turn(&mut self, job: Option<Job>) -> Option<Wait> {
         self.is_waiting = false;
         self.turns.as_ref()?.send((clock::elapsed(), job)).expect("the thread lives as long as the worker");
         match self.events.recv().expect("the thread answers each turn") {
-            Event::Waits(signal) => {
+            Event::Waits(wait) => {
                 self.is_waiting = true;
-                Some(signal)
+                Some(wait)
             }
             Event::Done(Err(panic)) if !thread::panicking() => panic::resume_unwind(panic),
             Event::Done(_) => None,
@@ -90,7 +99,13 @@ impl Drop for Worker {
 
 /// Stops the job on this thread until `signal` has come.
 pub(super) fn wait(signal: oneshot::Receiver<()>) {
-    send(Event::Waits(signal));
+    send(Event::Waits(Wait::Signal(signal)));
+    next_turn();
+}
+
+/// Stops the job on this thread for `time`.
+pub(super) fn sleep(time: Duration) {
+    send(Event::Waits(Wait::Time(time)));
     next_turn();
 }
 

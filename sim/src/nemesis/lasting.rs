@@ -1,0 +1,84 @@
+//! Faults that don't heal. In the liveness check ([`crate::clients::progress`]), each node outside of a healthy quorum has one.
+
+use std::time::Duration;
+
+use crate::cluster::machine::Machine;
+use crate::cluster::shared::Shared;
+use crate::plan::options::Options;
+use crate::random::Random;
+use crate::world::net::Link;
+
+/// Longer than any check waits.
+const FOR_EVER: Duration = Duration::from_secs(1_000);
+
+/// What is wrong with a node.
+#[derive(Clone, Copy, Debug)]
+pub enum LastingFault {
+    Down,
+    /// Its process is paused.
+    Frozen,
+    /// Everything that it sends to other nodes is lost.
+    Mute,
+    /// Everything that other nodes send to it is lost.
+    Deaf,
+    /// It can call other nodes, but they can't call it, as behind a firewall.
+    Shielded,
+    /// Its links have this round trip, which may be far beyond what the default flags are meant for.
+    SlowLinks(Duration),
+    /// Each of its fsyncs takes this long.
+    SlowDisk(Duration),
+    HungDisk,
+}
+
+impl LastingFault {
+    pub fn draw(random: &mut Random) -> Self {
+        let round_trip = Duration::from_millis(random.one_of([250, 400, 600, 900, 1_200, 3_000]));
+        let sync_time = Duration::from_millis(random.one_of([300, 700, 1_500, 4_000]));
+        let (links, disk) = (Self::SlowLinks(round_trip), Self::SlowDisk(sync_time));
+        random.one_of([
+            Self::Down,
+            Self::Frozen,
+            Self::Mute,
+            Self::Deaf,
+            Self::Shielded,
+            links,
+            links,
+            disk,
+            Self::HungDisk,
+        ])
+    }
+
+    /// Injects this fault into `machine`, one of `all`.
+    pub fn begin(self, machine: &Machine, all: &[Machine], shared: &Shared) {
+        let name = machine.name();
+        shared.trace.line(format_args!("{name} fault for good: {self:?}"));
+        let others = all.iter().map(Machine::name).filter(|other| *other != name);
+        let link = |one_way| Link { one_way, ..Link::default() };
+        match self {
+            Self::Down => shared.keep_down(name),
+            Self::Frozen => machine.gate.close_after(0),
+            Self::Mute => others.for_each(|other| turmoil::partition_oneway(name, other)),
+            Self::Deaf => others.for_each(|other| turmoil::partition_oneway(other, name)),
+            Self::Shielded => others.for_each(|other| shared.network.set_link(other, name, link(FOR_EVER))),
+            Self::SlowLinks(round_trip) => others.for_each(|other| {
+                shared.network.set_link(name, other, link(round_trip / 2));
+                shared.network.set_link(other, name, link(round_trip / 2));
+            }),
+            Self::SlowDisk(sync_time) => machine.disk.set_sync_time(sync_time),
+            Self::HungDisk => machine.disk.set_sync_time(FOR_EVER),
+        }
+    }
+
+    /// Ends these faults on all machines. What has begun to hang goes on hanging, so all nodes must be restarted next.
+    pub fn end_all(all: &[Machine], options: &Options, shared: &Shared) {
+        shared.keep_none_down();
+        for machine in all {
+            let name = machine.name();
+            machine.disk.set_sync_time(options.sync_time(name));
+            for other in all.iter().map(Machine::name).filter(|other| *other != name) {
+                turmoil::repair(name, other);
+                shared.network.set_link(name, other, options.link(name, other));
+            }
+        }
+    }
+}
