@@ -139,10 +139,13 @@ fn apply_log(world: &World, survey: &Survey, rules: Rules, file: &Path, replayed
     replay.close().map_err(failed(&path, file, None))
 }
 
+/// Makes an empty file at `path`. What is there is removed, and not truncated: the store installs the result by renaming it into another
+/// directory, and after a power failure the installed database can have its old name too.
 fn create(disk: &dyn Disk, path: &Path) -> Result<Box<dyn File>, Error> {
-    let file = disk.open(path, Open::Create).map_err(Error::io(path))?;
-    file.set_len(0).map_err(Error::io(path))?;
-    Ok(file)
+    match disk.remove(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Error::io(path)(error)),
+        _ => disk.open(path, Open::CreateNew).map_err(Error::io(path)),
+    }
 }
 
 fn copy(disk: &dyn Disk, part: &Part, to: &Path) -> Result<(), Error> {
