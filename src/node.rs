@@ -10,10 +10,11 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
 use futures::future::select;
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, SetOnce, watch};
-use tokio::time::{Instant, sleep};
+use tokio::sync::{Semaphore, SetOnce, oneshot, watch};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::auth::{Auth, Credentials};
 use crate::backup::restore::Restore;
@@ -51,8 +52,11 @@ use crate::world::{World, spawn};
 /// result can be as large as the database.
 const SPOOL_BYTES: u64 = 1 << 30;
 
-/// How long a graceful shutdown may take. The process ends after it.
+/// How long a graceful shutdown may take. Only the last checkpoint and a removal from the cluster get more time after it.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(9);
+
+/// How long a shutdown waits for requests that other nodes have forwarded, such as a backup that is being sent.
+const FORWARDED_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A read that is older than this is interrupted when a checkpoint waits for it.
 const READ_AGE_MAX: Duration = Duration::from_secs(300);
@@ -118,7 +122,8 @@ fn reported<E: Display>(variant: fn(String) -> Error) -> impl Fn(E) -> Error {
 /// API once the node is part of a cluster.
 ///
 /// Start: lock the data directory, serve HTTP, open the log and the database, replay the log, form or join a cluster.
-/// Stop: close HTTP, write what is queued, leave the cluster if the flags say so, make a last checkpoint, stop Raft.
+/// Stop: let open transactions finish, close HTTP, write what is queued, hand over leadership, leave the cluster if the flags say so,
+/// answer the last requests, make a last checkpoint, stop Raft.
 ///
 /// The future is a trait object, so that the compiler generates its code once, and not again in each program that runs
 /// nodes.
@@ -216,12 +221,14 @@ async fn run_with(
         health,
         open: SetOnce::new(),
     });
+    // The port for clients is closed when this is dropped.
+    let (http_open, http_closed) = oneshot::channel::<()>();
     let serving = spawn(serve(
         listener,
         router(&api),
         shares.connections,
         config.http_tls.is_some(),
-        Box::pin(stop_requested(stop.clone())),
+        Box::pin(http_closed.map(drop)),
     ));
 
     // Clients get answers from now on. Opening the store may take long or wait for other nodes, and a rolling restart shouldn't have to
@@ -254,7 +261,8 @@ async fn run_with(
         }
     };
     let Open { queue, cluster: client, .. } = api.open.get().expect("the store is open");
-    spawn(peer::server::serve(peers, server(&world, &store, client, &config, &api), shares.peers));
+    let closing = watch::Sender::new(false);
+    spawn(peer::server::serve(peers, server(&world, &store, client, &config, &api, closing.clone()), shares.peers));
     spawn(cluster::find_leader::watch(store.clone(), client.clone(), config.cluster.join.clone()));
     let others = directory.as_ref().and_then(|own| own.others(&config.node_id));
     let forming = async {
@@ -269,6 +277,7 @@ async fn run_with(
         why = store.failed() => return only_read(&store, &config, &api, stop_requested(stop), why).await,
         () = stop_requested(stop.clone()) => {
             // A member has answered clients while it looked for its cluster.
+            drop(http_open);
             let _ = serving.await;
             queue.close().await;
             store.close().await;
@@ -298,11 +307,23 @@ async fn run_with(
         }
     }
     let deadline = Instant::now() + SHUTDOWN_TIMEOUT;
+    let restriction = store.members().finish_open_work().await;
     tracing::info!("closing HTTP service on {}", api.bound);
+    drop(http_open);
     // Serving ends in bounded time. The result could only report a panic, and a panic ends the process.
-    let _ = serving.await;
+    let serving = serving.map(drop).shared();
+    // Requests that still run on a leader may be waiting for its successor.
+    let restriction = Some(restriction).filter(|_| config.leave.hands_over(&store));
+    if restriction.is_none() {
+        serving.clone().await;
+    }
     queue.close().await;
-    cluster::leave::leave(&store, client, config.leave).await?;
+    let left = cluster::leave::leave(&store, client, config.leave, deadline).await;
+    drop(restriction);
+    closing.send_replace(true);
+    let forwarded = timeout(FORWARDED_TIMEOUT, closing.closed());
+    let _ = timeout_at(deadline, async { tokio::join!(serving, forwarded) }).await;
+    left?;
     store.close_by(deadline).await;
     if let Some(reporter) = reporter {
         reporter.finish().await;
@@ -393,7 +414,14 @@ async fn stop_requested(mut stop: watch::Receiver<bool>) {
 }
 
 /// Builds the server for other nodes: it answers Raft's messages, and all other requests between nodes.
-fn server(world: &World, store: &Store, client: &cluster::Client, config: &Config, api: &Arc<Api>) -> Server {
+fn server(
+    world: &World,
+    store: &Store,
+    client: &cluster::Client,
+    config: &Config,
+    api: &Arc<Api>,
+    closing: watch::Sender<bool>,
+) -> Server {
     let waiting = Arc::new(cluster::WaitingNodes::new(world, &config.data_dir, config.cluster.expect, client.clone()));
     let cluster = ClusterService {
         store: store.clone(),
@@ -402,6 +430,7 @@ fn server(world: &World, store: &Store, client: &cluster::Client, config: &Confi
         auth: api.auth.clone(),
         metrics: api.metrics.clone(),
         batch_permits: Semaphore::new(BATCH_PERMITS),
+        closing,
     };
     let services =
         [(Purpose::Raft, Arc::new(store.raft_service()) as Arc<dyn Service>), (Purpose::Cluster, Arc::new(cluster))];
@@ -522,7 +551,8 @@ async fn open(
     spawn(leader::watch(store.clone()));
     spawn(sqlite_upgrade::watch(store.clone()));
     spawn(timing::send_heartbeats(store.clone()));
-    spawn(timing::pace_elections(store.clone()));
+    spawn(timing::hold_elections(store.clone()));
+    spawn(members::give_way::watch(store.clone()));
     spawn(members::promote::promote(store.clone()));
     spawn(settings::watch(store.clone()));
     spawn(reap::watch(store.clone()));

@@ -18,7 +18,7 @@ compile_error!(
 
 pub mod run;
 
-mod nemesis;
+pub mod nemesis;
 
 pub mod clients;
 

@@ -80,7 +80,7 @@ impl Restore {
                     self.follow(&mut restorer).await;
                     continue;
                 }
-                if !self.store.leadership().has_read_lease() {
+                if self.store.leadership().confirmed_ago().is_none() {
                     sleep(POLL_INTERVAL).await;
                     continue;
                 }

@@ -32,7 +32,7 @@ const FIRST_ROUND_DELAY: Duration = Duration::from_millis(2);
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a node may take to answer whether it belongs to a cluster.
-pub(crate) const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const DESCRIBE_TIMEOUT: Duration = rqlite_peer::client::PROBE_TIMEOUT;
 
 /// How long a node may take to note that this one is waiting.
 const NOTIFY_TIMEOUT: Duration = Duration::from_secs(5);

@@ -21,7 +21,7 @@ use rqlite_base::world::{World, spawn};
 use rqlite_store::{Node, Store, members};
 
 /// How long to wait for an HTTP answer from a join address. The Raft port of a node gives none.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = rqlite_peer::client::PROBE_TIMEOUT;
 
 /// How long a member waits for its leader if it can't reach the nodes that it joined through.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);

@@ -87,7 +87,10 @@ pub struct NotLeader(pub String);
 
 impl Client {
     /// Sends `request` to the node at `address`, and returns its response. `limit` ends with the head of the response.
-    /// The body is received as fast as the caller reads it. `moved`: see [`Client::connect`].
+    /// The body is received as fast as the caller reads it. `moved` returns the address of another leader, once there is one. Then this
+    /// stops connecting, and waits for the answer only as long as it hears from the node.
+    ///
+    /// Errors: [`Error::NotSent`] and [`Error::Moved`]: nothing was done; any other error: the outcome is unknown.
     pub async fn forward(
         &self,
         address: &str,
@@ -107,12 +110,15 @@ impl Client {
             is_http_10,
         };
         let request = proto::Request { credentials: None, kind: Some(Kind::Forward(forward)) }.encode_to_vec();
-        let mut connection = self.connect(address, limit.connecting, moved).await?;
-        connection.begin(request.into()).await?;
-        send(&mut connection, body).await?;
+        let mut moved = pin!(moved);
+        let mut connection = self.connect(address, limit.connecting, moved.as_mut()).await?;
+        connection.begin(request.into()).await.map_err(Error::NotSent)?;
+        // The other node does nothing with a body before it has its end.
+        let crc32c = send_pieces(&mut connection, body).await.map_err(Error::NotSent)?;
+        connection.end(crc32c).await?;
 
         let answer = async {
-            match connection.answer(KEEP_ALIVE_TIMEOUT).await? {
+            match connection.answer_unless_replaced(KEEP_ALIVE_TIMEOUT, moved).await? {
                 Received::Message(bytes) => Ok(bytes),
                 Received::Chunk(_) | Received::End(_) => Err(peer::Error::Protocol("the body came before its head")),
             }
@@ -137,7 +143,7 @@ impl Client {
 
     /// Asks the node at `address` to write `execute`, an encoded [`Execute`], if it leads. `credentials` and `client`
     /// are those of the client that sent the writes. The other node must receive the batch within `limit`, and may then
-    /// take as long as it sends keep-alives. `moved`: see [`Client::connect`].
+    /// take as long as it sends keep-alives. `moved`: see [`Client::forward`].
     ///
     /// Errors: [`Error::NotSent`], [`Error::Moved`], [`Error::Refused`] and [`Error::Unauthorized`]: nothing was
     ///         written; any other error: the outcome is unknown.
@@ -152,10 +158,8 @@ impl Client {
     ) -> Result<(), Error> {
         let write = proto::Write { client: client.map_or_else(String::new, |address| address.to_string()) };
         let request = proto::Request { credentials, kind: Some(Kind::Write(write)) }.encode_to_vec();
-        let mut connection = self.connect(address, limit, moved).await.map_err(|error| match error {
-            Error::Peer(error) => Error::NotSent(error),
-            other => other,
-        })?;
+        let mut moved = pin!(moved);
+        let mut connection = self.connect(address, limit, moved.as_mut()).await?;
         let sending = async {
             connection.begin(request.into()).await?;
             send_pieces(&mut connection, Body::from(execute)).await
@@ -164,7 +168,7 @@ impl Client {
         let sent = timeout(limit, sending).await.unwrap_or(Err(peer::Error::Timeout));
         let crc32c = sent.map_err(Error::NotSent)?;
         connection.end(crc32c).await?;
-        let answer = match connection.answer(KEEP_ALIVE_TIMEOUT).await? {
+        let answer = match connection.answer_unless_replaced(KEEP_ALIVE_TIMEOUT, moved).await? {
             Received::Message(bytes) => proto::Answer::decode(bytes).ok().and_then(|answer| answer.kind),
             Received::Chunk(_) | Received::End(_) => None,
         };
@@ -186,7 +190,7 @@ impl Client {
     ) -> Result<Connection, Error> {
         tokio::select! {
             biased;
-            connection = self.peer.acquire(address, timeout) => Ok(connection?),
+            connection = self.peer.acquire(address, timeout) => connection.map_err(Error::NotSent),
             leader = moved => Err(Error::Moved(leader)),
         }
     }

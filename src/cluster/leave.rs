@@ -17,8 +17,8 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 const ATTEMPTS: usize = 5;
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How long another node may take to become the leader.
-const STEP_DOWN_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long another node may take to become the leader, even if the deadline of the stop is sooner.
+const STEP_DOWN_TIME_MIN: Duration = Duration::from_secs(2);
 
 /// What the command line says about stopping.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,22 +43,29 @@ enum RemoveError {
     Request(#[from] client::Error),
 }
 
-/// Removes this node from the cluster, or hands over leadership, as `options` say.
-pub async fn leave(store: &Store, client: &Client, options: Options) -> Result<(), Failed> {
+impl Options {
+    /// Whether [`leave`] would hand over leadership now.
+    pub fn hands_over(&self, store: &Store) -> bool {
+        self.step_down && store.is_leader() && store.members().list().len() > 1
+    }
+}
+
+/// Hands over leadership, and then removes this node from the cluster, as `options` say. The node wants to end at `deadline`.
+pub async fn leave(store: &Store, client: &Client, options: Options, deadline: Instant) -> Result<(), Failed> {
+    if options.hands_over(store) {
+        tracing::info!("stepping down as Leader before shutdown");
+        let timeout = deadline.saturating_duration_since(Instant::now()).max(STEP_DOWN_TIME_MIN);
+        if let Err(error) = store.members().step_down(None, timeout).await {
+            tracing::warn!(
+                "no other node took over leadership: {error}; this node stops anyway, and the others elect a leader"
+            );
+        }
+    }
     if options.remove {
         remove(store, client).await.map_err(Failed)?;
         tracing::info!("this node has left the cluster");
         // A leader has to let another node take over. A follower gets no more entries, so it may never learn of its removal.
         wait::for_loss_of_leadership(store, LEAVE_TIMEOUT).await;
-    }
-    let is_alone = store.members().list().len() <= 1;
-    if options.step_down && store.is_leader() && !is_alone {
-        tracing::info!("stepping down as Leader before shutdown");
-        if let Err(error) = store.members().step_down(None, STEP_DOWN_TIMEOUT).await {
-            tracing::warn!(
-                "no other node took over leadership: {error}; this node stops anyway, and the others elect a leader"
-            );
-        }
     }
     Ok(())
 }

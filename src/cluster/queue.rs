@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate as cluster;
 use rqlite_base::metrics::Metrics;
@@ -48,7 +48,7 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 const UNAUTHORIZED_GRACE: Duration = Duration::from_secs(30);
 
 /// How long a node that stops tries to write what is queued.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The `-write-queue` flags.
 #[derive(Clone, Debug, PartialEq)]
@@ -326,7 +326,8 @@ impl Runner {
                 tracing::warn!("cannot write queued writes: {text}; trying again until it works");
                 last_logged = text;
             }
-            sleep(RETRY_INTERVAL).await;
+            // A new leader is tried at once.
+            let _ = timeout(RETRY_INTERVAL, self.store.wait_for_role_change()).await;
         }
     }
 
@@ -341,7 +342,7 @@ impl Runner {
         match leader {
             None => self.store.on_behalf_of(author.clone()).execute(request.clone(), None).await.map(|_| ())?,
             Some(address) => {
-                let moved = self.store.members().wait_for_other_leader(&address, "");
+                let moved = self.store.members().wait_for_other_leader(&address);
                 let request = request.encode_to_vec().into();
                 self.client.write(&address, credentials.clone(), author.ip(), request, LEADER_TIMEOUT, moved).await?
             }
@@ -352,6 +353,8 @@ impl Runner {
 
 #[cfg(test)]
 mod tests {
+    use tokio::time::sleep;
+
     use super::*;
 
     #[tokio::test(start_paused = true)]

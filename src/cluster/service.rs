@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 
 use super::bootstrap::WaitingNodes;
@@ -37,6 +37,8 @@ pub struct ClusterService {
     pub metrics: Arc<Metrics>,
     /// Limits how many batches of queued writes from other nodes are in memory at once.
     pub batch_permits: Semaphore,
+    /// Becomes true when this node is about to end. Each connection has a receiver until its last request is answered.
+    pub closing: watch::Sender<bool>,
 }
 
 /// Maximum size of a request in bytes, without the path and the query string of a forwarded request.
@@ -51,8 +53,15 @@ pub const BATCH_PERMITS: usize = 2;
 impl Service for ClusterService {
     fn serve(self: Arc<Self>, mut connection: Connection) -> BoxFuture<'static, Result<(), Error>> {
         Box::pin(async move {
+            let mut closing = self.closing.subscribe();
             loop {
-                let next = timeout(IDLE_TIMEOUT, connection.next_request()).await.map_err(|_| Error::Timeout)?;
+                let next = tokio::select! {
+                    biased;
+                    true = async { closing.wait_for(|closing| *closing).await.is_ok() } => {
+                        return connection.refuse_next(encode(self.not_leader())).await;
+                    }
+                    next = timeout(IDLE_TIMEOUT, connection.next_request()) => next.map_err(|_| Error::Timeout)?,
+                };
                 let Some(message) = next? else { return Ok(()) };
                 if structure_bytes(&message, &FORWARDED_PATH) > STRUCTURE_MAX {
                     return Err(Error::Protocol("the request has too many fields"));

@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep};
 
 pub(crate) use super::error::{Endpoint, Failure};
 use super::params::{Description, Parameters, QueryString};
+use super::recording::Resend;
 use super::state::{Api, Open};
 use rqlite_base::metrics::{Counter, Metrics};
 use rqlite_base::world::net::BoxFuture;
@@ -187,6 +188,7 @@ pub(crate) struct Checked {
     /// Whether another node forwarded the request for a client.
     pub is_forwarded: bool,
     pub began: Instant,
+    pub resend: Resend,
 }
 
 impl FromRequestParts<()> for Call {

@@ -72,17 +72,14 @@ value!(Fmt, Kind::OneOf(&["binary", "sql", "delete"]), |text| match text {
 pub(crate) async fn present(call: Call, Params(wanted): Params<Wanted>) -> Result<Response, Failure> {
     let Wanted { compress, noleader, forwarding, .. } = wanted;
     let format = format(&wanted)?;
-    if !noleader && let Some(response) = proxy::forward(&call, forwarding, Bytes::new()).await? {
+    if !noleader && let Some(response) = proxy::forward_read(&call, forwarding, Bytes::new(), &|| true).await? {
         return relay(&call, response).await;
     }
     let transfer = call.transfer_permit()?;
     let options = Options { format, compress, noleader, timeout: forwarding.timeout.or_default() };
     let backup = match call.store()?.backups().backup(options).await {
-        Err(rqlite_store::Error::LeadershipLost) => {
-            drop(transfer);
-            let response = proxy::forward(&call, forwarding, Bytes::new()).await?;
-            return relay(&call, response.ok_or(Failure::LeaderNotFound)?).await;
-        }
+        // Nothing has been sent yet, so the new leader can make the backup.
+        Err(rqlite_store::Error::LeadershipLost) => return Err(Failure::LeaderNotFound),
         backup => backup?,
     };
     let index = HeaderValue::from(backup.index);

@@ -36,7 +36,7 @@ use super::headers::CommonHeaders;
 use super::origin::Guard;
 use super::params::{self, AnyNode, Options, Parameters, QueryString};
 use super::state::Api;
-use super::{proxy, response, trace};
+use super::{proxy, resend, response, trace};
 use rqlite_base::panics;
 use rqlite_base::world::net::BoxFuture;
 use rqlite_cluster::forward::{ClientAddress, NotLeader};
@@ -137,17 +137,10 @@ impl Checks {
         if route.endpoint.needs_store() && !api.open.initialized() && api.not_ready_reason.get().is_none() {
             let _ = Box::pin(timeout(START_TIMEOUT, api.open.wait())).await;
         }
-        let answering = match other_node(&call) {
-            Some((node, timeout)) => {
-                let call = call.clone();
-                Box::pin(async move { proxy::forward_to_node(&call, &node, timeout).await.into_response() })
-            }
-            None => {
-                request.extensions_mut().insert(call.clone());
-                (route.handler)(mem::take(request))
-            }
+        let mut response = match other_node(&call) {
+            Some((node, timeout)) => Box::pin(proxy::forward_to_node(&call, &node, timeout)).await.into_response(),
+            None => resend::answer(&call, mem::take(request)).await,
         };
-        let mut response = answering.await;
         api.metrics.times.end_request(route.path, call.began);
         match response.extensions_mut().remove() {
             Some(failure) => response = fail(&call, failure),
@@ -201,6 +194,7 @@ impl Checks {
             credentials,
             is_forwarded: client.is_none(),
             began,
+            resend: Default::default(),
         })))
     }
 
@@ -268,8 +262,8 @@ fn set_length(response: &mut Response, call: &Call) {
 fn fail(call: &Call, failure: Failure) -> Response {
     let mut response = response::failed(call.route.endpoint, &failure, Options::read("", &call.query));
     match failure {
-        // The node that has forwarded it waits for the end of the election.
-        Failure::LeaderNotFound if call.is_forwarded && call.route.endpoint == Endpoint::Stream => {
+        // The node that has forwarded it waits for the next leader.
+        Failure::LeaderNotFound if call.is_forwarded => {
             response.extensions_mut().insert(NotLeader(String::new()));
         }
         Failure::LeaderNotFound => call.api.metrics.http.leader_not_found.increment(),

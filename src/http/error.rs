@@ -76,7 +76,10 @@ pub(crate) enum Failure {
     /// There is no leader, or it has lost its quorum. Nothing was done, so clients may send the request again.
     #[error("leader not found")]
     LeaderNotFound,
-    /// The leader couldn't be reached, or failed to answer.
+    /// The leader couldn't be reached, or has failed to answer a read. Nothing was done.
+    #[error("{0}")]
+    Undelivered(#[source] Cause),
+    /// The leader has failed to answer. The request may have been carried out.
     #[error("{0}")]
     Transport(#[source] Cause),
     /// The client asked for the state of a node that isn't in the cluster.
@@ -212,6 +215,8 @@ pub(crate) fn answer(endpoint: Endpoint, failure: &Failure) -> Reply {
         F::NotOpen | F::NotReady if endpoint.needs_store() => plain(503, failure.to_string()),
         F::BackupBlockedByLoad => Reply::Plain { status: 503, text: failure.to_string(), retry_after_secs: Some(1) },
         F::RetryLater(_) => Reply::Plain { status: 503, text: failure.to_string(), retry_after_secs: Some(5) },
+        F::Undelivered(why) if endpoint == Endpoint::Stream => answer(endpoint, &F::RetryLater(why.clone())),
+        F::Undelivered(why) => answer(endpoint, &F::Transport(why.clone())),
         F::DiskLow => plain(507, failure.to_string()),
 
         F::Transport(_)

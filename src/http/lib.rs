@@ -57,11 +57,13 @@ mod table;
 pub mod memory;
 mod proxy;
 mod receive;
+mod recording;
 mod results;
 mod slow;
 
 mod accept;
 pub mod error;
+mod resend;
 mod response;
 
 mod render;

@@ -1,9 +1,8 @@
 //! Forwards requests that only the leader can answer, or redirects the client to it. Status requests go to any node
 //! that the client names.
 //!
-//! A request is retried only if the other node says that it isn't the leader, and so has done nothing. After any other
-//! error it may have been executed, and a retry could write twice (`docs/design/hazards.md#h14`). The receiver never
-//! forwards a request again.
+//! Each request is sent once. If it has certainly done nothing, [`resend`](super::resend) tries it again. The receiver never
+//! forwards a request further.
 //!
 //! Source: `docs/reference/http.md`.
 
@@ -17,28 +16,31 @@ use super::error::{Endpoint, Failure, cause};
 use super::params::Forwarding;
 use super::results::SERVED_BY;
 use rqlite_base::metrics::{Counter, Metrics};
-use rqlite_cluster as cluster;
 use rqlite_cluster::client::Error;
 use rqlite_cluster::forward::{ClientAddress, Timeouts};
 use rqlite_store::members::Member;
 
-/// Maximum number of nodes that a request is sent to, one after the other, as long as each names another leader.
-const ATTEMPTS_MAX: usize = 3;
-
-/// The body of a request that is forwarded.
-enum ForwardBody {
-    Whole(Bytes),
-    /// A body that is still arriving, so it can be sent only once.
-    Stream(Body),
-}
+/// Says whether a request only reads. It is called only after the leader has failed, so it may take a moment.
+type IsRead<'a> = &'a (dyn Fn() -> bool + Sync);
 
 /// Sends a request with the body `bytes` to the leader, and returns its response. Returns `None` if this node leads, and
 /// has to answer the request itself.
 pub(crate) async fn forward(call: &Call, params: Forwarding, bytes: Bytes) -> Result<Option<Response>, Failure> {
+    forward_read(call, params, bytes, &|| false).await
+}
+
+/// Like [`forward`], for a request that may be only a read. A read can be repeated without harm, so it doesn't wait for a leader that has
+/// been replaced, and it counts as undelivered whatever has gone wrong.
+pub(crate) async fn forward_read(
+    call: &Call,
+    params: Forwarding,
+    bytes: Bytes,
+    is_read: IsRead<'_>,
+) -> Result<Option<Response>, Failure> {
     call.store()?.damage().wait_for_successor().await;
     match remote_leader(call, params)? {
         // Boxed, or the future of every request would include the space for this one.
-        Some(leader) => Box::pin(send(call, timeouts(params), leader, ForwardBody::Whole(bytes))).await.map(Some),
+        Some(leader) => Box::pin(send(call, timeouts(params), leader, bytes.into(), is_read)).await.map(Some),
         None => Ok(None),
     }
 }
@@ -51,7 +53,7 @@ pub(crate) async fn forward_patiently(
     bytes: Bytes,
 ) -> Result<Option<Response>, Failure> {
     let Some(leader) = remote_leader(call, params)? else { return Ok(None) };
-    send(call, Timeouts { working: None, ..timeouts(params) }, leader, ForwardBody::Whole(bytes)).await.map(Some)
+    send(call, Timeouts { working: None, ..timeouts(params) }, leader, bytes.into(), &|| false).await.map(Some)
 }
 
 /// Sends a request to `leader` while its body is still arriving, and returns the response.
@@ -61,7 +63,7 @@ pub(crate) async fn forward_stream(
     leader: Member,
     body: Body,
 ) -> Result<Response, Failure> {
-    send(call, timeouts(params), leader, ForwardBody::Stream(body)).await
+    send(call, timeouts(params), leader, body, &|| false).await
 }
 
 /// Unless the client sets `timeout`, the request may take as long as it would on the leader.
@@ -99,14 +101,19 @@ pub(crate) fn remote_leader(call: &Call, params: Forwarding) -> Result<Option<Me
     Ok(Some(leader))
 }
 
-async fn send(call: &Call, limit: Timeouts, leader: Member, body: ForwardBody) -> Result<Response, Failure> {
+async fn send(
+    call: &Call,
+    limit: Timeouts,
+    leader: Member,
+    body: Body,
+    is_read: IsRead<'_>,
+) -> Result<Response, Failure> {
     if call.is_forwarded {
         return Err(Failure::OtherLeader(leader.node.raft_addr));
     }
-    let client = &call.open()?.cluster;
     let [sent, failed, _] = counters(&call.api.metrics, call.route.endpoint);
     sent.into_iter().for_each(Counter::increment);
-    let response = try_send(call, client, limit, leader.node.raft_addr, body).await;
+    let response = try_send(call, limit, &leader.node.raft_addr, body, is_read).await;
     if response.is_err() {
         failed.into_iter().for_each(Counter::increment);
     }
@@ -139,40 +146,35 @@ fn counters(metrics: &Metrics, endpoint: Endpoint) -> [Option<&Counter>; 3] {
 
 async fn try_send(
     call: &Call,
-    client: &cluster::Client,
     limit: Timeouts,
-    mut address: String,
-    mut body: ForwardBody,
+    address: &str,
+    body: Body,
+    is_read: IsRead<'_>,
 ) -> Result<Response, Failure> {
     let reached = |what| {
         if matches!(call.route.endpoint, Endpoint::Execute | Endpoint::Request | Endpoint::Stream | Endpoint::Load) {
             call.api.world.chaos.reached(what);
         }
     };
-    let mut refused = String::new();
-    for _ in 0..ATTEMPTS_MAX {
-        let (sent, again) = match body {
-            ForwardBody::Whole(bytes) => (Body::from(bytes.clone()), Some(bytes)),
-            ForwardBody::Stream(body) => (body, None),
-        };
-        let moved = call.store()?.members().wait_for_other_leader(&address, &refused);
-        match (client.forward(&address, request(call, sent), limit, moved).await, again) {
-            (Ok(response), _) => return Ok(fix_headers(call, response, &address)),
-            (Err(Error::Moved(to)), Some(bytes)) if !to.is_empty() => {
-                reached("writes: forwarded again");
-                refused = std::mem::replace(&mut address, to);
-                body = ForwardBody::Whole(bytes);
-            }
-            (Err(Error::Moved(_)), _) => return Err(Failure::LeaderNotFound),
-            (Err(error), _) => {
-                if !matches!(&error, Error::Peer(error) if error.is_unsent()) {
-                    reached("writes: forwarded, then unknown");
-                }
-                return Err(Failure::Transport(cause(error)));
-            }
+    let members = call.store()?.members();
+    let moved = || members.wait_for_other_leader(address);
+    let answered = tokio::select! {
+        biased;
+        answered = call.open()?.cluster.forward(address, request(call, body), limit, moved()) => answered,
+        Some(leader) = async { Some(moved().await).filter(|_| is_read()) } => Err(Error::Moved(leader)),
+    };
+    match answered {
+        Ok(response) => Ok(fix_headers(call, response, address)),
+        Err(Error::Moved(_)) => {
+            reached("writes: forwarded again");
+            Err(Failure::LeaderNotFound)
+        }
+        Err(error) if matches!(error, Error::NotSent(_)) || is_read() => Err(Failure::Undelivered(cause(error))),
+        Err(error) => {
+            reached("writes: forwarded, then unknown");
+            Err(Failure::Transport(cause(error)))
         }
     }
-    Err(Failure::LeaderNotFound)
 }
 
 /// Builds the request that the other node gets.

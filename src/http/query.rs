@@ -33,12 +33,15 @@ parameters! {
 pub(crate) async fn handle(call: Call, Params(params): Params<Present>, body: Body) -> Result<Response, Failure> {
     let Present { q, execution, consistency, linearizable_timeout } = params;
     let level = level(&call, consistency.level);
+    if let Some(limit) = linearizable_timeout.filter(|_| level == ConsistencyLevel::Linearizable) {
+        call.resend.limit_wait(limit.to_std());
+    }
     let Received { statements, bytes, held } = receive(&call, q, body).await?;
     if is_local(&call, level) {
         if is_stale(&call, &consistency) {
             return Err(Failure::StaleRead);
         }
-    } else if let Some(response) = proxy::forward(&call, execution.forwarding, bytes.clone()).await? {
+    } else if let Some(response) = proxy::forward_read(&call, execution.forwarding, bytes.clone(), &|| true).await? {
         return Ok(response);
     }
     call.api.metrics.http.query_stmts_rx.add(statements.len());
@@ -71,7 +74,7 @@ pub(crate) async fn read(
     match results::read(call, params, reads, held, slow).await {
         Ok(response) => Ok(response),
         Err(failure @ (Failure::TooBusy | Failure::Panicked)) => Err(failure),
-        Err(failure) => proxy::forward(call, params.forwarding, bytes).await?.ok_or(failure),
+        Err(failure) => proxy::forward_read(call, params.forwarding, bytes, &|| true).await?.ok_or(failure),
     }
 }
 

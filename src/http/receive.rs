@@ -63,7 +63,15 @@ pub(crate) async fn nothing(call: &Call, body: Body, why: &str) -> Result<(), Fa
 }
 
 /// Receives a whole body, and reserves memory for it.
-pub(crate) async fn collect(call: &Call, mut body: Body) -> Result<(Bytes, Reservation), Failure> {
+pub(crate) async fn collect(call: &Call, body: Body) -> Result<(Bytes, Reservation), Failure> {
+    let (bytes, held) = read_whole(call, body).await?;
+    if !call.is_forwarded {
+        call.resend.keep(&bytes);
+    }
+    Ok((bytes, held))
+}
+
+async fn read_whole(call: &Call, mut body: Body) -> Result<(Bytes, Reservation), Failure> {
     // If the client sent a Content-Length, a body that is too large is refused before it is read.
     if body.size_hint().lower() > BODY_MAX as u64 {
         return Err(Failure::TooLarge);

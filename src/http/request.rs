@@ -7,6 +7,7 @@ use super::query::{LINEARIZABLE_TIMEOUT, is_stale, level, query, read};
 use super::receive::Received;
 use super::slow::SlowLog;
 use super::{proxy, receive, results};
+use rqlite_base::sql::{self, Class, classify};
 use rqlite_store::query::ConsistencyLevel;
 use rqlite_store::request::{Classified, Requested};
 
@@ -24,7 +25,10 @@ pub(crate) async fn handle(call: Call, Params(params): Params<Present>, body: Bo
     // At these levels, this node answers even if it doesn't lead, provided that all statements are reads.
     let may_read_here =
         matches!(level, ConsistencyLevel::None | ConsistencyLevel::Auto) && call.store()?.reads_own_database();
-    if !may_read_here && let Some(response) = proxy::forward(&call, execution.forwarding, bytes.clone()).await? {
+    let is_read = || statements.texts().flat_map(sql::statements).all(|text| classify(text) == Class::Select);
+    if !may_read_here
+        && let Some(response) = proxy::forward_read(&call, execution.forwarding, bytes.clone(), &is_read).await?
+    {
         return Ok(response);
     }
     let Classified { statements, reads_only } = call.store()?.classify(statements).await?;

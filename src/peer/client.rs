@@ -28,8 +28,9 @@ pub const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// after it has answered one.
 const PING_AFTER: Duration = Duration::from_secs(1);
 
-/// Timeout for checking whether a node is still at an address.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout for a question that a node answers at once, on a new connection. That takes four round trips: TCP, TLS, the hellos and the
+/// question. Between distant regions, these add up to 1.6 seconds.
+pub const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Timeout of the first handshake, after which another connection is opened: a firewall or a broken route may have
 /// dropped the packets. It doubles with each attempt, because a busy node needs longer.
@@ -162,8 +163,7 @@ impl Client {
         if self.shared.peers.is_current(theirs) {
             return Err(InUseAt(address));
         }
-        // This is a task, so that the result is noted even if the caller has given up. A heartbeat doesn't wait for as
-        // long as it takes to find out that a machine is gone.
+        // This is a task, so that the result is noted even if the caller has given up.
         let (client, theirs) = (self.clone(), theirs.clone());
         let asked = rqlite_base::world::spawn(async move {
             if client.is_in_use(&theirs.node_id, &theirs.run, &address).await {

@@ -4,11 +4,12 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use futures::future::maybe_done;
 use futures::{FutureExt, SinkExt, StreamExt};
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint};
 use tokio::io::AsyncWriteExt;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
 use super::proto::frame::Kind;
@@ -31,6 +32,9 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Interval between the keep-alives that are sent while a request is worked on.
 pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(500);
+
+/// A node that has missed two keep-alives in a row has probably failed. See [`Connection::answer_unless_replaced`].
+const SUSPICIOUS_SILENCE: Duration = Duration::from_millis(1_250);
 
 /// A chunk of at least this many bytes is written directly, without copying it into a frame.
 const ZERO_COPY_BYTES_MIN: usize = 64 << 10;
@@ -127,21 +131,48 @@ impl Connection {
     /// a keep-alive every `idle`.
     pub async fn answer(&mut self, idle: Duration) -> Result<Received, Error> {
         loop {
-            let frame = timeout(idle, self.frame()).await.map_err(|_| Error::Timeout)??;
-            let frame = frame.ok_or(closed())?;
-            if frame.id != self.id {
-                return Err(Error::Protocol("the answer belongs to another request"));
-            }
-            match frame.kind {
-                Some(Kind::Signal(signal)) if signal == Signal::Working as i32 => {}
-                Some(Kind::Error(text)) => return Err(Error::Remote(text)),
-                kind => return received(kind),
+            if let Some(part) = self.part_of_answer(idle).await? {
+                return Ok(part);
             }
         }
     }
 
+    /// Does the same as [`Connection::answer`], but is less patient once `replaced` has completed: if another node has taken over
+    /// the other side's job, a short silence is enough to conclude that no answer will come.
+    pub async fn answer_unless_replaced(&mut self, idle: Duration, replaced: impl Future) -> Result<Received, Error> {
+        let mut replaced = pin!(maybe_done(replaced));
+        loop {
+            let suspicious_from = Instant::now() + SUSPICIOUS_SILENCE;
+            let given_up = async {
+                sleep_until(suspicious_from).await;
+                replaced.as_mut().await;
+            };
+            tokio::select! {
+                biased;
+                part = self.part_of_answer(idle) => if let Some(part) = part? {
+                    return Ok(part);
+                },
+                () = given_up => return Err(Error::Timeout),
+            }
+        }
+    }
+
+    /// Waits for the next frame of an answer. Returns `None` if that is a keep-alive.
+    async fn part_of_answer(&mut self, idle: Duration) -> Result<Option<Received>, Error> {
+        let frame = timeout(idle, self.frame()).await.map_err(|_| Error::Timeout)??;
+        let frame = frame.ok_or(closed())?;
+        if frame.id != self.id {
+            return Err(Error::Protocol("the answer belongs to another request"));
+        }
+        match frame.kind {
+            Some(Kind::Signal(signal)) if signal == Signal::Working as i32 => Ok(None),
+            Some(Kind::Error(text)) => Err(Error::Remote(text)),
+            kind => received(kind).map(Some),
+        }
+    }
+
     /// Whether the other side has neither closed the connection nor sent anything since its last answer.
-    pub(crate) fn is_quiet(&mut self) -> bool {
+    pub fn is_quiet(&mut self) -> bool {
         self.framed.next().now_or_never().is_none()
     }
 
@@ -188,6 +219,13 @@ impl Connection {
     /// Server side: answers the last request.
     pub async fn reply(&mut self, answer: Result<Bytes, String>) -> Result<(), Error> {
         self.send(answer.map_or_else(Kind::Error, Kind::Message)).await
+    }
+
+    /// Server side: closes the connection, after answering the next request in advance. That request may be on its way already. If
+    /// the connection just ended, its sender couldn't know that it was never read.
+    pub async fn refuse_next(mut self, answer: Bytes) -> Result<(), Error> {
+        self.id += 1;
+        self.reply(Ok(answer)).await
     }
 
     /// Sends a keep-alive: the answer, or the rest of a stream, is still to come.

@@ -2,7 +2,7 @@
 
 use std::io;
 
-/// Why a call failed. Unless [`Error::is_unsent`], the request may have arrived.
+/// Why a call failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("dial tcp {address}: {}", go_text(source))]
@@ -34,11 +34,6 @@ pub enum Error {
 }
 
 impl Error {
-    /// Whether the request certainly did not arrive.
-    pub fn is_unsent(&self) -> bool {
-        matches!(self, Self::Dial { .. } | Self::Refused { .. } | Self::InUse { .. }) || self.is_of_rqlite()
-    }
-
     /// Whether the other node has data of rqlite.
     pub fn is_of_rqlite(&self) -> bool {
         matches!(self, Self::Rqlite { .. } | Self::TakingOver { .. })

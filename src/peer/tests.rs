@@ -206,7 +206,7 @@ fn a_call_that_cannot_connect_is_unsent() {
     run(async {
         let fixture = Fixture::new("a").await;
         let error = fixture.client.call("n3:4002", Bytes::new(), SECOND).await.unwrap_err();
-        assert!(error.is_unsent());
+        assert!(matches!(error, Error::Dial { .. }));
         assert_eq!(error.to_string(), "dial tcp n3:4002: connect: connection refused");
     });
 }
@@ -242,7 +242,7 @@ fn another_cluster_is_refused() {
     run(async {
         let fixture = Fixture::new("b").await;
         let error = fixture.call(b"hello").await.unwrap_err();
-        assert!(error.is_unsent());
+        assert!(matches!(error, Error::Refused { .. }));
         assert!(error.to_string().contains("node n1 belongs to another cluster (a, not b)"), "{error}");
         assert_eq!(fixture.echo.0.load(Ordering::Relaxed), 0);
         assert!(fixture.client.peers().get("n2").is_none());

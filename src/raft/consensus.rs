@@ -14,14 +14,15 @@ use openraft::errors::{
 };
 use openraft::impls::ProgressResponder;
 use openraft::metrics::{RaftMetrics, RaftServerMetrics, WaitError};
+use openraft::raft::linearizable_read::LinearizerOption;
 use openraft::raft::{ClientWriteResponse, Precondition, WriteOption};
-use openraft::storage::RaftLogStorage;
 use openraft::type_config::alias::WatchReceiverOf;
 use openraft::{ChangeMembers, Config, ConfigError, EntryPayload, ReadPolicy, SnapshotPolicy};
 use tokio::sync::Notify;
 use tokio::task::JoinError;
 
 use super::contact::Contact;
+use super::elections::Elections;
 use super::log::Log;
 use super::machine::{Machine, Response};
 use super::network::Network;
@@ -44,7 +45,7 @@ pub enum Error {
     Discarded,
     #[error(transparent)]
     Stopped(Box<Fatal<TypeConfig>>),
-    /// The log or the database has failed while Raft was starting.
+    /// The log or the database has failed.
     #[error(transparent)]
     Storage(#[from] io::Error),
     #[error(transparent)]
@@ -69,6 +70,8 @@ pub struct StartOptions<'a> {
     pub node_id: &'a str,
     /// A follower that hears from no leader for this long asks for votes.
     pub heartbeat_timeout: Duration,
+    /// A candidate waits this long before it asks again.
+    pub election_timeout: Duration,
     /// How long a leader that no quorum answers may rely on being the leader.
     pub lease_timeout: Duration,
     pub client: peer::Client,
@@ -107,11 +110,11 @@ impl Raft {
     /// Applies the entries that were committed before this start, then starts Raft.
     pub fn start(start: StartOptions<'_>) -> BoxFuture<'_, Result<Self, Error>> {
         Box::pin(async move {
-            let StartOptions { world, node_id, heartbeat_timeout, lease_timeout, client, compresses, .. } = start;
-            let StartOptions { mut log, machine, on_fatal, .. } = start;
+            let StartOptions { world, node_id, heartbeat_timeout, election_timeout, lease_timeout, .. } = start;
+            let StartOptions { client, compresses, mut log, machine, on_fatal, .. } = start;
             // If the node stopped right after a boot, the log that the boot discarded may still be on the disk.
             if let Some(void) = machine.applied().discarded_by_boot {
-                log.purge(void).await?;
+                log.purge_durably(void).await?;
             }
             let attestation = machine.attestation().clone();
             let machine = Lane::start(&*world.lanes, "writer", machine);
@@ -126,7 +129,9 @@ impl Raft {
             state_machine.replay().await?;
             let outgoing = Default::default();
             let source = SnapshotSender { world: world.clone(), machine: machine.clone(), outgoing, compresses };
-            let network = Network::new(client, source, attestation, lease_timeout);
+            let elections = Elections::new(heartbeat_timeout, election_timeout);
+            let network = Network::new(client, source, attestation, (heartbeat_timeout, lease_timeout), elections);
+            // See `elections`.
             let config = Config { enable_elect: false, ..config(heartbeat_timeout, lease_timeout) };
             let config = Arc::new(config.validate()?);
             let core = openraft::Raft::new(node_id.into(), config, network.clone(), log.clone(), state_machine.clone())
@@ -188,7 +193,7 @@ impl Raft {
     /// Lets a quorum confirm that this node leads. Then waits until everything committed so far is applied here, unless
     /// `is_up_to_date` returns true for the confirmed term.
     pub async fn confirm_leadership(&self, is_up_to_date: impl FnOnce(u64) -> bool) -> Result<(), Error> {
-        let confirmed = self.core.get_read_linearizer(ReadPolicy::ReadIndex).await?;
+        let confirmed = self.core.get_read_linearizer(self.read_index()).await?;
         if !is_up_to_date(confirmed.read_log_id().log_id().leader_id.term) {
             confirmed.await_ready(&self.core).await?;
         }
@@ -197,8 +202,19 @@ impl Raft {
 
     /// Lets a quorum confirm that this node leads. It may still have to apply what was committed before.
     pub async fn confirm_quorum(&self) -> Result<(), Error> {
-        self.core.get_read_linearizer(ReadPolicy::ReadIndex).await.map(drop)?;
+        self.core.get_read_linearizer(self.read_index()).await.map(drop)?;
         Ok(())
+    }
+
+    /// Returns the options for a confirmation by a quorum. It may have to wait for the heartbeat before its own, so openraft's default
+    /// of one lease is too short between distant nodes.
+    fn read_index(&self) -> LinearizerOption {
+        LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(4 * self.write_window())
+    }
+
+    /// Returns for how long Raft accepts writes after it has sent a message that a quorum has answered.
+    pub fn write_window(&self) -> Duration {
+        Duration::from_millis(self.core.config().election_timeout_max)
     }
 
     /// Applies what this node has passed over, if it may.
@@ -245,25 +261,14 @@ impl Raft {
         Ok(self.core.trigger().elect(false).await?)
     }
 
-    /// Lets this node start elections by itself.
-    pub fn begin_elections(&self) {
-        self.core.runtime_config().elect(true);
-    }
-
-    /// Starts no election by itself while `work` runs. A node that is handed leadership is elected all the same. Only
-    /// one caller may do this at a time, since the first one that is done lets elections start again.
-    pub async fn without_elections(&self, work: impl Future<Output = ()>) {
-        self.core.runtime_config().elect(false);
-        work.await;
-        self.core.runtime_config().elect(true);
-    }
-
     /// Asks the voter `to` to take over leadership, and returns the term that this ends. From now on this node accepts no
     /// writes in that term, even if `to` doesn't answer. The other voters then elect a leader after the heartbeat timeout.
     pub async fn transfer_leadership(&self, to: NodeId) -> Result<u64, Error> {
         self.core.trigger().transfer_leader(to).await?;
         // Raft's core answers this after it has begun to hand over.
-        Ok(self.core.with_raft_state(|state| state.vote_ref().leader_id.term).await?)
+        let term = self.core.with_raft_state(|state| state.vote_ref().leader_id.term).await?;
+        self.network.elections.note_transfer(term);
+        Ok(term)
     }
 
     /// Sends heartbeats to all followers.
@@ -313,8 +318,6 @@ impl Raft {
         node: Node,
     ) -> BoxFuture<'a, Result<bool, Error>> {
         Box::pin(async move {
-            // The node has moved, even if this change fails.
-            self.network.addresses.set(&id, &node.raft_addr);
             let nodes = ChangeMembers::SetNodes(BTreeMap::from([(id, node)]));
             is_changed(self.core.change_membership_if(nodes, true, [unchanged(current)]).await)
         })
@@ -339,7 +342,7 @@ impl Raft {
         self.purge(index).await?;
         let is_purged = move |state: &RaftMetrics<TypeConfig>| state.purged.is_some_and(|id| id.index >= index);
         self.core.wait(Some(timeout)).metrics(is_purged, "purging the old log").await?;
-        Ok(())
+        Ok(self.log.sync().await?)
     }
 
     async fn register(&self, index: u64, timeout: Duration, what: &str) -> Result<(), Error> {
@@ -374,14 +377,15 @@ impl RoleWatcher {
 pub(super) fn config(heartbeat_timeout: Duration, lease_timeout: Duration) -> Config {
     let heartbeat_ms = heartbeat_timeout.as_millis() as u64;
     let lease_ms = lease_timeout.as_millis() as u64;
-    // openraft also waits this long for the answer to a heartbeat. So it must be longer than a round trip between distant
-    // regions, or between busy machines. A second heartbeat must still be answered within the lease.
+    // A second heartbeat must still be answered within the lease.
     let heartbeat_interval = (lease_ms * 2 / 5).max(1);
-    // After a follower has heard from its leader, it votes for nobody else for `election_timeout_max`. The leader's
-    // lease relies on this. Then the follower waits for a random time between the two values before it asks for votes
-    // itself. Together, both waits take at least the heartbeat timeout.
-    let election_timeout_min = (heartbeat_ms * 3 / 8).max(heartbeat_interval + 1);
-    let election_timeout_max = (heartbeat_ms * 5 / 8).max(lease_ms).max(election_timeout_min + 1);
+    // openraft's own election timer is off, so only the upper end of its range matters. It has two meanings:
+    // - A follower votes for nobody else for this long after it has heard from its leader. So it must be at least the lease, and
+    //   should be over when the first follower asks for votes.
+    // - A leader accepts writes for this long after it has sent a heartbeat that a quorum has answered. It sends the next heartbeat only
+    //   after the answer, so this should be more than two round trips.
+    let election_timeout_max = (heartbeat_ms * 19 / 20).max(lease_ms).max(heartbeat_interval + 2);
+    let election_timeout_min = (election_timeout_max * 3 / 4).max(heartbeat_interval + 1);
     Config {
         cluster_name: "rqlite".into(),
         heartbeat_interval,

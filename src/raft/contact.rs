@@ -1,4 +1,4 @@
-//! When this node has last heard from the leader.
+//! When this node has last heard from the leader, and whether it can call the leader in turn.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,25 +6,43 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// When the last message of the current leader arrived, and the commit index in it. Cloning is cheap.
+/// This node's contact with its leader. Cloning is cheap.
 #[derive(Clone, Default)]
-pub struct Contact(Arc<Mutex<Option<(Instant, u64)>>>);
+pub struct Contact(Arc<Mutex<State>>);
+
+#[derive(Default)]
+struct State {
+    /// When the last message of the current leader arrived, and the commit index in it.
+    heard: Option<(Instant, u64)>,
+    /// The id of the leader, if the last attempt to call it has failed.
+    unreachable: Option<String>,
+}
 
 impl Contact {
     /// Time since the leader's last message; `None` if none has arrived in this process.
     pub fn age(&self) -> Option<Duration> {
-        self.0.lock().map(|(at, _)| at.elapsed())
+        self.0.lock().heard.map(|(at, _)| at.elapsed())
     }
 
     /// The commit index in the leader's last message; 0 if none has arrived.
     pub fn commit_index(&self) -> u64 {
-        self.0.lock().map_or(0, |(_, index)| index)
+        self.0.lock().heard.map_or(0, |(_, index)| index)
+    }
+
+    /// Notes the id of a leader that this node has failed to call, or `None` after a call has succeeded.
+    pub fn set_unreachable(&self, leader: Option<&str>) {
+        self.0.lock().unreachable = leader.map(String::from);
+    }
+
+    /// Whether this node's last attempt to call `leader` has failed.
+    pub(super) fn is_unreachable(&self, leader: &str) -> bool {
+        self.0.lock().unreachable.as_deref() == Some(leader)
     }
 
     /// Notes a message that arrived from the leader at `arrived`. Messages are noted when they are answered, and answers
     /// wait for the disk, so the calls may come in any order.
     pub(super) fn heard(&self, arrived: Instant, commit_index: u64) {
-        let mut last = self.0.lock();
+        let last = &mut self.0.lock().heard;
         if last.is_none_or(|(at, _)| at <= arrived) {
             *last = Some((arrived, commit_index));
         }

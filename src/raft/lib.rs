@@ -19,6 +19,9 @@ pub mod state_machine;
 
 pub mod contact;
 pub mod convert;
+mod election_timer;
+mod elections;
+pub mod latency;
 pub mod network;
 pub mod rpc;
 pub mod service;

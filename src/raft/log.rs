@@ -28,15 +28,18 @@ pub(super) mod tests;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{EntryPayload, LogIdOptionExt, OptionalSend};
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 pub use error::Error;
 pub use memory::weight;
 pub use start::{repair, was_used};
 
+use crate::latency::Latency;
 use crate::types::{Entry, LogId, TypeConfig, Vote};
 use memory::Memory;
 use rqlite_base::metrics::Timer;
@@ -106,6 +109,15 @@ pub struct Stats {
     /// Bytes of the segment files.
     pub bytes: u64,
     pub segments: usize,
+}
+
+/// How fast the disk under a log is.
+#[derive(Clone, Copy, Debug)]
+pub struct DiskSpeed {
+    /// The last fsyncs that have ended.
+    pub syncs: Latency,
+    /// For how long the current write has been waiting for the disk; zero if there is none.
+    pub busy_for: Duration,
 }
 
 /// The log of one node. Clones are handles of the same log.
@@ -231,6 +243,23 @@ impl Log {
         memory.committed.max(memory.purged)
     }
 
+    /// Returns how fast the disk under this log is.
+    pub fn disk_speed(&self) -> DiskSpeed {
+        let syncs = self.shared.memory().syncs;
+        DiskSpeed { syncs, busy_for: self.shared.busy_for() }
+    }
+
+    /// Returns when this process last made a vote durable.
+    pub(crate) fn vote_saved(&self) -> Option<Instant> {
+        self.shared.memory().vote_saved
+    }
+
+    /// Removes the entries up to `upto`, and waits until that is durable.
+    pub async fn purge_durably(&mut self, upto: LogId) -> io::Result<()> {
+        self.purge(upto).await?;
+        self.sync().await
+    }
+
     /// Waits until everything that the log has now is durable.
     pub async fn sync(&self) -> io::Result<()> {
         self.durable(|_, done| Job::Sync { done }).await
@@ -335,7 +364,9 @@ impl RaftLogStorage<TypeConfig> for Log {
             }
             Job::Vote { vote: vote.clone(), done }
         })
-        .await
+        .await?;
+        self.shared.memory().vote_saved = Some(Instant::now());
+        Ok(())
     }
 
     /// The index is written with the next entries, or by [`Log::write_commit_index`].
@@ -387,14 +418,15 @@ impl RaftLogStorage<TypeConfig> for Log {
         .await
     }
 
+    /// Returns before the files are removed. That takes several fsyncs, and openraft's core would send no heartbeats and answer none
+    /// while it waited. A crash before then only brings the purged entries back, and later changes can't overtake the purge.
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
-        self.durable(|memory, done| {
+        self.submit(|memory| {
             if memory.purged < Some(upto) {
                 memory.purge(upto);
             }
-            Job::Purge { upto, done }
+            Job::Purge { upto }
         })
-        .await
     }
 }
 

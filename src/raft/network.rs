@@ -2,17 +2,26 @@
 //!
 //! There is one [`Link`] per node and kind of request (replication, heartbeats, snapshots, votes). Each has its own
 //! connection, so that a large batch or a snapshot never delays a heartbeat. Every request may arrive twice without
-//! harm, so one that fails on a reused connection is sent again on a new one.
+//! harm, so one that finds a reused connection closed is sent again on a new one.
+//!
+//! The timeouts here only detect a connection that is dead. They are far longer than the ones that openraft suggests, because a late
+//! answer is still useful, and a new connection costs three round trips.
 
 pub(crate) mod elsewhere;
 
+mod spare;
+
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures::future::{self, BoxFuture, FutureExt};
+use futures::stream::{BoxStream, Stream, StreamExt};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::v2::RaftNetworkV2;
-use openraft::network::{RPCOption, RaftNetworkFactory};
+use openraft::network::{RPCOption, RaftNetworkFactory, stream_append_sequential};
 use openraft::raft::{
     AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
     VoteRequest, VoteResponse,
@@ -20,18 +29,35 @@ use openraft::raft::{
 use openraft::type_config::alias::SnapshotOf;
 use parking_lot::Mutex;
 use prost::Message;
-use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use self::spare::{Introduced, SpareConnections};
 use super::attestation::{Attestation, Doubt, IndexedDigest};
+use super::elections::Elections;
+use super::latency::Latency;
 use super::rpc::{Answer, Request, check_term, vote_in, vote_of};
 use super::snapshot::{SendError, SnapshotData, SnapshotSender};
 use super::target::{Target, open};
 use super::types::{LogId, Node, NodeId, TypeConfig, Vote, proto};
-use rqlite_peer::{self as peer, Connection};
+use rqlite_peer as peer;
+
+/// How long opening a connection may take. It doesn't count against the timeout of the request.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Timeout of an append, in heartbeat timeouts. The first one of a term also waits for the follower to save its vote.
+const APPEND_TIMEOUTS: u32 = 2;
+
+/// Timeout of a vote request or a transfer of leadership, in heartbeat timeouts.
+const VOTE_TIMEOUTS: u32 = 5;
 
 /// Extra timeout of an append for each byte of its entries. This assumes at least 250 kB/s.
 const NANOS_PER_BYTE: u64 = 4_000;
+
+/// The timeout of appends grows up to this many times its usual length; see [`Link::patience`].
+const PATIENCE_MAX: u32 = 32;
+
+/// From this round trip on, a link counts as long; see [`Link::stream_append`].
+const LONG_LINK: Duration = Duration::from_millis(30);
 
 type RpcError = RPCError<TypeConfig>;
 
@@ -40,16 +66,16 @@ type RpcError = RPCError<TypeConfig>;
 pub struct Network {
     pub(super) client: peer::Client,
     pub snapshots: SnapshotSender,
-    /// Timeout of an append without entries.
-    append_timeout: Duration,
+    heartbeat_timeout: Duration,
+    lease_timeout: Duration,
     pub acknowledgements: Acknowledgements,
-    pub(crate) addresses: Addresses,
     pub reports: Reports,
     /// The digests of this node. Each append carries the findings.
     pub attestation: Attestation,
     pub leases: Leases,
-    /// Notified when this node asks for votes.
-    pub candidacy: Arc<Notify>,
+    pub round_trips: RoundTrips,
+    pub(crate) elections: Elections,
+    spare: SpareConnections,
     outages: Outages,
 }
 
@@ -59,18 +85,21 @@ impl Network {
         client: peer::Client,
         source: SnapshotSender,
         attestation: Attestation,
-        append_timeout: Duration,
+        (heartbeat_timeout, lease_timeout): (Duration, Duration),
+        elections: Elections,
     ) -> Self {
         Self {
             client,
             snapshots: source,
-            append_timeout,
+            heartbeat_timeout,
+            lease_timeout,
             acknowledgements: Default::default(),
-            addresses: Default::default(),
             reports: Default::default(),
             attestation,
             leases: Default::default(),
-            candidacy: Default::default(),
+            round_trips: Default::default(),
+            elections,
+            spare: Default::default(),
             outages: Default::default(),
         }
     }
@@ -126,6 +155,10 @@ pub struct Report {
     /// The digest that this node has asked for.
     pub digest: Option<IndexedDigest>,
     pub doubt: Doubt,
+    /// How long the node's last fsync took, or how long the current one has taken if that is longer.
+    pub sync_time: Duration,
+    /// Whether the node has failed to open a connection to this leader.
+    pub cannot_call: bool,
 }
 
 impl Report {
@@ -150,6 +183,21 @@ impl Reports {
     }
 }
 
+/// How long the other nodes take to answer a request that needs no disk: a heartbeat or a pre-vote. Cloning is cheap.
+#[derive(Clone, Default)]
+pub struct RoundTrips(Arc<Mutex<BTreeMap<NodeId, Latency>>>);
+
+impl RoundTrips {
+    /// Returns the last round trips to the node `id`.
+    pub fn of(&self, id: &str) -> Latency {
+        self.0.lock().get(id).copied().unwrap_or_default()
+    }
+
+    fn record(&self, id: &NodeId, began: Instant) {
+        self.0.lock().entry(id.clone()).or_default().record(began);
+    }
+}
+
 /// How long each of the other nodes votes for nobody else after it has answered this one. Cloning is cheap.
 #[derive(Clone, Default)]
 pub struct Leases(Arc<Mutex<BTreeMap<NodeId, Duration>>>);
@@ -171,22 +219,6 @@ impl Leases {
     }
 }
 
-/// Current addresses of the nodes. openraft keeps using its existing links when a node's address changes in the
-/// membership, so each link looks the address up here.
-#[derive(Clone, Default)]
-pub(crate) struct Addresses(Arc<Mutex<BTreeMap<NodeId, String>>>);
-
-impl Addresses {
-    /// Sets the address at which `node` is reached from now on.
-    pub(crate) fn set(&self, node: &NodeId, address: &str) {
-        self.0.lock().insert(node.clone(), address.into());
-    }
-
-    fn of(&self, node: &NodeId) -> String {
-        self.0.lock().get(node).cloned().unwrap_or_default()
-    }
-}
-
 /// The last entry that each node has acknowledged in this leader's term. If a node no longer has that entry, its disk
 /// was replaced by an older copy. Its acknowledgement has been counted already, so the node is kept out until an
 /// operator removes it. A node that joins again with another data directory begins anew: the answer of the old one may
@@ -198,17 +230,27 @@ pub struct Acknowledgements(Arc<Mutex<BTreeMap<Target, (Vote, LogId)>>>);
 pub struct Link {
     network: Network,
     target: Target,
+    /// openraft makes a new link when the address changes in the membership.
+    address: String,
     /// Boxed, because openraft's core copies a future with room for a link about ten times for each write.
-    connection: Option<Box<Connection>>,
+    open: Option<Box<Introduced>>,
+    /// The factor for the timeout of appends. It doubles with each append that times out, and halves with each quick answer. Otherwise a
+    /// link or a disk that is slower than the timeout assumes would get the same entries again and again, and never be waited for.
+    patience: u32,
+}
+
+impl Drop for Link {
+    fn drop(&mut self) {
+        self.release();
+    }
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Link;
 
     async fn new_client(&mut self, target: NodeId, node: &Node) -> Link {
-        self.addresses.set(&target, &node.raft_addr);
         let target = Target { id: target, instance: node.instance.clone() };
-        Link { network: self.clone(), target, connection: None }
+        Link { network: self.clone(), target, address: node.raft_addr.clone(), open: None, patience: 1 }
     }
 }
 
@@ -239,53 +281,95 @@ impl Acknowledgements {
 }
 
 impl Link {
-    fn address(&self) -> String {
-        self.network.addresses.of(&self.target.id)
-    }
-
     /// Opens a connection to the target. Fails if another node or instance has its address.
-    async fn open(&self, timeout: Duration) -> Result<Box<Connection>, peer::Error> {
-        let connection = open(&self.network.client, &self.target, &self.address(), timeout).await?;
+    async fn connect(&self) -> Result<Box<Introduced>, peer::Error> {
+        let ours = self.network.client.identity().hello();
+        let connection = open(&self.network.client, &self.target, &self.address, CONNECT_TIMEOUT).await?;
         self.network.leases.record(&self.target.id, connection.peer.lease_ms);
-        Ok(connection.into())
+        Ok(Introduced { connection, ours }.into())
     }
 
+    /// Lets other links use this one's connection.
+    fn release(&mut self) {
+        if let Some(open) = self.open.take() {
+            self.network.spare.keep(&self.target, open);
+        }
+    }
+
+    /// Sends a message, on a connection that is open already if there is one. Returns the answer, and when the message was sent.
+    ///
+    /// A connection can die without either side noticing. If the message `needs_no_disk` and its answer is overdue, it is therefore also sent
+    /// on a new connection, and the first answer counts. Waiting for the timeout would cost the leader its leadership.
+    async fn exchange(
+        &mut self,
+        message: Bytes,
+        timeout: Duration,
+        needs_no_disk: bool,
+    ) -> Result<(Bytes, Instant), peer::Error> {
+        let Network { client, spare, round_trips, lease_timeout, .. } = &self.network;
+        let reused = self.open.take().or_else(|| spare.take(&self.target, &client.identity().hello()));
+        let reused = reused.filter(|open| client.peers().is_current(&open.connection.peer));
+        // The connection is kept only after a complete answer. Otherwise a late answer could be taken for that to the next request.
+        let send = async |mut open: Box<Introduced>| {
+            let sent = Instant::now();
+            let answer = open.connection.call(message.clone(), timeout, timeout).await?;
+            Ok::<_, peer::Error>((open, answer, sent))
+        };
+        // Boxed, because most messages don't need it.
+        let on_new = || async { send(self.connect().await?).await }.boxed();
+        let (open, answer, sent) = match reused {
+            None => on_new().await?,
+            Some(open) => {
+                let overdue = if needs_no_disk {
+                    *lease_timeout + 2 * round_trips.of(self.target.id.as_str()).last()
+                } else {
+                    Duration::MAX
+                };
+                let mut on_reused = pin!(send(open));
+                match tokio::time::timeout(overdue, on_reused.as_mut()).await {
+                    Ok(Err(peer::Error::Broken(_))) => on_new().await?,
+                    Ok(answered) => answered?,
+                    Err(_) => future::select_ok([on_reused.boxed(), on_new()]).await?.0,
+                }
+            }
+        };
+        self.open = Some(open);
+        Ok((answer, sent))
+    }
+
+    /// Sends a request, and waits for its answer for about `timeout`.
     async fn call(&mut self, request: Request, timeout: Duration) -> Result<Answer, RpcError> {
         let term = vote_of(&request).map_or(0, |vote| vote.term);
-        let message = request.into_bytes();
-        let attempts = async {
-            if let Some(mut connection) = self.connection.take()
-                && self.network.client.peers().is_current(&connection.peer)
-                && let Ok(answer) = connection.call(message.clone(), timeout, timeout).await
-            {
-                return Ok((connection, answer));
-            }
-            let mut connection = self.open(timeout).await?;
-            let answer = connection.call(message, timeout, timeout).await?;
-            Ok((connection, answer))
+        let needs_no_disk = match &request {
+            Request::Append(append) => append.entries.is_empty(),
+            other => matches!(other, Request::PreVote(_)),
         };
-        let answered = tokio::time::timeout(timeout, attempts).await.unwrap_or(Err(peer::Error::Timeout));
-        let (connection, answer) = answered.map_err(|error| {
+        let timeout = timeout * self.patience;
+        let (answer, sent) = self.exchange(request.into_bytes(), timeout, needs_no_disk).await.map_err(|error| {
+            if matches!(error, peer::Error::Timeout) {
+                self.patience = (self.patience * 2).min(PATIENCE_MAX);
+            }
             self.network.outages.failed(&self.target.id, &error);
             unreachable(&error)
         })?;
+        if sent.elapsed() < timeout / 4 {
+            self.patience = self.patience.div_ceil(2);
+        }
+        if needs_no_disk {
+            self.network.round_trips.record(&self.target.id, sent);
+        }
         self.network.outages.answered(&self.target.id);
         let answer = proto::Answer::decode(answer).map_err(|error| unreachable(&error))?;
-        // The connection is kept only after a complete answer. Otherwise a late answer could be taken for that to the
-        // next request.
-        self.connection = Some(connection);
         let answer = answer.kind.ok_or_else(|| unreachable(&peer::Error::Protocol("got an empty answer")))?;
         check_term(vote_in(&answer), term).map_err(|error| unreachable(&error))?;
         Ok(answer)
     }
 
-    async fn request_vote(
-        &mut self,
-        request: Request,
-        option: RPCOption,
-    ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        self.network.candidacy.notify_waiters();
-        match self.call(request, option.soft_ttl()).await? {
+    async fn request_vote(&mut self, request: Request) -> Result<VoteResponse<TypeConfig>, RpcError> {
+        let answer = self.call(request, VOTE_TIMEOUTS * self.network.heartbeat_timeout).await?;
+        // openraft takes the next step of the election before it drops this link.
+        self.release();
+        match answer {
             Answer::Vote(answer) => VoteResponse::try_from(answer).map_err(|error| unreachable(&error)),
             _ => Err(unexpected()),
         }
@@ -306,12 +390,14 @@ impl RaftNetworkV2<TypeConfig> for Link {
         let findings = Some(self.network.attestation.findings());
         let message = proto::AppendEntries { findings, ..request.into() };
         let bytes = message.entries.iter().map(Message::encoded_len).sum::<usize>() as u64;
-        let timeout = self.network.append_timeout + Duration::from_nanos(bytes * NANOS_PER_BYTE);
+        let timeout = APPEND_TIMEOUTS * self.network.heartbeat_timeout + Duration::from_nanos(bytes * NANOS_PER_BYTE);
         let answer = self.call(Request::Append(message), timeout).await?;
         let Answer::Append(answer) = answer else { return Err(unexpected()) };
         let digest = answer.digest.as_ref().and_then(IndexedDigest::read);
         let doubt = answer.doubt.unwrap_or_default();
-        let report = Report { free_bytes: answer.free_bytes, is_waiting: answer.is_waiting, digest, doubt };
+        let proto::AppendAnswer { free_bytes, is_waiting, sync_ms, cannot_call, .. } = answer;
+        let report =
+            Report { free_bytes, is_waiting, digest, doubt, sync_time: Duration::from_millis(sync_ms), cannot_call };
         self.network.reports.record(&self.target.id, report);
         let answer = answer.result(previous, last).map_err(|error| unreachable(&error))?;
         let acknowledgements = &self.network.acknowledgements;
@@ -329,28 +415,57 @@ impl RaftNetworkV2<TypeConfig> for Link {
         Ok(answer)
     }
 
+    /// Sends the requests one after the other.
+    ///
+    /// After each commit, openraft sends a request without entries that only announces it. The next write would have to wait for its
+    /// answer, and so take two round trips. On a long link such a request is therefore left out: the next entries or the next heartbeat
+    /// carry the same commit index.
+    fn stream_append<'s, S>(
+        &'s mut self,
+        requests: S,
+        option: RPCOption,
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<TypeConfig>, RpcError>>, RpcError>>
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
+    {
+        let (round_trips, id) = (self.network.round_trips.clone(), self.target.id.clone());
+        // The first request of a stream is always sent. It may be a heartbeat, or a probe for the follower's last entry.
+        let mut sent_upto = None;
+        let requests = requests.filter(move |request| {
+            let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
+            let is_announcement = sent_upto.replace(last) == Some(last) && request.entries.is_empty();
+            future::ready(!is_announcement || round_trips.of(id.as_str()).sustained() < LONG_LINK)
+        });
+        stream_append_sequential(self, requests, option)
+    }
+
     async fn vote(
         &mut self,
         request: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        self.request_vote(Request::Vote((&request).into()), option).await
+        self.request_vote(Request::Vote((&request).into())).await
     }
 
     async fn pre_vote(
         &mut self,
         request: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        self.request_vote(Request::PreVote((&request).into()), option).await
+        let answer = self.request_vote(Request::PreVote((&request).into())).await?;
+        if answer.vote_granted && self.network.elections.has_yielded() {
+            self.network.snapshots.world.chaos.reached("pre-vote yielded");
+            return Err(RPCError::Unreachable(Unreachable::from_string("this node has yielded to another candidate")));
+        }
+        Ok(answer)
     }
 
     async fn transfer_leader(
         &mut self,
         request: TransferLeaderRequest<TypeConfig>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<Result<(), TransferLeaderError<TypeConfig>>, RpcError> {
-        match self.call(Request::Transfer((&request).into()), option.soft_ttl()).await? {
+        match self.call(Request::Transfer((&request).into()), VOTE_TIMEOUTS * self.network.heartbeat_timeout).await? {
             Answer::Transfer(answer) if answer.refusal.is_empty() => Ok(Ok(())),
             Answer::Transfer(answer) => Err(RPCError::Unreachable(Unreachable::from_string(answer.refusal))),
             _ => Err(unexpected()),
@@ -365,8 +480,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         _: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let Network { client, snapshots: source, .. } = &self.network;
-        let address = self.address();
-        let sending = source.send(client, &self.target, &address, vote, snapshot.meta.last_log_id, false);
+        let sending = source.send(client, &self.target, &self.address, vote, snapshot.meta.last_log_id, false);
         tokio::select! {
             biased;
             closed = cancel => Err(StreamingError::Closed(closed)),

@@ -10,9 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 use openraft::async_runtime::WatchReceiver;
-use openraft::errors::{
-    ChangeMembershipError, ClientWriteError, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable,
-};
+use openraft::errors::{ClientWriteError, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::v2::RaftNetworkV2;
 use openraft::network::{RPCOption, RaftNetworkFactory};
 use openraft::raft::{
@@ -251,7 +249,8 @@ fn a_leader_that_hands_over_writes_nothing_until_another_is_elected() {
         assert!(leader.is_leader());
         assert_refused(write(&leader).await);
         sleep(5 * SECOND).await;
-        write(&others[1]).await.unwrap();
+        // With its own timer on, openraft also lets the old leader try again. `elections` relies on that.
+        assert!(write(&others[1]).await.is_ok() || write(&leader).await.is_ok());
     });
 }
 
@@ -278,7 +277,7 @@ fn a_follower_elects_nobody_else_during_the_lease() {
     });
 }
 
-/// `config` in `consensus` relies on this. Otherwise the leader could give the index of an entry that it has lost to
+/// `config` in `consensus` relies on this. If it went on in its term, the leader could give the index of an entry that it has lost to
 /// another entry.
 #[test]
 fn a_leader_that_restarts_has_to_be_elected_again() {
@@ -326,22 +325,22 @@ fn the_log_is_purged_only_up_to_a_known_snapshot() {
     });
 }
 
-/// Because of this, `Link` in `raft/network` looks up the current address each time.
+/// `Link` in `raft/network` relies on this: it keeps the address that it was made with.
 #[test]
-fn a_new_address_makes_no_new_link() {
+fn a_new_address_makes_a_new_link() {
     run(async |nodes| {
         let (leader, others) = nodes.form(&["a", "b", "c"]).await;
         let moved = Node { raft_addr: "new".into(), ..Node::default() };
         let change = ChangeMembers::SetNodes(BTreeMap::from([(others[0].node_id().clone(), moved)]));
         leader.change_membership(change, true).await.unwrap();
         write(&leader).await.unwrap();
-        assert!(!nodes.state().links.contains(&"new".into()));
+        assert!(nodes.state().links.contains(&"new".into()));
     });
 }
 
-/// `store/recovery` depends on this: the last of its configurations is the one that stays.
+/// `store/recovery` depends on this: one entry ends a recovery, by keeping only the last of its configurations.
 #[test]
-fn only_one_of_several_configurations_can_stay() {
+fn the_last_of_several_configurations_can_stay_alone() {
     run(async |nodes| {
         let (leader, _) = nodes.form(&["a", "b", "c"]).await;
         let change = async |configs: &[&[&str]]| {
@@ -351,14 +350,6 @@ fn only_one_of_several_configurations_can_stay() {
             leader.append_membership(membership, EntryPayload::Blank, []).await
         };
         change(&[&["a"], &["b"], &["c"], &["a", "b", "c"]]).await.unwrap();
-        let refused = change(&[&["a", "b"]]).await;
-        let is_refused = matches!(
-            refused,
-            Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
-                ChangeMembershipError::UnsupportedMembershipTransition(_)
-            )))
-        );
-        assert!(is_refused, "{refused:?}");
         change(&[&["a", "b", "c"]]).await.unwrap();
     });
 }

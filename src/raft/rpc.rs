@@ -192,7 +192,7 @@ impl proto::RequestVote {
     /// openraft lets a transfer of leadership override the lease only if the leader that the node follows has asked for it. The
     /// message doesn't name that leader. But the successor always campaigns in the very next term, and a term has only one
     /// leader, so the term identifies it.
-    pub(crate) fn convert(&self, ours: &Vote) -> Result<VoteRequest<TypeConfig>, Error> {
+    pub fn convert(&self, ours: &Vote) -> Result<VoteRequest<TypeConfig>, Error> {
         let mut request = VoteRequest::<TypeConfig>::new(vote(&self.vote)?, log_id(&self.last));
         let is_next_term = request.vote.leader_id.term.checked_sub(1) == Some(ours.leader_id.term);
         request.leadership_transfer_from = (self.leadership_transfer && is_next_term).then(|| ours.clone());

@@ -136,7 +136,11 @@ impl RaftService {
                     self.adopt(leader).await?;
                 }
                 let commit_index = request.leader_commit.map_or(0, |id| id.index);
+                let cannot_call = self.raft.contact.is_unreachable(request.vote.leader_id.voted_for.as_str());
                 let mut answer = proto::AppendAnswer::from(self.raft.core.append_entries(request).await.map_err(text)?);
+                let disk = self.raft.log.disk_speed();
+                answer.sync_ms = disk.syncs.last().max(disk.busy_for).as_millis() as u64;
+                answer.cannot_call = cannot_call;
                 answer.free_bytes = (self.free_bytes)();
                 answer.is_waiting = self.observed.lock().is_waiting;
                 answer.doubt = self.attestation().doubt();
@@ -154,8 +158,12 @@ impl RaftService {
             }
             Request::PreVote(request) => {
                 let request = request.convert(&self.vote().await?).map_err(text)?;
+                let (rival_log, rival) = (request.last_log_id, request.vote.leader_id.voted_for.clone());
                 let answer = self.raft.core.pre_vote(request).await.map_err(text)?;
-                if !answer.vote_granted {
+                if answer.vote_granted {
+                    let ours = (answer.last_log_id, self.raft.core.node_id());
+                    self.raft.network.elections.consider_yielding(ours, (rival_log, &rival));
+                } else {
                     self.receiver.world.chaos.reached("pre-vote refused");
                 }
                 Answer::Vote((&answer).into())

@@ -3,7 +3,9 @@
 
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use tokio::time::{Instant, timeout};
 
 use super::rpc::{Answer, Request};
 use super::target::{Target, open};
@@ -23,18 +25,25 @@ pub struct Staged {
 }
 
 /// Asks `voters`, which are other nodes, whether they can apply the load `load_id`, whose chunks are all in the log up
-/// to `index`. Voters that don't answer are left out.
+/// to `index`. Voters that don't answer are left out. So are those that take far longer than the majority, although they send
+/// keep-alives: a node whose disk hangs would do that for ever.
 pub async fn ask(client: &Client, voters: Vec<(Target, String)>, load_id: u64, index: u64) -> Staged {
-    let answers =
-        join_all(voters.iter().map(|(target, address)| ask_voter(client, target, address, load_id, index))).await;
-    let mut staged = Staged::default();
-    for ((Target { id, .. }, _), answer) in voters.iter().zip(answers) {
+    let mut answers = FuturesUnordered::new();
+    for (target, address) in &voters {
+        answers.push(async move { (&target.id, ask_voter(client, target, address, load_id, index).await) });
+    }
+    let (began, mut staged, mut wait_max) = (Instant::now(), Staged::default(), Duration::MAX);
+    while let Ok(Some((id, answer))) = timeout(wait_max, answers.next()).await {
         match answer {
             Ok(refusal) if refusal.is_empty() => staged.ready += 1,
             Ok(refusal) => staged.refusal = Some(format!("node {id}: {refusal}")),
             Err(error) => tracing::warn!(
                 "node {id} doesn't say whether it can apply the load, which needs a majority of the voters: {error}"
             ),
+        }
+        // This node counts too.
+        if (staged.ready + 1) * 2 > voters.len() + 1 {
+            wait_max = wait_max.min(IDLE_TIMEOUT + 2 * began.elapsed());
         }
     }
     staged

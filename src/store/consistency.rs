@@ -133,6 +133,8 @@ impl Consistency {
     /// wait for a long statement that is still running.
     pub async fn read_index(&self, timeout: Duration) -> Result<(), Error> {
         let confirmation = self.confirmation.wait(|| confirm(self.leadership.clone()));
+        // Between distant nodes, the confirmation takes a round trip after that of the previous heartbeat.
+        let timeout = timeout + 2 * self.leadership.round_trip();
         // Large futures are boxed here and below, so that reads that don't wait don't have to copy them.
         let confirmed = Box::pin(tokio::time::timeout(timeout, confirmation)).await;
         self.metrics.store.num_verify_leader.increment();

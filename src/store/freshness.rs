@@ -40,8 +40,8 @@ impl Age {
 }
 
 impl Consistency {
-    /// Whether this node's own state is older than the client allows. With a valid read lease it never is. A leader
-    /// that hands over leadership has none, because another node may lead already and have accepted writes.
+    /// Whether this node's own state is older than the client allows. With a valid read lease it never is. Without one, a
+    /// leader goes by the last answer of its quorum, unless it hands over leadership: then another node may lead already and have accepted writes.
     pub fn is_stale(&self, freshness: Freshness) -> bool {
         if freshness.max_age.is_zero() || self.leadership.has_read_lease() {
             return false;
@@ -53,7 +53,13 @@ impl Consistency {
         let observed = self.observed.lock().clone();
         let proposed_at = observed.proposed_at;
         let applied_at = observed.applied_at;
-        Age { silent: self.leadership.last_contact(), is_behind, proposed_at, applied_at }.is_stale(freshness)
+        Age {
+            silent: self.leadership.confirmed_ago().or_else(|| self.leadership.last_contact()),
+            is_behind,
+            proposed_at,
+            applied_at,
+        }
+        .is_stale(freshness)
     }
 }
 

@@ -20,6 +20,7 @@ pub mod damage;
 pub mod execute;
 pub mod free_space;
 pub mod freshness;
+pub mod gate;
 pub mod leader;
 pub mod load;
 pub mod maintenance;

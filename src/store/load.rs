@@ -118,6 +118,7 @@ impl Loads {
     where
         S: Stream<Item = Result<Bytes, E>> + Unpin + Send,
     {
+        let pass = self.leadership.gate.enter().await;
         if !self.leadership.is_leader() {
             return Err(Error::LeaderNotFound);
         }
@@ -135,7 +136,7 @@ impl Loads {
 
         // From here on the load runs to its end, even if the client disconnects.
         let task = spawn(async move {
-            let _permit = permit;
+            let _held = (permit, pass);
             match received.content {
                 LoadContent::Database => self.replicate(file, received, None).await.map(|(executed, _)| executed),
                 LoadContent::Sql | LoadContent::Undo => self.replicate_text(file, received).await.map(Some),
@@ -278,6 +279,7 @@ impl Loads {
                 .into_iter()
                 .map(|chunk| Payload::from(&self.proposer.command(self.author.as_ref(), Kind::LoadChunk(chunk))));
             let answers = async {
+                self.leadership.wait_until_writable().await;
                 let mut responses = self.raft.propose_all(payloads).await?;
                 while let Some(response) = responses.next().await {
                     let response = response?;

@@ -5,9 +5,11 @@
 //! join       a node asks to join, or is removed ─┐
 //! promote    a joined node has caught up        ─┼─► change ─► one log entry
 //!            a member has moved                 ─┘
-//! hand_over  who leads
+//! hand_over  transfers leadership
+//! give_way   decides that this node should no longer lead
 //! ```
 
+pub mod give_way;
 pub mod hand_over;
 pub mod join;
 pub mod promote;
@@ -25,6 +27,8 @@ use super::role::Leadership;
 use rqlite_base::metrics::Metrics;
 use rqlite_base::world::{World, spawn};
 use rqlite_peer::{Hello, Identity, Peers};
+use rqlite_raft::latency::Latency;
+use rqlite_raft::log::DiskSpeed;
 use rqlite_raft::observed::Observed;
 use rqlite_raft::state::Follower;
 use rqlite_raft::types::{Node, NodeId};
@@ -154,16 +158,24 @@ impl Members {
         Some(leader)
     }
 
-    /// Waits until another node leads than the one at `address`, and returns where that one is. `refused` is a node that has just said
-    /// that it doesn't lead, or empty: this node may still take it for the leader.
-    pub async fn wait_for_other_leader(&self, address: &str, refused: &str) -> String {
+    /// Waits until another node leads than the one at `address`, and returns where that one is.
+    pub async fn wait_for_other_leader(&self, address: &str) -> String {
         loop {
             sleep(POLL_INTERVAL).await;
-            let leader = self.leader().map(|leader| leader.node.raft_addr);
-            if let Some(other) = leader.filter(|leader| leader != address && leader != refused) {
+            if let Some(other) = self.leader().map(|leader| leader.node.raft_addr).filter(|leader| leader != address) {
                 return other;
             }
         }
+    }
+
+    /// Returns the last round trips of this node's heartbeats or pre-votes to the node `id`.
+    pub fn round_trips(&self, id: &str) -> Latency {
+        self.raft.network.round_trips.of(id)
+    }
+
+    /// Returns how fast this node's disk stores log entries.
+    pub fn disk_speed(&self) -> DiskSpeed {
+        self.raft.log.disk_speed()
     }
 
     /// Returns the id of this node.

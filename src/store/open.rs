@@ -51,6 +51,7 @@ impl Store {
                 world,
                 node_id: &options.node_id,
                 heartbeat_timeout: options.timing.heartbeat_timeout,
+                election_timeout: options.timing.election_timeout,
                 lease_timeout: options.timing.leader_lease_timeout,
                 client: client.clone(),
                 compresses: options.compresses_snapshots,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::archive::Archive;
 use super::attest::Attester;
@@ -108,7 +109,12 @@ impl Parts {
         let machine = raft.machine.clone();
         let free_space = Arc::new(FreeSpace::new(world, &paths, observed.clone(), past.clone()));
         let temporaries = part!(Temporaries { world, paths });
-        let leadership = part!(Leadership { options, raft, free_space; lease: ReadLease::default() });
+        let leadership = part!(Leadership {
+            options, raft, free_space;
+            lease: ReadLease::default(),
+            gate: Default::default(),
+            last_led: Instant::now().into()
+        });
         let leased = Arc::downgrade(&leadership);
         world.chaos.opened(Box::new(move || leased.upgrade()?.read_lease_term()));
         let members = part!(Members {

@@ -77,6 +77,7 @@ impl Proposer {
         if !is_preparation && !self.is_prepared().await {
             return Err(Error::LeaderNotFound);
         }
+        self.leadership.wait_until_writable().await;
         let command = Command { limits: Some(limits), stream, ..self.command(author, kind) };
         self.metrics.store.num_uncompressed_commands.increment();
         let payload = Payload::from(&command);

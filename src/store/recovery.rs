@@ -231,7 +231,7 @@ fn recovered(applied: &Applied, peers: &[Peer], last: Option<LogId>, id: &str, n
     let nodes: BTreeMap<NodeId, Node> = nodes.collect();
     let voters: BTreeSet<NodeId> = nodes.iter().filter(|(_, node)| node.wants_vote).map(|(id, _)| id.clone()).collect();
     // Each member is a configuration of its own, so a quorum needs all of them. The voters are the last configuration,
-    // because Raft can only keep one of them when the recovery ends.
+    // which is the one that stays when the recovery ends.
     let mut configs: Vec<BTreeSet<NodeId>> = nodes.keys().map(|id| BTreeSet::from([id.clone()])).collect();
     configs.retain(|config| *config != voters);
     configs.push(voters);

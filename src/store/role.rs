@@ -1,17 +1,26 @@
 //! Who leads, as far as this node can know.
 //!
 //! Raft never makes a leader step down, and a follower believes in its leader for ever. So this module accepts a
-//! leader only while a quorum has answered it within its lease, and a follower's leader only while the follower hears
-//! from it.
+//! leader only while a quorum answers it, and a follower's leader only while the follower hears from it.
+//!
+//! Three things depend on how long ago the leader sent the last message that a quorum has answered:
+//!
+//! | the leader | for |
+//! |---|---|
+//! | answers weak reads without asking anybody | the lease |
+//! | counts as the leader | the lease and two round trips, since the next answer can't arrive sooner |
+//! | accepts writes | [`Raft::write_window`]. After that, writes wait for the next answer |
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Error;
 use super::free_space::FreeSpace;
+use super::gate::Gate;
 use rqlite_raft::Raft;
 use rqlite_raft::state::{RaftState, Role};
 use rqlite_raft::types::NodeId;
@@ -22,6 +31,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The same after Raft has stopped. The only voter may still begin to lead then; see [`Leadership::leads`].
 const STOPPED_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A write is proposed only if at least this much of [`Raft::write_window`] is left, because it takes a moment to get to Raft's core. It
+/// is also how often a write that waits looks again.
+const WINDOW_MARGIN: Duration = Duration::from_millis(5);
 
 /// What else the read lease depends on, beside the time: whether this node has caught up in the term that it leads, and
 /// whether it has begun to hand over leadership.
@@ -59,10 +72,13 @@ impl ReadLease {
         self.ended_in.fetch_max(term, Ordering::AcqRel);
     }
 
+    /// Whether this node has begun to hand over leadership in `term`.
+    pub(crate) fn is_given_up(&self, term: u64) -> bool {
+        self.suspensions.load(Ordering::Acquire) > 0 || self.ended_in.load(Ordering::Acquire) >= term
+    }
+
     fn is_valid(&self, term: u64) -> bool {
-        self.was_granted(term)
-            && self.suspensions.load(Ordering::Acquire) == 0
-            && self.ended_in.load(Ordering::Acquire) < term
+        self.was_granted(term) && !self.is_given_up(term)
     }
 }
 
@@ -81,6 +97,9 @@ pub struct Leadership {
     pub(crate) raft: Raft,
     pub(crate) free_space: Arc<FreeSpace>,
     pub(crate) lease: ReadLease,
+    pub(crate) gate: Gate,
+    /// When this node was last seen to lead, or else when it started.
+    pub(crate) last_led: Mutex<Instant>,
 }
 
 impl Leadership {
@@ -99,7 +118,7 @@ impl Leadership {
         self.raft.state().term()
     }
 
-    /// Whether this node leads, and a quorum has answered it within its lease.
+    /// Whether this node leads, and a quorum answers it.
     pub fn is_leader(&self) -> bool {
         self.role() == Role::Leader
     }
@@ -150,7 +169,7 @@ impl Leadership {
                 self.last_contact().map(|age| self.options.timing.heartbeat_timeout.saturating_sub(age))
             }
             Some(_) if self.votes_alone(&state) => return Duration::MAX,
-            Some(_) => state.quorum_answered().map(|age| self.lease_timeout(&state).saturating_sub(age)),
+            Some(_) => state.quorum_answered().map(|age| self.quorum_timeout(&state).saturating_sub(age)),
         };
         left.unwrap_or_default().max(POLL_INTERVAL)
     }
@@ -166,10 +185,19 @@ impl Leadership {
         // The term and the role must come from the same state.
         let state = self.raft.state();
         let term = state.term();
-        let leads = self.leads(&state);
+        let leads = self.has_role_of_leader(&state) && self.is_within_lease(&state);
         // A leader that was removed hands over by itself, and nobody suspends its lease.
         let leads = leads && state.is_voter(&self.options.node_id);
         (leads && self.lease.is_valid(term)).then_some(term)
+    }
+
+    /// Returns how long ago this node was last sure to have everything that was acknowledged, if it leads. That is when it sent the last
+    /// message that a quorum has answered. Between distant nodes, this is often longer than the lease.
+    pub fn confirmed_ago(&self) -> Option<Duration> {
+        let state = self.raft.state();
+        let is_current =
+            self.leads(&state) && state.is_voter(&self.options.node_id) && self.lease.is_valid(state.term());
+        if self.votes_alone(&state) { Some(Duration::ZERO) } else { state.quorum_answered() }.filter(|_| is_current)
     }
 
     /// Returns the id of the leader; see [`crate::members::Members::leader`].
@@ -201,15 +229,76 @@ impl Leadership {
         !state.is_voter(id) && !waits
     }
 
-    /// Whether this node leads with a quorum. The only voter of a cluster also leads while its disk is full and its Raft has
-    /// stopped: nobody else can have written anything.
-    fn leads(&self, state: &RaftState<'_>) -> bool {
-        let has_stopped = self.free_space.is_full() && state.is_voter(&self.options.node_id);
-        (state.role() == Role::Leader || has_stopped) && self.has_quorum(state)
+    /// Notes a leader that this node has failed to call, or `None` after a call has succeeded. The leader learns of it with the next
+    /// answer to a heartbeat.
+    pub fn set_unreachable(&self, leader: Option<&str>) {
+        self.raft.contact.set_unreachable(leader);
     }
 
-    fn has_quorum(&self, state: &RaftState<'_>) -> bool {
+    /// Returns for how long this node has known of no leader, counted from the last sign of one, or from its own start.
+    pub fn leaderless_for(&self) -> Duration {
+        if self.has_leader() {
+            return Duration::ZERO;
+        }
+        self.last_led.lock().elapsed().min(self.last_contact().unwrap_or(Duration::MAX))
+    }
+
+    /// Returns how long a cluster may be without a leader although it has a quorum: the followers notice the loss, and then may need
+    /// a second attempt to elect one of them.
+    pub fn failover_time(&self) -> Duration {
+        3 * self.options.timing.heartbeat_timeout + 2 * self.options.timing.election_timeout
+    }
+
+    /// Whether this node leads with a quorum.
+    fn leads(&self, state: &RaftState<'_>) -> bool {
+        let has_quorum = || state.quorum_answered().is_some_and(|ago| ago < self.quorum_timeout(state));
+        self.has_role_of_leader(state) && (self.is_within_lease(state) || has_quorum())
+    }
+
+    /// Whether this node leads, with or without a quorum. The only voter of a cluster also leads while its disk is full and its Raft
+    /// has stopped: nobody else can have written anything.
+    fn has_role_of_leader(&self, state: &RaftState<'_>) -> bool {
+        state.role() == Role::Leader || self.free_space.is_full() && state.is_voter(&self.options.node_id)
+    }
+
+    fn is_within_lease(&self, state: &RaftState<'_>) -> bool {
         self.votes_alone(state) || state.quorum_answered().is_some_and(|ago| ago < self.lease_timeout(state))
+    }
+
+    /// Returns for how long this node counts as the leader after it has sent a message that a quorum has answered.
+    fn quorum_timeout(&self, state: &RaftState<'_>) -> Duration {
+        self.lease_timeout(state) + 2 * self.round_trip_in(state)
+    }
+
+    /// Returns how long a quorum has lately taken to answer this leader, but at most the heartbeat timeout.
+    pub(crate) fn round_trip(&self) -> Duration {
+        self.round_trip_in(&self.raft.state())
+    }
+
+    fn round_trip_in(&self, state: &RaftState<'_>) -> Duration {
+        let longest = self.options.timing.heartbeat_timeout;
+        let measured = |voter: &NodeId| self.raft.network.round_trips.of(voter.as_str()).within(2 * longest);
+        let mut times: Vec<Duration> = state.voters().filter_map(measured).map(|latency| latency.last()).collect();
+        times.sort();
+        // The leader itself completes the quorum.
+        times.truncate(state.voters().count() / 2);
+        times.last().map_or(Duration::ZERO, |time| longest.min(*time))
+    }
+
+    /// Whether Raft would accept a write now, if this node leads.
+    pub(crate) fn is_within_write_window(&self) -> bool {
+        let state = self.raft.state();
+        let is_recent = |ago| ago + WINDOW_MARGIN < self.raft.write_window();
+        self.votes_alone(&state) || state.quorum_answered().is_some_and(is_recent)
+    }
+
+    /// Waits while this node leads, but can't propose a write just now: it prepares a transfer of leadership, or the next answer of a
+    /// distant quorum is still on its way.
+    pub(crate) async fn wait_until_writable(&self) {
+        self.gate.admit_write().await;
+        while !self.is_within_write_window() && self.is_leader() {
+            sleep(WINDOW_MARGIN).await;
+        }
     }
 
     fn votes_alone(&self, state: &RaftState<'_>) -> bool {

@@ -5,13 +5,17 @@
 //! ```
 //!
 //! The work for an answer always begins after the question. With this, reads on many connections cost one confirmation
-//! of leadership at a time, not one each.
+//! of leadership at a time, not one each. If a round takes long, as between distant nodes, the next one begins beside it.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, WeakShared};
 use parking_lot::Mutex;
+
+/// Longest wait for the end of the running round.
+const WAIT_MAX: Duration = Duration::from_millis(20);
 
 type Round<T> = WeakShared<BoxFuture<'static, T>>;
 
@@ -46,7 +50,7 @@ impl<T: Clone + Send + Sync + 'static> SharedAnswer<T> {
                     let rounds = self.0.clone();
                     let work = work();
                     let round = async move {
-                        let _running = rounds.running.lock().await;
+                        let _running = tokio::time::timeout(WAIT_MAX, rounds.running.lock()).await;
                         // Callers that come from now on wait for the next round.
                         rounds.next.lock().take();
                         work.await
@@ -70,7 +74,7 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn an_answer_is_of_work_that_began_after_the_question() {
         let (answer, begun, go) = (SharedAnswer::default(), Arc::new(AtomicU64::new(0)), Arc::new(Semaphore::new(0)));
         let wait = || {

@@ -7,11 +7,11 @@
 //! ```
 //!
 //! ▒ is a random time of up to a quarter of the timeout, so that two nodes rarely ask at the same time. Source:
-//! hashicorp/raft `Config`, where the random part is up to the whole timeout.
+//! hashicorp/raft `Config`, where the random part is up to the whole timeout. `raft/elections` has the details.
 
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::Store;
 use super::parts::Parts;
@@ -25,14 +25,11 @@ pub struct Timing {
     pub election_timeout: Duration,
     /// A leader that no quorum has answered for this long stops leading. This is at most the heartbeat timeout.
     pub leader_lease_timeout: Duration,
-    /// How often an idle leader sends heartbeats to its followers. Raft also sends them every quarter of the lease.
+    /// How often an idle leader sends heartbeats to its followers. Raft also sends them every two fifths of the lease.
     pub commit_timeout: Duration,
     /// How long a write may wait for room in the log; 0 means forever.
     pub apply_timeout: Duration,
 }
-
-/// Interval at which a wait checks its condition.
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Sends heartbeats to idle followers while this node leads. Returns when Raft stops. A leader tells its followers about
 /// a commit at once, but if that message is lost, they only hear of the commit with the next heartbeat.
@@ -53,23 +50,7 @@ pub async fn send_heartbeats(store: Store) {
     }
 }
 
-/// Lets this node take part in elections, as soon as it may after its start. Then gives each of its candidacies the full time:
-/// no new election begins before the election timeout is over, or somebody leads. Without this, Raft would begin the next
-/// election after a part of the heartbeat timeout. Never returns.
-pub async fn pace_elections(store: Store) {
-    let Parts { options, raft, leadership, .. } = &*store.parts;
-    raft.begin_elections();
-    loop {
-        raft.network.candidacy.notified().await;
-        let candidacy = async {
-            let began = Instant::now();
-            let election = options.timing.election_timeout;
-            let longest = election + election.mul_f64(store.random() as f64 / u64::MAX as f64 / 4.0);
-            let has_leader = || leadership.last_contact().is_some_and(|age| age < began.elapsed());
-            while began.elapsed() < longest && !has_leader() {
-                sleep(POLL_INTERVAL).await;
-            }
-        };
-        raft.without_elections(candidacy).await;
-    }
+/// Asks for votes whenever the timeouts say so. Returns when Raft stops.
+pub async fn hold_elections(store: Store) {
+    store.parts.raft.hold_elections().await;
 }

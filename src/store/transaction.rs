@@ -12,6 +12,7 @@ use super::consistency::{Consistency, ConsistencyLevel};
 use super::damage::Damage;
 use super::format_version::FormatVersion;
 use super::free_space::FreeSpace;
+use super::gate::Pass;
 use super::proposer::{Proposer, Sender};
 use super::role::Leadership;
 use super::write_lock::Hold;
@@ -47,6 +48,7 @@ pub struct Transaction {
     stream: Option<StreamState>,
     locking: Locking,
     hold: Option<Hold>,
+    _pass: Pass,
     /// Whether a statement has read the database, which decides the state that it sees.
     has_read: bool,
     has_written: bool,
@@ -69,6 +71,8 @@ pub struct Begin {
     pub stream: Option<StreamState>,
     pub busy_timeout: Option<Duration>,
     pub memory: Arc<Share>,
+    /// The pass of the request, if it has one. Otherwise the transaction waits for one of its own.
+    pub pass: Option<Pass>,
 }
 
 /// Identifies a transaction. Its client may send a COMMIT again that another leader has carried out.
@@ -125,13 +129,21 @@ impl Transactions {
     ///
     /// Errors: [`Error::TransactionsNotReady`]; [`Error::Sql`] after the busy timeout; those of [`Store::query`].
     pub async fn begin(self: &Arc<Self>, begin: Begin) -> Result<Transaction, Error> {
-        let Begin { locking, stream, busy_timeout, memory } = begin;
+        let Begin { locking, stream, busy_timeout, memory, pass } = begin;
         if stream.is_none() && !self.format_version.is_at_least(FORMAT_VERSION_MIN).await? {
             return Err(Error::TransactionsNotReady);
         }
-        let hold = match locking {
-            Locking::AtOnce | Locking::ForThisRequest => Some(self.lock(busy_timeout).await?),
-            Locking::AtFirstWrite | Locking::Never => None,
+        // The pass is taken after the lock, so that a transfer of leadership doesn't wait for transactions that haven't begun.
+        let (hold, pass) = loop {
+            let hold = match locking {
+                Locking::AtOnce | Locking::ForThisRequest => Some(self.lock(busy_timeout).await?),
+                Locking::AtFirstWrite | Locking::Never => None,
+            };
+            if let Some(pass) = pass.clone().or_else(|| self.leadership.gate.try_enter()) {
+                break (hold, pass);
+            }
+            drop(hold);
+            self.leadership.gate.wait_until_open().await;
         };
         if let (Some(hold), Locking::ForThisRequest) = (&hold, locking) {
             hold.keep();
@@ -156,9 +168,15 @@ impl Transactions {
             stream,
             locking,
             hold,
+            _pass: pass,
             has_read: false,
             has_written: false,
         })
+    }
+
+    /// Returns a pass for a request that writes several times. A transfer of leadership waits a moment for it, as for a transaction.
+    pub async fn pass(&self) -> Pass {
+        self.leadership.gate.enter().await
     }
 
     async fn lock(&self, busy_timeout: Option<Duration>) -> Result<Hold, SqlError> {
@@ -249,6 +267,11 @@ impl Transaction {
     /// Whether it has changed anything.
     pub fn has_written(&self) -> bool {
         self.has_written
+    }
+
+    /// Whether nothing would tell it from a deferred transaction that begins later: it has no lock, and hasn't seen the database.
+    pub fn is_untouched(&self) -> bool {
+        self.locking == Locking::AtFirstWrite && self.hold.is_none() && !self.has_read && !self.has_written
     }
 
     /// Notes that the client has its answer. If it pauses for long, it loses the write lock.

@@ -23,7 +23,7 @@ use rqlite_peer::{Hello, proto};
 const ROUND_INTERVAL: Duration = Duration::from_millis(100);
 const RQLITE_INTERVAL: Duration = Duration::from_secs(2);
 
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+const ANSWER_TIMEOUT: Duration = rqlite_peer::client::PROBE_TIMEOUT;
 
 /// How long a majority waits for the other voters, which are usually starting too.
 const GRACE_PERIOD: Duration = Duration::from_secs(3);

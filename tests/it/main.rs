@@ -100,6 +100,7 @@ mod recovery;
 mod registries;
 mod repeated_reads;
 mod restore;
+mod rolling_restart;
 mod rqlite_examples;
 mod shared_stores;
 mod shell;

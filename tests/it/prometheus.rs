@@ -69,7 +69,7 @@ impl Prometheus {
     }
 
     fn alerts(&self, query: &str) -> BTreeSet<(String, String)> {
-        let label = |series: &Value, name: &str| series["metric"][name].as_str().unwrap().to_string();
+        let label = |series: &Value, name: &str| series["metric"][name].as_str().unwrap_or_default().to_string();
         self.query(query).iter().map(|series| (label(series, "cluster"), label(series, "alertname"))).collect()
     }
 }

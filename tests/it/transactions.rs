@@ -338,9 +338,11 @@ fn permissions_within_a_transaction() {
 
     // Nobody goes on with the transaction of another user.
     let begun = send("ann", &Value::Null, "BEGIN");
-    assert_eq!(code(&send("bob", &begun["baton"], "SELECT 1")), "SQLITE_BUSY");
+    // It has done nothing yet, so the other user gets a transaction of his own, with his own permissions.
+    assert_eq!(code(&send("bob", &begun["baton"], "DELETE FROM t")), "SQLITE_AUTH");
     let written = send("ann", &begun["baton"], "INSERT INTO t VALUES (1)");
     assert_eq!(code(&written), Value::Null);
+    assert_eq!(code(&send("bob", &written["baton"], "SELECT 1")), "SQLITE_BUSY");
 
     // An EXPLAIN only reads, whatever it explains.
     let mut bob = send("bob", &Value::Null, "BEGIN");

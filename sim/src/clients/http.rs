@@ -15,6 +15,7 @@ use hyper::{Method, Request};
 use hyper_util::rt::TokioIo;
 use rqlite::world::Net;
 use serde_json::Value;
+use tokio::time::Instant;
 
 use crate::world::net::{NetworkState, SimNet};
 use crate::world::trace::{HASH_START, Trace, fold};
@@ -116,6 +117,8 @@ pub struct Client {
     calls: u64,
     /// See [`Client::patient`].
     slowdown: u32,
+    /// The server that has last answered a request of a stream, and when that request was sent.
+    pub served: Option<(String, Instant)>,
 }
 
 impl Client {
@@ -131,6 +134,7 @@ impl Client {
             connection: None,
             calls: 0,
             slowdown: 1,
+            served: None,
         }
     }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
 use super::http::Client;
 use crate::database::execute::Statement;
@@ -12,6 +13,9 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A request waits for an election for as long as its stream's `busy_timeout`. No client sets a shorter one than this.
 pub const BUSY_TIMEOUT_MS: u128 = 300;
+
+/// A node that has known a leader this recently lets requests wait for the next one. The server's own limit is ten seconds.
+const ELECTION_WAIT: Duration = Duration::from_secs(9);
 
 pub struct Stream<'a> {
     pub client: &'a mut Client,
@@ -62,10 +66,16 @@ impl<'a> Stream<'a> {
 
     async fn send(&mut self, request: Value) -> Option<Ran> {
         let body = json!({"baton": self.baton, "requests": [request]}).to_string();
-        let began = tokio::time::Instant::now();
+        let (server, began) = (self.client.server().to_string(), Instant::now());
         let answer = self.client.post("/v3/pipeline", body, CALL_TIMEOUT).await.ok()?;
         let is_early = answer.status == 503 && began.elapsed().as_millis() < BUSY_TIMEOUT_MS;
-        assert!(!is_early || !answer.text().contains("leader not found"), "answers: {request} waits for no election");
+        let had_leader =
+            self.client.served.as_ref().is_some_and(|(by, at)| *by == server && at.elapsed() < ELECTION_WAIT);
+        let is_wrong = is_early && had_leader && answer.text().contains("leader not found");
+        assert!(!is_wrong, "answers: {request} waits for no election");
+        if answer.status == 200 {
+            self.client.served = Some((server, began));
+        }
         let mut answer = answer.json().filter(|parsed| answer.status == 200 && parsed["baton"].is_string())?;
         let mut result = answer["results"][0].take();
         self.baton = answer["baton"].take();

@@ -291,7 +291,9 @@ fn note_unknown(history: &mut History, timeout: Duration) {
 ///
 /// Source: `docs/guide/clusters.md#what-is-promised`.
 fn is_refusal(answer: &Answer) -> bool {
-    let refusals: [(u16, &[u8]); 7] = [
+    let refusals: [(u16, &[u8]); 8] = [
+        // The node to which the client was redirected has handed over meanwhile.
+        (301, b""),
         (503, b"leader not found"),
         // A client that asked for a redirect gets this status.
         (500, b"leader not found"),

@@ -101,7 +101,7 @@ pub async fn check(
         let violation = format!("archive: the change at {changed} was archived after {archived:?}, and not by {due:?}");
         return shared.history().record_violation(violation);
     }
-    let is_lost = |why: &str| lost.iter().any(|name| why.contains(name));
+    let is_lost = |why: &str| lost.iter().any(|name| why.contains(name) || begins_within(name, why));
     if !lost.is_empty()
         && let Err(why) = wait_until_healed(worlds, changed, shared).await
     {
@@ -185,6 +185,15 @@ async fn wait_until_healed(worlds: &[World; 2], changed: Index, shared: &Shared)
         tokio::time::sleep(Duration::from_secs(10)).await;
     }
     restored
+}
+
+/// Whether `why` is about a hole in the log that may begin within the `lost` segment. A restore from a base backup in the middle of a
+/// removed segment can't know its name, and names a segment for the first entry that it needs instead.
+fn begins_within(lost: &str, why: &str) -> bool {
+    let Some((timeline, first)) = lost.split_once("/log/") else { return false };
+    let missing = why.split_once(&format!("{timeline}/log/")).filter(|_| why.ends_with("is missing"));
+    // The names are indexes of the same length.
+    missing.is_some_and(|(_, name)| name > first)
 }
 
 /// Whether retention has just removed this recovery point. [`retention`](crate::checks::invariants::retention) checks

@@ -19,6 +19,7 @@ use super::storage::Storage;
 use super::workload::{FRESH, IN_SYNC, PROBED, WRITES, Workload};
 use crate::random::Random;
 use crate::world::disk::{Counted, Error, Failure};
+use crate::world::net::Link;
 
 /// Where the data comes from that a cluster begins with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -372,5 +373,51 @@ impl Options {
             only_failure: Some(only_failure),
             ..Self::plain(seed)
         }
+    }
+}
+
+/// The conditions of a run.
+impl Options {
+    /// Puts the nodes of every second cluster far apart, and gives every fourth run slow disks.
+    fn with_conditions(mut self, mut random: Random) -> Self {
+        // Timeouts that are shorter than the defaults are meant for a fast network.
+        if self.node.flags.contains(&"-raft-heartbeat-timeout=600ms") {
+            return self;
+        }
+        let is_far = self.cluster.is_cluster() && random.chance(1, 2);
+        // Runs with nearly full disks write values of 400 kB.
+        let is_narrow = is_far && self.disk_bytes.is_none() && random.chance(1, 2);
+        self.conditions = Conditions {
+            round_trip_ms: if is_far { random.one_of([50, 150, 300, 400, 400]) } else { 0 },
+            bytes_per_second: is_narrow.then(|| random.one_of([300_000, 1_000_000])),
+            sync_ms: if random.chance(1, 4) { random.one_of([30, 150, 300]) } else { 0 },
+        };
+        if self.conditions.slowdown() > 1 {
+            // Here a restart takes longer than the timeouts that seeds draw for reaping, so a replica could never be sure to stay a member.
+            let others = self.node.flags.iter().copied().filter(|flag| !flag.starts_with("-raft-reap-"));
+            self.node.flags = others.collect::<Vec<_>>().leak();
+        }
+        self.writes_min /= u64::from(self.conditions.slowdown().pow(2));
+        self
+    }
+
+    /// Returns the link between the machines `a` and `b`, which is the same in both directions.
+    pub fn link(&self, a: &str, b: &str) -> Link {
+        let Conditions { round_trip_ms, bytes_per_second, .. } = self.conditions;
+        let round_trip_ms = self.up_to(round_trip_ms, &format!("link {} {}", a.min(b), a.max(b)));
+        // The network below adds its own latency.
+        let one_way_ms = (round_trip_ms / 2).saturating_sub(self.latency_ms.1 + self.tick_ms);
+        Link { one_way: Duration::from_millis(one_way_ms), bytes_per_second }
+    }
+
+    /// Returns the time that an fsync takes on the machine `name`.
+    pub fn sync_time(&self, name: &str) -> Duration {
+        Duration::from_millis(self.up_to(self.conditions.sync_ms, &format!("disk {name}")))
+    }
+
+    /// Returns `worst` for half of all `label`s, and a lower number for the others.
+    fn up_to(&self, worst: u64, label: &str) -> u64 {
+        let mut random = Random::new(self.seed).fork(label);
+        if random.chance(1, 2) { worst } else { random.below(worst + 1) }
     }
 }

@@ -9,9 +9,8 @@
 //! time. So an entry or a vote is acknowledged exactly as late as on a real disk. Other jobs may hold locks that the node's tasks
 //! need, so they can't stop in the middle. Their lane instead pauses after the job, for as long as its fsyncs would have taken.
 
-mod worker;
+pub(super) mod worker;
 
-use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,18 +24,6 @@ use worker::Worker;
 
 /// The lane that writes Raft's log.
 const LOG: &str = "raft-log";
-
-thread_local! {
-    /// Whether this thread is the worker of a [`LOG`] lane.
-    static IS_LOG_WORKER: Cell<bool> = const { Cell::new(false) };
-}
-
-/// Is called before an fsync that takes `time`. Stops the current job for so long, if it can be stopped.
-pub(super) fn wait_for_sync(time: Duration) {
-    if IS_LOG_WORKER.get() {
-        worker::sleep(time);
-    }
-}
 
 /// Starts the lanes of a node.
 pub struct SimLanes {
@@ -83,7 +70,7 @@ impl Lanes for SimLanes {
                     job();
                 } else if name == LOG {
                     let job = Box::new(move || {
-                        IS_LOG_WORKER.set(true);
+                        worker::STOPS_IN_SYNCS.set(true);
                         job();
                     });
                     worker.get_or_insert_with(|| Worker::start(random.next())).run(job).await;

@@ -29,12 +29,11 @@ fn a_write_whose_answer_is_lost_is_not_called_refused() {
     });
 }
 
-/// The node that forwards can't reach the old leader, and then hears of the new one. It still has the body of a write,
-/// but not that of a load.
+/// The node that forwards can't reach the old leader, and then hears of the new one. It still has the body, also that of a load.
 #[test]
-fn a_request_goes_on_to_a_new_leader_only_with_its_body() {
+fn a_request_goes_on_to_a_new_leader_with_its_body() {
     script::cluster(1, &["n1", VOTER, NON_VOTER], &[], async |[mut old, mut new, mut replica], _| {
-        for (path, body, status) in [("/db/execute", INSERT, 200), ("/db/load", "INSERT INTO t VALUES(2);", 503)] {
+        for (path, body, count) in [("/db/execute", INSERT, 1), ("/db/load", "INSERT INTO t VALUES(2);", 2)] {
             hand_over(&mut old, "n1").await;
             execute(&mut replica, CREATE).await;
             // A connection that was idle is tested first, so nothing is sent to the old leader.
@@ -43,8 +42,28 @@ fn a_request_goes_on_to_a_new_leader_only_with_its_body() {
             let sent = replica.post(path, body, CALL_TIMEOUT);
             let (answer, ()) = tokio::join!(sent, hand_over(&mut new, VOTER));
             turmoil::release("n1", NON_VOTER);
-            assert_eq!(rows(&mut new).await, 1, "{path}");
-            assert_eq!(answer.unwrap().status, status, "{path}");
+            assert_eq!(rows(&mut new).await, count, "{path}");
+            assert_eq!(answer.unwrap().status, 200, "{path}");
+        }
+    });
+}
+
+/// The leader hands over while the text arrives. The follower has kept the beginning of a short one, but not that of a long one, which
+/// must be refused whole.
+#[test]
+fn a_load_that_was_partly_forwarded_goes_on_only_if_it_is_short() {
+    script::cluster(1, &["n1", VOTER, NON_VOTER], &[], async |[mut old, mut new, mut replica], _| {
+        for (kibibytes, status) in [(4_200, 503), (4_000, 200)] {
+            hand_over(&mut old, "n1").await;
+            execute(&mut replica, CREATE).await;
+            let text = format!("INSERT INTO t VALUES(1);\n{}", format!("-- {:1020}\n", "").repeat(kibibytes));
+            let sent = replica.post("/db/load", text, 2 * CALL_TIMEOUT);
+            let later = async {
+                tokio::time::sleep(Duration::from_millis(500)).await;
+                hand_over(&mut new, VOTER).await;
+            };
+            assert_eq!(tokio::join!(sent, later).0.unwrap().status, status);
+            assert_eq!(rows(&mut new).await, u64::from(status == 200));
         }
     });
 }

@@ -21,7 +21,7 @@ fn a_load_that_begins_late_is_ended() {
             std::mem::swap(&mut leader, &mut follower);
         }
         turmoil::partition("n1", VOTER);
-        let given_up = leader.post("/db/load", TEXT, SHORT_TIMEOUT).await;
+        let given_up = leader.post("/db/load?timeout=1s", TEXT, SHORT_TIMEOUT).await;
         assert_ne!(given_up.expect("the node answers").status, 200);
         turmoil::repair("n1", VOTER);
 

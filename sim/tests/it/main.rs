@@ -6,11 +6,13 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod backup_length;
+mod bad_leader;
 mod broken_forwarding;
 mod checkpoint;
 mod cluster_outage;
 mod determinism;
 mod disk;
+mod distance;
 mod early_requests;
 mod every_operation;
 mod failing_store;
@@ -37,6 +39,7 @@ mod long_statement;
 mod lost_nodes;
 mod minimum_progress;
 mod node_state;
+mod planned_restart;
 mod raft_log;
 mod raft_messages;
 mod raft_timeouts;

@@ -19,7 +19,7 @@ use rqlite::world::{Listener, Net, Stream, spawn};
 use sim::world::disk::{PowerFailure, SimDisk};
 use tokio::io::duplex;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use crate::single_store::{SingleStore, process};
 
@@ -156,14 +156,14 @@ fn a_node_that_restarts_keeps_its_promise_to_the_leader() {
     for request in [Request::PreVote, Request::Vote] {
         let disk = follower();
         process(async {
-            let began = Instant::now();
             let callee = Callee::start(disk).await;
             let mut candidate = callee.call("3").await;
             assert!(!candidate.candidacy(request, false).await, "the leader's lease may still be valid");
-            sleep(LEASE * 7 / 8).await;
-            // The node answers as soon as it may.
+            sleep(LEASE).await;
+            assert!(!candidate.candidacy(request, false).await, "the promise must last for the whole lease");
+            // Now the heartbeat timeout is over, and other nodes ask for votes.
+            sleep(LEASE * 15 / 16).await;
             assert!(candidate.candidacy(request, false).await);
-            assert!(began.elapsed() >= LEASE, "{:?}", began.elapsed());
         });
     }
 }

@@ -12,6 +12,7 @@ use sim::clients::http::Client;
 use sim::cluster::shared::Shared;
 use sim::driver::{self, Driver, Network, Next};
 use sim::plan::cluster::Cluster;
+use sim::plan::conditions::Conditions;
 use sim::plan::options::Options;
 use sim::world::disk::SimDisk;
 use sim::world::trace::Trace;
@@ -116,6 +117,32 @@ pub fn machines<const N: usize, F: Future<Output = ()> + 'static>(
         script(nodes).await;
     };
     in_child_process(1, || play(1, Network { tick_ms: 10, ..NETWORK }, prepare));
+}
+
+/// Starts three nodes with the default timeouts and TLS, under `conditions`, once for each of the `seeds`. The script gets them with the
+/// leader first, when all have the value 1.
+pub fn three_nodes<F: Future<Output = ()> + 'static>(
+    seeds: &str,
+    conditions: Conditions,
+    script: impl FnOnce([Node; 3]) -> F + 'static,
+) {
+    let start = async move |stage: Stage| {
+        let shared = stage.history();
+        let options = stage.options(Cluster { voters: 3, is_encrypted: true, ..Cluster::default() });
+        let options =
+            Options { node: sim::plan::cluster::Node::DEFAULT, conditions, tick_ms: 5, latency_ms: (0, 0), ..options };
+        let mut nodes = NODES.map(|name| Node::new(name, options.clone(), &[], &stage, &shared));
+        futures::future::join_all(nodes.iter().map(Node::start)).await;
+        nodes[0].insert(1).await;
+        for node in &mut nodes {
+            node.wait_for_values(&[1]).await;
+        }
+        let leader = nodes.iter().position(Node::leads).expect("there is a leader");
+        nodes.rotate_left(leader);
+        script(nodes).await;
+    };
+    let network = Network { tick_ms: 5, latency_ms: (0, 0), window: 65_536, ..NETWORK };
+    for_each_seed(seeds, |seed| play(seed, network, start));
 }
 
 /// Plays a script with an empty object store, once for each of the `seeds`, unless `$SEEDS` names others.

@@ -23,6 +23,10 @@ const DISK_FREE_MIN: u64 = 1_000_000_000;
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 const LAG_MAX: u64 = 10_000;
 
+/// For how long the last measurement of an fsync or of a round trip is reported, if no newer one follows.
+const SYNC_AGE_MAX: Duration = Duration::from_secs(60);
+const ROUND_TRIP_AGE_MAX: Duration = Duration::from_secs(10);
+
 /// Changes of the leader within [`ELECTION_WINDOW`] that are normal. A rolling restart may have one for each voter.
 const ELECTIONS_MAX: usize = 5;
 
@@ -50,6 +54,8 @@ pub(super) fn examine(api: &Api, memory: &mut Memory, has_stepped_down: bool) ->
         }));
         found.extend(repair(api, store, memory));
         found.extend(cluster(store, memory));
+        found.extend(slow_disk(api, store));
+        found.extend(slow_links(api, store));
         found.extend(store.free_space().bytes().ok().filter(|free| *free < DISK_FREE_MIN).map(|free| {
             let directory = api.config.data_dir.display();
             Problem::new(&kind::DISK_LOW, format!("the disk of {directory} has only {} free", friendly(free)))
@@ -206,6 +212,30 @@ fn repair(api: &Api, store: &Store, memory: &mut Memory) -> Option<Problem> {
         _ => return None,
     };
     Some(Problem::new(&kind::REPAIRED, text).about(repairs.to_string()))
+}
+
+/// Reports a disk that is too slow for Raft's timeouts. In an election, a node needs two fsyncs within one heartbeat timeout.
+fn slow_disk(api: &Api, store: &Store) -> Option<Problem> {
+    let (disk, timeout) = (store.members().disk_speed(), api.config.raft.heartbeat_timeout);
+    let sync_time = disk.syncs.within(SYNC_AGE_MAX).map_or(Duration::ZERO, |syncs| syncs.sustained());
+    let state = if disk.busy_for > 2 * timeout.max(sync_time) {
+        format!("hangs: a write to the log has been waiting for {} s", disk.busy_for.as_secs())
+    } else if sync_time > timeout * 2 / 5 {
+        format!("is slow: an fsync takes {} ms", sync_time.as_millis())
+    } else {
+        return None;
+    };
+    Some(Problem::new(&kind::DISK_SLOW, format!("the disk of {} {state}", api.config.data_dir.display())))
+}
+
+/// Reports links that are too slow for Raft's timeouts. A leader needs two round trips within one heartbeat timeout.
+fn slow_links(api: &Api, store: &Store) -> Vec<Problem> {
+    let problem = |id: String| {
+        let round_trip = store.members().round_trips(&id).within(ROUND_TRIP_AGE_MAX)?.sustained();
+        let text = format!("the link to node {id} is slow: a round trip takes {} ms", round_trip.as_millis());
+        (round_trip > api.config.raft.heartbeat_timeout / 2).then(|| Problem::new(&kind::LINK_SLOW, text).about(id))
+    };
+    store.members().list().into_iter().filter_map(|member| problem(member.id)).collect()
 }
 
 /// Returns the problems with other nodes.

@@ -52,6 +52,8 @@ kinds! {
     REPAIRED = "repaired", Warning, "a-node-was-repaired", Some("the repair of this node's data is no longer reported");
     NODES_DIFFER = "nodes_differ", Error, "nodes-have-different-data", Some("the nodes agree again on which data is right");
     DISK_LOW = "disk_low", Warning, "the-disk-fills-up", Some("the disk has enough free space again");
+    DISK_SLOW = "disk_slow", Warning, "a-disk-is-slow", Some("the disk is no longer slow");
+    LINK_SLOW = "link_slow", Warning, "a-link-is-slow", Some("no link to another node is slow any more");
     NODE_UNREACHABLE = "node_unreachable", Warning, "a-node-doesnt-answer", None;
     NODE_LAGS = "node_lags", Warning, "a-node-lags-behind", Some("no node lags behind any more");
     ELECTIONS = "frequent_elections", Warning, "the-leader-changes-often", Some("the leader no longer changes often");
@@ -73,7 +75,7 @@ impl Kind {
 
     /// Whether only a leader knows of it.
     fn is_leaders(&self) -> bool {
-        [NODE_LAGS, BACKUPS_FAIL, BACKUP_DAMAGED, ARCHIVE_FAILS, ARCHIVE_GAP, VACUUM].contains(self)
+        [LINK_SLOW, NODE_LAGS, BACKUPS_FAIL, BACKUP_DAMAGED, ARCHIVE_FAILS, ARCHIVE_GAP, VACUUM].contains(self)
     }
 }
 

@@ -81,7 +81,9 @@ impl Runner<'_> {
         let busy_timeout = self.stream.baton.settings.busy_timeout();
         let sender = Sender { author: Some(&author), term, stream: self.logged_state(), busy_timeout };
         let limit = StreamParams::read("", &self.call.query).time_limit();
-        self.store.execute_for(sender, request, limit).await.map_err(|error| self.write_error(error))
+        let executed = self.store.execute_for(sender, request, limit).await.map_err(|error| self.write_error(error))?;
+        self.may_have_written = true;
+        Ok(executed)
     }
 }
 

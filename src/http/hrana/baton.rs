@@ -10,6 +10,9 @@ use rqlite_store::transaction::TransactionId;
 /// Counts in a baton stay far from an overflow.
 const COUNT_MAX: i64 = 1 << 60;
 
+/// Stands in place of the savepoint's checksum, which an untouched transaction never has. Release 0.3.0 reads it as no savepoint.
+const UNTOUCHED: &str = "new";
+
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Baton {
     /// Makes each baton unique. 0: it isn't.
@@ -20,6 +23,8 @@ pub(crate) struct Baton {
     pub transaction: Option<TransactionId>,
     /// A checksum of the name of the savepoint that has begun this transaction, if one has.
     pub savepoint: Option<u32>,
+    /// The transaction is a plain deferred one that hasn't read or written anything, so any leader can begin it again.
+    pub is_untouched: bool,
     pub ending: Ending,
     pub counts: RowCounts,
     pub settings: StreamSettings,
@@ -55,6 +60,7 @@ impl Baton {
             from: from.parse().ok()?,
             transaction: if transaction.is_empty() { None } else { Some(TransactionId::of_text(transaction)?) },
             savepoint: savepoint.parse().ok(),
+            is_untouched: savepoint == UNTOUCHED,
             ending: *ENDINGS.get(ending.parse::<usize>().ok()?)?,
             counts: RowCounts {
                 last_insert_rowid: rowid.parse().ok()?,
@@ -93,7 +99,11 @@ impl fmt::Display for Baton {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { random, from, settings, .. } = self;
         let transaction = self.transaction.map(TransactionId::to_text).unwrap_or_default();
-        let savepoint = self.savepoint.map(|checksum| checksum.to_string()).unwrap_or_default();
+        let savepoint = match self.savepoint {
+            Some(checksum) => checksum.to_string(),
+            None if self.is_untouched => UNTOUCHED.into(),
+            None => String::new(),
+        };
         let RowCounts { last_insert_rowid, changes, total_changes } = self.counts;
         let ending = self.ending as usize;
         write!(
@@ -115,11 +125,13 @@ mod tests {
             from: 7,
             transaction,
             savepoint: Some(9),
+            is_untouched: false,
             ending: Ending::Unknown,
             counts: RowCounts { last_insert_rowid: i64::MIN, changes: 2, total_changes: 3 },
             settings: StreamSettings::parse("foreign_keys=1,cache_size=-2000,").unwrap(),
         };
-        for baton in [Baton::default(), full.clone()] {
+        let untouched = Baton { transaction, is_untouched: true, ..Baton::default() };
+        for baton in [Baton::default(), full.clone(), untouched] {
             assert_eq!(Baton::parse(&baton.to_string()), Some(baton));
         }
         let failed = Baton { ending: Ending::Failed, ..Baton::default() };

@@ -20,7 +20,7 @@ const ARGUMENTS: &str = "ARGS_INVALID";
 
 impl Error {
     pub(crate) fn new(code: &'static str, message: impl Into<String>) -> Self {
-        Self { message: message.into(), code, extended_code: None }
+        Self { message: message.into(), code, extended_code: None, lacks_leader: false }
     }
 
     /// An error of ours, with SQLite's generic code.
@@ -80,7 +80,7 @@ impl Error {
 impl From<SqlError> for Error {
     fn from(error: SqlError) -> Self {
         let code = if error.is_about_arguments() { ARGUMENTS } else { error.name() };
-        Self { code, extended_code: error.extended_name(), message: error.message }
+        Self { code, extended_code: error.extended_name(), message: error.message, lacks_leader: false }
     }
 }
 
@@ -98,7 +98,13 @@ impl From<store::Error> for Error {
         };
         match error {
             store::Error::LeadershipLost => Self::new(code, "leadership lost while committing: the outcome is unknown"),
-            error => Self::new(code, Failure::from(error).to_string()),
+            error => {
+                let failure = Failure::from(error);
+                Self {
+                    lacks_leader: matches!(failure, Failure::LeaderNotFound),
+                    ..Self::new(code, failure.to_string())
+                }
+            }
         }
     }
 }

@@ -259,6 +259,9 @@ pub(crate) struct Error {
     pub(crate) code: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) extended_code: Option<&'static str>,
+    /// Whether the statement has failed only because this node doesn't lead, and so has done nothing.
+    #[serde(skip)]
+    pub(crate) lacks_leader: bool,
 }
 
 /// A value that a client sends. `None` is NULL.
@@ -366,7 +369,7 @@ mod tests {
             last_insert_rowid: Some(7),
             ..Rows::default()
         };
-        let error = Error { message: "text".into(), code: "CODE", extended_code: None };
+        let error = Error { message: "text".into(), code: "CODE", extended_code: None, lacks_leader: false };
         let result =
             BatchResult { step_results: vec![Some(rows), None, None], step_errors: vec![None, None, Some(error)] };
         let lines: Vec<_> = result.entries().map(|entry| serde_json::to_value(entry).unwrap()).collect();

@@ -10,7 +10,6 @@
 
 mod autocommit;
 mod baton;
-mod election;
 mod errors;
 mod messages;
 mod params;
@@ -29,7 +28,6 @@ use bytes::Bytes;
 use hyper::StatusCode;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::time::Instant;
 
 use super::api::{Body, Call, Failure, Params, Response};
 use super::error::cause;
@@ -111,54 +109,48 @@ async fn answer<T: DeserializeOwned>(
     split: fn(T) -> (Option<String>, Vec<Request>),
 ) -> Result<Response, Failure> {
     let (bytes, mut held) = receive::collect(&call, body).await?;
-    let began = Instant::now();
-    let mut failure = match proxy::forward(&call, params.forwarding, bytes.clone()).await {
-        Ok(Some(response)) => return Ok(response),
-        Ok(None) => None,
-        Err(failure @ (Failure::LeaderNotFound | Failure::Transport(_))) => Some(failure),
-        Err(failure) => return Err(failure),
-    };
-    let (body, is_error, may_write) = loop {
-        call.api.memory.grow(&mut held, MEMORY_FACTOR * bytes.len())?;
+    let parse = || {
         let parsed = contain(|| serde_json::from_slice(&bytes))?;
         let (baton, requests) = split(parsed.map_err(|error| Failure::InvalidJson(cause(error)))?);
         let baton = baton.map_or(Some(Baton::default()), |text| Baton::parse(&text));
         let baton = baton.ok_or_else(|| Failure::invalid("invalid baton"))?;
-        let may_write = requests.iter().any(task::may_write);
-        if let Some(failure) = failure {
-            let busy_timeout = baton.settings.busy_timeout();
-            let request = election::Undelivered { failure, began, may_write, busy_timeout };
-            if let Some(response) = Box::pin(request.forward(&call, params.forwarding, &bytes)).await? {
-                return Ok(response);
-            }
+        baton.settings.busy_timeout().into_iter().for_each(|limit| call.resend.limit_wait(limit));
+        Ok::<_, Failure>((baton, requests))
+    };
+    // A node that forwards the request parses it only if the leader fails.
+    let is_read = || {
+        let held = call.api.memory.reserve(MEMORY_FACTOR * bytes.len());
+        held.is_ok() && parse().is_ok_and(|(_, requests)| !requests.iter().any(task::may_write))
+    };
+    let forwarded = match proxy::forward_read(&call, params.forwarding, bytes.clone(), &is_read).await {
+        Ok(Some(response)) => return Ok(response),
+        forwarded => forwarded,
+    };
+    call.api.memory.grow(&mut held, MEMORY_FACTOR * bytes.len())?;
+    // After a failure too, because the baton says how long the request may wait for a leader.
+    let (baton, requests) = parse()?;
+    forwarded?;
+    let may_write = requests.iter().any(task::may_write);
+    let (streams, user, random) = (&call.api.streams, user(&call), baton.random);
+    let key = (random != 0 && may_write).then(|| RequestKey::new(random, user, &bytes));
+    let mark = key.map_or(0, |key| key.mark);
+    let work = Work { call: call.clone(), form, baton, requests, mark, body_bytes: bytes.len(), _held: held };
+    let (body, is_error) = match key {
+        Some(key) => {
+            let run = async |kept, waiters| Ok(work.run(kept, Some(waiters)).await?.0);
+            let (response, _waiter) = streams.run_once(key, user, run);
+            (response.await?, false)
         }
-        let (streams, user, random) = (&call.api.streams, user(&call), baton.random);
-        let key = (random != 0 && may_write).then(|| RequestKey::new(random, user, &bytes));
-        let mark = key.map_or(0, |key| key.mark);
-        let work = Work { call: call.clone(), form, baton, requests, mark, body_bytes: bytes.len(), _held: held };
-        let ran = match key {
-            Some(key) => {
-                let run = async |kept, waiters| Ok(work.run(kept, Some(waiters)).await?.0);
-                let (response, _waiter) = streams.run_once(key, user, run);
-                response.await.map(|body| (body, false))
-            }
-            None => {
-                let kept = streams.take(random, user).await;
-                Box::pin(work.run(kept, None)).await.map(|(done, is_error)| (done.body, is_error))
-            }
-        };
-        match ran {
-            // This node has stopped leading before the first statement.
-            Err(Failure::LeaderNotFound) => {
-                (failure, held) = (Some(Failure::LeaderNotFound), call.api.memory.reservation())
-            }
-            ran => break ran.map(|(body, is_error)| (body, is_error, may_write))?,
+        None => {
+            let kept = streams.take(random, user).await;
+            let (done, is_error) = Box::pin(work.run(kept, None)).await?;
+            (done.body, is_error)
         }
     };
     // The reads may have met damage, and another node has taken over.
     if !may_write
         && call.store().is_ok_and(|store| store.damage().avoids_own_file())
-        && let Some(response) = Box::pin(proxy::forward(&call, params.forwarding, bytes)).await?
+        && let Some(response) = Box::pin(proxy::forward_read(&call, params.forwarding, bytes, &|| true)).await?
     {
         return Ok(response);
     }
@@ -183,11 +175,17 @@ impl Work {
         let store = call.store()?;
         let had_transaction = baton.transaction.is_some();
         let mut stream = kept.unwrap_or_else(|| Stream::new(user(&call).map(String::from), baton, store.read_memory()));
+        let had_texts = stream.has_texts();
         let is_closed = requests.iter().any(|request| matches!(request, Request::Close));
         let tasks = task::tasks(&mut stream, requests);
+        let is_portable = !had_texts && (!had_transaction || runner::may_begin_again(&stream.baton, &tasks));
         let mut runner = Runner::new(&call, &mut stream, mark, body_bytes).await?;
         let responses = runner.tasks(tasks).await?;
-        let Runner { results, is_logged, is_outcome_known, .. } = runner;
+        let Runner { results, is_logged, is_outcome_known, lacks_leader, may_have_written, .. } = runner;
+        // The baton describes the whole stream, so another leader can run the request from its start.
+        if is_portable && lacks_leader && !may_have_written {
+            return Err(Failure::LeaderNotFound);
+        }
         let baton = (!is_closed).then(|| {
             let mut random = [0; 16];
             call.api.world.entropy.fill(&mut random);

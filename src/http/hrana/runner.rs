@@ -1,18 +1,19 @@
 //! Runs one request of a stream: decides which of its statements run, and where.
 
-use super::baton::Ending;
+use super::baton::{Baton, Ending};
 use super::messages::{BatchResult, Condition, Description, Error, Response, Rows};
 use super::rows;
 use super::state::{Open, Stream, TransactionState};
 use super::task::{Step, Task};
 use crate::api::Call;
 use crate::error::Failure;
-use rqlite_base::sql::{self, Class, Pragma, classify};
+use rqlite_base::sql::{self, BeginMode, Class, Pragma, classify};
 use rqlite_net::auth::Permission;
 use rqlite_storage::command::{Author, Parameter, StreamState};
 use rqlite_storage::db::SqlError;
 use rqlite_storage::db::ledger::Ledger;
 use rqlite_store::Store;
+use rqlite_store::gate::Pass;
 use rqlite_store::transaction::{Locking, TransactionOutcome};
 
 /// The result of a statement or of a request. Further ones run even after an error.
@@ -42,6 +43,12 @@ pub(super) struct Runner<'a> {
     has_permission: Option<bool>,
     /// Whether the outcome of every write is known.
     pub is_outcome_known: bool,
+    /// Whether a statement has failed because this node doesn't lead.
+    pub lacks_leader: bool,
+    /// Whether an entry of this request may be in the log.
+    pub may_have_written: bool,
+    /// Keeps a transfer of leadership from coming between two writes of this request.
+    pub pass: Option<Pass>,
 }
 
 /// Whether the log has an entry of an earlier attempt of a request.
@@ -78,6 +85,9 @@ impl<'a> Runner<'a> {
             history: History::Unchecked,
             has_permission: None,
             is_outcome_known: true,
+            lacks_leader: false,
+            may_have_written: false,
+            pass: None,
         })
     }
 
@@ -86,9 +96,13 @@ impl<'a> Runner<'a> {
         if !matches!(self.stream.state, TransactionState::Open(_)) {
             // A failure here must not become the error of a statement, which would say that nothing was written.
             self.check_history().await?;
+            let classes = tasks.iter().flat_map(Task::classes);
+            if classes.filter(|class| matches!(class, Class::Write(..))).nth(1).is_some() {
+                self.pass = Some(self.store.transactions().pass().await);
+            }
         }
         if !matches!(tasks[..], [] | [Task::Close]) {
-            self.resolve_transaction().await?;
+            self.resolve_transaction(may_begin_again(&self.stream.baton, &tasks)).await?;
         }
         let mut responses = Vec::with_capacity(tasks.len());
         let mut tasks = tasks.into_iter();
@@ -110,7 +124,11 @@ impl<'a> Runner<'a> {
                 }
                 Task::Sequence(Ok(text)) => self.sequence(&text, later).await.map(|()| Response::Sequence),
                 Task::Sequence(Err(error)) => Err(self.state_error().unwrap_or(error)),
-                Task::Describe(Ok(text)) => self.describe(&text).await.map(|result| Response::Describe { result }),
+                Task::Describe(Ok(text)) => {
+                    let described =
+                        self.describe(&text).await.inspect_err(|error| self.lacks_leader |= error.lacks_leader);
+                    described.map(|result| Response::Describe { result })
+                }
                 Task::Describe(Err(error)) | Task::Done(Err(error)) => Err(error),
                 Task::GetAutocommit => Ok(Response::GetAutocommit { is_autocommit: self.stream.is_autocommit() }),
                 Task::Close => {
@@ -125,12 +143,21 @@ impl<'a> Runner<'a> {
     }
 
     /// Looks up the outcome of a transaction that this node doesn't have.
-    async fn resolve_transaction(&mut self) -> Result<(), Failure> {
+    async fn resolve_transaction(&mut self, may_begin_again: bool) -> Result<(), Failure> {
         let (TransactionState::InDoubt, Some(name)) = (&self.stream.state, self.stream.baton.transaction) else {
             return Ok(());
         };
         match self.store.transactions().outcome(name).await? {
             TransactionOutcome::Committed => self.stream.skip_transaction(Ending::Committed, Error::results_lost()),
+            TransactionOutcome::Aborted if may_begin_again => {
+                if let Err(error) = self.begin(BeginMode::Deferred, false).await {
+                    if error.lacks_leader {
+                        return Err(Failure::LeaderNotFound);
+                    }
+                    self.stream.baton.transaction = Some(name);
+                    self.stream.state = TransactionState::Lost(error);
+                }
+            }
             TransactionOutcome::Aborted => self.stream.state = TransactionState::Lost(Error::gone()),
             TransactionOutcome::Unknown => {
                 self.is_outcome_known = false;
@@ -162,6 +189,7 @@ impl<'a> Runner<'a> {
             }
             done.push(Some(result));
         }
+        self.lacks_leader |= done.iter().flatten().any(|result| result.as_ref().is_err_and(|error| error.lacks_leader));
         done
     }
 
@@ -305,8 +333,17 @@ impl<'a> Runner<'a> {
         use rqlite_store::Error::{LeadershipLost, Raft, Stopped};
         let error = Error::from(if matches!(error, Stopped(_) | Raft(_)) { LeadershipLost } else { error });
         self.is_outcome_known &= !error.is_unknown();
+        self.may_have_written |= !error.lacks_leader;
         error
     }
+}
+
+/// Whether a leader that doesn't have the transaction of `baton` may run `tasks` in a new one instead.
+///
+/// The tasks must not commit. If their response were lost, the client would be left with a baton that names the old transaction, and
+/// would be told that nothing was committed.
+pub(super) fn may_begin_again(baton: &Baton, tasks: &[Task]) -> bool {
+    baton.is_untouched && !tasks.iter().flat_map(Task::classes).any(|class| class == Class::Commit)
 }
 
 pub(super) fn succeeded(done: &Done, at: usize) -> Option<bool> {

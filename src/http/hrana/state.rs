@@ -62,7 +62,11 @@ impl Stream {
 
     /// Whether its baton doesn't say everything.
     pub(crate) fn must_be_kept(&self) -> bool {
-        !self.is_autocommit() || !self.texts.is_empty()
+        !self.is_autocommit() || self.has_texts()
+    }
+
+    pub(crate) fn has_texts(&self) -> bool {
+        !self.texts.is_empty()
     }
 
     /// Ends the transaction. Returns the state before.
@@ -81,10 +85,13 @@ impl Stream {
 
     /// Prepares the stream for the pause until its next request.
     pub(crate) fn pause(&mut self) {
+        self.baton.is_untouched = false;
         match &self.state {
-            TransactionState::Open(Open { transaction, .. }) => {
+            TransactionState::Open(Open { transaction, is_readonly, savepoints, expects_no_foreign_keys }) => {
                 transaction.pause();
                 self.baton.transaction = Some(transaction.name());
+                let is_plain = !is_readonly && savepoints.is_empty() && !expects_no_foreign_keys;
+                self.baton.is_untouched = is_plain && transaction.is_untouched();
             }
             TransactionState::Skipping(_) => drop(self.end_transaction(self.baton.ending)),
             _ => {}

@@ -62,10 +62,14 @@ impl Runner<'_> {
     pub(super) async fn new_transaction(&self, locking: Locking) -> Outcome<Transaction> {
         let (stream, memory) = (self.logged_state(), self.stream.memory.clone());
         let busy_timeout = self.stream.baton.settings.busy_timeout();
-        Ok(self.store.transactions().begin(Begin { locking, stream, busy_timeout, memory }).await?)
+        Ok(self
+            .store
+            .transactions()
+            .begin(Begin { locking, stream, busy_timeout, memory, pass: self.pass.clone() })
+            .await?)
     }
 
-    async fn begin(&mut self, mode: BeginMode, is_whole: bool) -> Outcome<()> {
+    pub(super) async fn begin(&mut self, mode: BeginMode, is_whole: bool) -> Outcome<()> {
         if let TransactionState::Open(_) = self.stream.state {
             return Err(Error::text("cannot start a transaction within a transaction"));
         }
@@ -128,6 +132,7 @@ impl Runner<'_> {
         }
         match open.transaction.commit(self.author(), self.mark).await {
             Ok(counts) => {
+                self.may_have_written = true;
                 (self.stream.baton.counts, self.stream.baton.ending) = (counts.unwrap_or(before.counts), Ending::Usual);
                 Ok(())
             }

@@ -13,10 +13,12 @@ use std::collections::VecDeque;
 use std::io;
 
 use openraft::EntryPayload;
+use tokio::time::Instant;
 
 use super::record;
 use super::segment::Segment;
 use super::terms::Terms;
+use crate::latency::Latency;
 use crate::types::{Entry, LogId, Vote};
 
 /// State of the log that the node's tasks and the lanes share.
@@ -24,6 +26,8 @@ use crate::types::{Entry, LogId, Vote};
 pub(crate) struct Memory {
     /// The last vote that is durable.
     pub vote: Option<Vote>,
+    /// When this process last made a vote durable.
+    pub vote_saved: Option<Instant>,
     /// The newest saved commit index.
     pub committed: Option<LogId>,
     /// The index after the last entry that this process treats as committed. No truncation may reach below it.
@@ -52,6 +56,8 @@ pub(crate) struct Memory {
     pub pending_truncations: usize,
     /// Number of truncations and purges so far. If it changes during a read, the read starts again.
     pub changes: u64,
+    /// How long the last fsyncs of entries took.
+    pub syncs: Latency,
     /// Why the log has stopped, if it has.
     pub stopped: Option<(io::ErrorKind, String)>,
 }

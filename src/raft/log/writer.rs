@@ -16,6 +16,7 @@
 use std::collections::VecDeque;
 use std::io;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::EntryPayload;
@@ -62,9 +63,9 @@ pub(crate) enum Job {
         last: Option<LogId>,
         done: Done,
     },
+    /// Nobody waits for this job. If it fails, the log stops.
     Purge {
         upto: LogId,
-        done: Done,
     },
     /// Syncs what came before it.
     Sync {
@@ -84,6 +85,8 @@ struct Queue {
     is_held: bool,
     /// Whether a drain is submitted to the lane and hasn't begun yet.
     is_scheduled: bool,
+    /// When the drain began that is running now.
+    draining_since: Option<Instant>,
 }
 
 impl Queue {
@@ -93,7 +96,7 @@ impl Queue {
     }
 
     fn take(&mut self) -> VecDeque<Job> {
-        (self.bytes, self.is_scheduled) = (0, false);
+        (self.bytes, self.is_scheduled, self.draining_since) = (0, false, Some(Instant::now()));
         std::mem::take(&mut self.jobs)
     }
 }
@@ -147,6 +150,11 @@ impl Shared {
     /// Returns whether the caller must ask the lane to drain the queue, and notes that it does.
     pub(crate) fn schedule(&self) -> bool {
         self.queue().schedule()
+    }
+
+    /// Returns for how long the lane has been working on its current jobs; zero if it is idle.
+    pub(crate) fn busy_for(&self) -> Duration {
+        self.queue().draining_since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     fn queue(&self) -> MutexGuard<'_, Queue> {
@@ -256,6 +264,7 @@ impl Writer {
             self.run(job);
         }
         self.attempt(Self::finish);
+        self.shared.queue().draining_since = None;
         self.check();
     }
 
@@ -293,7 +302,7 @@ impl Writer {
             }
             Job::Vote { vote, done } => self.answer(done, |writer| writer.vote(vote)),
             Job::Truncate { cut, last, done } => self.answer(done, |writer| writer.truncate(cut, last)),
-            Job::Purge { upto, done } => self.answer(done, |writer| writer.purge(upto)),
+            Job::Purge { upto } => self.attempt(|writer| writer.sync().and_then(|()| writer.purge(upto))),
             Job::Sync { done } => self.answer(done, |_| Ok(())),
         }
     }
@@ -480,6 +489,7 @@ impl Writer {
         self.durable_next = self.next;
 
         let mut memory = self.shared.memory();
+        memory.syncs.record(began);
         let known = memory.segments.last_mut().expect("the memory has the active segment");
         assert_eq!(known.first, active.segment.first, "the offsets would be added to another segment");
         known.offsets.append(&mut active.offsets);

@@ -8,14 +8,14 @@ use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
+use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest};
 use prost::Message;
 use rqlite::command::{Command, Execute};
 use rqlite::peer::server::{Server, Service, serve};
 use rqlite::peer::{Client, Connection, Error, Hello, Identity, Purpose};
 use rqlite::raft::applied::Applied;
-use rqlite::raft::types::TypeConfig;
 use rqlite::raft::types::proto::{self, request::Kind};
+use rqlite::raft::types::{TypeConfig, Vote};
 use rqlite::world::net::{BoxFuture, Listener, Net, Stream};
 use rqlite::world::runtime;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -45,7 +45,7 @@ pub fn run(bytes: &[u8]) {
 fn decode(message: Bytes) {
     match proto::Request::decode(message.clone()).ok().and_then(|request| request.kind) {
         Some(Kind::Append(request)) => drop(AppendEntriesRequest::<TypeConfig>::try_from(request)),
-        Some(Kind::Vote(request) | Kind::PreVote(request)) => drop(VoteRequest::<TypeConfig>::try_from(request)),
+        Some(Kind::Vote(request) | Kind::PreVote(request)) => drop(request.convert(&Vote::new(1, "a".into()))),
         Some(Kind::Transfer(request)) => drop(TransferLeaderRequest::<TypeConfig>::try_from(request)),
         Some(Kind::Snapshot(request)) => drop(Applied::try_from(*request.applied.unwrap_or_default())),
         Some(Kind::Stage(_) | Kind::Read(_)) | None => {}

@@ -2,7 +2,7 @@
 //! time: the simulation stands still while the job runs, and the job while it waits. So a run stays deterministic.
 
 use std::any::Any;
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell};
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::{self, JoinHandle};
@@ -107,6 +107,18 @@ pub(super) fn wait(signal: oneshot::Receiver<()>) {
 pub(super) fn sleep(time: Duration) {
     send(Event::Waits(Wait::Time(time)));
     next_turn();
+}
+
+thread_local! {
+    /// Whether the jobs on this thread can be stopped in the middle of an fsync.
+    pub(super) static STOPS_IN_SYNCS: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Is called before an fsync that takes `time`. Stops the current job for so long, if it can be stopped.
+pub(in crate::world) fn wait_for_sync(time: Duration) {
+    if STOPS_IN_SYNCS.get() {
+        sleep(time);
+    }
 }
 
 fn send(event: Event) {

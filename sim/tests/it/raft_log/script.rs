@@ -205,7 +205,7 @@ impl Run {
                 let upto = now.first() + count;
                 let upto = if upto < now.next() { now.log_id(upto) } else { log_id(now.term(), upto) };
                 model.step(|state| purge(state, upto));
-                let done = self.lanes.wait(log.purge(upto));
+                let done = self.lanes.wait(log.purge_durably(upto));
                 self.acknowledged(done, model);
             }
         }

@@ -9,6 +9,7 @@ use sim::clients::http::{Client, HTTP_PORT};
 use sim::cluster::machine::Machine;
 use sim::cluster::shared::Shared;
 use sim::driver::Driver;
+use sim::nemesis::lasting::LastingFault;
 use sim::plan::options::{DIRECTED, Options, Version};
 use sim::world::disk::SimDisk;
 use tokio::time::{Instant, sleep};
@@ -117,6 +118,22 @@ impl Node {
         self.kill().await;
         self.disk.wipe();
         self.machine.prepare_disk();
+    }
+
+    /// Gives this node, one of `all`, a fault that doesn't end.
+    pub fn afflict(&self, fault: LastingFault, all: &[Self]) {
+        let machines: Vec<Machine> = all.iter().map(|node| node.machine.clone()).collect();
+        fault.begin(&self.machine, &machines, &self.shared);
+    }
+
+    /// Returns a client of this node with a connection of its own.
+    pub fn another_client(&self) -> Client {
+        Client::new(
+            "client",
+            &[format!("{}:{HTTP_PORT}", self.name())],
+            &self.shared.network,
+            self.shared.trace.clone(),
+        )
     }
 
     /// Ends the checks of the invariants, for a script that makes several clusters of the same machines.

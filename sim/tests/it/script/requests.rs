@@ -33,6 +33,14 @@ pub async fn retry_post(node: &mut Client, path: &str, body: &'static str) {
     retry(node, Method::POST, path, body).await;
 }
 
+/// Posts a request once. It must succeed.
+pub async fn expect_success(node: &mut Client, path: &str, body: &str) {
+    let answer =
+        node.post(path, body.to_string(), CALL_TIMEOUT).await.unwrap_or_else(|error| panic!("{path}: {error}"));
+    let is_success = answer.status == 200 && !answer.text().contains("\"error\"");
+    assert!(is_success, "{path} on {}: {} {}", node.server(), answer.status, answer.text());
+}
+
 /// Repeats a write until it succeeds.
 pub async fn execute(node: &mut Client, statements: &'static str) {
     retry(node, Method::POST, "/db/execute", statements).await;

@@ -21,7 +21,7 @@ fn the_limits_themselves_are_allowed() {
     with_log(async |log| {
         log.save_vote(&Vote::new_committed(2, "b".into())).await.unwrap();
         log.truncate_after(Some(log_id(2, 5))).await.unwrap();
-        log.purge(log_id(2, 3)).await.unwrap();
+        log.purge_durably(log_id(2, 3)).await.unwrap();
         assert_eq!(all(log).await, entries(2, 4..=5));
     });
 }
@@ -47,7 +47,7 @@ fn a_committed_entry_is_never_truncated() {
 #[test]
 #[should_panic(expected = "beyond the last checkpoint")]
 fn only_what_a_checkpoint_covers_is_purged() {
-    with_log(async |log| log.purge(log_id(2, 4)).await.unwrap());
+    with_log(async |log| log.purge_durably(log_id(2, 4)).await.unwrap());
 }
 
 #[test]

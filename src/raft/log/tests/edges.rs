@@ -20,7 +20,7 @@ fn a_purge_past_the_end_leaves_an_empty_log_that_goes_on_there() {
         let fixture = Fixture::new();
         let mut log = fixture.opened();
         append(&mut log, entries(1, 0..=9)).await;
-        log.purge(log_id(3, 100)).await.unwrap();
+        log.purge_durably(log_id(3, 100)).await.unwrap();
         state(&log, Some((3, 100)), Some((3, 100)));
         assert_eq!(fixture.segments().len(), 0);
         let mut log = fixture.opened();
@@ -39,10 +39,10 @@ fn a_purge_within_a_segment_keeps_it() {
         let fixture = Fixture::new();
         let mut log = fixture.opened();
         append(&mut log, entries(1, 0..=19)).await;
-        log.purge(log_id(1, 14)).await.unwrap();
+        log.purge_durably(log_id(1, 14)).await.unwrap();
         state(&log, Some((1, 14)), Some((1, 19)));
         assert_eq!(log.stats(), Stats { first: Some(15), last: Some(19), bytes: 1024, segments: 2 });
-        log.purge(log_id(1, 16)).await.unwrap();
+        log.purge_durably(log_id(1, 16)).await.unwrap();
         assert_eq!(all(&mut log).await, entries(1, 17..=19));
         // The second purge changed no file.
         let mut log = fixture.opened();
@@ -61,7 +61,7 @@ fn a_changed_log_survives_reopening() {
         log.truncate_after(Some(log_id(1, 7))).await.unwrap();
         append(&mut log, entries(2, 8..=30)).await;
         log.save_committed(Some(log_id(2, 29))).await.unwrap();
-        log.purge(log_id(1, 5)).await.unwrap();
+        log.purge_durably(log_id(1, 5)).await.unwrap();
         append(&mut log, entries(4, 31..=31)).await;
         for _ in 0..2 {
             let mut log = fixture.opened();
@@ -137,7 +137,7 @@ fn a_segment_that_has_grown_is_like_others() {
         let mut log = fixture.opened();
         assert_eq!(all(&mut log).await, [entries(1, 0..=20), entries(2, 21..=22)].concat());
         append(&mut log, entries(2, 23..=40)).await;
-        log.purge(log_id(2, 30)).await.unwrap();
+        log.purge_durably(log_id(2, 30)).await.unwrap();
         assert_eq!(all(&mut fixture.opened()).await, entries(2, 31..=40));
     });
 }
@@ -187,7 +187,7 @@ fn a_purge_under_a_stream_is_an_error_not_a_gap() {
         let mut reader = log.clone();
         let mut stream = Box::pin(reader.entries_stream(0..30).await);
         assert_eq!(stream.next().await.unwrap().unwrap(), entry(1, 0));
-        log.purge(log_id(1, 20)).await.unwrap();
+        log.purge_durably(log_id(1, 20)).await.unwrap();
         let rest: Vec<_> = stream.collect().await;
         let (last, before) = rest.split_last().unwrap();
         assert!(last.is_err());

@@ -26,7 +26,7 @@ fn pieces_lead_back_to_the_beginning() {
         let mut log = fixture.opened();
         append(&mut log, entries(1, 0..=29)).await;
         append(&mut log, entries(2, 30..=39)).await;
-        log.purge(log_id(1, 4)).await.unwrap();
+        log.purge_durably(log_id(1, 4)).await.unwrap();
         // Each record has 72 bytes, and the last ones are in memory.
         for (end, bytes_max) in [(40, 150), (40, 80), (u64::MAX, 1000), (17, 220), (5, 100)] {
             let found = pieces(&log, end, bytes_max).await;

@@ -319,7 +319,7 @@ fn a_purge_goes_from_the_lowest_segment_up() {
     push(&mut log, entries(1, 1..=20));
     lanes.run_jobs();
     recorder.take();
-    let mut purge = Box::pin(log.purge(log_id(1, 12)));
+    let mut purge = Box::pin(log.purge_durably(log_id(1, 12)));
     assert!(purge.as_mut().now_or_never().is_none(), "not durable yet");
     lanes.run_jobs();
     purge.now_or_never().unwrap().unwrap();

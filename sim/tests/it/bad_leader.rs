@@ -1,0 +1,126 @@
+//! One bad node never stops two good ones, even if it leads. Health names what is wrong with it.
+
+use std::time::Duration;
+
+use sim::nemesis::lasting::LastingFault;
+use sim::plan::conditions::Conditions;
+use tokio::time::{Instant, sleep};
+
+use crate::script::{self, CALL_TIMEOUT, Node, expect_success};
+
+const WRITE: &str = r#"["REPLACE INTO t VALUES(2)"]"#;
+const READ: &str = r#"["SELECT * FROM t"]"#;
+
+/// Gives the leader `fault`, and writes through a follower until another node leads. Then every request must succeed.
+async fn replace_leader(nodes: &mut [Node; 3], fault: LastingFault, seconds_max: u64) {
+    nodes[0].afflict(fault, nodes);
+    let began = Instant::now();
+    while nodes[0].leads() {
+        assert!(began.elapsed().as_secs() < seconds_max, "a leader with {fault:?} doesn't give way");
+        let _ = nodes[1].client.post("/db/execute", WRITE, Duration::from_millis(500)).await;
+        sleep(Duration::from_millis(100)).await;
+    }
+    let terms = nodes[0].terms();
+    for at in [1, 2].repeat(10) {
+        expect_success(&mut nodes[at].client, "/db/execute", WRITE).await;
+        sleep(Duration::from_secs(1)).await;
+    }
+    assert_eq!(nodes[0].terms(), terms, "the bad node disturbs the new leader");
+}
+
+async fn problems(node: &mut Node) -> String {
+    node.client.get("/status?key=health.problems", CALL_TIMEOUT).await.unwrap().text()
+}
+
+#[test]
+fn a_leader_whose_disk_hangs_gives_way() {
+    script::three_nodes("0..1", Conditions::default(), async |mut nodes| {
+        replace_leader(&mut nodes, LastingFault::HungDisk, 8).await;
+        let problems = problems(&mut nodes[0]).await;
+        assert!(problems.contains("disk_slow") && problems.contains("the disk of /data hangs"), "{problems}");
+    });
+}
+
+#[test]
+fn a_leader_whose_disk_is_very_slow_gives_way() {
+    script::three_nodes("0..1", Conditions::default(), async |mut nodes| {
+        replace_leader(&mut nodes, LastingFault::SlowDisk(Duration::from_millis(1_500)), 8).await;
+        let found = problems(&mut nodes[0]).await;
+        assert!(found.contains("is slow: an fsync takes 150"), "{found}");
+        nodes[0].disk.set_sync_time(Duration::ZERO);
+        sleep(Duration::from_secs(5)).await;
+        nodes[1].insert(3).await;
+        nodes[0].wait_for_values(&[1, 2, 3]).await;
+        assert!(!problems(&mut nodes[0]).await.contains("disk_slow"));
+    });
+}
+
+#[test]
+fn a_leader_that_a_backup_stalls_on_its_slow_disk_gives_way() {
+    script::three_nodes("0..1", Conditions::default(), async |[leader, mut follower, mut other]| {
+        leader.disk.set_sync_time(Duration::from_secs(3));
+        let began = Instant::now();
+        let write = async {
+            sleep(Duration::from_millis(500)).await;
+            let _ = follower.client.post("/db/execute", WRITE, CALL_TIMEOUT).await;
+        };
+        let replaced = async {
+            while leader.leads() {
+                assert!(began.elapsed().as_secs() < 9, "the leader doesn't give way");
+                sleep(Duration::from_millis(100)).await;
+            }
+        };
+        let _ = tokio::join!(other.client.get("/db/backup", CALL_TIMEOUT), write, replaced);
+    });
+}
+
+#[test]
+fn a_leader_whose_answers_come_too_late_gives_way() {
+    script::three_nodes("0..1", Conditions::default(), async |mut nodes| {
+        // Its heartbeats still arrive often enough to keep the others from asking for votes.
+        replace_leader(&mut nodes, LastingFault::SlowLinks(Duration::from_millis(950)), 6).await;
+        let leader = nodes.iter_mut().find(|node| node.leads()).unwrap();
+        let problems = problems(leader).await;
+        assert!(problems.contains("link_slow") && problems.contains("a round trip takes 9"), "{problems}");
+    });
+}
+
+#[test]
+fn a_leader_that_nobody_can_call_gives_way() {
+    script::three_nodes("0..1", Conditions::default(), async |mut nodes| {
+        replace_leader(&mut nodes, LastingFault::Shielded, 16).await;
+    });
+}
+
+#[test]
+fn a_read_does_not_wait_for_a_frozen_leader() {
+    script::three_nodes("0..1", Conditions::default(), async |mut nodes| {
+        expect_success(&mut nodes[1].client, "/db/query", READ).await;
+        nodes[0].afflict(LastingFault::Frozen, &nodes);
+        let began = Instant::now();
+        expect_success(&mut nodes[1].client, "/db/query", READ).await;
+        assert!(began.elapsed() < Duration::from_millis(1_500), "{:?}", began.elapsed());
+    });
+}
+
+/// The write has reached the leader, so it may yet happen.
+#[test]
+fn a_write_to_a_frozen_leader_fails_soon_and_is_not_sent_again() {
+    script::three_nodes("0..1", Conditions::default(), async |mut nodes| {
+        expect_success(&mut nodes[1].client, "/db/query", READ).await;
+        nodes[0].afflict(LastingFault::Frozen, &nodes);
+        let answer = nodes[1].client.post("/db/execute", WRITE, Duration::from_millis(1_500)).await.unwrap();
+        assert_eq!(answer.text(), r#"{"results":[],"error":"i/o timeout"}"#);
+        nodes[1].insert(3).await;
+        nodes[1].wait_for_values(&[1, 3]).await;
+    });
+}
+
+#[test]
+fn a_load_does_not_wait_for_a_follower_that_hangs() {
+    script::three_nodes("0..1", Conditions::default(), async |[mut leader, follower, _other]| {
+        let backup = leader.client.get("/db/backup", CALL_TIMEOUT).await.unwrap().body;
+        follower.disk.set_sync_time(Duration::from_secs(1_000));
+        assert_eq!(leader.client.post("/db/load", backup, CALL_TIMEOUT).await.unwrap().status, 200);
+    });
+}

@@ -1,0 +1,93 @@
+//! The default flags work with long links and slow disks, and a failover is quick without them.
+//!
+//! Source: `docs/guide/clusters.md#clusters-across-zones-and-regions`.
+
+use std::path::Path;
+use std::time::Duration;
+
+use sim::plan::conditions::Conditions;
+use tokio::time::{Instant, sleep};
+
+use crate::script::{self, CALL_TIMEOUT, Node, expect_success};
+
+const FAR: Conditions = Conditions { round_trip_ms: 400, bytes_per_second: None, sync_ms: 0 };
+const SLOW: Conditions = Conditions { round_trip_ms: 0, bytes_per_second: None, sync_ms: 300 };
+const FAR_AND_SLOW: Conditions = Conditions { sync_ms: SLOW.sync_ms, ..FAR };
+
+const WRITE: &str = r#"["REPLACE INTO t VALUES(2)"]"#;
+
+/// Kills the leader. The others must take a write within `time_max`, and need only one term for that.
+async fn fail_over([leader, mut follower, _other]: [Node; 3], time_max: Duration) {
+    let terms = leader.terms();
+    leader.kill().await;
+    let began = Instant::now();
+    script::retry_post(&mut follower.client, "/db/execute?timeout=20s", WRITE).await;
+    assert!(began.elapsed() < time_max, "{:?}", began.elapsed());
+    sleep(Duration::from_secs(5)).await;
+    assert_eq!(follower.terms(), terms + 1);
+}
+
+#[test]
+fn a_failover_on_a_fast_network_takes_little_more_than_the_heartbeat_timeout() {
+    script::three_nodes("0..3", Conditions::default(), |nodes| fail_over(nodes, Duration::from_millis(1_400)));
+}
+
+#[test]
+fn distant_nodes_with_slow_disks_elect_a_new_leader() {
+    script::three_nodes("0..4", FAR_AND_SLOW, |nodes| fail_over(nodes, Duration::from_secs(13)));
+}
+
+#[test]
+fn distant_nodes_with_slow_disks_answer_every_request_and_keep_their_leader() {
+    script::three_nodes("0..2", FAR_AND_SLOW, async |mut nodes| {
+        let terms = nodes[0].terms();
+        for at in [0, 1, 2, 0, 1, 2] {
+            let client = &mut nodes[at].client;
+            expect_success(client, "/db/execute", WRITE).await;
+            for level in ["weak", "linearizable", "strong"] {
+                expect_success(client, &format!("/db/request?level={level}"), r#"["SELECT * FROM t"]"#).await;
+            }
+            expect_success(client, "/db/query?level=none&freshness=2s", r#"["SELECT * FROM t"]"#).await;
+            assert_eq!(client.get("/db/backup", CALL_TIMEOUT).await.unwrap().status, 200);
+        }
+        assert_eq!(nodes[0].terms(), terms);
+        let problems = nodes[0].status("health.problems").await.to_string();
+        assert!(!problems.contains("_slow"), "these conditions are within the limits: {problems}");
+    });
+}
+
+/// The announcement of a commit doesn't hold up the next write.
+#[test]
+fn a_write_takes_one_round_trip() {
+    script::three_nodes("0..2", FAR, async |[mut leader, _second, _third]| {
+        sleep(Duration::from_secs(2)).await;
+        let began = Instant::now();
+        for _ in 0..10 {
+            expect_success(&mut leader.client, "/db/execute", WRITE).await;
+        }
+        assert!(began.elapsed() < Duration::from_millis(4_700), "{:?}", began.elapsed());
+    });
+}
+
+/// A purge takes four fsyncs, which together are longer than the heartbeat timeout.
+#[test]
+fn a_purge_on_a_slow_disk_costs_no_leadership() {
+    script::three_nodes("0..1", SLOW, async |[mut leader, _second, _third]| {
+        leader.disk.set_sync_time(Duration::from_millis(SLOW.sync_ms + 50));
+        let terms = leader.terms();
+        let large = format!(
+            r#"["CREATE TABLE IF NOT EXISTS large(v)", "INSERT INTO large VALUES('{}')"]"#,
+            "x".repeat(200_000)
+        );
+        // Together these are more than a segment of the log.
+        for _ in 0..45 {
+            expect_success(&mut leader.client, "/db/execute", &large).await;
+        }
+        let first_segment = Path::new("/data/raft/log/00000000000000000000.seg");
+        assert!(leader.disk.content(first_segment).is_some());
+        expect_success(&mut leader.client, "/snapshot?trailing_logs=1", "").await;
+        sleep(Duration::from_secs(5)).await;
+        assert!(leader.disk.content(first_segment).is_none(), "nothing was purged");
+        assert_eq!(leader.terms(), terms);
+    });
+}

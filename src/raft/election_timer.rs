@@ -1,0 +1,58 @@
+//! The task that starts this node's elections, at the times that [`super::elections`] decides.
+
+use openraft::Instant as _;
+use openraft::errors::Fatal;
+use tokio::time::{Instant, timeout_at};
+
+use super::Raft;
+use super::types::TypeConfig;
+use rqlite_base::world::runtime::draw_seed;
+
+impl Raft {
+    /// Asks for votes whenever that is due. Returns when Raft stops.
+    pub async fn hold_elections(&self) {
+        let (started, mut changes) = (Instant::now(), self.watch_role());
+        let mut spread = draw_spread();
+        while let Ok(due) = self.next_election(started, spread).await {
+            if due.is_some_and(|due| due <= Instant::now()) {
+                self.network.elections.note_pre_vote();
+                spread = draw_spread();
+                // Only a voter does anything. If Raft has stopped, the loop's condition notices it.
+                let _ = self.core.trigger().elect(true).await;
+                continue;
+            }
+            // A new leader makes the wait shorter than it was for a candidate.
+            let again = Instant::now() + self.network.elections.heartbeat_timeout;
+            if timeout_at(due.map_or(again, |due| due.min(again)), changes.next()).await == Ok(false) {
+                return;
+            }
+        }
+    }
+
+    /// Returns when this node is to ask for votes, as things are now; `None` if it leads.
+    async fn next_election(&self, started: Instant, spread: f64) -> Result<Option<Instant>, Fatal<TypeConfig>> {
+        let elections = &self.network.elections;
+        let state = self.core.with_raft_state(|it| (it.vote_ref().clone(), it.vote_last_modified(), it.server_state));
+        let (vote, renewed, role) = state.await?;
+        // A leader ignores `trigger().elect`. After a failed transfer it may be the only node that can win, and only openraft's own
+        // timer can make it try.
+        let needs_timer = role.is_leader() && elections.has_transfer_failed(vote.leader_id.term);
+        if needs_timer != self.core.runtime_config().is_elect_enabled() {
+            self.core.runtime_config().elect(needs_timer);
+        }
+        let wait = match () {
+            () if role.is_leader() => return Ok(None),
+            () if vote.committed => elections.heartbeat_timeout,
+            () if vote.leader_id.voted_for == *self.core.node_id() => elections.election_timeout,
+            () => elections.time_for_a_rival(),
+        };
+        let renewed = renewed.and_then(|at| Instant::now().checked_sub(at.elapsed()));
+        let voted = [renewed, self.log.vote_saved()].into_iter().flatten().fold(started, Instant::max);
+        Ok(Some(elections.due(voted, wait, spread)))
+    }
+}
+
+/// Returns a random number from 1 to 1.25.
+fn draw_spread() -> f64 {
+    1.0 + draw_seed() as f64 / u64::MAX as f64 / 4.0
+}

@@ -1,0 +1,56 @@
+//! The latest measurements of how long something takes, such as an fsync or a round trip.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// The last three measurements. One slow operation is normal, but three in a row show a slow disk or link.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Latency {
+    /// The newest comes first. Those that are missing count as zero.
+    times: [Duration; 3],
+    measured: Option<Instant>,
+}
+
+impl Latency {
+    /// Records an operation that `began` at this time, and has just ended.
+    pub(crate) fn record(&mut self, began: Instant) {
+        let now = Instant::now();
+        self.times.rotate_right(1);
+        (self.times[0], self.measured) = (now - began, Some(now));
+    }
+
+    /// Returns the time that the last operation took.
+    pub fn last(&self) -> Duration {
+        self.times[0]
+    }
+
+    /// Returns the time that each of the last three operations took at least.
+    pub fn sustained(&self) -> Duration {
+        self.times.into_iter().min().unwrap_or_default()
+    }
+
+    /// Returns these measurements, unless the last one is older than `age_max`.
+    pub fn within(self, age_max: Duration) -> Option<Self> {
+        self.measured.is_some_and(|measured| measured.elapsed() <= age_max).then_some(self)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_three_slow_operations_in_a_row_count() {
+        let (mut latency, mut sustained) = (Latency::default(), Vec::new());
+        for seconds in [5, 6, 7, 8, 1, 9] {
+            let began = Instant::now();
+            tokio::time::sleep(Duration::from_secs(seconds)).await;
+            latency.record(began);
+            sustained.push(latency.sustained().as_secs());
+        }
+        assert_eq!((sustained, latency.last().as_secs()), (vec![0, 0, 5, 6, 1, 1], 9));
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        assert!(latency.within(Duration::from_secs(2)).is_some() && latency.within(Duration::from_secs(1)).is_none());
+    }
+}
