@@ -14,6 +14,7 @@
 mod backup;
 mod bases;
 mod counts;
+mod distance;
 mod large;
 mod node;
 mod server;
@@ -40,6 +41,11 @@ const BENCHES: &[Bench] = &[
     ("backup", "backups, loads and dumps compared with cp, sync and the sqlite3 shell; their memory", backup::run),
     ("bases", "what base backups and queries of the past cost at two sizes, beside Litestream", bases::run),
     (COUNTS, "instructions and allocations of a read and a write; only if it is named", counts::run),
+    (
+        "distance",
+        "failover and latency of three nodes at several round trips, with default flags and TLS",
+        distance::run,
+    ),
     (LARGE, "everything that happens to a large database, beside steady writes; only if it is named", large::run),
     ("past", "time-travel queries and undo in a large database", time_travel::run),
     ("speed", "requests per second compared with a server that has the same libraries, but no Raft", speed::run),
