@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, ensure};
 
-use crate::step::{ROOT, output, plain_cargo, run_to};
+use crate::step::{ROOT, cargo_for_tests, output, plain_cargo, run_to};
 
 /// An older server handles only some thousand requests, so optimising it would take longer than it saves. These settings
 /// change the release profile, because that has no debug assertions, and optimises few packages on their own.
@@ -60,7 +60,8 @@ pub fn build(commit: &str) -> anyhow::Result<Older> {
 /// Returns the current server, and builds it if necessary.
 pub fn current() -> anyhow::Result<PathBuf> {
     // With a test, cargo uses what it has built for all tests. Otherwise it would build everything again, with fewer features.
-    crate::step::cargo(&["build", "--workspace", "--bin", "rqlited", "--test", "guides"])?;
+    let mut cargo = cargo_for_tests("build");
+    run_to("build rqlited", cargo.args(["--bin", "rqlited", "--test", "guides"]).current_dir(ROOT))?;
     Ok(fs::canonicalize(ROOT)?.join("target/debug/rqlited"))
 }
 

@@ -227,6 +227,7 @@ pub const SLICES: &[Slice] = &[
             xtask("from before 0.1.0", &["upgrade", "43bccee"]),
             xtask("from 0.1.0", &["upgrade", "dd4e581"]),
             xtask("from 0.2.0", &["upgrade", "689cf8c"]),
+            xtask("from 0.3.0", &["upgrade", "4e37ddf"]),
         ],
     },
     Slice { name: "console", about: "the console in a browser", steps: &[xtask("all pages", &["console", "--test"])] },
