@@ -10,6 +10,14 @@
 <p>Each problem there, and each alert <small>(docs/guide/monitoring.md#alerts)</small>, names its section on this page. For lost data see Disaster recovery <small>(docs/guide/disaster-recovery.md)</small>,
 and for a slow node Operations <small>(docs/guide/operations.md#profiles)</small>.</p>
 <h2 id="help-requests-fail" tabindex="-1">Requests fail</h2>
+<h3 id="help-the-cluster-is-down" tabindex="-1">The cluster is down</h3>
+<p>Prometheus finds no node that is ready. Ask each node for <code>/readyz</code>:</p>
+<ul>
+<li>If a node doesn&#39;t answer, start it. The last line of its log says <a href="#/help/a-node-has-exited">why it has exited</a>.</li>
+<li>If it answers 503, it <a href="#/help/a-node-isnt-ready">isn&#39;t ready</a>. Usually too few voters are running, so <a href="#/help/there-is-no-leader">there is no leader</a>.</li>
+<li>If it answers 200, Prometheus doesn&#39;t scrape it. Look at the job <code>rqlite</code> on Prometheus&#39; page of targets: service discovery may have dropped the
+nodes, or a firewall, a certificate or a password may be wrong.</li>
+</ul>
 <h3 id="help-a-node-isnt-ready" tabindex="-1">A node isn&#39;t ready</h3>
 <p><code>/readyz</code> answers 503, and the node&#39;s last log line with <code>not ready</code> says why. It is one of the next five sections, a
 <a href="#/help/the-disk-fills-up">full disk</a>, or a <a href="#/help/the-database-file-is-damaged">damaged file</a>. The log says <code>this node is ready again</code> when it is over.</p>
@@ -17,19 +25,21 @@ and for a slow node Operations <small>(docs/guide/operations.md#profiles)</small
 <p>The node applies its log, restores the backup of <code>-auto-restore</code>, or waits for other nodes after an upgrade <small>(docs/guide/upgrade.md)</small>, a
 recovery <small>(docs/guide/clusters.md#recover-a-cluster)</small> or a takeover <small>(docs/guide/migrate-from-rqlite.md)</small>. Wait, and start all nodes that the message asks for.</p>
 <h3 id="help-there-is-no-leader" tabindex="-1">There is no leader</h3>
-<p>Clients get <code>leader not found</code>. An election takes a second or two, and needs more than half of the voters. Start those that are down, and check that
-they reach each other&#39;s Raft ports. If most are lost for good, recover the cluster <small>(docs/guide/clusters.md#recover-a-cluster)</small>.</p>
+<p>Clients get <code>leader not found</code>. An election takes a second or two, longer between distant nodes <small>(docs/guide/clusters.md#what-distance-costs)</small>, and needs more than half of
+the voters. Start those that are down, and check that they reach each other&#39;s Raft ports, and that no <a href="#/help/a-disk-is-slow">disk</a> or <a href="#/help/a-link-is-slow">link</a> is too
+slow. If most are lost for good, recover the cluster <small>(docs/guide/clusters.md#recover-a-cluster)</small>.</p>
 <h3 id="help-a-node-cant-call-the-leader" tabindex="-1">A node can&#39;t call the leader</h3>
 <p>The leader reaches this node, but not the other way round, so the node can&#39;t forward requests. Check the firewall before the leader&#39;s Raft port, and the
-leader&#39;s <code>-raft-adv-addr</code>. Meanwhile, <code>.stepdown</code> in a shell that is connected to the leader makes another node lead.</p>
+leader&#39;s <code>-raft-adv-addr</code>. If a majority of the voters can&#39;t call the leader, it gives way <small>(docs/guide/clusters.md#when-a-leader-gives-way)</small> by itself. Otherwise,
+<code>.stepdown</code> in a shell that is connected to the leader makes another node lead.</p>
 <h3 id="help-a-node-was-removed" tabindex="-1">A node was removed</h3>
 <p>Somebody has removed it, or it was away for longer than <code>-raft-reap-node-timeout</code>. It answers only reads at level <code>none</code>, with old data. Stop it, or start
 it with <code>-join</code> to add it again.</p>
 <h3 id="help-the-database-cant-be-opened" tabindex="-1">The database can&#39;t be opened</h3>
 <p>The node has run out of open files or memory, or a checkpoint has kept reads waiting for ten seconds. Check <code>ulimit -n</code> and the speed of the disk.</p>
 <h3 id="help-the-leader-changes-often" tabindex="-1">The leader changes often</h3>
-<p>There were more than five changes in ten minutes, and more than the cluster has voters. Each one fails some writes. The usual causes are a slow disk
-(<code>rqlite_log_sync_duration_seconds</code>), too little CPU, or lost packets. Remove the cause, or raise the timeouts of Raft <small>(docs/reference/flags.md)</small>.</p>
+<p>There were more than five changes in ten minutes, and more than the cluster has voters. Each one delays requests, and can fail writes in flight. The usual causes are a slow
+<a href="#/help/a-disk-is-slow">disk</a> or <a href="#/help/a-link-is-slow">link</a>, too little CPU, or lost packets. Remove the cause, or raise Raft&#39;s timeouts <small>(docs/guide/clusters.md#rafts-timeouts)</small>.</p>
 <h2 id="help-a-node-is-down-or-behind" tabindex="-1">A node is down or behind</h2>
 <h3 id="help-a-node-has-exited" tabindex="-1">A node has exited</h3>
 <p>The last line of its log says why. <a href="#/help/messages">Messages</a> explains some.</p>
@@ -38,6 +48,27 @@ it with <code>-join</code> to add it again.</p>
 remove and replace it <small>(docs/guide/clusters.md#add-a-node)</small>.</p>
 <h3 id="help-a-node-lags-behind" tabindex="-1">A node lags behind</h3>
 <p>It lacks more than 10,000 log entries. After an outage it catches up by itself. Otherwise its disk or its network is too slow for the writes.</p>
+<h3 id="help-a-disk-is-slow" tabindex="-1">A disk is slow</h3>
+<p>The node reports one of these:</p>
+<ul>
+<li><code>the disk of DIR is slow: an fsync takes 612 ms</code>. Each of the last three fsyncs of its Raft log took more than 40 % of <code>-raft-heartbeat-timeout</code>,
+which is 400 ms by default. The report also ends after a minute without writes, although the disk may still be slow.</li>
+<li><code>the disk of DIR hangs: a write to the log has been waiting for 12 s</code>. The write has taken more than two heartbeat timeouts, and more than twice
+as long as the fsyncs before it.</li>
+</ul>
+<p>A leader gives way <small>(docs/guide/clusters.md#when-a-leader-gives-way)</small> by itself if its disk hangs, or if each fsync takes a whole heartbeat timeout, provided that another
+voter&#39;s disk is four times faster.</p>
+<p><code>rqlite_log_sync_duration_seconds</code> shows the latency over time. Look for another process that uses the disk, a cloud volume at its IOPS limit, and I/O
+errors in the kernel&#39;s log.</p>
+<p>The default flags suit fsyncs of up to 300 ms. If the disk stays slower, raise Raft&#39;s timeouts <small>(docs/guide/clusters.md#rafts-timeouts)</small> on all nodes.</p>
+<h3 id="help-a-link-is-slow" tabindex="-1">A link is slow</h3>
+<p>The leader, or a node that asks for votes, reports <code>the link to node 3 is slow: a round trip takes 640 ms</code>. Each of the last three round trips to that node
+took more than half of <code>-raft-heartbeat-timeout</code>, which is 500 ms by default. Writes don&#39;t wait for that node as long as a quorum is faster. A leader
+that no quorum answers in time gives way <small>(docs/guide/clusters.md#when-a-leader-gives-way)</small>.</p>
+<p>The alert names only the cluster: <code>rqlite_problem{kind=&quot;link_slow&quot;}</code> shows which node reports the link. Check the latency and packet loss between the two
+nodes, and whether other traffic fills the link.</p>
+<p>The default flags suit round trips of up to 400 ms, also with TLS. If the nodes are farther apart, raise Raft&#39;s timeouts <small>(docs/guide/clusters.md#rafts-timeouts)</small> on all
+nodes.</p>
 <h3 id="help-the-disk-fills-up" tabindex="-1">The disk fills up</h3>
 <p>A node warns below 1 GB of free space, and refuses writes <small>(docs/guide/operations.md#a-full-disk)</small> below 32 MiB. Free some space or enlarge the disk; the node goes on
 by itself. In its data directory, only <code>db/different.sqlite</code> and its <code>-wal</code> may be deleted.</p>
