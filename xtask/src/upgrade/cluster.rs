@@ -189,11 +189,13 @@ impl Cluster {
 
     /// Starts a new node with the old version, which the cluster must refuse.
     pub fn expect_join_to_fail(&mut self, old: &Path) {
+        // The release that has introduced the highest format version, which needn't be the current one.
+        const RELEASE_NEEDED: &str = "0.3.0";
         let mut node = self.newcomer(old);
         node.spawn();
         let refusal = |node: &Node| {
             let log = node.log();
-            let line = log.lines().find(|line| line.contains("too old") && line.contains(env!("CARGO_PKG_VERSION")));
+            let line = log.lines().find(|line| line.contains("too old") && line.contains(RELEASE_NEEDED));
             line.map(String::from)
         };
         node.wait_until(|node| refusal(node).is_some());
