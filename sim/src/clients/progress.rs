@@ -2,7 +2,7 @@
 //!
 //! The seed picks a quorum of the voters, which stay healthy and connected. Every other voter, mostly including the leader, gets a
 //! [`LastingFault`]. Writes, reads, transactions and backups must then succeed through each healthy node, each within
-//! [`RECOVERY_TIMEOUT`]. They must do so twice, so that a cluster doesn't pass that only works now and then.
+//! [`RECOVERY_TIMEOUT`] or [`SLOW_RECOVERY_TIMEOUT`]. They must do so twice, so that a cluster doesn't pass that only works now and then.
 //!
 //! Before that, a node must flush its queued writes on a graceful shutdown.
 //!
@@ -24,8 +24,11 @@ use crate::plan::options::Options;
 use crate::random::Random;
 
 /// Longest time from the failure of a node until everything works again. An election takes about a second with the
-/// usual timeouts, and four times as long in some runs. So does the time after which a leader gives way, which is five seconds.
-const RECOVERY_TIMEOUT: Duration = Duration::from_secs(40);
+/// usual timeouts, and four times as long in some runs. This is less than the 30 seconds for which a call to a dead node can hang.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(25);
+
+/// The same if links or disks are slow, or if a leader may first have to give way, which takes five heartbeat timeouts or more.
+const SLOW_RECOVERY_TIMEOUT: Duration = Duration::from_secs(40);
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -64,11 +67,12 @@ pub async fn check(client: &mut Client, machines: &[Machine], options: &Options,
     }
     let Some(members) = wait_until_synced(client, machines, shared).await else { return };
     let mut voters: Vec<&String> = members.iter().filter(|member| member.is_voter).map(|member| &member.id).collect();
+    let timeout = if options.conditions.slowdown() > 1 { SLOW_RECOVERY_TIMEOUT } else { RECOVERY_TIMEOUT };
     // From now on, every node knows which leader its queue has written to.
     for machine in machines {
-        call_until_done(Call::QueuedWrite, machine, client, shared).await;
+        call_until_done(Call::QueuedWrite, timeout, machine, client, shared).await;
         if voters.contains(&&machine.name().to_string()) {
-            call_until_done(Call::Read("auto"), machine, client, shared).await;
+            call_until_done(Call::Read("auto"), timeout, machine, client, shared).await;
         }
     }
     random.shuffle(&mut voters);
@@ -84,11 +88,16 @@ pub async fn check(client: &mut Client, machines: &[Machine], options: &Options,
     let draw = |machine: &&Machine| (machine.name().to_string(), LastingFault::draw(&mut random));
     let faults: Vec<_> = faulty.iter().map(draw).collect();
     faulty.iter().zip(&faults).for_each(|(machine, (_, fault))| fault.begin(machine, machines, shared));
+    let are_silent =
+        faults.iter().all(|(_, fault)| matches!(fault, LastingFault::Down | LastingFault::Frozen | LastingFault::Mute));
+    let timeout = if are_silent { timeout } else { SLOW_RECOVERY_TIMEOUT };
     sleep(RETRY_INTERVAL).await;
     for machine in healthy.iter().chain(&healthy) {
         for call in CALLS {
-            if !succeeds_in_time(call, machine, client, shared).await {
-                return shared.history().record_violation(format!("{}, with {faults:?}", failure(call, machine)));
+            if !succeeds_in_time(call, timeout, machine, client, shared).await {
+                return shared
+                    .history()
+                    .record_violation(format!("{}, with {faults:?}", failure(call, timeout, machine)));
             }
         }
     }
@@ -110,7 +119,7 @@ async fn check_stop(client: &mut Client, machine: &Machine, shared: &Shared) {
         return;
     }
     machine.ask_to_stop();
-    let deadline = Instant::now() + RECOVERY_TIMEOUT;
+    let deadline = Instant::now() + SLOW_RECOVERY_TIMEOUT;
     let result = loop {
         let result = queued::check(machine.name(), &ids, shared.history().operations());
         if result.is_ok() || Instant::now() > deadline {
@@ -135,7 +144,7 @@ struct Member {
 /// Waits until each node has everything that was committed, and returns the members. `None`: some node wasn't ready in time, which
 /// is a violation.
 async fn wait_until_synced(client: &mut Client, machines: &[Machine], shared: &Shared) -> Option<Vec<Member>> {
-    let deadline = Instant::now() + 2 * RECOVERY_TIMEOUT;
+    let deadline = Instant::now() + 2 * SLOW_RECOVERY_TIMEOUT;
     for machine in machines {
         loop {
             client.switch_to_machine(machine.name());
@@ -165,19 +174,27 @@ async fn wait_until_synced(client: &mut Client, machines: &[Machine], shared: &S
 }
 
 /// Checks that a call to one node succeeds in time, while no node has a fault.
-async fn call_until_done(call: Call, machine: &Machine, client: &mut Client, shared: &Shared) {
-    if !succeeds_in_time(call, machine, client, shared).await {
-        shared.history().record_violation(format!("{}, although nothing is in its way", failure(call, machine)));
+async fn call_until_done(call: Call, timeout: Duration, machine: &Machine, client: &mut Client, shared: &Shared) {
+    if !succeeds_in_time(call, timeout, machine, client, shared).await {
+        shared
+            .history()
+            .record_violation(format!("{}, although nothing is in its way", failure(call, timeout, machine)));
     }
 }
 
-fn failure(call: Call, machine: &Machine) -> String {
-    format!("progress: no {call:?} through {} within {RECOVERY_TIMEOUT:?}", machine.name())
+fn failure(call: Call, timeout: Duration, machine: &Machine) -> String {
+    format!("progress: no {call:?} through {} within {timeout:?}", machine.name())
 }
 
-/// Repeats a call to one node until it succeeds. Returns false if that takes longer than [`RECOVERY_TIMEOUT`].
-async fn succeeds_in_time(call: Call, machine: &Machine, client: &mut Client, shared: &Shared) -> bool {
-    let deadline = Instant::now() + RECOVERY_TIMEOUT;
+/// Repeats a call to one node until it succeeds. Returns false if that takes longer than `timeout`.
+async fn succeeds_in_time(
+    call: Call,
+    timeout: Duration,
+    machine: &Machine,
+    client: &mut Client,
+    shared: &Shared,
+) -> bool {
+    let deadline = Instant::now() + timeout;
     while Instant::now() < deadline {
         client.switch_to_machine(machine.name());
         let statements = vec![append(shared.history().next_id())];
