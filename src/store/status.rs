@@ -78,7 +78,7 @@ impl Parts {
             "cdc": {"enabled": observed.captures, "registered": self.options.delivers_changes},
             "snapshot_cas": {"owner": null},
             "snapshot_store": self.snapshots(),
-            "raft": self.raft_status(&members),
+            "raft": self.raft_status(&members, observed.last_command),
             "sqlite3": self.sqlite_status(observed.foreign_keys, &observed.fingerprint).await,
             "recent_past": {"from": rfc3339(self.time_travel.recent_past_time())},
             "checkpoints": {
@@ -88,7 +88,7 @@ impl Parts {
         })
     }
 
-    fn raft_status(&self, members: &[Member]) -> Value {
+    fn raft_status(&self, members: &[Member], last_command: Option<LogId>) -> Value {
         let role = self.leadership.role();
         let log = &self.raft.log;
         let stats = log.stats();
@@ -100,8 +100,9 @@ impl Parts {
         let leader_commit_index = if role == Role::Leader { 0 } else { self.raft.contact.commit_index() };
         let is_voter = |id: &str| members.iter().any(|member| member.is_voter && member.id == id);
         let state = self.raft.state();
-        let committed = index(state.local_committed());
-        let applied = index(state.applied());
+        // Raft publishes its state a moment after a write was acknowledged. The writer knows of that write already.
+        let applied = index(state.applied()).max(index(last_command));
+        let committed = index(state.local_committed()).max(applied);
         let checkpoint = state.checkpoint();
         json!({
             "state": role.as_str(),
