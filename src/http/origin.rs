@@ -1,20 +1,20 @@
 //! Protects against cross-site request forgery (CSRF) and DNS rebinding.
 //!
-//! A browser adds the console's password to every request to this node, whichever page makes it, and any page may
-//! submit a form to any address. So a cross-site write is refused if it looks like a form. For any other Content-Type,
-//! such as JSON, the browser sends a CORS preflight, which only the origin in `-http-allow-origin` passes. Programs
-//! send no `Origin`, so they aren't affected. A WebSocket has no preflight either, so its handshake counts as a form.
+//! A browser adds the console's password to every request to this node, whichever page makes it. It also sends many kinds of requests
+//! to other sites without asking them first: forms, the pings of links, reports of a page's errors, the handshakes of WebSockets. No list
+//! of these stays complete. So a request that comes from another site may only be a GET, a HEAD or an OPTIONS, which change nothing,
+//! unless its origin is that of `-http-allow-origin`. Programs send neither `Origin` nor `Sec-Fetch-Site`, so they aren't affected.
 //!
 //! With DNS rebinding, an attacker points a name of their own at this node. The browser then treats their page as the
 //! node's, but doesn't give it the password. So by default only a node without users checks the host name
 //! (`-http-allow-hosts`).
 //!
-//! Source: <https://fetch.spec.whatwg.org/#cors-safelisted-request-header>.
+//! Source: <https://fetch.spec.whatwg.org/#origin-header>; <https://www.w3.org/TR/fetch-metadata/>.
 
 use std::net::IpAddr;
 use std::time::Duration;
 
-use hyper::header::{CONTENT_TYPE, HOST, HeaderMap, ORIGIN};
+use hyper::header::{HOST, HeaderMap, ORIGIN};
 use hyper::http::uri::Authority;
 use hyper::{Method, Uri};
 use parking_lot::Mutex;
@@ -22,9 +22,6 @@ use tokio::time::Instant;
 
 use super::headers::is_websocket_handshake;
 use rqlite_config::Config;
-
-/// The content types of forms. A page may send them to any site without a preflight.
-const FORM_TYPES: [&str; 3] = ["application/x-www-form-urlencoded", "multipart/form-data", "text/plain"];
 
 /// Suffixes that nobody can register: they are reserved, or aren't top-level domains. Kubernetes, clouds, Consul and
 /// mDNS use them.
@@ -82,8 +79,8 @@ impl Guard {
         }
         let action = if is_websocket_handshake(method, headers) {
             "open a WebSocket"
-        } else if !matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS) && is_form(headers) {
-            "send forms"
+        } else if !matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS) {
+            "send such a request"
         } else {
             return None;
         };
@@ -127,24 +124,24 @@ fn is_private(host: &str) -> bool {
     !can_be_registered || PRIVATE_SUFFIXES.iter().any(|end| host.ends_with(end))
 }
 
-/// Whether a page can send this body without a preflight.
-fn is_form(headers: &HeaderMap) -> bool {
-    let mut types = headers.get_all(CONTENT_TYPE).iter().map(|value| {
-        let value = String::from_utf8_lossy(value.as_bytes()).to_lowercase();
-        value.split([';', ',']).next().unwrap_or_default().trim().to_string()
-    });
-    !headers.contains_key(CONTENT_TYPE) || types.any(|kind| kind.is_empty() || FORM_TYPES.contains(&kind.as_str()))
-}
-
 /// Returns the origin of a cross-site request; `None` if it comes from this node's own page, or from no page.
 fn foreign_origin(headers: &HeaderMap, requested_host: &str) -> Option<String> {
     let text = |name: &str| headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()));
     // No page can set this header, and the browser knows better than this node, which may be behind a proxy.
     let site = text("sec-fetch-site");
-    if site.as_deref().is_some_and(|site| matches!(site, "same-origin" | "none")) {
-        return None;
+    let origin = text(ORIGIN.as_str());
+    // `none` means that no page has caused the request: the user has, or an extension of the browser. But the browser also sends it
+    // with what it reports by itself, on behalf of the page that `Origin` names.
+    let is_of_page = origin.as_deref().is_some_and(|origin| origin == "null" || origin.starts_with("http"));
+    match site.as_deref() {
+        Some("same-origin") => return None,
+        Some("none") if !is_of_page => return None,
+        _ => {}
     }
-    let Some(origin) = text(ORIGIN.as_str()) else { return site.map(|_| "unknown".into()) };
+    let Some(origin) = origin else { return site.map(|_| "unknown".into()) };
+    if matches!(site.as_deref(), Some("cross-site" | "same-site")) {
+        return Some(origin.into_owned());
+    }
     // A proxy may rewrite the host. Another site can't set this header without a preflight.
     let forwarded = headers.get_all("x-forwarded-host").iter();
     let forwarded = forwarded.flat_map(|value| value.to_str().unwrap_or_default().split(',')).map(str::trim);
@@ -196,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn a_form_of_another_site_is_refused() {
+    fn a_post_of_another_site_is_refused_whatever_its_type() {
         let users = guard("-auth users.json");
         let check = |lines: &str, want: bool| {
             let lines = format!("Host: 127.0.0.1:4001\n{lines}");
@@ -208,6 +205,11 @@ mod tests {
             "text/plain; application/json",
             "multipart/form-data; boundary=x",
             "application/x-www-form-urlencoded",
+            "text/ping",
+            "application/csp-report",
+            "application/reports+json",
+            "application/json",
+            "application/octet-stream",
         ] {
             let kind = format!("Content-Type: {kind}");
             check(&format!("{kind}\nOrigin: http://evil.example"), true);
@@ -220,8 +222,9 @@ mod tests {
             check(&kind, false);
         }
         check("Origin: http://evil.example", true);
-        check("Origin: http://evil.example\nContent-Type: application/json", false);
-        check("Origin: http://evil.example\nContent-Type: application/octet-stream", false);
+        check("Origin: http://evil.example\nSec-Fetch-Site: none", true);
+        check("Origin: https://127.0.0.1:4001\nSec-Fetch-Site: cross-site", true);
+        check("Origin: chrome-extension://abc\nSec-Fetch-Site: none", false);
         check("User-Agent: curl", false);
         assert!(!refused(&users, Method::GET, "Host: 127.0.0.1:4001\nOrigin: http://evil.example"));
     }
