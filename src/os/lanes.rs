@@ -36,10 +36,6 @@ const WATCHDOG_INTERVAL: Duration = Duration::from_millis(5);
 /// The watchdog stops when no job has taken a tokio thread for this long.
 const WATCHDOG_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How much less of a busy processor a lane for background work gets (its `nice` value): about a tenth of what another thread
-/// gets.
-const NICE: libc::c_int = 10;
-
 /// Starts the runtime for a node. Its threads can run a lane's jobs.
 pub fn runtime() -> std::io::Result<Runtime> {
     let cores = thread::available_parallelism().map_or(1, usize::from);
@@ -132,9 +128,12 @@ impl Lanes for Threads {
 
     fn start_background(&self, name: &str) -> Arc<dyn Jobs> {
         self.start_thread(name, || {
-            // SAFETY: the call takes no pointers. On Linux it concerns only the calling thread. If it fails, the work is done all
+            // A batch thread gets the same share of a busy processor as any other, but doesn't preempt a thread when it wakes up. With a
+            // higher `nice` value instead, a backup would hardly advance beside other busy programs.
+            let parameters = libc::sched_param { sched_priority: 0 };
+            // SAFETY: the parameters outlive the call. On Linux it concerns only the calling thread. If it fails, the work is done all
             // the same.
-            unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, NICE) };
+            unsafe { libc::sched_setscheduler(0, libc::SCHED_BATCH, &parameters) };
         })
     }
 

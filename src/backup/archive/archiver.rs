@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 use std::iter;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -73,6 +73,8 @@ struct ArchiveStatus {
     last: Option<Duration>,
     proved: Option<Duration>,
     gaps: Gaps,
+    /// When the upload of a base backup began. The upload owns the value.
+    base_upload: Weak<Instant>,
 }
 
 impl ArchiveStatus {
@@ -345,6 +347,19 @@ impl Archiver {
         let status = self.archive_status();
         let [first, last] = status.unbroken();
         [first, last, status.proved].map(Option::unwrap_or_default)
+    }
+
+    /// Notes that a base backup is being uploaded, until the result is dropped.
+    pub(super) fn note_base_upload(&self) -> Arc<Instant> {
+        let began = Arc::new(Instant::now());
+        self.archive_status().base_upload = Arc::downgrade(&began);
+        began
+    }
+
+    /// Returns for how long the next base backup has been due, while the last one is still being uploaded.
+    pub fn base_delay(&self) -> Duration {
+        let began = self.archive_status().base_upload.upgrade();
+        began.map_or(Duration::ZERO, |began| began.elapsed().saturating_sub(self.job.settings.base_every))
     }
 
     /// Returns `history` in /status.

@@ -180,6 +180,7 @@ impl Archiver {
         mut purpose: Purpose<'_>,
         memory: &mut PagesMemory,
     ) -> Result<String, Failure> {
+        let _upload = self.note_base_upload();
         // A crash may have left a part of a base backup, also of one that was to begin a timeline.
         let all = directory.trim_end_matches('/').rsplit_once('/').map_or(directory, |(all, _)| all);
         sweep(bucket, &format!("{all}/"), self.world.clock.unix_now()).await;

@@ -34,6 +34,9 @@ const ELECTIONS_MAX: usize = 5;
 const BACKUP_DELAY_MAX: Duration = Duration::from_secs(3600);
 const ARCHIVE_DELAY_MAX: Duration = Duration::from_secs(600);
 
+/// From this delay on, backups count as behind. They still work, but a loss of all nodes would cost more than the settings promise.
+const BEHIND_AFTER: Duration = Duration::from_secs(60);
+
 /// How long a repair is reported if there was no space to keep the old file.
 const REPAIR_REPORTED: Duration = Duration::from_secs(24 * 3600);
 
@@ -289,6 +292,9 @@ fn backups(backups: Option<&Backups>) -> Vec<Problem> {
         found.push(Problem::new(&kind::BACKUPS_FAIL, text).logged());
     } else if delay > BACKUP_DELAY_MAX {
         found.push(Problem::new(&kind::BACKUPS_FAIL, format!("the next backup is overdue by {}", seconds(delay))));
+    } else if delay > BEHIND_AFTER.max(backups.job.settings.interval) {
+        let text = format!("the next backup is overdue by {}", seconds(delay));
+        found.push(Problem::new(&kind::BACKUPS_BEHIND, text).about("backup"));
     }
     found.extend(
         damaged.map(|why| {
@@ -302,9 +308,14 @@ fn backups(backups: Option<&Backups>) -> Vec<Problem> {
     };
     if let Some(text) = archiver.failure() {
         found.push(Problem::new(&kind::ARCHIVE_FAILS, text).logged());
-    } else if let Some(age) = archiver.age().filter(|age| *age > ARCHIVE_DELAY_MAX + archiver.interval()) {
+    } else if let Some(age) = archiver.age().filter(|age| *age > BEHIND_AFTER + archiver.interval()) {
         let text = format!("the log archive lacks the writes of the last {}", seconds(age));
-        found.push(Problem::new(&kind::ARCHIVE_FAILS, text));
+        let has_failed = age > ARCHIVE_DELAY_MAX + archiver.interval();
+        found.push(Problem::new(if has_failed { &kind::ARCHIVE_FAILS } else { &kind::BACKUPS_BEHIND }, text));
+    } else if archiver.base_delay() > BEHIND_AFTER {
+        let delay = seconds(archiver.base_delay());
+        let text = format!("a base backup is still being uploaded, and the next one is overdue by {delay}");
+        found.push(Problem::new(&kind::BACKUPS_BEHIND, text).about("base"));
     }
     if archiver.gaps() > 0 {
         let text = "objects of the log archive are missing or damaged, so some recovery points are lost";

@@ -59,6 +59,7 @@ kinds! {
     ELECTIONS = "frequent_elections", Warning, "the-leader-changes-often", Some("the leader no longer changes often");
     FILE_REJECTED = "file_rejected", Error, "a-changed-file-is-rejected", None;
     BACKUPS_FAIL = "backups_fail", Error, "backups-fail", Some("automatic backups work again");
+    BACKUPS_BEHIND = "backups_behind", Warning, "backups-fall-behind", Some("backups are no longer behind");
     BACKUP_DAMAGED = "backup_damaged", Error, "a-backup-is-damaged", Some("the newest backup was verified");
     ARCHIVE_FAILS = "archive_fails", Error, "backups-fail", Some("the log archive is written again");
     ARCHIVE_GAP = "archive_gap", Warning, "the-log-archive-has-a-gap", Some("the log archive has no gap any more");
@@ -75,7 +76,8 @@ impl Kind {
 
     /// Whether only a leader knows of it.
     fn is_leaders(&self) -> bool {
-        [LINK_SLOW, NODE_LAGS, BACKUPS_FAIL, BACKUP_DAMAGED, ARCHIVE_FAILS, ARCHIVE_GAP, VACUUM].contains(self)
+        [LINK_SLOW, NODE_LAGS, BACKUPS_FAIL, BACKUPS_BEHIND, BACKUP_DAMAGED, ARCHIVE_FAILS, ARCHIVE_GAP, VACUUM]
+            .contains(self)
     }
 }
 
@@ -117,6 +119,7 @@ impl Problem {
     pub(super) fn is_followed_by(&self, next: &Self) -> bool {
         [DAMAGED, CHECKING].contains(self.kind) && [DAMAGED, CHECKING, REPAIRED].contains(next.kind)
             || *self.kind == NODES_DIFFER && *next.kind == DAMAGED
+            || *self.kind == BACKUPS_BEHIND && [BACKUPS_FAIL, ARCHIVE_FAILS].contains(next.kind)
     }
 
     /// Whether the problem is really over if this node no longer sees it.
