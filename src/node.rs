@@ -30,7 +30,7 @@ use crate::descriptors::Shares;
 use crate::extensions;
 use crate::http::health::{self, memory::Health};
 use crate::http::hour;
-use crate::http::memory::{self, Memory};
+use crate::http::memory::Memory;
 use crate::http::routes::router;
 use crate::http::serve::{self, serve};
 use crate::http::state::{Api, Open};
@@ -48,18 +48,15 @@ use crate::world::disk::{FREE_MIN, shortage};
 use crate::world::net::BoxFuture;
 use crate::world::{World, spawn};
 
-/// Bytes of query results that may always wait on disk for slow clients. On a large disk, a quarter of the free space may be used: a
-/// result can be as large as the database.
-const SPOOL_BYTES: u64 = 1 << 30;
+/// Bytes of old pages that long reads and transactions may always keep on disk. On a large disk, a quarter of the free space may be
+/// used: the whole database can change under a read.
+const KEPT_BYTES: u64 = 1 << 30;
 
 /// How long a graceful shutdown may take. Only the last checkpoint and a removal from the cluster get more time after it.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(9);
 
 /// How long a shutdown waits for requests that other nodes have forwarded, such as a backup that is being sent.
 const FORWARDED_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// A read that is older than this is interrupted when a checkpoint waits for it.
-const READ_AGE_MAX: Duration = Duration::from_secs(300);
 
 /// The answer to plain HTTP on a port with HTTPS.
 ///
@@ -213,7 +210,7 @@ async fn run_with(
         hour: Default::default(),
         last_backup: Mutex::default(),
         streams: Default::default(),
-        memory: Memory::new(memory_for_requests(memory(&world, &config))),
+        memory: Memory::of_node(memory(&world, &config)),
         transfers: Arc::new(Semaphore::new(shares.transfers)),
         discovery: cluster::form::discovery(&world, &config.cluster).map_err(reported(Error::Clustering))?,
         time_travel: Default::default(),
@@ -386,11 +383,6 @@ fn memory(world: &World, config: &Config) -> u64 {
     config.memory.unwrap_or_else(|| world.host.memory())
 }
 
-/// Returns how many bytes all requests together may take. On a small machine this is less than usual.
-fn memory_for_requests(memory: u64) -> usize {
-    usize::try_from(memory / 3 * 2).map_or(memory::BYTES_MAX, |most| most.min(memory::BYTES_MAX))
-}
-
 /// Returns how many of the process's file descriptors clients and other nodes may use.
 fn shares(world: &World, config: &Config) -> Shares {
     let descriptors = world.host.descriptors();
@@ -511,8 +503,7 @@ async fn open(
         memory,
         readers: PoolLimits {
             readers: readers.min(reads_max).min(Semaphore::MAX_PERMITS),
-            spool_bytes: SPOOL_BYTES.max(world.disk.free_space(&config.data_dir).unwrap_or(0) / 4),
-            age: READ_AGE_MAX,
+            kept_bytes: KEPT_BYTES.max(world.disk.free_space(&config.data_dir).unwrap_or(0) / 4),
             memory: reads,
         },
         checkpoint: checkpoint::Options {

@@ -143,6 +143,7 @@ pub const ALL: &[&str] = &[
     "levels: raised",
     "versions: all nodes upgraded",
     "progress: with lasting faults",
+    "progress: after an overload",
     "leaders: gave way",
     "leaders: gave up without a quorum",
     "pre-vote yielded",

@@ -2,6 +2,7 @@
 #include <stdlib.h>
 #ifdef __GLIBC__
 #include <malloc.h>
+#include <sys/resource.h>
 #endif
 
 /*
@@ -17,5 +18,13 @@ __attribute__((constructor)) static void reserve_little(void) {
   /* SQLite uses the C library's allocator, which would learn to keep blocks of up to 32 MiB for each thread. */
   mallopt(M_MMAP_THRESHOLD, 4 << 20);
   mallopt(M_TRIM_THRESHOLD, 8 << 20);
+  /* It would also reserve 64 MiB of addresses for each thread, which count against `ulimit -v`. Under such a limit, threads share. */
+  struct rlimit addresses;
+  if (getrlimit(RLIMIT_AS, &addresses) == 0 && addresses.rlim_cur != RLIM_INFINITY) mallopt(M_ARENA_MAX, 1);
 #endif
+}
+
+/* Lowers the size from which blocks come from the system, and so go back to it as soon as they are freed. */
+void rqlite_return_blocks_from(long kib) {
+  if (kib < mi_option_get(mi_option_arena_max_object_size)) mi_option_set(mi_option_arena_max_object_size, kib);
 }

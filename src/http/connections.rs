@@ -296,7 +296,7 @@ impl MonitoredStream {
     /// Counts `read` more bytes of a request head.
     fn count(&mut self, read: usize) -> io::Result<()> {
         self.head += read;
-        if self.head > SMALL_HEAD_BYTES && self.all.heads.add(&mut self.held, read).is_err() {
+        if self.head > SMALL_HEAD_BYTES && self.held.add(read).is_err() {
             return Err(io::Error::other("incomplete request heads take too much memory"));
         }
         Ok(())
@@ -435,7 +435,7 @@ mod tests {
         assert!(kept[0].activity.begin());
         let mut nothing = [0; 1];
         assert_eq!(kept[0].read(&mut nothing).await.unwrap(), 0);
-        all.heads.add(&mut all.heads.reservation(), head.len()).unwrap();
+        all.heads.reservation().add(head.len()).unwrap();
     }
 
     #[tokio::test(start_paused = true)]

@@ -4,6 +4,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use bytes::Bytes;
+
 use super::error::Failure;
 use rqlite_storage::command::BODY_MAX;
 
@@ -11,14 +13,25 @@ use rqlite_storage::command::BODY_MAX;
 /// request with the largest body, which takes three times its size, and some small ones.
 pub const BYTES_MAX: usize = 3 * BODY_MAX + (64 << 20);
 
+/// What even the smallest node needs for its code and its caches, and the least that it leaves to requests.
+const NODE_BYTES: u64 = 48 << 20;
+const BYTES_MIN: u64 = 16 << 20;
+
+/// One statement is in memory this many times more than the others of its request: while it is parsed, decoded, bound, and made into a
+/// row. Only the largest one counts, because the statements of a request run one after the other.
+const RUNNING_COPIES: usize = 4;
+
 /// The limit of one node, and how much is free.
 pub struct Memory {
     limit: usize,
+    /// What the node could give to requests beyond the limit.
+    spare: usize,
     free: Arc<AtomicUsize>,
 }
 
 /// Reserved memory. It is free again when this value is dropped.
 pub struct Reservation {
+    limit: usize,
     free: Arc<AtomicUsize>,
     bytes: usize,
 }
@@ -26,18 +39,37 @@ pub struct Reservation {
 impl Memory {
     /// Allows `bytes` to be reserved at the same time.
     pub fn new(bytes: usize) -> Self {
-        Self { limit: bytes, free: Arc::new(AtomicUsize::new(bytes)) }
+        Self { limit: bytes, spare: 0, free: Arc::new(AtomicUsize::new(bytes)) }
+    }
+
+    /// Returns the memory for the requests of a node that may use `memory` bytes in all.
+    pub fn of_node(memory: u64) -> Self {
+        let available = (memory / 3 * 2).min(memory.saturating_sub(NODE_BYTES)).max(BYTES_MIN);
+        let available = usize::try_from(available).unwrap_or(usize::MAX);
+        let limit = available.min(BYTES_MAX);
+        Self { spare: available - limit, ..Self::new(limit) }
+    }
+
+    /// Adds the memory for running a request's largest statement, which has `bytes`. A node with memory to spare uses that first, so
+    /// that the largest body can be a single statement there.
+    pub(crate) fn add_for_running(&self, held: &mut Reservation, bytes: usize) -> Result<(), Failure> {
+        held.add((RUNNING_COPIES * bytes).saturating_sub(self.spare))
+    }
+
+    /// Whether a request that needs `bytes` would be refused even if it were alone.
+    pub(crate) fn is_too_large(&self, bytes: usize) -> bool {
+        bytes > self.limit
     }
 
     /// Returns a reservation of zero bytes, for a new request.
     pub(crate) fn reservation(&self) -> Reservation {
-        Reservation { free: self.free.clone(), bytes: 0 }
+        Reservation { limit: self.limit, free: self.free.clone(), bytes: 0 }
     }
 
-    /// Returns a reservation of `bytes`, or fails like [`Memory::add`].
+    /// Returns a reservation of `bytes`, or fails like [`Reservation::add`].
     pub(crate) fn reserve(&self, bytes: usize) -> Result<Reservation, Failure> {
         let mut held = self.reservation();
-        self.add(&mut held, bytes)?;
+        held.add(bytes)?;
         Ok(held)
     }
 
@@ -47,24 +79,9 @@ impl Memory {
         Ok((self.reserve(bytes)?, bytes))
     }
 
-    /// Adds `bytes` to a reservation, or fails at once. It never waits, because requests that already hold memory could
-    /// deadlock.
-    ///
-    /// Errors: [`Failure::TooLarge`] if this request alone would exceed the limit; [`Failure::TooBusy`] if too little
-    ///         memory is free now.
-    pub(crate) fn add(&self, held: &mut Reservation, bytes: usize) -> Result<(), Failure> {
-        if held.bytes + bytes > self.limit {
-            return Err(Failure::TooLarge);
-        }
-        let taken = self.free.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |free| free.checked_sub(bytes));
-        taken.map_err(|_| Failure::TooBusy)?;
-        held.bytes += bytes;
-        Ok(())
-    }
-
     /// Makes a reservation at least `bytes` large.
     pub(crate) fn grow(&self, held: &mut Reservation, bytes: usize) -> Result<(), Failure> {
-        self.add(held, bytes.saturating_sub(held.bytes))
+        held.add(bytes.saturating_sub(held.bytes))
     }
 
     /// Reserves `bytes` that are in memory already, so it can't fail. If less is free, it takes all that is free, and
@@ -75,6 +92,39 @@ impl Memory {
             self.free.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |free| Some(free.saturating_sub(bytes)));
         held.bytes = bytes.min(free.expect("the closure always returns a value"));
         held
+    }
+}
+
+impl Reservation {
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Adds `bytes` to the reservation, or fails at once. It never waits, because requests that already hold memory could
+    /// deadlock.
+    ///
+    /// Errors: [`Failure::TooLarge`] if this request alone would exceed the limit; [`Failure::TooBusy`] if too little
+    ///         memory is free now.
+    pub(crate) fn add(&mut self, bytes: usize) -> Result<(), Failure> {
+        if self.bytes + bytes > self.limit {
+            return Err(Failure::TooLarge);
+        }
+        let taken = self.free.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |free| free.checked_sub(bytes));
+        taken.map_err(|_| Failure::TooBusy)?;
+        self.bytes += bytes;
+        Ok(())
+    }
+}
+
+/// A body, and the memory that is reserved until it has been sent.
+pub(crate) struct HeldBody {
+    pub bytes: Bytes,
+    pub _held: Reservation,
+}
+
+impl AsRef<[u8]> for HeldBody {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
     }
 }
 
@@ -92,12 +142,12 @@ mod tests {
     fn dropped_reservations_free_their_memory() {
         let memory = Memory::new(10);
         let mut first = memory.reservation();
-        memory.add(&mut first, 4).unwrap();
-        memory.add(&mut first, 4).unwrap();
+        first.add(4).unwrap();
+        first.add(4).unwrap();
         let mut second = memory.reservation();
-        assert!(matches!(memory.add(&mut second, 3), Err(Failure::TooBusy)));
+        assert!(matches!(second.add(3), Err(Failure::TooBusy)));
         let allocated = memory.reserve_allocated(100);
-        assert!(matches!(memory.add(&mut second, 1), Err(Failure::TooBusy)));
+        assert!(matches!(second.add(1), Err(Failure::TooBusy)));
         drop((first, allocated));
         memory.grow(&mut second, 10).unwrap();
         memory.grow(&mut second, 5).unwrap();
@@ -106,6 +156,6 @@ mod tests {
         assert_eq!(memory.quarter().unwrap().1, 2);
         let mut second = memory.reservation();
         memory.grow(&mut second, 10).unwrap();
-        assert!(matches!(memory.add(&mut second, 1), Err(Failure::TooLarge)));
+        assert!(matches!(second.add(1), Err(Failure::TooLarge)));
     }
 }

@@ -1,6 +1,6 @@
 //! Receives the body of a request, and limits its size and the memory that it takes.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::body::Body as _;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
@@ -32,21 +32,29 @@ pub(crate) async fn text_or_json(call: &Call, body: Body) -> Result<Received, Fa
         return json(call, body).await;
     }
     let (bytes, mut held) = collect(call, body).await?;
-    let copied = bytes.len() + body::copied_bytes(&bytes);
-    call.api.memory.grow(&mut held, copied)?;
+    let copied = reserve_for_parsing(call, &mut held, &bytes)?;
     let statements = contain(|| body::parse_text(&bytes))?;
     admit(call, &mut held, copied, &statements)?;
+    call.api.memory.add_for_running(&mut held, statements.largest())?;
     Ok(Received { statements, bytes, held })
 }
 
 /// Receives the statements of a JSON body, whatever its Content-Type says.
 pub(crate) async fn json(call: &Call, body: Body) -> Result<Received, Failure> {
     let (bytes, mut held) = collect(call, body).await?;
-    let copied = bytes.len() + body::copied_bytes(&bytes);
-    call.api.memory.grow(&mut held, copied)?;
+    let copied = reserve_for_parsing(call, &mut held, &bytes)?;
     let admit = |statements: &_| admit(call, &mut held, copied, statements);
     let statements = contain(|| body::parse_json(&bytes, admit))??;
+    call.api.memory.add_for_running(&mut held, statements.largest())?;
     Ok(Received { statements, bytes, held })
+}
+
+/// Reserves memory for parsing `body`. Returns the size of the body with the copies that the parser makes of all of it.
+fn reserve_for_parsing(call: &Call, held: &mut Reservation, body: &[u8]) -> Result<usize, Failure> {
+    let copied = body.len() + body::copied_bytes(body);
+    // The body may be a single statement, which is parsed and encoded before its size is known.
+    call.api.memory.grow(held, copied.max(3 * body.len()))?;
+    Ok(copied)
 }
 
 /// Reserves the memory that a request takes until it is answered: the body with its copies, the log entry, the results,
@@ -73,30 +81,43 @@ pub(crate) async fn collect(call: &Call, body: Body) -> Result<(Bytes, Reservati
 
 async fn read_whole(call: &Call, mut body: Body) -> Result<(Bytes, Reservation), Failure> {
     // If the client sent a Content-Length, a body that is too large is refused before it is read.
-    if body.size_hint().lower() > BODY_MAX as u64 {
+    let (memory, announced) = (&call.api.memory, usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX));
+    if announced > BODY_MAX || memory.is_too_large(announced) {
         return Err(Failure::TooLarge);
     }
-    let memory = &call.api.memory;
     let mut held = memory.reservation();
-    let mut bytes = BytesMut::new();
+    let mut bytes = Vec::new();
     loop {
         let Some(frame) = body.frame().await else {
-            return Ok((bytes.freeze(), held));
+            return Ok((bytes.into(), held));
         };
         let frame = frame.map_err(|error| {
             let error = error.into_inner();
             if error.is::<TooSlow>() { Failure::BodyTimeout } else { Failure::Internal(cause(error)) }
         })?;
         if let Ok(piece) = frame.into_data() {
-            if bytes.len() + piece.len() > BODY_MAX {
+            let length = bytes.len() + piece.len();
+            if length > BODY_MAX {
                 return Err(Failure::TooLarge);
             }
-            memory.add(&mut held, piece.len())?;
             // Most bodies arrive in one chunk, which needs no copy.
             if bytes.is_empty() && body.is_end_stream() {
+                held.add(length)?;
                 return Ok((piece, held));
+            }
+            if length > bytes.capacity() {
+                let capacity = next_capacity(length, announced);
+                // The old buffer still exists while the new one is filled.
+                memory.grow(&mut held, bytes.len() + capacity)?;
+                bytes.reserve_exact(capacity - bytes.len());
             }
             bytes.extend_from_slice(&piece);
         }
     }
+}
+
+/// Returns the size of the buffer for a body of which `length` bytes have arrived. The `announced` length is believed only once a quarter
+/// of it is there, or clients could take all memory without sending anything.
+fn next_capacity(length: usize, announced: usize) -> usize {
+    if (length..=4 * length).contains(&announced) { announced } else { BODY_MAX.min(2 * length) }
 }

@@ -12,8 +12,7 @@ use bytes::Bytes;
 use hyper::body::{Body as _, Frame, SizeHint};
 use parking_lot::Mutex;
 
-use crate::memory::Reservation;
-use crate::state::Api;
+use crate::memory::{Memory, Reservation};
 use rqlite_cluster::body::Body;
 
 /// Maximum size of a recording.
@@ -56,7 +55,6 @@ struct State {
     size: SizeHint,
     /// Everything that was read so far. `None`: that is too much, or the body has broken off.
     read: Option<Chunks>,
-    api: Arc<Api>,
 }
 
 struct Chunks {
@@ -74,15 +72,9 @@ struct Replay {
 }
 
 impl Recording {
-    pub(crate) fn new(body: Body, api: Arc<Api>) -> Self {
-        let read = Chunks { all: Vec::new(), bytes: 0, held: api.memory.reservation() };
-        Self(Arc::new(Mutex::new(State {
-            size: body.size_hint(),
-            rest: body,
-            has_ended: false,
-            read: Some(read),
-            api,
-        })))
+    pub(crate) fn new(body: Body, memory: &Memory) -> Self {
+        let read = Chunks { all: Vec::new(), bytes: 0, held: memory.reservation() };
+        Self(Arc::new(Mutex::new(State { size: body.size_hint(), rest: body, has_ended: false, read: Some(read) })))
     }
 
     /// Returns the whole body, or `None` if its beginning is gone. An earlier replay must no longer be read.
@@ -95,7 +87,7 @@ impl State {
     fn record(&mut self, chunk: &Bytes) {
         let Some(read) = &mut self.read else { return };
         read.bytes += chunk.len();
-        if read.bytes <= BYTES_MAX && self.api.memory.add(&mut read.held, chunk.len()).is_ok() {
+        if read.bytes <= BYTES_MAX && read.held.add(chunk.len()).is_ok() {
             read.all.push(chunk.clone());
         } else {
             self.read = None;

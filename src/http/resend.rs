@@ -32,7 +32,7 @@ pub(crate) async fn answer(call: &Call, mut request: Request) -> Response {
     let has_body = !request.body().is_end_stream();
     // The handlers of these endpoints may fail before they have read the whole body.
     if has_body && !call.is_forwarded && matches!(call.route.endpoint, Endpoint::Load | Endpoint::Queue) {
-        let recording = Recording::new(std::mem::take(request.body_mut()), call.api.clone());
+        let recording = Recording::new(std::mem::take(request.body_mut()), &call.api.memory);
         *request.body_mut() = recording.replay().expect("nothing has been read yet");
         call.resend.body.get_or_init(|| KeptBody::Streamed(recording));
     }

@@ -4,12 +4,20 @@
 //! reports for the current schema.
 
 use super::api::{Body, Call, Failure, Params, Response};
+use super::memory::HeldBody;
 use super::params::{Layout, parameters};
 use super::query::from_url;
 use super::{receive, response};
+use bytes::Bytes;
 use hyper::Method;
 use rqlite_base::go::json_writer::Json;
 use rqlite_storage::command::Statements;
+
+/// The longest escape of a byte in JSON.
+const ESCAPE_BYTES: usize = 6;
+
+/// Memory for the result of one statement, beside its text.
+const RESULT_BYTES: usize = 384;
 
 parameters! {
     pub(crate) struct Sql {
@@ -22,17 +30,26 @@ parameters! {
 }
 
 pub(crate) async fn handle(call: Call, Params(params): Params<Sql>, body: Body) -> Result<Response, Failure> {
-    let received = match (&call.method, &params.q) {
+    let mut received = match (&call.method, &params.q) {
         (&Method::GET, None) => return Err(Failure::QueryNotSpecified),
         (&Method::GET, Some(_)) => from_url(&call, params.q.clone()),
         _ => receive::json(&call, body).await?,
     };
+    received.held.add(response_bytes(&received.statements))?;
     let (statements, errors) = call.store()?.analyze(received.statements).await?;
-    Ok(response::ok(response::JSON, print(&call, &params, &statements, &errors)))
+    let body = HeldBody { bytes: print(&call, &params, &statements, &errors), _held: received.held };
+    Ok(response::ok(response::JSON, Bytes::from_owner(body)))
+}
+
+/// Returns the most memory that the response takes. It has each text twice, and a buffer that grows takes twice its content.
+fn response_bytes(statements: &Statements) -> usize {
+    let escaped =
+        |byte: u8| if !(b' '..=b'~').contains(&byte) || b"\"\\<>&".contains(&byte) { ESCAPE_BYTES } else { 1 };
+    statements.texts().map(|sql| 4 * sql.bytes().map(escaped).sum::<usize>() + RESULT_BYTES).sum()
 }
 
 /// Source: `docs/reference/http.md`.
-fn print(call: &Call, params: &Sql, statements: &Statements, errors: &[Option<String>]) -> bytes::Bytes {
+fn print(call: &Call, params: &Sql, statements: &Statements, errors: &[Option<String>]) -> Bytes {
     let mut json = Json::new(params.layout.pretty);
     json.open(b'{');
     json.key("results");

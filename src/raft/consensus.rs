@@ -124,6 +124,7 @@ impl Raft {
                 log: log.clone(),
                 checkpoint_due: checkpoint_due.clone(),
                 catching_up: Arc::default(),
+                apply_time: Arc::default(),
                 on_fatal,
             };
             state_machine.replay().await?;
@@ -140,6 +141,11 @@ impl Raft {
             let contact = Contact::default();
             Ok(Self { core, state, log, machine, state_machine, network, contact, checkpoint_due })
         })
+    }
+
+    /// Returns how long the writer has lately needed for one entry, on average.
+    pub fn apply_time(&self) -> Duration {
+        self.state_machine.apply_time.lock().average()
     }
 
     /// Returns Raft's current state.

@@ -8,6 +8,7 @@ pub mod types;
 pub mod log;
 
 pub mod applied;
+mod apply_time;
 pub mod archive;
 pub mod attestation;
 pub mod load;

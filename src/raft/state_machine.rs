@@ -9,9 +9,10 @@ use openraft::storage::{EntryResponder, RaftLogReader, RaftLogStorage, RaftSnaps
 use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
 use openraft::{LogIdOptionExt, OptionalSend};
 use tokio::sync::{Mutex, Notify};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::applied::Applied;
+use super::apply_time::ApplyTime;
 use super::log::{Log, weight};
 use super::machine::{DiskSpace, Machine};
 use super::snapshot::{SnapshotData, Staged};
@@ -43,6 +44,7 @@ pub(crate) struct StateMachine {
     pub checkpoint_due: Arc<Notify>,
     /// Held while entries are applied that this node has passed over.
     pub catching_up: Arc<Mutex<()>>,
+    pub apply_time: Arc<parking_lot::Mutex<ApplyTime>>,
     pub on_fatal: OnFatal,
 }
 
@@ -171,6 +173,7 @@ impl StateMachine {
                 let bytes = batch.iter().map(|(entry, _)| weight(entry)).sum();
                 // An answer may have to wait for the end of a quick job, so other entries must not follow it.
                 let is_alone = batch.len() == 1;
+                let (entries, began) = (batch.len(), Instant::now());
                 let job = move |machine: &mut Machine| apply(machine, batch);
                 let mut applying = if is_alone { self.machine.begin_quick(job) } else { self.machine.begin(job) };
                 let applied = loop {
@@ -184,6 +187,7 @@ impl StateMachine {
                     }
                 };
                 let (rest, space) = applied.expect("a lane's job panicked").map_err(|fault| self.failed(fault))?;
+                self.apply_time.lock().note((entries - rest.len()) as u32, began);
                 self.wait_for_space(space).await?;
                 batch = rest;
             }

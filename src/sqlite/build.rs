@@ -33,7 +33,7 @@ fn main() {
         "LIBSQLITE3_SYS_USE_PKG_CONFIG asks for the system's SQLite, which may compute something else than other nodes: \
          remove it from the environment"
     );
-    for file in ["build.rs", "changes.rs", "depth.c", "depth.h", "scans.c", "schema.c", "sqlite.c"] {
+    for file in ["build.rs", "changes.rs", "depth.c", "depth.h", "pages.c", "scans.c", "schema.c", "sqlite.c"] {
         println!("cargo::rerun-if-changed={file}");
     }
     // Clippy links nothing, and has its own copy of what this script makes.

@@ -73,6 +73,8 @@ const CHANGES: &[(&str, &str)] = &[
         "      sqlite3_bind_null(pReplace, 1);\n      sqlite3_bind_null(pReplace, 2);\n",
         "      sqlite3_clear_bindings(pReplace);\n",
     ),
+    // A connection that reads a snapshot has no WAL of its own. `PRAGMA journal_mode` names the mode of the database behind it.
+    ("sqlite3JournalModename(eNew);", "sqlite3JournalModename(shownJournalMode(pPager, eNew));"),
 ];
 
 /// Returns SQLite's source with all changes.

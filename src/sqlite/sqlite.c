@@ -104,12 +104,17 @@ double rqlite_trunc(double);
 #undef __VERSION__
 #undef __clang_major__
 
+/* In `pages.c`. The changed source calls it. */
+struct Pager;
+static int shownJournalMode(struct Pager*, int);
+
 /* The source with the changes in `changes.rs`. */
 #include "depth.h"
 #include "sqlite3.c"
 #include "depth.c"
 #include "schema.c"
 #include "scans.c"
+#include "pages.c"
 
 /* Sets what changes() and total_changes() return. SQLite itself has such a function only for last_insert_rowid(). */
 void rqlite_set_changes(sqlite3 *db, sqlite3_int64 nChange, sqlite3_int64 nTotal){
@@ -139,24 +144,6 @@ unsigned char *rqlite_result_blob_to_fill(sqlite3_context *pCtx, int n){
 sqlite3_int64 rqlite_journal_bytes(sqlite3 *db){
   Pager *pPager = sqlite3BtreePager(db->aDb[0].pBt);
   return pPager->journalOff + (sqlite3_int64)pPager->nSubRec*pPager->pageSize;
-}
-
-/*
-** Returns how many frames of the WAL the open read transaction sees. *pSalt changes whenever the WAL begins again.
-*/
-unsigned int rqlite_wal_end(sqlite3 *db, unsigned int *pSalt){
-  Wal *pWal = sqlite3BtreePager(db->aDb[0].pBt)->pWal;
-  *pSalt = pWal ? pWal->hdr.aSalt[0] : 0;
-  return pWal ? pWal->hdr.mxFrame : 0;
-}
-
-/* Returns the number of the page in a frame of the WAL, or 0 if the open read transaction sees no such frame. */
-unsigned int rqlite_wal_page(sqlite3 *db, unsigned int iFrame){
-  Wal *pWal = sqlite3BtreePager(db->aDb[0].pBt)->pWal;
-  volatile u32 *aPage = 0;
-  if( pWal==0 || iFrame==0 || iFrame>pWal->hdr.mxFrame ) return 0;
-  if( walIndexPage(pWal, walFramePage(iFrame), &aPage)!=SQLITE_OK || aPage==0 ) return 0;
-  return walFramePgno(pWal, iFrame);
 }
 
 /*

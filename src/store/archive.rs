@@ -27,7 +27,8 @@ use rqlite_raft::observed::Observed;
 use rqlite_raft::types::proto;
 use rqlite_storage::command::{Kind, Settings};
 use rqlite_storage::db::backup::Format;
-use rqlite_storage::db::past::{Changes, Image, RecentPast};
+use rqlite_storage::db::image::Image;
+use rqlite_storage::db::past::{Changes, RecentPast};
 use rqlite_storage::db::pin::{FilePin, RunningBackup};
 
 pub use rqlite_raft::archive::{Archived, Damaged, Decoder};

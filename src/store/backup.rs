@@ -12,7 +12,7 @@ use futures::{Stream, TryStreamExt};
 use tokio::time::Instant;
 
 use self::gzip::Gzip;
-use super::checkpoint::{BlockingReaders, Checkpointer};
+use super::checkpoint::Checkpointer;
 use super::consistency::{Consistency, is_too_new};
 use super::damage::{Damage, Sign, Weight};
 use super::fatal::Fatal;
@@ -28,10 +28,9 @@ use rqlite_storage::db::check;
 use rqlite_storage::db::database::Paths;
 use rqlite_storage::db::past::{DatabaseFile, RecentPast};
 use rqlite_storage::db::pin::{FilePin, Pins, RunningBackup};
-use rqlite_storage::db::readers::Readers;
 use rqlite_storage::db::temporary::is_temporary;
 
-/// How long to wait before checking again whether a load or a long read has ended.
+/// How long to wait before checking again whether a load or another checkpoint has ended.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How long backups may take to end when the node stops. An upload first removes what the store has received.
@@ -67,7 +66,7 @@ pub struct Options {
     pub compress: bool,
     /// Back up this node's own state, even if the node doesn't lead.
     pub noleader: bool,
-    /// How long the backup may wait for a quorum, and for an open load or a long read to end.
+    /// How long the backup may wait for a quorum, and for an open load to end.
     pub timeout: Duration,
 }
 
@@ -111,7 +110,6 @@ pub struct Backups {
     pub(crate) world: World,
     pub(crate) paths: Paths,
     pub(crate) machine: Lane<Machine>,
-    pub(crate) readers: Readers,
     pub(crate) pins: Pins,
     pub(crate) past: Arc<RecentPast>,
     pub(crate) fatal: Fatal,
@@ -262,7 +260,7 @@ impl Backups {
         let disk = self.world.disk.clone();
         let copy = self.temporaries.path("backup");
         let opener = Lane::background(&*world.lanes, "backup", ());
-        let started = opener.call(move |_| Producer::start(pin, &format, &disk, copy)).await;
+        let started = opener.call_cancellable(move |_| Producer::start(pin, &format, &disk, copy)).await;
         started.inspect_err(|error| self.damage.note_failure(error)).map_err(Error::io("backup"))
     }
 
@@ -281,7 +279,6 @@ impl Backups {
         with: impl Fn(&Machine) -> T + Clone + Send + 'static,
     ) -> Result<(Pinned, T, RunningBackup), Error> {
         let running = self.pins.begin_backup();
-        let mut readers = BlockingReaders::default();
         let mut checkpoints = 0;
         loop {
             running.check_not_stopping().map_err(|error| Error::Stopped(error.to_string()))?;
@@ -295,7 +292,7 @@ impl Backups {
                 Some(Err(refused)) => refused,
                 None => {
                     checkpoints += 1;
-                    match self.checkpointer.attempt(&mut readers).await.map_err(|fault| self.fatal.stop(fault))? {
+                    match self.checkpointer.attempt().await.map_err(|fault| self.fatal.stop(fault))? {
                         Checkpoint::Clean(_) => continue,
                         refused => refused,
                     }
@@ -308,9 +305,6 @@ impl Backups {
             }
             if refused == Checkpoint::Pinned {
                 self.checkpointer.spool_pins().await;
-                continue;
-            }
-            if refused == Checkpoint::Busy && readers.drain(&self.readers).await {
                 continue;
             }
             if Instant::now() >= deadline {

@@ -26,21 +26,15 @@ use rqlite_raft::machine::{Checkpoint, DiskSpace, Progress, Step};
 use rqlite_raft::observed::Observed;
 use rqlite_raft::{self as raft, Raft};
 use rqlite_storage::db::database::{Fault, Paths};
-use rqlite_storage::db::readers::{ClosedGate, Readers};
+use rqlite_storage::db::readers::Readers;
 
 /// SQLite's default page size. It converts frames of the WAL to bytes.
 const PAGE_SIZE: u64 = 4096;
 
-/// How long readers of an older state may take to end by themselves.
-const READER_GRACE_PERIOD: Duration = Duration::from_millis(100);
-
 /// How long Raft may take to register a checkpoint.
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Longest time for which new reads wait until older ones have ended.
-const GATE_MAX: Duration = Duration::from_secs(1);
-
-/// Pause before the next attempt while another checkpoint is running.
+/// Pause before the next attempt, if a checkpoint could not complete.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How long Raft may take to purge a part of the log.
@@ -105,47 +99,6 @@ pub fn watch(store: Store) -> BoxFuture<'static, ()> {
     })
 }
 
-/// Progress in getting rid of the readers that keep a checkpoint from completing, because they read an older state.
-#[derive(Default)]
-pub(crate) enum BlockingReaders {
-    #[default]
-    Unknown,
-    /// The readers have had time to end by themselves.
-    Waited,
-    /// Nobody reads, and no read can begin until this is dropped.
-    Gone { _gate: ClosedGate },
-}
-
-impl BlockingReaders {
-    /// The first call waits for a while. The next one makes the readers leave, and returns false if they don't.
-    pub(crate) async fn drain(&mut self, readers: &Readers) -> bool {
-        match self {
-            Self::Unknown => {
-                tokio::time::sleep(READER_GRACE_PERIOD).await;
-                *self = Self::Waited;
-                true
-            }
-            Self::Waited => {
-                let gate = readers.close(GATE_MAX).await;
-                let are_gone = gate.is_some();
-                *self = gate.map_or(Self::Unknown, |gate| Self::Gone { _gate: gate });
-                are_gone
-            }
-            Self::Gone { .. } => {
-                *self = Self::Unknown;
-                false
-            }
-        }
-    }
-
-    /// Lets reads begin again, because a long copy follows. They read the newest state, so they don't hold it up.
-    fn reopen(&mut self) {
-        if let Self::Gone { .. } = self {
-            *self = Self::Waited;
-        }
-    }
-}
-
 /// Makes checkpoints, and purges the log after them.
 pub struct Checkpointer {
     pub(crate) world: World,
@@ -164,9 +117,8 @@ pub struct Checkpointer {
 impl Checkpointer {
     /// Makes a checkpoint, in the background if there is much to copy, then purges the log.
     pub async fn run(&self, purge: Purge) {
-        let mut readers = BlockingReaders::default();
         for _ in 0..ATTEMPTS {
-            match self.attempt(&mut readers).await {
+            match self.attempt().await {
                 Ok(Checkpoint::Clean(Some(index))) => {
                     self.metrics.store.num_snapshots.increment();
                     self.metrics.store.num_snapshots_incremental.increment();
@@ -174,9 +126,7 @@ impl Checkpointer {
                 }
                 Ok(Checkpoint::Clean(None) | Checkpoint::LoadOpen) => return,
                 Ok(Checkpoint::Pinned) => self.spool_pins().await,
-                Ok(Checkpoint::Busy) if readers.drain(&self.readers).await => {}
-                Ok(Checkpoint::Busy) => break,
-                Ok(Checkpoint::Running) => tokio::time::sleep(RETRY_INTERVAL).await,
+                Ok(Checkpoint::Busy | Checkpoint::Running) => tokio::time::sleep(RETRY_INTERVAL).await,
                 Err(fault) => {
                     self.fatal.stop(fault);
                     return;
@@ -184,7 +134,7 @@ impl Checkpointer {
             }
         }
         tracing::warn!(
-            "the checkpoint is postponed, because a long read, a backup or another checkpoint is in its way; trying again soon"
+            "the checkpoint is postponed, because a backup or another checkpoint is in its way; trying again soon"
         );
     }
 
@@ -246,7 +196,7 @@ impl Checkpointer {
     }
 
     /// Tries to make a checkpoint, step by step.
-    pub(crate) async fn attempt(&self, readers: &mut BlockingReaders) -> Result<Checkpoint, Fault> {
+    pub(crate) async fn attempt(&self) -> Result<Checkpoint, Fault> {
         let inject = |name| u32::from(self.world.chaos.should_inject(name));
         let rounds_min = inject("checkpoint in the background") * (1 + inject("checkpoint in the background, twice"));
         let mut progress = Progress::new(rounds_min);
@@ -266,8 +216,10 @@ impl Checkpointer {
                     let synced = copier.call(move |()| wal.sync()).await;
                     synced.map_err(|error| Fault(format!("checkpoint: {error}")))?;
                 }
+                Step::Keep(keeper) => {
+                    Lane::start(&*self.world.lanes, "checkpoint", ()).call(move |()| keeper.keep_changed()).await;
+                }
                 Step::Copy(background) => {
-                    readers.reopen();
                     let copier = Lane::start(&*self.world.lanes, "checkpoint", ());
                     let copying = copier.call(move |()| {
                         let copied = background.copy();
@@ -295,8 +247,6 @@ impl Checkpointer {
             if self.raft.machine.call(|machine| machine.empty_short_wal()).await? {
                 break;
             }
-            // Somebody may read an older state. The next checkpoint begins the WAL again if nobody does.
-            let _gate = self.readers.close(GATE_MAX).await;
             self.raft.machine.call(|machine| machine.restart_wal()).await?;
         }
         Ok(())

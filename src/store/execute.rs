@@ -78,9 +78,10 @@ impl Executor {
             return Ok(vacuumed);
         }
         let _turn = self.proposer.write_lock.share_or_fail(sender.busy_timeout).await?;
-        self.proposer.enqueue().await?;
+        let admission = self.proposer.enqueue().await?;
         let limits = self.proposer.limits(request.statements.size(), db_timeout)?;
         let proposed = self.proposer.propose_for(sender, kind(request), limits).await?;
+        admission.finish();
         match proposed.response {
             // The other nodes have probably written what failed here.
             Response::Executed(executed) if self.damage.makes_unknown(executed.sign()) => Err(Error::LeadershipLost),

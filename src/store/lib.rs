@@ -12,6 +12,7 @@
 
 pub mod archive;
 pub mod attest;
+mod backlog;
 pub mod backup;
 pub mod changes;
 pub mod checkpoint;
@@ -22,6 +23,7 @@ pub mod free_space;
 pub mod freshness;
 pub mod gate;
 pub mod leader;
+mod line;
 pub mod load;
 pub mod maintenance;
 pub mod members;

@@ -129,17 +129,19 @@ impl Loads {
             return Ok(Loaded::default());
         };
         let (file, mut received) = self.uploads.convert(file, received, encoding, permit.clone()).await?;
-        let warnings = match received.content {
-            LoadContent::Database => self.uploads.check_received(file.path(), &mut received, permit.clone()).await?,
-            LoadContent::Sql | LoadContent::Undo => Vec::new(),
+        let (warnings, built) = match received.content {
+            LoadContent::Database => {
+                (self.uploads.check_received(file.path(), &mut received, permit.clone()).await?, None)
+            }
+            LoadContent::Sql | LoadContent::Undo => (Vec::new(), self.prepare_text(&file, &mut received).await?),
         };
 
-        // From here on the load runs to its end, even if the client disconnects.
+        // From here on the load is in the log, so it runs to its end even if the client disconnects.
         let task = spawn(async move {
             let _held = (permit, pass);
             match received.content {
                 LoadContent::Database => self.replicate(file, received, None).await.map(|(executed, _)| executed),
-                LoadContent::Sql | LoadContent::Undo => self.replicate_text(file, received).await.map(Some),
+                LoadContent::Sql | LoadContent::Undo => self.replicate_text(file, received, built).await.map(Some),
             }
         });
         let executed = task.await.map_err(|_| Error::LoadUnknown("the node is stopping".into()))??;
@@ -157,10 +159,10 @@ impl Loads {
         self.replicate(file, received, Some(0)).await.map(drop)
     }
 
-    /// Runs SQL text. If the text is long and the database is empty, this node makes a database file of it, and all
+    /// Prepares the load of SQL text. If the text is long and the database is empty, this node makes a database file of it, and all
     /// nodes just swap that file in. Otherwise each node would stand still while it runs the text
     /// (`docs/design/hazards.md#h24`).
-    async fn replicate_text(&self, text: TemporaryFile, mut received: Received) -> Result<Executed, Error> {
+    async fn prepare_text(&self, text: &TemporaryFile, received: &mut Received) -> Result<Option<Built>, Error> {
         let is_long = received.length >= BUILD_BYTES_MIN || self.world.chaos.should_inject("text load as a file");
         // Only a new file can get another encoding.
         let since = if is_long || received.text_encoding != TextEncoding::Utf8 {
@@ -172,13 +174,24 @@ impl Loads {
         } else {
             None
         };
-        let outline = Some(self.uploads.outline(text.path()).await?);
-        if let Some(since) = since {
-            let (file, mut built, executed) = self.uploads.build(text.path(), &received).await?;
+        received.outline = Some(self.uploads.outline(text.path()).await?);
+        let Some(since) = since else { return Ok(None) };
+        let (file, mut built, executed) = self.uploads.build(text.path(), received).await?;
+        built.outline = received.outline.clone();
+        Ok(Some(Built { file, received: built, executed, since }))
+    }
+
+    /// Sends SQL text through the log, or the file that was `built` from it if the database is still empty.
+    async fn replicate_text(
+        &self,
+        text: TemporaryFile,
+        received: Received,
+        built: Option<Built>,
+    ) -> Result<Executed, Error> {
+        if let Some(Built { file, received: built, executed, since }) = built {
             if executed.results.iter().any(|result| matches!(result, StatementResult::Error(_))) {
                 return Ok(executed);
             }
-            built.outline = outline.clone();
             match self.replicate(file, built, Some(since)).await {
                 Ok(_) => return Ok(executed),
                 Err(Error::Changed) => {}
@@ -186,7 +199,6 @@ impl Loads {
             }
         }
         self.uploads.check_encoding(&received).await?;
-        received.outline = outline;
         Ok(self.replicate(text, received, None).await?.0.unwrap_or_default())
     }
 
@@ -325,6 +337,16 @@ impl Loads {
     fn propose(&self, kind: Kind, limits: Limits) -> impl Future<Output = Result<Proposed, Error>> {
         self.proposer.propose_for(self.author.as_ref().into(), kind, limits)
     }
+}
+
+/// A database file that was made of SQL text.
+struct Built {
+    file: TemporaryFile,
+    received: Received,
+    /// The result of the text.
+    executed: Executed,
+    /// Index of the last change of the empty database that the file is to replace.
+    since: u64,
 }
 
 /// Reads `count` chunks of a file, or fewer at its end.

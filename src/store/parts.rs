@@ -126,7 +126,8 @@ impl Parts {
         let format_version = part!(FormatVersion { observed, members });
         let proposer = part!(Proposer {
             world, options, metrics, raft, observed, free_space, leadership, members;
-            write_lock: WriteLock::new(world, options.write_lock)
+            write_lock: WriteLock::new(world, options.write_lock),
+            backlog: Default::default()
         });
         let consistency = part!(Consistency {
             world, metrics, raft, observed, free_space, leadership, proposer;
@@ -148,7 +149,6 @@ impl Parts {
             world,
             paths,
             machine,
-            readers,
             pins,
             past,
             fatal,

@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Error;
+use super::backlog::{Admission, Backlog, Load};
 use super::free_space::{Allowance, FreeSpace};
 use super::members::Members;
 use super::role::Leadership;
@@ -18,6 +19,7 @@ use rqlite_base::world::World;
 use rqlite_raft::Raft;
 use rqlite_raft::consensus::Proposed;
 use rqlite_raft::observed::Observed;
+use rqlite_raft::state::Role;
 use rqlite_raft::types::{NodeId, Payload};
 use rqlite_storage::command::{Author, Command, Kind, Limits, StreamState};
 use rqlite_storage::db::budget::{STATEMENT_STEPS, STEPS_PER_MS};
@@ -43,6 +45,7 @@ pub(crate) struct Proposer {
     pub(crate) members: Arc<Members>,
     /// Whoever proposes a change of the database takes this first.
     pub(crate) write_lock: WriteLock,
+    pub(crate) backlog: Backlog,
 }
 
 /// Who has sent a write.
@@ -54,6 +57,25 @@ pub struct Sender<'a> {
     pub stream: Option<StreamState>,
     /// The write fails if it waits this long for the write lock.
     pub busy_timeout: Option<Duration>,
+    pub writes: Option<&'a RequestWrites>,
+}
+
+/// Tells whether a request has reached the log. It lets another task end the request at a moment when no entry of it is on its way.
+#[derive(Default)]
+pub struct RequestWrites(tokio::sync::Mutex<bool>);
+
+impl RequestWrites {
+    /// Waits until the entry that is on its way has its outcome, if there is one. No other is proposed while the result exists. Its value
+    /// says whether the request has proposed any entry.
+    pub async fn hold(&self) -> tokio::sync::MutexGuard<'_, bool> {
+        self.0.lock().await
+    }
+
+    async fn begin(&self) -> tokio::sync::MutexGuard<'_, bool> {
+        let mut has_proposed = self.0.lock().await;
+        *has_proposed = true;
+        has_proposed
+    }
 }
 
 impl<'a> From<Option<&'a Author>> for Sender<'a> {
@@ -70,7 +92,7 @@ impl Proposer {
 
     /// Does the same for a client.
     pub(crate) async fn propose_for(&self, sender: Sender<'_>, kind: Kind, limits: Limits) -> Result<Proposed, Error> {
-        let Sender { author, term, stream, .. } = sender;
+        let Sender { author, term, stream, writes, .. } = sender;
         // These are a part of what makes this node ready to lead.
         let is_preparation =
             matches!(kind, Kind::Settings(_) | Kind::Capture(_) | Kind::LoadAbort(_) | Kind::Recompute(_));
@@ -78,6 +100,10 @@ impl Proposer {
             return Err(Error::LeaderNotFound);
         }
         self.leadership.wait_until_writable().await;
+        let _on_its_way = match writes {
+            Some(writes) => Some(writes.begin().await),
+            None => None,
+        };
         let command = Command { limits: Some(limits), stream, ..self.command(author, kind) };
         self.metrics.store.num_uncompressed_commands.increment();
         let payload = Payload::from(&command);
@@ -138,10 +164,32 @@ impl Proposer {
         observed.fingerprint == self.members.identity().fingerprint() && !observed.is_waiting
     }
 
-    /// Waits until the log has room for another write. It always has, unless the disk is far behind.
+    /// Waits until the log has room for another write. It always has, unless the writer or the disk is far behind.
     ///
     /// Errors: [`Error::EnqueueTimeout`]; the write was not done.
-    pub(crate) async fn enqueue(&self) -> Result<(), Error> {
+    pub(crate) async fn enqueue(&self) -> Result<Admission<'_>, Error> {
+        let admission = self.backlog.admit(|| self.load(), || self.commit_time()).await?;
+        self.wait_for_disk().await?;
+        Ok(admission)
+    }
+
+    fn load(&self) -> Load {
+        let last = self.raft.log.last().map_or(0, |id| id.index);
+        let state = self.raft.state();
+        if state.role() != Role::Leader {
+            // The write is about to be refused, and sent to the next leader.
+            return Load::default();
+        }
+        let applied = state.applied().map_or(0, |id| id.index);
+        Load { entries: last.saturating_sub(applied), apply_time: self.raft.apply_time() }
+    }
+
+    /// Returns about how long a new entry takes to be committed. It may have to wait for one message and one fsync before its own.
+    fn commit_time(&self) -> Duration {
+        2 * (self.leadership.round_trip() + self.raft.log.disk_speed().syncs.last())
+    }
+
+    async fn wait_for_disk(&self) -> Result<(), Error> {
         if self.raft.log.accepts_writes() {
             return Ok(());
         }

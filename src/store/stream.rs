@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::consistency::ConsistencyLevel;
 use super::execute::check_pragmas;
-pub use super::proposer::Sender;
+pub use super::proposer::{RequestWrites, Sender};
 use super::transaction::READ_TIMEOUT;
 use super::{Error, Store};
 use rqlite_storage::command::{Execute, Kind};

@@ -13,7 +13,7 @@ use super::damage::Damage;
 use super::format_version::FormatVersion;
 use super::free_space::FreeSpace;
 use super::gate::Pass;
-use super::proposer::{Proposer, Sender};
+use super::proposer::{Proposer, RequestWrites, Sender};
 use super::role::Leadership;
 use super::write_lock::Hold;
 use super::writes::{AppliedLog, Outcome};
@@ -34,6 +34,9 @@ use rqlite_storage::db::stream_settings::BUSY_TIMEOUT;
 
 /// How long a new transaction may wait until this node may answer.
 pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Round trips between an answer and the next request, if a follower forwards them: one, and up to three more for a new connection.
+const FORWARDING_ROUND_TRIPS: u32 = 4;
 
 /// The first format version in which the order of a step's rows counts.
 const ROW_ORDER_FORMAT_VERSION: u32 = 4;
@@ -233,10 +236,11 @@ impl Transactions {
             // An older node would take the longer digests for a conflict, and differ from the others.
             transaction.steps.iter_mut().for_each(|step| step.outcome.truncate(UNORDERED));
         }
-        self.proposer.enqueue().await?;
+        let admission = self.proposer.enqueue().await?;
         let limits = self.proposer.limits(transaction.encoded_len(), None)?;
         let sender = Sender { term: Some(term), ..sender };
         let proposed = self.proposer.propose_for(sender, Kind::Transaction(transaction), limits).await;
+        admission.finish();
         let proposed = proposed.map_err(|error| match error {
             Error::LeaderNotFound if self.leadership.term() != term => {
                 Error::TransactionLost("there was an election since it began, so run it again".into())
@@ -269,14 +273,18 @@ impl Transaction {
         self.has_written
     }
 
-    /// Whether nothing would tell it from a deferred transaction that begins later: it has no lock, and hasn't seen the database.
-    pub fn is_untouched(&self) -> bool {
-        self.locking == Locking::AtFirstWrite && self.hold.is_none() && !self.has_read && !self.has_written
+    /// Returns the term in which it began, if nothing would tell it from a deferred transaction that begins later: it has no lock, and
+    /// hasn't seen the database.
+    pub fn untouched_term(&self) -> Option<u64> {
+        let is_deferred = self.locking == Locking::AtFirstWrite && self.hold.is_none();
+        (is_deferred && !self.has_read && !self.has_written).then_some(self.term)
     }
 
     /// Notes that the client has its answer. If it pauses for long, it loses the write lock.
-    pub fn pause(&self) {
-        self.hold.iter().for_each(Hold::pause);
+    pub fn pause(&self, is_forwarded: bool) {
+        let Some(hold) = &self.hold else { return };
+        let round_trip = if is_forwarded { self.transactions.leadership.round_trip() } else { Duration::ZERO };
+        hold.pause(FORWARDING_ROUND_TRIPS * round_trip);
     }
 
     /// Gives up the write lock. The transaction stays open, and is checked at its commit like any that has lost the lock.
@@ -359,7 +367,12 @@ impl Transaction {
     /// Commits the transaction. `request` identifies the client's request. Returns the counts after it, if its entry has them.
     ///
     /// Errors: [`Error::Conflict`], and those of [`Store::execute`].
-    pub async fn commit(self: Box<Self>, author: Author, request: u64) -> Result<Option<RowCounts>, CommitError> {
+    pub async fn commit(
+        self: Box<Self>,
+        author: Author,
+        request: u64,
+        writes: &RequestWrites,
+    ) -> Result<Option<RowCounts>, CommitError> {
         let has_lock = self.hold.as_ref().is_some_and(Hold::keep);
         let transaction = match self.session.finish(self.transactions.last_change()).await.map_err(Error::from)? {
             Err(error) => return Err(CommitError { error: error.into(), open: Some(self) }),
@@ -368,7 +381,7 @@ impl Transaction {
         };
         let _turn = if has_lock { None } else { self.transactions.proposer.write_lock.share().await };
         let stream = self.stream.map(|stream| StreamState { request, ..stream });
-        let sender = Sender { stream, ..Some(&author).into() };
+        let sender = Sender { stream, writes: Some(writes), ..Some(&author).into() };
         Ok(self.transactions.commit(sender, transaction, self.term).await?.row_counts.pop())
     }
 }

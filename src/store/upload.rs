@@ -164,17 +164,17 @@ impl Uploads {
         let disk = self.world.disk.clone();
         let path = path.to_path_buf();
         let lane = Lane::background(&*self.world.lanes, "build", ());
-        let built = lane.call(move |_| {
+        let built = lane.call_cancellable(move |_| {
             if text_encoding != TextEncoding::Utf8 {
                 load_text::create(&*disk, &target, text_encoding)?;
             }
             let executed = load_text::build(&*disk, &path, length, &target, &context)?;
             prepare(&*disk, &target)?;
             let received = measure(&*disk, &target)?;
-            Ok::<_, Cause>((received, executed))
+            // The job owns the file, which is thus removed only after it was closed.
+            Ok::<_, Cause>((file, received, executed))
         });
-        let (received, executed) = built.await.map_err(Error::database("building the database"))?;
-        Ok((file, received, executed))
+        built.await.map_err(Error::database("building the database"))
     }
 }
 

@@ -1,11 +1,10 @@
 //! The leader's write lock. A transaction holds it alone from its first write to its end; all other writes share it until they are
-//! applied. Both kinds wait in the order of their arrival.
+//! applied. Both kinds wait in one [line](super::line).
 //!
 //! The lock only avoids conflicts: each transaction is still checked at its commit (`docs/design/transactions.md`). So a holder that
 //! keeps others waiting loses the lock, and goes on without it.
 
 use std::pin::pin;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -13,11 +12,16 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedRwLockWriteGuard, RwLock, RwLockReadGuard};
 use tokio::time::{Instant, timeout};
 
+use super::line::Line;
 use rqlite_base::world::World;
 use rqlite_storage::db::SqlError;
 
 /// A waiting write looks at the holder at most this often.
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(1);
+
+/// A client with a short busy timeout waits by trying again and again. Up to this much of the time between two such attempts counts as
+/// waiting. Otherwise no holder would ever lose the lock to such clients.
+const RETRY_GAP_MAX: Duration = Duration::from_secs(1);
 
 /// For how long a transaction may keep others waiting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,41 +42,100 @@ pub(crate) struct WriteLock {
     world: World,
     timeouts: Timeouts,
     lock: Arc<RwLock<()>>,
+    /// Only the first in this line waits for `lock`.
+    line: Line,
     holder: Mutex<Weak<Mutex<Holder>>>,
-    waiting: AtomicUsize,
+    clock: Arc<Mutex<WaitClock>>,
+}
+
+/// A clock that runs only while some write waits for the lock.
+#[derive(Default)]
+struct WaitClock {
+    waiting: usize,
+    /// Its time when it last stopped, and since when it has been running again.
+    stopped_at: Duration,
+    running_since: Option<Instant>,
+    /// When a write has last failed because its busy timeout was over.
+    refused_at: Option<Instant>,
+}
+
+/// A moment, by the usual clock and by the [`WaitClock`].
+#[derive(Clone, Copy)]
+struct Moment {
+    at: Instant,
+    waited: Duration,
 }
 
 /// A transaction's hold on the lock. Dropping it releases the lock.
-pub(crate) struct Hold(Arc<Mutex<Holder>>);
+pub(crate) struct Hold {
+    holder: Arc<Mutex<Holder>>,
+    clock: Arc<Mutex<WaitClock>>,
+}
 
 struct Holder {
     /// `None`: it has lost the lock.
     guard: Option<OwnedRwLockWriteGuard<()>>,
     activity: Activity,
-    /// When another write first had to wait for it.
-    wanted_since: Option<Instant>,
+    since: Moment,
 }
 
 #[derive(Clone, Copy)]
 enum Activity {
-    Idle(Instant),
+    /// Since then, and for how much longer than usual it may be.
+    Idle(Moment, Duration),
     Running,
     /// The request that is running also ends the transaction. Like a single write, it keeps the lock for as long as it takes.
     Ending,
 }
 
 /// Counts a write as waiting.
-struct Waiting<'a>(&'a AtomicUsize);
+struct Waiting<'a>(&'a Mutex<WaitClock>);
+
+impl<'a> Waiting<'a> {
+    fn begin(clock: &'a Mutex<WaitClock>) -> Self {
+        let mut locked = clock.lock();
+        locked.waiting += 1;
+        locked.running_since.get_or_insert_with(Instant::now);
+        Self(clock)
+    }
+}
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
+        let mut clock = self.0.lock();
+        clock.waiting -= 1;
+        if clock.waiting == 0 {
+            clock.stopped_at = clock.now().waited;
+            clock.running_since = None;
+        }
+    }
+}
+
+impl WaitClock {
+    fn now(&self) -> Moment {
+        let at = Instant::now();
+        Moment { at, waited: self.stopped_at + self.running_since.map_or(Duration::ZERO, |since| at - since) }
+    }
+
+    /// Notes that a write is about to fail, because its busy timeout is over.
+    fn note_refusal(&mut self) {
+        if let (Some(before), Some(again)) = (self.refused_at.replace(Instant::now()), self.running_since) {
+            self.stopped_at += again.saturating_duration_since(before).min(RETRY_GAP_MAX);
+        }
+    }
+}
+
+impl Moment {
+    /// Returns for how long others have waited between this moment and `now`.
+    fn waited_until(self, now: Moment) -> Duration {
+        now.waited.saturating_sub(self.waited).min(now.at.saturating_duration_since(self.at))
     }
 }
 
 impl WriteLock {
     pub(crate) fn new(world: &World, timeouts: Timeouts) -> Self {
-        Self { world: world.clone(), timeouts, lock: Arc::default(), holder: Mutex::default(), waiting: 0.into() }
+        let (lock, line, holder, clock) = Default::default();
+        Self { world: world.clone(), timeouts, lock, line, holder, clock }
     }
 
     /// Waits until a single write may go ahead. It keeps the result until it is applied. However many transactions are before it, it
@@ -93,29 +156,36 @@ impl WriteLock {
     }
 
     async fn share_within(&self, limit: Duration) -> Option<RwLockReadGuard<'_, ()>> {
-        match self.lock.try_read() {
-            Ok(shared) => Some(shared),
+        match self.line.is_empty().then(|| self.lock.try_read()) {
+            Some(Ok(shared)) => Some(shared),
             // Boxed, so that each write's future doesn't have to hold it.
-            Err(_) => Box::pin(self.wait(self.lock.read(), limit)).await,
+            _ => Box::pin(self.wait(self.lock.read(), limit)).await,
         }
     }
 
     /// Takes the lock for a transaction. All writes that came before are applied then.
     pub(crate) async fn hold(&self, busy_timeout: Duration) -> Result<Hold, SqlError> {
         let guard = self.wait(self.lock.clone().write_owned(), busy_timeout).await.ok_or_else(SqlError::locked)?;
-        let wanted_since = (self.waiting.load(Ordering::Relaxed) > 0).then(Instant::now);
-        let holder = Arc::new(Mutex::new(Holder { guard: Some(guard), activity: Activity::Running, wanted_since }));
+        let since = self.clock.lock().now();
+        let holder = Arc::new(Mutex::new(Holder { guard: Some(guard), activity: Activity::Running, since }));
         *self.holder.lock() = Arc::downgrade(&holder);
-        Ok(Hold(holder))
+        Ok(Hold { holder, clock: self.clock.clone() })
     }
 
     async fn wait<G>(&self, acquiring: impl Future<Output = G>, limit: Duration) -> Option<G> {
-        self.waiting.fetch_add(1, Ordering::Relaxed);
-        let _waiting = Waiting(&self.waiting);
+        let _waiting = Waiting::begin(&self.clock);
         let began = Instant::now();
-        let mut acquiring = pin!(acquiring);
+        let mut acquiring = pin!(async {
+            let place = self.line.enter().await;
+            let guard = acquiring.await;
+            place.finish();
+            guard
+        });
         loop {
             let left = limit.saturating_sub(began.elapsed());
+            if left.is_zero() {
+                self.clock.lock().note_refusal();
+            }
             let pause = self.check_holder().max(CHECK_INTERVAL_MIN).min(left);
             match timeout(pause, acquiring.as_mut()).await {
                 Ok(guard) => return Some(guard),
@@ -125,15 +195,18 @@ impl WriteLock {
         }
     }
 
-    /// Takes the lock from a holder whose time is over. Returns how long it is at least until the next one's is.
+    /// Takes the lock from a holder whose time is over. Returns how long the caller may sleep before it checks again.
     fn check_holder(&self) -> Duration {
         let Timeouts { idle, hold } = self.timeouts;
         let shortest = idle.min(hold);
         let Some(holder) = self.holder.lock().upgrade() else { return shortest };
+        let now = self.clock.lock().now();
         let mut holder = holder.lock();
-        let waited = holder.wanted_since.get_or_insert_with(Instant::now).elapsed();
+        let waited = holder.since.waited_until(now);
         let left = match holder.activity {
-            Activity::Idle(since) => idle.saturating_sub(since.elapsed().min(waited)).min(hold.saturating_sub(waited)),
+            Activity::Idle(since, travel) => {
+                idle.saturating_add(travel).saturating_sub(since.waited_until(now)).min(hold.saturating_sub(waited))
+            }
             Activity::Running => hold.saturating_sub(waited),
             Activity::Ending => shortest,
         };
@@ -148,27 +221,28 @@ impl WriteLock {
 }
 
 impl Hold {
-    /// Notes that the client has its answer.
-    pub(crate) fn pause(&self) {
-        self.0.lock().activity = Activity::Idle(Instant::now());
+    /// Notes that the client has its answer. `travel` is the time that the answer and the next request spend between nodes.
+    pub(crate) fn pause(&self, travel: Duration) {
+        let now = self.clock.lock().now();
+        self.holder.lock().activity = Activity::Idle(now, travel);
     }
 
     /// Notes that the client waits for an answer.
     pub(crate) fn resume(&self) {
-        let activity = &mut self.0.lock().activity;
-        if let Activity::Idle(_) = activity {
+        let activity = &mut self.holder.lock().activity;
+        if let Activity::Idle(..) = activity {
             *activity = Activity::Running;
         }
     }
 
     /// Lets the next write go ahead, as if this holder's time was over.
     pub(crate) fn release(&self) {
-        self.0.lock().guard = None;
+        self.holder.lock().guard = None;
     }
 
     /// Keeps the lock until the next pause. Returns false if it is lost already.
     pub(crate) fn keep(&self) -> bool {
-        let mut holder = self.0.lock();
+        let mut holder = self.holder.lock();
         holder.activity = Activity::Ending;
         holder.guard.is_some()
     }
@@ -197,9 +271,12 @@ mod tests {
     async fn a_holder_loses_the_lock_only_while_others_wait() {
         let lock = lock();
         let idle = lock.hold(LONG).await.unwrap();
-        idle.pause();
+        idle.pause(Duration::ZERO);
         sleep(LONG).await;
         assert_eq!((seconds_of_a_write(&lock).await, idle.keep()), (1, false));
+        let distant = lock.hold(LONG).await.unwrap();
+        distant.pause(Duration::from_secs(2));
+        assert_eq!((seconds_of_a_write(&lock).await, distant.keep()), (3, false));
         let running = lock.hold(LONG).await.unwrap();
         assert_eq!((seconds_of_a_write(&lock).await, running.keep()), (10, false));
         let ending = lock.hold(LONG).await.unwrap();
@@ -211,10 +288,27 @@ mod tests {
     async fn impatient_writes_also_end_an_idle_hold() {
         let lock = lock();
         let idle = lock.hold(LONG).await.unwrap();
-        idle.pause();
+        idle.pause(Duration::ZERO);
         assert_eq!(lock.hold(Duration::ZERO).await.err(), Some(SqlError::locked()));
         sleep(Timeouts::default().idle).await;
         assert!(lock.share_or_fail(Some(Duration::ZERO)).await.is_ok());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_time_stands_still_when_the_only_waiter_has_left() {
+        for (is_idle, allowed_ms) in [(false, 10_000), (true, 1000)] {
+            let lock = lock();
+            let holder = lock.hold(LONG).await.unwrap();
+            if is_idle {
+                holder.pause(Duration::ZERO);
+            }
+            assert!(lock.hold(Duration::from_millis(100)).await.is_err());
+            assert!(timeout(Duration::from_millis(100), lock.share()).await.is_err());
+            sleep(LONG).await;
+            let began = Instant::now();
+            lock.share().await;
+            assert!(began.elapsed().as_millis().abs_diff(allowed_ms - 200) < 10, "{:?}", began.elapsed());
+        }
     }
 
     #[tokio::test(start_paused = true)]

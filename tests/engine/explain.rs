@@ -49,7 +49,7 @@ fn a_reader_explains_by_the_schema_that_it_has() {
     let mut node = Node::new();
     node.run("CREATE TABLE a_table_with_a_long_name(a, b)");
     let (world, paths, current) = (node.world().clone(), node.paths(), node.machine().current().clone());
-    let bounds = PoolLimits { readers: 1, spool_bytes: 1 << 20, age: Duration::MAX, memory: Limits::NONE };
+    let bounds = PoolLimits { readers: 1, kept_bytes: 1 << 20, memory: Limits::NONE };
     let readers = Readers::new(&world, &paths, current, bounds);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(runtime::scope(1, async {

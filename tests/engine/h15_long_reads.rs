@@ -1,6 +1,5 @@
-//! A read that takes long by itself must not make other reads wait, nor keep checkpoints waiting for ever
-//! (`docs/design/hazards.md#h15`). Reads with slow clients are tested in `sim/tests/it/read_gate.rs`. The tests here
-//! need a statement that really runs for a long time.
+//! Reads keep the state at which they began, across any number of checkpoints, and hold back none of them
+//! (`docs/design/hazards.md#h15`). What happens when the disk fails or fills up is tested in `sim/tests/it/long_reads.rs`.
 
 use std::time::Duration;
 
@@ -8,20 +7,22 @@ use rqlite::db::query::{Progress, QueryOptions};
 use rqlite::db::read_memory::Limits;
 use rqlite::db::readers::{PoolLimits, Readers, Reading};
 use rqlite::db::value::{Columns, RowSink, ValueRef};
-use rqlite::raft::machine::Checkpoint;
+use rqlite::raft::machine::{self, Checkpoint, Step};
 use rqlite::world::runtime;
 
 use crate::node::{Node, statement};
 
-const ENDLESS: &str = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n";
+/// Reads all pages of the table and of its index.
+const QUERY: &str = "SELECT id || ' ' || v FROM t UNION ALL SELECT v FROM (SELECT v FROM t INDEXED BY i ORDER BY v)";
 
-/// Collects the errors of a read.
-#[derive(Debug, Default)]
-struct Errors(Vec<String>);
+/// Collects the first column of a read, and its errors.
+#[derive(Debug, Default, PartialEq)]
+struct Texts(Vec<String>);
 
-impl RowSink for Errors {
+impl RowSink for Texts {
     fn begin(&mut self, _: &Columns) {}
-    fn row(&mut self, _: &[ValueRef<'_>]) -> Result<(), String> {
+    fn row(&mut self, row: &[ValueRef<'_>]) -> Result<(), String> {
+        self.0.push(String::from_utf8_lossy(row[0].as_bytes().unwrap()).into());
         Ok(())
     }
     fn end(&mut self, _: Duration) {}
@@ -29,19 +30,44 @@ impl RowSink for Errors {
         self.0.push(text.into());
     }
     fn buffered(&self) -> usize {
-        0
+        self.0.len()
+    }
+}
+
+/// A read that has begun, its rows so far, and the rows that it has to return.
+struct Begun {
+    reading: Reading,
+    found: Texts,
+    want: Vec<String>,
+}
+
+impl Begun {
+    /// Takes `rows` more rows. Returns `None` when the read has ended, with the right rows.
+    async fn advance(self, rows: usize) -> Option<Self> {
+        let enough = self.found.0.len().saturating_add(rows);
+        let (found, progress) = self.reading.next(self.found, enough).await;
+        if progress == Progress::Paused {
+            return Some(Self { found, ..self });
+        }
+        assert!(
+            found.0 == self.want,
+            "{} rows for {}, the last is {:?}",
+            found.0.len(),
+            self.want.len(),
+            found.0.last()
+        );
+        None
     }
 }
 
 async fn open(readers: &Readers, sql: &str) -> Reading {
     let opened = readers.open(vec![statement(sql, vec![])].into(), QueryOptions::default()).await;
-    opened.expect("the gate is open")
+    opened.expect("a reader is free")
 }
 
-fn readers(node: &mut Node, age: Duration) -> Readers {
+fn readers(node: &mut Node) -> Readers {
     let (world, paths, current) = (node.world().clone(), node.paths(), node.machine().current().clone());
-    let bounds = PoolLimits { readers: 10, spool_bytes: 1 << 20, age, memory: Limits::NONE };
-    Readers::new(&world, &paths, current, bounds)
+    Readers::new(&world, &paths, current, PoolLimits { readers: 100, kept_bytes: 1 << 30, memory: Limits::NONE })
 }
 
 fn block_on(future: impl Future<Output = ()>) {
@@ -49,36 +75,97 @@ fn block_on(future: impl Future<Output = ()>) {
     runtime.block_on(runtime::scope(1, future));
 }
 
-#[test]
-fn a_long_read_doesnt_keep_others_waiting() {
-    let mut node = Node::new();
-    let readers = readers(&mut node, Duration::MAX);
-    block_on(async move {
-        let long = open(&readers, ENDLESS).await;
-        let running = rqlite::world::spawn(async move { long.next(Errors::default(), 1).await });
-        for _ in 0..5 {
-            assert!(readers.close(Duration::from_millis(20)).await.is_none(), "the long read has ended");
-            let short = open(&readers, "SELECT 1").await;
-            assert_eq!(short.next(Errors::default(), 1).await.1, Progress::Finished);
+/// Makes a checkpoint in steps, as a node does. `between` runs while the writer would go on.
+fn checkpoint_in_steps(node: &mut Node, rounds: u32, mut between: impl FnMut(&mut Node)) -> Checkpoint {
+    let mut progress = machine::Progress::new(rounds);
+    loop {
+        match node.machine().continue_checkpoint(&mut progress).unwrap() {
+            Step::Done(outcome) => return outcome,
+            Step::Sync(wal) => wal.sync().unwrap(),
+            Step::Keep(keeper) => keeper.keep_changed(),
+            Step::Copy(background) => {
+                between(node);
+                background.copy().unwrap();
+                progress.copied = Some(background);
+            }
         }
-        assert!(!running.is_finished(), "the long read was ended");
-        // When the client goes away, the read ends.
-        running.abort();
-        while readers.close(Duration::from_millis(20)).await.is_none() {}
-    });
+    }
+}
+
+/// The judge is a plain connection of SQLite to another database, which gets the same writes and is read at once.
+#[test]
+fn reads_return_what_sqlite_returned_when_they_began() {
+    for seed in 1..=6_u64 {
+        let mut state = seed;
+        let mut draw = move |bound: u64| {
+            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            (state >> 33) % bound
+        };
+        let mut node = Node::new();
+        let judge = rusqlite::Connection::open_in_memory().unwrap();
+        let write = |node: &mut Node, sql: &str| {
+            node.run(sql);
+            judge.execute_batch(sql).unwrap();
+        };
+        write(&mut node, "CREATE TABLE t(id INTEGER PRIMARY KEY, v TEXT); CREATE INDEX i ON t(v)");
+        let readers = readers(&mut node);
+        block_on(async {
+            let mut begun: Vec<Begun> = Vec::new();
+            for round in 0..150 {
+                let (modulus, count) = (2 + draw(9), 1 + draw(600));
+                match draw(10) {
+                    0 | 1 => write(
+                        &mut node,
+                        &format!(
+                            "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {count}) \
+                             INSERT INTO t(v) SELECT printf('%d %0700d', i * 7919 % 1000, {round}) FROM n"
+                        ),
+                    ),
+                    2 => write(&mut node, &format!("UPDATE t SET v = '{round}' || v WHERE id % {modulus} = 0")),
+                    // The file becomes shorter, and may grow again before the next checkpoint.
+                    3 => {
+                        write(&mut node, &format!("DELETE FROM t WHERE id % {modulus} = 1"));
+                        write(&mut node, "VACUUM");
+                    }
+                    4 | 5 => {
+                        let update = format!("UPDATE t SET v = v || '.' WHERE id % 97 = {modulus}");
+                        let outcome = match draw(3) {
+                            0 => node.machine().checkpoint().unwrap(),
+                            rounds => checkpoint_in_steps(&mut node, rounds as u32, |node| write(node, &update)),
+                        };
+                        assert!(matches!(outcome, Checkpoint::Clean(_)), "seed {seed}: {outcome:?}");
+                        let wal = node.paths().wal(readers.generation());
+                        assert_eq!(node.world().disk.stat(&wal).unwrap().size, 0, "seed {seed}: the WAL isn't empty");
+                    }
+                    6 | 7 => {
+                        let mut query = judge.prepare(QUERY).unwrap();
+                        let want = query.query_map([], |row| row.get(0)).unwrap().map(Result::unwrap).collect();
+                        let read = Begun { reading: open(&readers, QUERY).await, found: Texts::default(), want };
+                        begun.extend(read.advance(1).await);
+                    }
+                    _ if begun.is_empty() => {}
+                    _ => {
+                        let read = begun.swap_remove(draw(begun.len() as u64) as usize);
+                        begun.extend(read.advance(5 * count as usize).await);
+                    }
+                }
+            }
+            for read in begun {
+                assert!(read.advance(usize::MAX).await.is_none());
+            }
+        });
+    }
 }
 
 #[test]
-fn a_read_that_is_too_old_is_ended() {
+fn a_reader_describes_the_real_database() {
     let mut node = Node::new();
-    let readers = readers(&mut node, Duration::ZERO);
-    block_on(async move {
-        let long = open(&readers, ENDLESS).await;
-        let running = rqlite::world::spawn(async move { long.next(Errors::default(), 1).await });
-        while readers.close(Duration::from_millis(20)).await.is_none() {}
-        let (errors, progress) = running.await.unwrap();
-        let why = "interrupted: the read took more than 0ns, and a checkpoint had to wait for it";
-        assert_eq!((errors.0, progress), (vec![why.to_string()], Progress::Finished));
+    node.run("CREATE TABLE t(v)");
+    let (readers, path) = (readers(&mut node), node.main_path().display().to_string());
+    block_on(async {
+        for (sql, want) in [("PRAGMA journal_mode", "wal"), ("SELECT file FROM pragma_database_list", &path)] {
+            assert_eq!(open(&readers, sql).await.next(Texts::default(), usize::MAX).await.0.0, [want]);
+        }
     });
 }
 

@@ -1,5 +1,7 @@
 //! An overlay shows the state as of when it was opened, and what was written in it; nobody else notices it.
 
+use rqlite::db::read_memory::Limits as ReadLimits;
+use rqlite::db::readers::{PoolLimits, Readers};
 use std::time::Instant;
 
 use generator::random_sql::Random;
@@ -114,7 +116,10 @@ fn it_keeps_its_state_across_checkpoints() {
 #[test]
 fn it_is_lost_when_too_much_has_changed() {
     let mut node = node();
-    node.run("CREATE TABLE large AS SELECT zeroblob(70000000) AS v");
+    let (world, paths, current) = (node.world().clone(), node.paths(), node.machine().current().clone());
+    let _readers =
+        Readers::new(&world, &paths, current, PoolLimits { readers: 1, kept_bytes: 1 << 20, memory: ReadLimits::NONE });
+    node.run("CREATE TABLE large AS SELECT zeroblob(7000000) AS v");
     let mut client = Client::begin(&mut node);
     node.run("DELETE FROM large");
     node.checkpoint();

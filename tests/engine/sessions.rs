@@ -1,7 +1,5 @@
 //! What the leader does for a transaction before it is committed (`docs/design/transactions.md`).
 
-use std::time::Duration;
-
 use rqlite::command::{Command, Kind, Limits, StreamState, Transaction};
 use rqlite::db::read_memory;
 use rqlite::db::readers::{PoolLimits, Readers};
@@ -22,12 +20,7 @@ fn run(work: impl AsyncFnOnce(&mut Node, Readers)) {
     ["CREATE TABLE t(v)", "INSERT INTO t VALUES (1)", "CREATE TABLE u(v)"].iter().for_each(|sql| drop(node.run(sql)));
     let (world, paths, current) = (node.world().clone(), node.paths(), node.machine().current().clone());
     let memory = read_memory::Limits::NONE;
-    let readers = Readers::new(
-        &world,
-        &paths,
-        current,
-        PoolLimits { readers: 8, spool_bytes: 1 << 20, age: Duration::MAX, memory },
-    );
+    let readers = Readers::new(&world, &paths, current, PoolLimits { readers: 8, kept_bytes: 1 << 20, memory });
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(runtime::scope(1, work(&mut node, readers)));
 }

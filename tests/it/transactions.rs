@@ -296,6 +296,19 @@ fn a_commit_that_is_sent_again_gets_the_same_answer() {
 }
 
 /// The entry is still in the log, but the new process begins behind it, and doesn't know its outcome.
+/// The client can't know whether its first statement has run. So the transaction must not go on without that statement.
+#[test]
+fn a_transaction_does_not_begin_again_after_a_lost_response() {
+    let node = Node::started(&[]);
+    node.execute("CREATE TABLE t(v)");
+    let mut stream = Stream::new(&node);
+    stream.run("BEGIN").unwrap();
+    let old_baton = stream.baton.clone();
+    stream.run("INSERT INTO t VALUES (1)").unwrap();
+    stream.baton = old_baton;
+    assert_eq!([stream.code("INSERT INTO t VALUES (2)"), stream.code("COMMIT")], ["SQLITE_BUSY"; 2]);
+}
+
 #[test]
 fn a_commit_from_before_a_restart_is_not_denied() {
     let mut node = Node::started(&[]);
@@ -338,8 +351,7 @@ fn permissions_within_a_transaction() {
 
     // Nobody goes on with the transaction of another user.
     let begun = send("ann", &Value::Null, "BEGIN");
-    // It has done nothing yet, so the other user gets a transaction of his own, with his own permissions.
-    assert_eq!(code(&send("bob", &begun["baton"], "DELETE FROM t")), "SQLITE_AUTH");
+    assert_eq!(code(&send("bob", &begun["baton"], "DELETE FROM t")), "SQLITE_BUSY");
     let written = send("ann", &begun["baton"], "INSERT INTO t VALUES (1)");
     assert_eq!(code(&written), Value::Null);
     assert_eq!(code(&send("bob", &written["baton"], "SELECT 1")), "SQLITE_BUSY");

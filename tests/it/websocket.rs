@@ -155,6 +155,26 @@ fn streams_share_texts_and_cursors_return_their_entries_in_parts() {
 }
 
 #[test]
+fn a_cursor_reads_only_as_far_as_its_client_fetches() {
+    let node = Node::started(&[]);
+    let mut client = Client::ready(&node);
+    let sql = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT i FROM n";
+    client.ok(
+        json!({"type": "open_cursor", "stream_id": 1, "cursor_id": 1, "batch": {"steps": [{"stmt": {"sql": sql}}]}}),
+    );
+    for fetched in 1..=50 {
+        let response = client.ok(json!({"type": "fetch_cursor", "cursor_id": 1, "max_count": 1000}));
+        // The first entry begins the step.
+        assert_eq!(response["entries"][999]["row"][0]["value"], (1000 * fetched - 1).to_string());
+        assert_eq!(response["done"], false);
+    }
+    let readers_in_use = || node.status("store.sqlite3.conn_pool_stats.ro.in_use");
+    assert_eq!(readers_in_use(), 1);
+    client.ok(json!({"type": "close_cursor", "cursor_id": 1}));
+    harness::wait::eventually("the query has ended", || readers_in_use() == 0);
+}
+
+#[test]
 fn a_stream_that_waits_for_the_lock_blocks_no_other() {
     let cluster = Cluster::form(2);
     let mut client = Client::ready(cluster.follower());

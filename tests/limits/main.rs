@@ -14,8 +14,11 @@ mod fatal_entries;
 mod many_tables;
 mod memory;
 mod random_statements;
+mod routes;
 mod signals;
 mod stacks;
 mod start_after_kill;
 mod takeover;
 mod threads;
+#[path = "../it/workbook.rs"]
+mod workbook;

@@ -50,6 +50,17 @@ fn a_statement_that_makes_large_values() {
     check("/db/execute", body, |status, text| status == 200 && text.contains("rows_affected"));
 }
 
+/// `ulimit -v` also counts addresses that are only reserved.
+#[test]
+fn a_large_request_under_a_limit_on_addresses() {
+    let mut node = Node::temporary(&[]);
+    node.set_limits(&["-v 1048576"]);
+    node.start();
+    node.execute("CREATE TABLE t(a)");
+    let statement = format!(r#"["INSERT INTO t VALUES(?)","{}"]"#, "x".repeat(1000));
+    assert_eq!(node.post("/db/execute?transaction", repeated("[", &statement, "]", 52 << 20)).status, 200);
+}
+
 /// `randomblob()` is our own function, so the limit has to hold for its memory too.
 #[test]
 fn a_random_value_beyond_the_limit() {

@@ -138,6 +138,19 @@ impl Client {
         }
     }
 
+    /// Returns another client on the same machine, with a connection of its own.
+    pub fn sibling(&self) -> Self {
+        Self {
+            name: self.name.clone(),
+            servers: self.servers.clone(),
+            net: self.net.clone(),
+            trace: self.trace.clone(),
+            connection: None,
+            served: None,
+            ..*self
+        }
+    }
+
     /// Makes this client wait `slowdown` times as long for an answer. Timeouts below a second stay, since these are meant to expire.
     pub fn patient(self, slowdown: u32) -> Self {
         Self { slowdown, ..self }

@@ -5,6 +5,7 @@ pub mod balancer;
 pub mod elections;
 pub mod http;
 pub mod loads;
+mod overload;
 pub mod past;
 pub mod progress;
 pub mod reads;

@@ -4,7 +4,7 @@
 //! [`LastingFault`]. Writes, reads, transactions and backups must then succeed through each healthy node, each within
 //! [`RECOVERY_TIMEOUT`] or [`SLOW_RECOVERY_TIMEOUT`]. They must do so twice, so that a cluster doesn't pass that only works now and then.
 //!
-//! Before that, a node must flush its queued writes on a graceful shutdown.
+//! Before that, a node must flush its queued writes on a graceful shutdown, and the cluster must recover from an [`overload`].
 //!
 //! Source: `docs/guide/clusters.md`, `docs/guide/http-api.md#queued-writes`.
 
@@ -14,7 +14,7 @@ use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
 use super::http::Client;
-use super::{backups, reads, transactions, writes};
+use super::{backups, overload, reads, transactions, writes};
 use crate::checks::invariants::queued;
 use crate::cluster::machine::Machine;
 use crate::cluster::shared::Shared;
@@ -74,6 +74,10 @@ pub async fn check(client: &mut Client, machines: &[Machine], options: &Options,
         if voters.contains(&&machine.name().to_string()) {
             call_until_done(Call::Read("auto"), timeout, machine, client, shared).await;
         }
+    }
+    let mut own_random = random.fork("overload");
+    if own_random.chance(1, 3) {
+        overload::check(client, &mut own_random, options.conditions.slowdown(), shared).await;
     }
     random.shuffle(&mut voters);
     if random.chance(3, 4) {

@@ -91,6 +91,7 @@ fn in_steps(node: &mut Node, trial: &mut Trial<'_>) -> Result<(), Fault> {
     loop {
         match node.machine.continue_checkpoint(&mut progress)? {
             Step::Sync(wal) => wal.sync().map_err(Fault::io("checkpoint"))?,
+            Step::Keep(keeper) => keeper.keep_changed(),
             Step::Copy(background) => {
                 some_entries(node, trial)?;
                 background.copy()?;

@@ -41,9 +41,9 @@ pub struct SingleStore {
 }
 
 /// Runs `story` with a new store, and checks that nothing is left in `tmp/` afterwards.
-pub fn serve<F: Future<Output = ()>>(spool_bytes: u64, story: impl FnOnce(Arc<SingleStore>) -> F) {
+pub fn serve<F: Future<Output = ()>>(kept_bytes: u64, story: impl FnOnce(Arc<SingleStore>) -> F) {
     process(async {
-        let served = Arc::new(SingleStore::new(spool_bytes).await);
+        let served = Arc::new(SingleStore::new(kept_bytes).await);
         story(served.clone()).await;
         served.wait_for("tmp/ to be empty", || served.temporary_files().is_empty()).await;
         served.store.close().await;
@@ -58,10 +58,10 @@ pub fn process<T>(main: impl Future<Output = T>) -> T {
 
 impl SingleStore {
     /// Starts a new node, which leads itself, and creates the table `t`.
-    pub async fn new(spool_bytes: u64) -> Self {
+    pub async fn new(kept_bytes: u64) -> Self {
         let disk = SimDisk::new(1);
         disk.create_dir(Path::new(DATA)).unwrap();
-        let served = Self::start(disk, spool_bytes).await;
+        let served = Self::start(disk, kept_bytes).await;
         served.store.members().bootstrap(BTreeMap::from([served.store.members().node()])).await.unwrap();
         served.wait_for("a leader", || served.store.is_leader()).await;
         served.execute("CREATE TABLE t(id INTEGER PRIMARY KEY, b)").await;
@@ -69,7 +69,7 @@ impl SingleStore {
     }
 
     /// Starts the node that has this disk. Nobody leads yet.
-    pub async fn start(disk: SimDisk, spool_bytes: u64) -> Self {
+    pub async fn start(disk: SimDisk, kept_bytes: u64) -> Self {
         let clock = Arc::new(SimClock::new(0, 0));
         let entropy = Arc::new(SimEntropy::new(Random::new(1)));
         let vfs = vfs::register(&disk, clock.clone(), entropy.clone(), &Path::new(DATA).join("tmp"));
@@ -87,7 +87,7 @@ impl SingleStore {
             compresses_snapshots: false,
             changes_max: None,
             memory: u64::MAX,
-            readers: PoolLimits { readers: 1000, spool_bytes, age: Duration::from_secs(300), memory: Limits::NONE },
+            readers: PoolLimits { readers: 1000, kept_bytes, memory: Limits::NONE },
             // Checkpoints come only when the test asks for one.
             checkpoint: checkpoint::Options {
                 entries: 1 << 40,

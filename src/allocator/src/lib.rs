@@ -2,11 +2,31 @@
 //! 128 MiB, and returns large blocks to the system (`reserve.c`).
 
 use std::alloc::{GlobalAlloc, Layout};
+use std::ffi::c_long;
 
 use libmimalloc_sys::{mi_malloc, mi_realloc};
 
 /// The alignment that each block of mimalloc has.
 const WORD: usize = size_of::<usize>();
+
+/// Blocks up to this many bytes are always kept for reuse.
+const KEPT_BLOCK_MIN: u64 = 2 << 20;
+
+/// A block that is larger than this part of the process's memory goes back to the system as soon as it is freed.
+const KEPT_BLOCK_PART: u64 = 128;
+
+unsafe extern "C" {
+    safe fn rqlite_return_blocks_from(kib: c_long);
+}
+
+/// Adapts the allocator to a process that may use `memory` bytes.
+///
+/// mimalloc keeps a freed block for a while, because getting new memory from the system is slow. With little memory, the large blocks
+/// that one request has freed would add up with those of the next request, and exceed the limit.
+pub fn adapt_to(memory: u64) {
+    let kib = (memory / KEPT_BLOCK_PART).max(KEPT_BLOCK_MIN) >> 10;
+    rqlite_return_blocks_from(c_long::try_from(kib).unwrap_or(c_long::MAX));
+}
 
 /// mimalloc as Rust's allocator. Unlike [`mimalloc::MiMalloc`], it calls the slower functions for aligned blocks only if a block
 /// needs them.

@@ -1,12 +1,30 @@
 //! Lanes run synchronous work (SQLite, files), one job after the other.
 //!
 //! In production a lane has a thread (`os/lanes`). The simulation runs a job inline, after a service time drawn
-//! from the seed. A submitted job always runs, even if its caller no longer waits.
+//! from the seed. A submitted job always runs, even if its caller no longer waits. A job whose only purpose is its result can end early
+//! in that case: see [`Lane::call_cancellable`].
 
-use std::sync::Arc;
+use std::cell::RefCell;
+use std::io;
+use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
+
+thread_local! {
+    /// Refers to the caller of the cancellable job that runs on this thread. `None`: no such job runs.
+    static CALLER: RefCell<Option<Weak<()>>> = const { RefCell::new(None) };
+}
+
+/// Whether the job on this thread is [cancellable](Lane::call_cancellable), and its caller has stopped waiting.
+pub fn is_cancelled() -> bool {
+    CALLER.with_borrow(|caller| caller.as_ref().is_some_and(|caller| caller.strong_count() == 0))
+}
+
+/// Fails if the job on this thread [is cancelled](is_cancelled). Long loops call this.
+pub fn check_cancelled() -> io::Result<()> {
+    if is_cancelled() { Err(io::Error::other("nobody waits for the result any more")) } else { Ok(()) }
+}
 
 /// One piece of synchronous work.
 pub type Job = Box<dyn FnOnce() + Send>;
@@ -29,7 +47,7 @@ pub trait Lanes: Send + Sync {
     /// Starts a lane called `name`. It ends when its last handle is dropped and its queue is empty.
     fn start(&self, name: &str) -> Arc<dyn Jobs>;
 
-    /// Starts a lane for long work that can wait, such as a backup. While the processors are busy, everything else comes first.
+    /// Starts a lane for long work, such as a backup. It gets a fair share of the processors, but lets short work go first.
     fn start_background(&self, name: &str) -> Arc<dyn Jobs> {
         self.start(name)
     }
@@ -75,7 +93,7 @@ impl<S: Send + 'static> Lane<S> {
         Self { jobs: lanes.start(name), state: Arc::new(Mutex::new(state)) }
     }
 
-    /// Starts a lane for long work that can wait (see [`Lanes::start_background`]) around `state`.
+    /// Starts a lane for long work (see [`Lanes::start_background`]) around `state`.
     pub fn background(lanes: &dyn Lanes, name: &str, state: S) -> Self {
         Self { jobs: lanes.start_background(name), state: Arc::new(Mutex::new(state)) }
     }
@@ -120,6 +138,32 @@ impl<S: Send + 'static> Lane<S> {
     /// Queues `job` and waits for its result. If the caller gives up, the job still runs.
     pub async fn call<R: Send + 'static>(&self, job: impl FnOnce(&mut S) -> R + Send + 'static) -> R {
         self.begin(job).await.expect("a lane's job panicked")
+    }
+
+    /// Like [`Lane::call`], for a job whose result nobody else needs. If the caller gives up, [`is_cancelled`] becomes true for the
+    /// job. SQLite then interrupts its statements, and its loops fail in [`check_cancelled`].
+    ///
+    /// The job must report such a failure only through its result. It must not take it for a sign of a damaged file.
+    pub async fn call_cancellable<R: Send + 'static>(&self, job: impl FnOnce(&mut S) -> R + Send + 'static) -> R {
+        let caller = Arc::new(());
+        self.begin(cancellable(&caller, job)).await.expect("a lane's job panicked")
+    }
+
+    /// Like [`Lane::call_cancellable`], for a job that is usually short (see [`Jobs::submit_quick`]).
+    pub async fn call_quick_cancellable<R: Send + 'static>(&self, job: impl FnOnce(&mut S) -> R + Send + 'static) -> R {
+        let caller = Arc::new(());
+        self.begin_quick(cancellable(&caller, job)).await.expect("a lane's job panicked")
+    }
+}
+
+/// Makes `job` count as cancelled once `caller` is dropped.
+fn cancellable<S, R, J: FnOnce(&mut S) -> R>(caller: &Arc<()>, job: J) -> impl FnOnce(&mut S) -> R + use<S, R, J> {
+    let caller = Arc::downgrade(caller);
+    move |state: &mut S| {
+        CALLER.set(Some(caller));
+        let result = job(state);
+        CALLER.set(None);
+        result
     }
 }
 

@@ -99,6 +99,7 @@ fn serve(config: Config, arguments: Vec<OsString>, log_writer: &LogWriter) -> En
     // An upgrade may replace the file while the node runs. After that, the system no longer reports this path.
     let program = std::env::current_exe();
     let world = os::world();
+    mimalloc::adapt_to(config.memory.unwrap_or_else(|| world.host.memory()));
     let profiles = match Profiles::begin(&*world.host, &config.profiles) {
         Ok(profiles) => profiles,
         Err(error) => {

@@ -23,9 +23,6 @@ use super::recovery::{prepare_sqlite, report, work_in};
 /// Bytes of a result that are printed at once.
 const PRINT_BYTES: usize = 64 << 10;
 
-/// A query may take this long. It holds up nobody.
-const AGE_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
-
 pub fn run(path: &Path, at: &str, sql: &str, extensions: &[PathBuf]) -> ExitCode {
     super::recovery::run(async |world| {
         let settings = config::Restore { at: at.parse()?, ..config::recovery_of(world, path)? };
@@ -53,8 +50,7 @@ async fn open(world: &World, settings: &config::Restore, directory: &Path) -> Re
         recovered => recovered,
     }?;
     recovered.warnings.iter().for_each(|warning| report(&format!("warning: {warning}")));
-    let limits =
-        PoolLimits { readers: 1, spool_bytes: 0, age: AGE_MAX, memory: memory::for_reads(world.host.memory()) };
+    let limits = PoolLimits { readers: 1, kept_bytes: 0, memory: memory::for_reads(world.host.memory()) };
     let point = RestoredPoint { timeline: String::new(), index: 0, time: recovered.until };
     let directory = TemporaryDirectory::new(world.disk.clone(), directory.into());
     Ok(DatabaseCopy::open(world, directory, &recovered.file, point, limits, Default::default())?)

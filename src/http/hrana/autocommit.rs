@@ -5,6 +5,7 @@ use super::params::StreamParams;
 use super::rows;
 use super::runner::{Outcome, Runner};
 use super::task::Step;
+use crate::api::Call;
 use crate::params::Parameters;
 use crate::query::{LINEARIZABLE_TIMEOUT, level};
 use rqlite_base::sql::{Class, words};
@@ -13,7 +14,8 @@ use rqlite_storage::db::execute::Executed;
 use rqlite_storage::db::ledger::Ledger;
 use rqlite_storage::db::session::STEP_COPIES;
 use rqlite_storage::db::value::StatementResult;
-use rqlite_store::query::Query;
+use rqlite_store::Store;
+use rqlite_store::query::{Query, Reads};
 use rqlite_store::stream::Sender;
 
 /// The functions that return a connection's counts.
@@ -25,7 +27,7 @@ impl Runner<'_> {
             refuse_counts(sql)?;
         }
         let is_read = match step.class {
-            Class::Select | Class::Explain | Class::Empty => true,
+            _ if step.is_plain_read() => true,
             Class::Write(..) => false,
             _ => self.store.classify([Statement { sql: sql.into(), parameters: Vec::new() }].into()).await?.reads_only,
         };
@@ -55,21 +57,17 @@ impl Runner<'_> {
 
     /// Runs `sql`, with the arguments of `step`, on a reader.
     pub(super) async fn read(&mut self, step: &Step, sql: &str) -> Outcome<Rows> {
-        let params = StreamParams::read("", &self.call.query);
-        let query = Query {
-            statements: Statements::from([Statement { sql: sql.into(), parameters: step.arguments.clone() }]),
-            level: level(self.call, params.level),
-            transaction: false,
-            db_timeout: params.time_limit(),
-            linearizable_timeout: LINEARIZABLE_TIMEOUT,
-        };
-        let foreign_keys = self.has_foreign_keys().await?;
-        let reads = self.store.query_for(Some(StreamState { foreign_keys, ..self.state() }), query).await?;
+        let reads = begin_read(self.call, self.store, self.state_of_reads().await?, step, sql).await?;
         let ledger = std::mem::replace(&mut self.results, Ledger::new(&self.stream.memory));
         let read;
         (read, self.results) = rows::read(reads.reading, step.wanted, ledger).await;
         self.store.confirm_lease(reads.basis).await?;
         read
+    }
+
+    /// Returns what a read finds on its connection.
+    pub(super) async fn state_of_reads(&mut self) -> Outcome<StreamState> {
+        Ok(StreamState { foreign_keys: self.has_foreign_keys().await?, ..self.state() })
     }
 
     /// Writes one entry.
@@ -79,12 +77,37 @@ impl Runner<'_> {
         ledger.add(STEP_COPIES * request.statements.size().saturating_sub(self.body_bytes))?;
         let (term, author) = (self.check_unwritten().await?, self.author());
         let busy_timeout = self.stream.baton.settings.busy_timeout();
-        let sender = Sender { author: Some(&author), term, stream: self.logged_state(), busy_timeout };
+        let sender = Sender {
+            author: Some(&author),
+            term,
+            stream: self.logged_state(),
+            busy_timeout,
+            writes: Some(self.writes),
+        };
         let limit = StreamParams::read("", &self.call.query).time_limit();
         let executed = self.store.execute_for(sender, request, limit).await.map_err(|error| self.write_error(error))?;
         self.may_have_written = true;
         Ok(executed)
     }
+}
+
+/// Starts to read `sql`, with the arguments of `step`. The rows may be sent only after the read's lease was confirmed.
+pub(super) async fn begin_read(
+    call: &Call,
+    store: &Store,
+    state: StreamState,
+    step: &Step,
+    sql: &str,
+) -> Outcome<Reads> {
+    let params = StreamParams::read("", &call.query);
+    let query = Query {
+        statements: Statements::from([Statement { sql: sql.into(), parameters: step.arguments.clone() }]),
+        level: level(call, params.level),
+        transaction: false,
+        db_timeout: params.time_limit(),
+        linearizable_timeout: LINEARIZABLE_TIMEOUT,
+    };
+    Ok(store.query_for(Some(state), query).await?)
 }
 
 /// Refuses a statement that calls one of [`COUNTS`].

@@ -10,7 +10,7 @@ use rqlite_store::transaction::TransactionId;
 /// Counts in a baton stay far from an overflow.
 const COUNT_MAX: i64 = 1 << 60;
 
-/// Stands in place of the savepoint's checksum, which an untouched transaction never has. Release 0.3.0 reads it as no savepoint.
+/// Stands with a term in place of the savepoint's checksum, which an untouched transaction never has. Release 0.3.0 reads it as no savepoint.
 const UNTOUCHED: &str = "new";
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -23,8 +23,9 @@ pub(crate) struct Baton {
     pub transaction: Option<TransactionId>,
     /// A checksum of the name of the savepoint that has begun this transaction, if one has.
     pub savepoint: Option<u32>,
-    /// The transaction is a plain deferred one that hasn't read or written anything, so any leader can begin it again.
-    pub is_untouched: bool,
+    /// The transaction is a plain deferred one that hasn't read or written anything, and has begun in this term. The leader of a later
+    /// term can begin it again.
+    pub untouched_term: Option<u64>,
     pub ending: Ending,
     pub counts: RowCounts,
     pub settings: StreamSettings,
@@ -60,7 +61,7 @@ impl Baton {
             from: from.parse().ok()?,
             transaction: if transaction.is_empty() { None } else { Some(TransactionId::of_text(transaction)?) },
             savepoint: savepoint.parse().ok(),
-            is_untouched: savepoint == UNTOUCHED,
+            untouched_term: savepoint.strip_prefix(UNTOUCHED).and_then(|term| term.parse().ok()),
             ending: *ENDINGS.get(ending.parse::<usize>().ok()?)?,
             counts: RowCounts {
                 last_insert_rowid: rowid.parse().ok()?,
@@ -101,8 +102,7 @@ impl fmt::Display for Baton {
         let transaction = self.transaction.map(TransactionId::to_text).unwrap_or_default();
         let savepoint = match self.savepoint {
             Some(checksum) => checksum.to_string(),
-            None if self.is_untouched => UNTOUCHED.into(),
-            None => String::new(),
+            None => self.untouched_term.map_or_else(String::new, |term| format!("{UNTOUCHED}{term}")),
         };
         let RowCounts { last_insert_rowid, changes, total_changes } = self.counts;
         let ending = self.ending as usize;
@@ -125,12 +125,12 @@ mod tests {
             from: 7,
             transaction,
             savepoint: Some(9),
-            is_untouched: false,
+            untouched_term: None,
             ending: Ending::Unknown,
             counts: RowCounts { last_insert_rowid: i64::MIN, changes: 2, total_changes: 3 },
             settings: StreamSettings::parse("foreign_keys=1,cache_size=-2000,").unwrap(),
         };
-        let untouched = Baton { transaction, is_untouched: true, ..Baton::default() };
+        let untouched = Baton { transaction, untouched_term: Some(3), ..Baton::default() };
         for baton in [Baton::default(), full.clone(), untouched] {
             assert_eq!(Baton::parse(&baton.to_string()), Some(baton));
         }

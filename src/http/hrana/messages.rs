@@ -12,6 +12,7 @@ use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::value::RawValue;
 
+use super::parse::{Element, List};
 use rqlite_storage::command;
 use rqlite_storage::db::value::ValueRef;
 
@@ -26,7 +27,7 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 pub(crate) struct Pipeline {
     /// Names the stream. `None`: a new one.
     pub baton: Option<String>,
-    pub requests: Vec<Request>,
+    pub requests: List<Request>,
 }
 
 /// A batch whose result the client wants line by line.
@@ -94,6 +95,31 @@ impl TryFrom<RequestFields> for Request {
     }
 }
 
+impl Request {
+    /// Returns the bytes of its largest statement, with the arguments. A stored text doesn't count.
+    pub(crate) fn largest_statement(&self) -> usize {
+        match self {
+            Self::Execute(statement) => statement.bytes(),
+            Self::Batch(batch) => batch.steps.0.iter().map(|step| step.stmt.bytes()).max().unwrap_or(0),
+            Self::Sequence(text) | Self::Describe(text) => text.sql.as_ref().map_or(0, String::len),
+            Self::StoreSql { .. } | Self::CloseSql { .. } | Self::Close | Self::GetAutocommit => 0,
+        }
+    }
+}
+
+impl Statement {
+    fn bytes(&self) -> usize {
+        let by_name = self.named_args.iter().flat_map(|list| &list.0).map(|named| &named.value);
+        let bytes = |argument: &Argument| match &argument.0 {
+            Some(command::Value::Text(text)) => text.len(),
+            Some(command::Value::Blob(blob)) => blob.len(),
+            _ => 0,
+        };
+        let arguments = self.args.iter().flat_map(|list| &list.0).chain(by_name);
+        self.sql.as_ref().map_or(0, String::len) + arguments.map(bytes).sum::<usize>()
+    }
+}
+
 /// SQL text, or the id of a stored one.
 #[derive(Debug)]
 pub(crate) struct SqlRef {
@@ -105,8 +131,8 @@ pub(crate) struct SqlRef {
 pub(crate) struct Statement {
     pub sql: Option<String>,
     pub sql_id: Option<i32>,
-    pub args: Option<Vec<Argument>>,
-    pub named_args: Option<Vec<Named>>,
+    pub args: Option<List<Argument>>,
+    pub named_args: Option<List<Named>>,
     pub want_rows: Option<bool>,
 }
 
@@ -118,7 +144,7 @@ pub(crate) struct Named {
 
 #[derive(Debug, Deserialize)]
 pub(crate) struct Batch {
-    pub steps: Vec<Step>,
+    pub steps: List<Step>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -129,7 +155,7 @@ pub(crate) struct Step {
 
 /// The condition under which a step runs. `step` is the index of an earlier step.
 #[derive(Debug, Deserialize)]
-#[serde(tag = "type", rename_all = "snake_case")]
+#[serde(try_from = "ConditionFields")]
 pub(crate) enum Condition {
     Ok { step: usize },
     Error { step: usize },
@@ -137,6 +163,55 @@ pub(crate) enum Condition {
     And { conds: Vec<Condition> },
     Or { conds: Vec<Condition> },
     IsAutocommit,
+}
+
+/// The fields of all conditions, for the same reason as [`RequestFields`].
+#[derive(Deserialize)]
+struct ConditionFields {
+    #[serde(rename = "type")]
+    kind: String,
+    step: Option<usize>,
+    cond: Option<Box<Condition>>,
+    conds: Option<List<Condition>>,
+}
+
+impl TryFrom<ConditionFields> for Condition {
+    type Error = String;
+
+    fn try_from(ConditionFields { kind, step, cond, conds }: ConditionFields) -> Result<Self, String> {
+        let missing = |field: &str| format!("a condition of the type {kind} needs the field {field}");
+        Ok(match kind.as_str() {
+            "ok" => Self::Ok { step: step.ok_or_else(|| missing("step"))? },
+            "error" => Self::Error { step: step.ok_or_else(|| missing("step"))? },
+            "not" => Self::Not { cond: cond.ok_or_else(|| missing("cond"))? },
+            "and" => Self::And { conds: conds.ok_or_else(|| missing("conds"))?.0 },
+            "or" => Self::Or { conds: conds.ok_or_else(|| missing("conds"))?.0 },
+            "is_autocommit" => Self::IsAutocommit,
+            _ => return Err(format!("unknown type of condition {kind:?}")),
+        })
+    }
+}
+
+// `tests/limits/routes.rs` checks these amounts against the memory that a node really takes.
+
+impl Element for Request {
+    const BYTES: usize = 1024;
+}
+
+impl Element for Step {
+    const BYTES: usize = 768;
+}
+
+impl Element for Argument {
+    const BYTES: usize = 128;
+}
+
+impl Element for Named {
+    const BYTES: usize = 192;
+}
+
+impl Element for Condition {
+    const BYTES: usize = 128;
 }
 
 #[derive(Debug, Serialize)]
@@ -156,13 +231,13 @@ pub(crate) struct CursorHead {
 /// A further line of a cursor's response.
 #[derive(Debug, Serialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
-pub(crate) enum Entry {
+pub(crate) enum Entry<'a, R = ()> {
     StepBegin {
         step: usize,
-        cols: Vec<Column>,
+        cols: &'a [Column],
     },
     Row {
-        row: Row,
+        row: R,
     },
     StepEnd {
         affected_row_count: u64,
@@ -171,27 +246,8 @@ pub(crate) enum Entry {
     },
     StepError {
         step: usize,
-        error: Error,
+        error: &'a Error,
     },
-}
-
-impl BatchResult {
-    /// Returns the result as lines.
-    pub(crate) fn entries(self) -> impl Iterator<Item = Entry> {
-        let steps = self.step_results.into_iter().zip(self.step_errors).enumerate();
-        steps.flat_map(|(step, (result, error))| {
-            let error = error.map(|error| Entry::StepError { step, error });
-            let (begin, rows, end) = match result {
-                Some(Rows { cols, rows, affected_row_count, last_insert_rowid }) => {
-                    let end = Entry::StepEnd { affected_row_count, last_insert_rowid };
-                    (Some(Entry::StepBegin { step, cols }), rows, Some(end))
-                }
-                None => (None, Vec::new(), None),
-            };
-            let rows = rows.into_iter().map(|row| Entry::Row { row });
-            begin.into_iter().chain(rows).chain(end).chain(error)
-        })
-    }
 }
 
 #[derive(Debug, Serialize)]
@@ -362,27 +418,6 @@ mod tests {
     }
 
     #[test]
-    fn a_cursor_has_a_line_for_each_row() {
-        let rows = Rows {
-            rows: vec![serde_json::value::to_raw_value(&[Value(ValueRef::Null)]).unwrap()],
-            affected_row_count: 1,
-            last_insert_rowid: Some(7),
-            ..Rows::default()
-        };
-        let error = Error { message: "text".into(), code: "CODE", extended_code: None, lacks_leader: false };
-        let result =
-            BatchResult { step_results: vec![Some(rows), None, None], step_errors: vec![None, None, Some(error)] };
-        let lines: Vec<_> = result.entries().map(|entry| serde_json::to_value(entry).unwrap()).collect();
-        let want = json!([
-            {"type": "step_begin", "step": 0, "cols": []},
-            {"type": "row", "row": [{"type": "null"}]},
-            {"type": "step_end", "affected_row_count": 1, "last_insert_rowid": "7"},
-            {"type": "step_error", "step": 2, "error": {"message": "text", "code": "CODE"}},
-        ]);
-        assert_eq!(json!(lines), want);
-    }
-
-    #[test]
     fn unknown_fields_of_requests_are_ignored() {
         let pipeline: Pipeline = serde_json::from_str(&json!({
             "requests": [
@@ -400,10 +435,10 @@ mod tests {
         }).to_string())
         .unwrap();
         assert!(pipeline.baton.is_none());
-        let Request::Execute(stmt) = &pipeline.requests[0] else { panic!("{pipeline:?}") };
+        let Request::Execute(stmt) = &pipeline.requests.0[0] else { panic!("{pipeline:?}") };
         assert_eq!(stmt.sql.as_deref(), Some("SELECT ?"));
-        assert_eq!(stmt.args, Some(vec![Argument(Some(command::Value::Real(1.0)))]));
-        assert!(matches!(pipeline.requests[5], Request::Close));
+        assert_eq!(stmt.args, Some(List(vec![Argument(Some(command::Value::Real(1.0)))])));
+        assert!(matches!(pipeline.requests.0[5], Request::Close));
         assert!(serde_json::from_str::<Pipeline>(r#"{"requests": [{"type": "fly"}]}"#).is_err());
     }
 }

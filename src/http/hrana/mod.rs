@@ -7,12 +7,16 @@
 //!                                                          ├─ a pragma of the stream ────────► pragmas
 //!                                                          └─ anything else ─────────────────► autocommit ──► a reader, an entry
 //! ```
+//!
+//! The batch of `/v3/cursor` is driven by `cursor`, which streams the rows of its reads, and leaves all other steps to the runner.
 
 mod autocommit;
 mod baton;
+mod cursor;
 mod errors;
 mod messages;
 mod params;
+mod parse;
 mod pragmas;
 mod responses;
 mod rows;
@@ -24,27 +28,31 @@ mod transaction;
 pub(crate) mod websocket;
 mod whole;
 
+use std::sync::Arc;
+
 use bytes::Bytes;
+use futures::{StreamExt, stream};
 use hyper::StatusCode;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::api::{Body, Call, Failure, Params, Response};
-use super::error::cause;
 use super::memory::Reservation;
 use super::params::NoParameters;
 use super::{proxy, receive, response, results};
 use baton::Baton;
 use messages::{Cursor, CursorHead, Error, Execute, Pipeline, PipelineResponse, Request, Single, StreamResult};
 use params::StreamParams;
-use responses::{RESPONSE_BYTES_MAX, RequestKey, Waiters};
+use responses::{RESPONSE_BYTES_MAX, RequestKey, ResponseBody, Waiters};
 use rqlite_base::panics::contain;
 use rqlite_storage::db::ledger::Ledger;
+use rqlite_store::stream::RequestWrites;
 use runner::{Outcome, Runner};
 use state::Stream;
 use streams::Completed;
+use task::Task;
 
-/// A parsed request takes up to this many times the memory of its body, with its log entry.
+/// The texts and blobs of a request take up to this many times the memory of its body, with its log entry. [`parse`] counts the rest.
 const MEMORY_FACTOR: usize = 3;
 
 /// GET /v1, /v2 and /v3: tells a client that this server supports the protocol.
@@ -58,7 +66,7 @@ pub(crate) async fn pipeline(
     Params(params): Params<StreamParams>,
     body: Body,
 ) -> Result<Response, Failure> {
-    answer(call, params, body, Form::Pipeline, |Pipeline { baton, requests }| (baton, requests)).await
+    answer(call, params, body, Form::Pipeline, |Pipeline { baton, requests }| (baton, requests.0)).await
 }
 
 /// POST /v3/cursor: runs a batch of statements. The response has a line for each row.
@@ -97,7 +105,13 @@ struct Work {
     /// See [`Runner::mark`].
     mark: u64,
     body_bytes: usize,
-    _held: Reservation,
+    held: Reservation,
+}
+
+/// What the tasks of a request have returned.
+enum Results {
+    Whole(Vec<Outcome<messages::Response>>),
+    Cursor(Box<cursor::Cursor>),
 }
 
 /// Answers a request, or lets the leader do that. `split` returns the baton and the requests in its body.
@@ -108,42 +122,43 @@ async fn answer<T: DeserializeOwned>(
     form: Form,
     split: fn(T) -> (Option<String>, Vec<Request>),
 ) -> Result<Response, Failure> {
-    let (bytes, mut held) = receive::collect(&call, body).await?;
-    let parse = || {
-        let parsed = contain(|| serde_json::from_slice(&bytes))?;
-        let (baton, requests) = split(parsed.map_err(|error| Failure::InvalidJson(cause(error)))?);
+    let (bytes, held) = receive::collect(&call, body).await?;
+    let parse = |mut held| {
+        call.api.memory.grow(&mut held, MEMORY_FACTOR * bytes.len())?;
+        let (parsed, mut held) = parse::parse(&bytes, held)?;
+        let (baton, requests) = split(parsed);
+        call.api
+            .memory
+            .add_for_running(&mut held, requests.iter().map(Request::largest_statement).max().unwrap_or(0))?;
         let baton = baton.map_or(Some(Baton::default()), |text| Baton::parse(&text));
         let baton = baton.ok_or_else(|| Failure::invalid("invalid baton"))?;
         baton.settings.busy_timeout().into_iter().for_each(|limit| call.resend.limit_wait(limit));
-        Ok::<_, Failure>((baton, requests))
+        Ok::<_, Failure>((baton, requests, held))
     };
     // A node that forwards the request parses it only if the leader fails.
-    let is_read = || {
-        let held = call.api.memory.reserve(MEMORY_FACTOR * bytes.len());
-        held.is_ok() && parse().is_ok_and(|(_, requests)| !requests.iter().any(task::may_write))
-    };
+    let is_read =
+        || parse(call.api.memory.reservation()).is_ok_and(|(_, requests, _)| !requests.iter().any(task::may_write));
     let forwarded = match proxy::forward_read(&call, params.forwarding, bytes.clone(), &is_read).await {
         Ok(Some(response)) => return Ok(response),
         forwarded => forwarded,
     };
-    call.api.memory.grow(&mut held, MEMORY_FACTOR * bytes.len())?;
     // After a failure too, because the baton says how long the request may wait for a leader.
-    let (baton, requests) = parse()?;
+    let (baton, requests, held) = parse(held)?;
     forwarded?;
     let may_write = requests.iter().any(task::may_write);
     let (streams, user, random) = (&call.api.streams, user(&call), baton.random);
     let key = (random != 0 && may_write).then(|| RequestKey::new(random, user, &bytes));
     let mark = key.map_or(0, |key| key.mark);
-    let work = Work { call: call.clone(), form, baton, requests, mark, body_bytes: bytes.len(), _held: held };
+    let work = Work { call: call.clone(), form, baton, requests, mark, body_bytes: bytes.len(), held };
     let (body, is_error) = match key {
         Some(key) => {
-            let run = async |kept, waiters| Ok(work.run(kept, Some(waiters)).await?.0);
+            let run = async |kept, waiters, writes: Arc<_>| Ok(work.run(kept, Some(waiters), &writes).await?.0);
             let (response, _waiter) = streams.run_once(key, user, run);
             (response.await?, false)
         }
         None => {
             let kept = streams.take(random, user).await;
-            let (done, is_error) = Box::pin(work.run(kept, None)).await?;
+            let (done, is_error) = Box::pin(work.run(kept, None, &RequestWrites::default())).await?;
             (done.body, is_error)
         }
     };
@@ -154,7 +169,7 @@ async fn answer<T: DeserializeOwned>(
     {
         return Ok(response);
     }
-    let mut response = response::ok(response::JSON, body);
+    let mut response = response::ok(response::JSON, body.take()?);
     if is_error {
         *response.status_mut() = StatusCode::BAD_REQUEST;
     }
@@ -169,19 +184,30 @@ fn user(call: &Call) -> Option<&str> {
 
 impl Work {
     /// Runs the requests on the stream that this node has `kept`, or that the baton describes. Also returns whether the whole
-    /// response is an error. Only a request that goes on when its client hangs up has `waiters`.
-    async fn run(self, kept: Option<Stream>, waiters: Option<Waiters>) -> Result<(Completed, bool), Failure> {
-        let Self { call, form, baton, requests, mark, body_bytes, _held } = self;
+    /// response is an error. Only a request that runs in a task of its own has `waiters`.
+    async fn run(
+        self,
+        kept: Option<Stream>,
+        waiters: Option<Waiters>,
+        writes: &RequestWrites,
+    ) -> Result<(Completed, bool), Failure> {
+        let Self { call, form, baton, requests, mark, body_bytes, held } = self;
         let store = call.store()?;
         let had_transaction = baton.transaction.is_some();
         let mut stream = kept.unwrap_or_else(|| Stream::new(user(&call).map(String::from), baton, store.read_memory()));
         let had_texts = stream.has_texts();
         let is_closed = requests.iter().any(|request| matches!(request, Request::Close));
-        let tasks = task::tasks(&mut stream, requests);
+        let mut tasks = task::tasks(&mut stream, requests);
         let is_portable = !had_texts && (!had_transaction || runner::may_begin_again(&stream.baton, &tasks));
-        let mut runner = Runner::new(&call, &mut stream, mark, body_bytes).await?;
-        let responses = runner.tasks(tasks).await?;
-        let Runner { results, is_logged, is_outcome_known, lacks_leader, may_have_written, .. } = runner;
+        let mut runner = Runner::new(&call, &mut stream, mark, body_bytes, writes).await?;
+        runner.prepare(&tasks).await?;
+        let results = match (form, &mut tasks[..]) {
+            (Form::Cursor, [Task::Batch(steps)]) => {
+                Results::Cursor(Box::pin(cursor::Cursor::begin(&mut runner, std::mem::take(steps))).await?.into())
+            }
+            _ => Results::Whole(runner.tasks(tasks).await),
+        };
+        let Runner { results: ledger, is_logged, is_outcome_known, lacks_leader, may_have_written, .. } = runner;
         // The baton describes the whole stream, so another leader can run the request from its start.
         if is_portable && lacks_leader && !may_have_written {
             return Err(Failure::LeaderNotFound);
@@ -189,7 +215,7 @@ impl Work {
         let baton = (!is_closed).then(|| {
             let mut random = [0; 16];
             call.api.world.entropy.fill(&mut random);
-            stream.pause();
+            stream.pause(call.is_forwarded);
             // The client will never get this baton, unless it sends the request again. Other writes must not wait for that.
             if waiters.is_some_and(|waiters| waiters.are_gone()) {
                 stream.release_write_lock();
@@ -203,18 +229,34 @@ impl Work {
             }
             text
         });
-        let (body, is_error) = contain(|| render(form, baton, responses, results))?;
+        let (body, is_error) = match results {
+            Results::Whole(responses) => contain(|| render(form, baton, responses, ledger))?,
+            Results::Cursor(cursor) => (lines(baton, *cursor, held), false),
+        };
         Ok((Completed { body, is_final: is_outcome_known || !had_transaction }, is_error))
     }
 }
 
-/// Writes a response. Also returns whether all of it is an error.
+/// Returns the response of a cursor. `held` is the memory of its request.
+fn lines(baton: Option<String>, mut cursor: cursor::Cursor, held: Reservation) -> ResponseBody {
+    let mut head = serde_json::to_vec(&CursorHead { baton, base_url: None }).expect("it can be written as JSON");
+    head.push(b'\n');
+    match cursor.take_all() {
+        Some(lines) => ResponseBody::Whole([&head[..], &lines].concat().into()),
+        None => {
+            let chunks = stream::iter([Ok(head.into())]).chain(cursor.into_chunks(held));
+            ResponseBody::streamed(Body::from_stream(chunks))
+        }
+    }
+}
+
+/// Writes any other response. Also returns whether all of it is an error.
 fn render(
     form: Form,
     baton: Option<String>,
     responses: Vec<Outcome<messages::Response>>,
     ledger: Ledger,
-) -> (Bytes, bool) {
+) -> (ResponseBody, bool) {
     use messages::Response::{Batch, Execute};
     let mut body = Output { bytes: Vec::new(), ledger };
     let mut responses = responses.into_iter();
@@ -224,25 +266,22 @@ fn render(
             let result = |outcome: Outcome<_>| {
                 outcome.map_or_else(|error| StreamResult::Error { error }, |response| StreamResult::Ok { response })
             };
-            body.write(&[PipelineResponse { baton, base_url: None, results: responses.map(result).collect() }], "");
+            body.write(&PipelineResponse { baton, base_url: None, results: responses.map(result).collect() });
         }
-        Form::Cursor => {
-            let Some(Ok(Batch { result })) = responses.next() else { unreachable!("a batch has a result") };
-            body.write(&[CursorHead { baton, base_url: None }], "\n");
-            body.write(&result.entries().collect::<Vec<_>>(), "\n");
-        }
+        Form::Cursor => unreachable!("a cursor writes its own lines"),
         Form::Single => match responses.next() {
-            Some(Ok(Execute { result })) => body.write(&[Single { result }], ""),
-            Some(Ok(Batch { result })) => body.write(&[Single { result }], ""),
+            Some(Ok(Execute { result })) => body.write(&Single { result }),
+            Some(Ok(Batch { result })) => body.write(&Single { result }),
             Some(Err(error)) => {
                 is_error = true;
-                body.write::<Error>(&[error], "");
+                body.write::<Error>(&error);
             }
             _ => unreachable!("the first request is a statement or a batch"),
         },
     }
     // A large response is counted until it is sent. A small one may stay in the cache, which has its own limit.
-    (if body.bytes.len() > RESPONSE_BYTES_MAX { Bytes::from_owner(body) } else { body.bytes.into() }, is_error)
+    let bytes = if body.bytes.len() > RESPONSE_BYTES_MAX { Bytes::from_owner(body) } else { body.bytes.into() };
+    (ResponseBody::Whole(bytes), is_error)
 }
 
 /// The body of a response, and the memory of its results.
@@ -252,16 +291,12 @@ struct Output {
 }
 
 impl Output {
-    /// Writes each message, and `end` after it.
-    fn write<T: Serialize>(&mut self, messages: &[T], end: &str) {
+    fn write<T: Serialize>(&mut self, message: &T) {
         if self.ledger.used() > RESPONSE_BYTES_MAX {
             // A vector that grows would take twice as much.
-            self.bytes.reserve_exact(messages.iter().map(|message| rows::json_length(message) + end.len()).sum());
+            self.bytes.reserve_exact(rows::json_length(message));
         }
-        for message in messages {
-            serde_json::to_writer(&mut self.bytes, message).expect("messages can be written as JSON");
-            self.bytes.extend_from_slice(end.as_bytes());
-        }
+        serde_json::to_writer(&mut self.bytes, message).expect("messages can be written as JSON");
     }
 }
 

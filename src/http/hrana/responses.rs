@@ -2,13 +2,17 @@
 //! with the same baton gets the same response.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::io;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, Shared};
+use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use tokio::sync::watch;
 
-use crate::error::Failure;
+use crate::api::Body;
+use crate::error::{Failure, cause};
 
 /// Size of the cache. The oldest responses are evicted first.
 const BYTES_MAX: usize = 8 << 20;
@@ -19,8 +23,39 @@ const OVERHEAD_BYTES: usize = 512;
 /// Larger responses aren't cached.
 pub(crate) const RESPONSE_BYTES_MAX: usize = 256 << 10;
 
+/// The body of a response.
+#[derive(Clone)]
+pub(crate) enum ResponseBody {
+    Whole(Bytes),
+    /// It is made while it is sent, so only one client can get it.
+    Streamed(Arc<Mutex<Option<Body>>>),
+}
+
+impl ResponseBody {
+    pub(crate) fn streamed(body: Body) -> Self {
+        Self::Streamed(Arc::new(Mutex::new(Some(body))))
+    }
+
+    pub(crate) fn take(self) -> Result<Body, Failure> {
+        match self {
+            Self::Whole(bytes) => Ok(bytes.into()),
+            Self::Streamed(body) => body.lock().take().ok_or_else(|| {
+                Failure::Internal(cause(io::Error::other("another attempt of this request has received its results")))
+            }),
+        }
+    }
+
+    /// Returns its length, if it can be sent more than once.
+    pub(crate) fn length(&self) -> Option<usize> {
+        match self {
+            Self::Whole(bytes) => Some(bytes.len()),
+            Self::Streamed(_) => None,
+        }
+    }
+}
+
 /// A response that may still be pending: a client may retry before its first request is done.
-pub(crate) type SharedResponse = Shared<BoxFuture<'static, Result<Bytes, Failure>>>;
+pub(crate) type SharedResponse = Shared<BoxFuture<'static, Result<ResponseBody, Failure>>>;
 
 /// Counts the clients that wait for a response: the one that sent the request, and any that have sent it again. Cloning is cheap.
 #[derive(Clone, Default)]
@@ -34,6 +69,10 @@ impl Waiters {
 
     pub(crate) fn are_gone(&self) -> bool {
         self.0.is_closed()
+    }
+
+    pub(crate) async fn wait_until_gone(&self) {
+        self.0.closed().await;
     }
 }
 

@@ -127,19 +127,24 @@ trait Count: FnMut(usize) -> Result<(), Refusal> {}
 
 impl<F: FnMut(usize) -> Result<(), Refusal>> Count for F {}
 
+/// The values of a row, which are written as a JSON array.
+pub(super) struct Values<'a>(pub &'a [ValueRef<'a>]);
+
+impl Serialize for Values<'_> {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        to.collect_seq(self.0.iter().copied().map(Value))
+    }
+}
+
+/// Whether a row is so large that its memory has to be reserved before it is written.
+pub(super) fn is_large(row: &[ValueRef<'_>]) -> bool {
+    row.iter().map(|value| value.as_bytes().map_or(0, <[u8]>::len)).sum::<usize>() > LARGE_ROW
+}
+
 /// Writes a row as JSON.
 fn encode(row: &[ValueRef<'_>], count: &mut impl Count) -> Result<Row, Refusal> {
-    struct Values<'a>(&'a [ValueRef<'a>]);
-
-    impl Serialize for Values<'_> {
-        fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-            to.collect_seq(self.0.iter().copied().map(Value))
-        }
-    }
-
     let write = || serde_json::value::to_raw_value(&Values(row)).expect("values can be written as JSON");
-    let bytes = |value: &ValueRef<'_>| value.as_bytes().map_or(0, <[u8]>::len);
-    if row.iter().map(bytes).sum::<usize>() > LARGE_ROW {
+    if is_large(row) {
         count(COPIES * json_length(&Values(row)))?;
         return Ok(write());
     }
@@ -169,8 +174,12 @@ pub(crate) fn json_length(message: &impl Serialize) -> usize {
 
 fn counted_columns(columns: &Columns, count: &mut impl Count) -> Result<Vec<Column>, Refusal> {
     count(columns.names.iter().chain(&columns.decltypes).map(|text| 2 * text.len() + OVERHEAD).sum())?;
+    Ok(self::columns(columns))
+}
+
+pub(super) fn columns(columns: &Columns) -> Vec<Column> {
     let types = columns.decltypes.iter().map(|of| Some(of.clone()).filter(|of| !of.is_empty()));
-    Ok(columns.names.iter().zip(types).map(|(name, decltype)| Column { name: name.clone(), decltype }).collect())
+    columns.names.iter().zip(types).map(|(name, decltype)| Column { name: name.clone(), decltype }).collect()
 }
 
 /// Converts what SQLite says about a statement that wasn't run.

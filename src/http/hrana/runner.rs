@@ -14,6 +14,7 @@ use rqlite_storage::db::SqlError;
 use rqlite_storage::db::ledger::Ledger;
 use rqlite_store::Store;
 use rqlite_store::gate::Pass;
+use rqlite_store::stream::RequestWrites;
 use rqlite_store::transaction::{Locking, TransactionOutcome};
 
 /// The result of a statement or of a request. Further ones run even after an error.
@@ -49,6 +50,7 @@ pub(super) struct Runner<'a> {
     pub may_have_written: bool,
     /// Keeps a transfer of leadership from coming between two writes of this request.
     pub pass: Option<Pass>,
+    pub writes: &'a RequestWrites,
 }
 
 /// Whether the log has an entry of an earlier attempt of a request.
@@ -66,6 +68,7 @@ impl<'a> Runner<'a> {
         stream: &'a mut Stream,
         mark: u64,
         body_bytes: usize,
+        writes: &'a RequestWrites,
     ) -> Result<Self, Failure> {
         let store = call.store()?;
         let is_logged = store.logs_streams().await?;
@@ -88,11 +91,12 @@ impl<'a> Runner<'a> {
             lacks_leader: false,
             may_have_written: false,
             pass: None,
+            writes,
         })
     }
 
-    /// Runs the tasks of a request. Returns a response for each of the client's requests.
-    pub(super) async fn tasks(&mut self, tasks: Vec<Task>) -> Result<Vec<Outcome<Response>>, Failure> {
+    /// Finds out what the stream has done before, and whatever else can fail the request as a whole. This comes before its `tasks` run.
+    pub(super) async fn prepare(&mut self, tasks: &[Task]) -> Result<(), Failure> {
         if !matches!(self.stream.state, TransactionState::Open(_)) {
             // A failure here must not become the error of a statement, which would say that nothing was written.
             self.check_history().await?;
@@ -101,9 +105,14 @@ impl<'a> Runner<'a> {
                 self.pass = Some(self.store.transactions().pass().await);
             }
         }
-        if !matches!(tasks[..], [] | [Task::Close]) {
-            self.resolve_transaction(may_begin_again(&self.stream.baton, &tasks)).await?;
+        if !matches!(tasks, [] | [Task::Close]) {
+            self.resolve_transaction(may_begin_again(&self.stream.baton, tasks)).await?;
         }
+        Ok(())
+    }
+
+    /// Runs the tasks of a request. Returns a response for each of the client's requests.
+    pub(super) async fn tasks(&mut self, tasks: Vec<Task>) -> Vec<Outcome<Response>> {
         let mut responses = Vec::with_capacity(tasks.len());
         let mut tasks = tasks.into_iter();
         while let Some(task) = tasks.next() {
@@ -139,7 +148,7 @@ impl<'a> Runner<'a> {
             };
             responses.push(response);
         }
-        Ok(responses)
+        responses
     }
 
     /// Looks up the outcome of a transaction that this node doesn't have.
@@ -147,9 +156,12 @@ impl<'a> Runner<'a> {
         let (TransactionState::InDoubt, Some(name)) = (&self.stream.state, self.stream.baton.transaction) else {
             return Ok(());
         };
+        // In the term in which it began, a transaction is missing only because a request has taken it whose response never arrived. That
+        // request may have written in it, so the client must not go on as if nothing had happened.
+        let is_later_term = || self.stream.baton.untouched_term < Some(self.store.leadership().term());
         match self.store.transactions().outcome(name).await? {
             TransactionOutcome::Committed => self.stream.skip_transaction(Ending::Committed, Error::results_lost()),
-            TransactionOutcome::Aborted if may_begin_again => {
+            TransactionOutcome::Aborted if may_begin_again && is_later_term() => {
                 if let Err(error) = self.begin(BeginMode::Deferred, false).await {
                     if error.lacks_leader {
                         return Err(Failure::LeaderNotFound);
@@ -170,17 +182,23 @@ impl<'a> Runner<'a> {
     /// Runs those `steps` whose conditions are met. The request goes on with the `later` tasks.
     async fn steps(&mut self, steps: &[Step], later: &[Task]) -> Done {
         let mut done = Done::with_capacity(steps.len());
-        while let Some(step) = steps.get(done.len()) {
-            if !step.is_due(&|at| succeeded(&done, at), self.stream.is_autocommit()) {
-                done.push(None);
-                continue;
-            }
-            let begins = matches!(step.class, Class::Begin | Class::Savepoint(_)) && self.stream.is_autocommit();
-            if begins && let Some(whole) = self.whole(steps, &done).await {
-                done.extend(whole);
-                continue;
-            }
-            let following = steps[done.len() + 1..].iter().map(|step| step.class.clone());
+        while done.len() < steps.len() {
+            self.next_steps(steps, &mut done, later).await;
+        }
+        done
+    }
+
+    /// Runs the first of the `steps` that isn't `done`, or the whole transaction that it begins. Adds the results to `done`.
+    pub(super) async fn next_steps(&mut self, steps: &[Step], done: &mut Done, later: &[Task]) {
+        let (first, step) = (done.len(), &steps[done.len()]);
+        if !step.is_due(&|at| succeeded(done, at), self.stream.is_autocommit()) {
+            return done.push(None);
+        }
+        let begins = matches!(step.class, Class::Begin | Class::Savepoint(_)) && self.stream.is_autocommit();
+        if begins && let Some(whole) = self.whole(steps, done).await {
+            done.extend(whole);
+        } else {
+            let following = steps[first + 1..].iter().map(|step| step.class.clone());
             let is_whole =
                 begins && writes_and_commits(&step.class, following.chain(later.iter().flat_map(Task::classes)));
             let result = self.step(step, is_whole).await;
@@ -189,8 +207,8 @@ impl<'a> Runner<'a> {
             }
             done.push(Some(result));
         }
-        self.lacks_leader |= done.iter().flatten().any(|result| result.as_ref().is_err_and(|error| error.lacks_leader));
-        done
+        self.lacks_leader |=
+            done[first..].iter().any(|result| matches!(result, Some(Err(error)) if error.lacks_leader));
     }
 
     /// Runs the statements of a text up to the first error. Those of a transaction run together.
@@ -343,7 +361,7 @@ impl<'a> Runner<'a> {
 /// The tasks must not commit. If their response were lost, the client would be left with a baton that names the old transaction, and
 /// would be told that nothing was committed.
 pub(super) fn may_begin_again(baton: &Baton, tasks: &[Task]) -> bool {
-    baton.is_untouched && !tasks.iter().flat_map(Task::classes).any(|class| class == Class::Commit)
+    baton.untouched_term.is_some() && !tasks.iter().flat_map(Task::classes).any(|class| class == Class::Commit)
 }
 
 pub(super) fn succeeded(done: &Done, at: usize) -> Option<bool> {

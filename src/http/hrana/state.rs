@@ -65,6 +65,11 @@ impl Stream {
         !self.is_autocommit() || self.has_texts()
     }
 
+    /// Whether it has an open transaction that has changed anything.
+    pub(crate) fn has_written(&self) -> bool {
+        matches!(&self.state, TransactionState::Open(open) if open.transaction.has_written())
+    }
+
     pub(crate) fn has_texts(&self) -> bool {
         !self.texts.is_empty()
     }
@@ -84,14 +89,14 @@ impl Stream {
     }
 
     /// Prepares the stream for the pause until its next request.
-    pub(crate) fn pause(&mut self) {
-        self.baton.is_untouched = false;
+    pub(crate) fn pause(&mut self, is_forwarded: bool) {
+        self.baton.untouched_term = None;
         match &self.state {
             TransactionState::Open(Open { transaction, is_readonly, savepoints, expects_no_foreign_keys }) => {
-                transaction.pause();
+                transaction.pause(is_forwarded);
                 self.baton.transaction = Some(transaction.name());
                 let is_plain = !is_readonly && savepoints.is_empty() && !expects_no_foreign_keys;
-                self.baton.is_untouched = is_plain && transaction.is_untouched();
+                self.baton.untouched_term = transaction.untouched_term().filter(|_| is_plain);
             }
             TransactionState::Skipping(_) => drop(self.end_transaction(self.baton.ending)),
             _ => {}

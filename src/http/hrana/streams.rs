@@ -5,16 +5,20 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
-use super::responses::{RequestKey, ResponseCache, SharedResponse, Waiter, Waiters};
+use super::responses::{RequestKey, ResponseBody, ResponseCache, SharedResponse, Waiter, Waiters};
 use super::state::Stream;
 use crate::error::{Failure, cause};
 use rqlite_base::world::spawn;
+use rqlite_store::stream::RequestWrites;
+
+/// How long a request goes on without a client if it has written, or its transaction has. That is enough to finish most, such as a COMMIT,
+/// so that a retry gets the response and no work is lost.
+const FINISH_TIME: Duration = Duration::from_secs(1);
 
 /// A stream that is idle for longer loses its transaction and its texts.
 const IDLE_MAX: Duration = Duration::from_secs(300);
@@ -46,7 +50,7 @@ struct Kept {
 
 /// The response to a request.
 pub(crate) struct Completed {
-    pub body: Bytes,
+    pub body: ResponseBody,
     /// Whether a retry should get it too. Otherwise that looks up the outcome of its transaction again.
     pub is_final: bool,
 }
@@ -59,28 +63,39 @@ impl Streams {
         kept
     }
 
-    /// Runs a request that may write, and gives it the stream as [`Streams::take`] does. It runs to its end even if the client stops
-    /// waiting, and a retry gets the same response. The client counts among the request's [`Waiters`] for as long as the
-    /// caller keeps the [`Waiter`].
+    /// Runs a request that may write, and gives it the stream as [`Streams::take`] does. A retry gets the same response.
+    ///
+    /// The client counts among the request's [`Waiters`] for as long as the caller keeps the [`Waiter`]. When all are gone, the request
+    /// is cancelled, and its transaction ends. But that never happens while an entry of the request is on its way: a retry relies on the
+    /// log to tell what the request has done.
     pub(crate) fn run_once<F: Future<Output = Result<Completed, Failure>> + Send>(
         &self,
         request: RequestKey,
         user: Option<&str>,
-        work: impl FnOnce(Option<Stream>, Waiters) -> F + Send + 'static,
+        work: impl FnOnce(Option<Stream>, Waiters, Arc<RequestWrites>) -> F + Send + 'static,
     ) -> (SharedResponse, Waiter) {
         let mut registry = self.0.lock();
         if let Some((response, waiters)) = registry.responses.get(request) {
             return (response, waiters.add());
         }
         let (kept, earlier) = registry.take(request.baton, user);
+        let has_written = kept.as_ref().is_some_and(Stream::has_written);
         let streams = self.clone();
         let waiters = Waiters::default();
         let waiter = waiters.add();
         let watched = waiters.clone();
         let running = spawn(async move {
-            join_all(earlier).await;
-            let done = work(kept, watched).await;
-            let length = done.as_ref().ok().filter(|done| done.is_final).map(|done| done.body.len());
+            let writes = Arc::<RequestWrites>::default();
+            let working = async {
+                join_all(earlier).await;
+                work(kept, watched.clone(), writes.clone()).await
+            };
+            let done = tokio::select! {
+                biased;
+                done = working => done,
+                () = streams.forget_when_abandoned(request, &watched, &writes, has_written) => return Err(Failure::TooBusy),
+            };
+            let length = done.as_ref().ok().filter(|done| done.is_final).and_then(|done| done.body.length());
             streams.0.lock().responses.completed(request, length);
             done.map(|done| done.body)
         });
@@ -88,6 +103,32 @@ impl Streams {
         let response = response.boxed().shared();
         registry.responses.insert(request, response.clone(), waiters);
         (response, waiter)
+    }
+
+    /// Waits until a request may be cancelled, and removes it from the cache. A later retry is then a new request.
+    /// `has_written`: its transaction had written before.
+    async fn forget_when_abandoned(
+        &self,
+        request: RequestKey,
+        waiters: &Waiters,
+        writes: &RequestWrites,
+        has_written: bool,
+    ) {
+        loop {
+            waiters.wait_until_gone().await;
+            let mut has_proposed = writes.hold().await;
+            if has_written || *has_proposed {
+                drop(has_proposed);
+                sleep(FINISH_TIME).await;
+                has_proposed = writes.hold().await;
+            }
+            // A retry joins the waiters under this lock.
+            let mut registry = self.0.lock();
+            if waiters.are_gone() {
+                registry.responses.completed(request, None);
+                return drop(has_proposed);
+            }
+        }
     }
 
     /// Keeps a stream until its next request. If there are too many streams, it is dropped and only the next request fails: this

@@ -60,7 +60,7 @@ pub(crate) fn tasks(stream: &mut Stream, requests: Vec<Request>) -> Vec<Task> {
             }
             Request::Batch(batch) => {
                 let step = |step: messages::Step| Step::of(stream, step.condition, step.stmt);
-                Task::Batch(batch.steps.into_iter().map(step).collect())
+                Task::Batch(batch.steps.0.into_iter().map(step).collect())
             }
             Request::Sequence(text) => Task::Sequence(stream.text(text)),
             Request::Describe(text) => Task::Describe(stream.text(text)),
@@ -90,7 +90,7 @@ pub(crate) fn may_write(request: &Request) -> bool {
     };
     match request {
         Request::Execute(statement) => may_write(statement),
-        Request::Batch(batch) => batch.steps.iter().any(|step| may_write(&step.stmt)),
+        Request::Batch(batch) => batch.steps.0.iter().any(|step| may_write(&step.stmt)),
         Request::Sequence(_) => true,
         _ => false,
     }
@@ -111,12 +111,13 @@ impl Task {
 impl Step {
     fn of(stream: &Stream, condition: Option<Condition>, statement: Statement) -> Self {
         let Statement { sql, sql_id, args, named_args, want_rows } = statement;
-        let named = named_args.unwrap_or_default();
+        let named = named_args.map_or_else(Vec::new, |list| list.0);
         let mut text = stream.text(SqlRef { sql, sql_id });
         if named.iter().any(|argument| argument.name.is_empty()) {
             text = Err(Error::arguments("the name of an argument is empty"));
         }
-        let by_position = args.into_iter().flatten().map(|value| Parameter { value: value.0, name: String::new() });
+        let by_position =
+            args.into_iter().flat_map(|list| list.0).map(|value| Parameter { value: value.0, name: String::new() });
         let by_name = named.into_iter().map(|Named { name, value }| Parameter { value: value.0, name });
         let wanted = if want_rows == Some(false) { Wanted::Counts } else { Wanted::Rows };
         Self { condition, arguments: by_position.chain(by_name).collect(), wanted, ..Self::new(text) }
@@ -148,6 +149,11 @@ impl Step {
 
     pub(crate) fn sql(&self) -> Result<&str, Error> {
         self.text.as_ref().map(|text| &text[self.range.clone()]).map_err(Error::clone)
+    }
+
+    /// Whether its text alone shows that it only reads.
+    pub(crate) fn is_plain_read(&self) -> bool {
+        matches!(self.class, Class::Select | Class::Explain | Class::Empty)
     }
 
     /// Whether the step is to run. `succeeded` says of each earlier step whether it has, or `None` if it hasn't run.

@@ -130,7 +130,7 @@ impl Runner<'_> {
                 return Err(error);
             }
         }
-        match open.transaction.commit(self.author(), self.mark).await {
+        match open.transaction.commit(self.author(), self.mark, self.writes).await {
             Ok(counts) => {
                 self.may_have_written = true;
                 (self.stream.baton.counts, self.stream.baton.ending) = (counts.unwrap_or(before.counts), Ending::Usual);

@@ -8,6 +8,7 @@
 //!
 //! Source: the specification of Hrana 3 (<https://github.com/tursodatabase/libsql>); RFC 6455.
 
+mod cursor;
 mod messages;
 mod pipeline;
 mod session;

@@ -9,6 +9,7 @@ use super::cell::{Cell, Form, Row};
 use super::options::Limits;
 use super::xlsx::{self, Consumer, Format, Xlsx, unreadable};
 use crate::{Error, compression};
+use rqlite_base::world::lanes::check_cancelled;
 
 /// The first bytes of a workbook of Excel before 2007.
 const OLD_EXCEL: &[u8] = b"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1";
@@ -90,6 +91,8 @@ impl<R: Read + Seek> Sheet<R> {
         let (mut row, mut bytes, mut continues) = (new(1), 0, true);
         self.book.for_each_cell(&self.name, &mut |line, column, cell| {
             while row.line < line && continues {
+                // Two cells far apart make millions of rows, for which nothing is read from the file.
+                check_cancelled().map_err(Error::Read)?;
                 let next = new(row.line + 1);
                 (continues, bytes) = (take(std::mem::replace(&mut row, next))?, 0);
             }

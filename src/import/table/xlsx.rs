@@ -14,6 +14,7 @@ use zip::ZipArchive;
 use super::cell::{Cell, Form};
 use super::csv::COLUMNS_MAX;
 use crate::Error;
+use rqlite_base::world::lanes::check_cancelled;
 
 const WORKBOOK: &str = "xl/workbook.xml";
 const LINES_MAX: u64 = 1 << 24;
@@ -21,6 +22,9 @@ const DEPTH_MAX: usize = 100;
 
 /// How much more memory the values of a part may take than its XML.
 const MEMORY_FACTOR: u64 = 4;
+
+/// How much more memory one cell may take than its XML, while it is read: the parser, its text and each conversion have a copy.
+const NODE_FACTOR: u64 = 8;
 
 /// Gets the line, the column and the value of a cell, and returns whether it wants more. `None`: a formula has no result.
 pub(crate) type Consumer<'a> = &'a mut dyn FnMut(u64, usize, Option<Cell>) -> Result<bool, Error>;
@@ -44,6 +48,8 @@ struct Parts<R> {
     archive: ZipArchive<R>,
     /// Bytes of memory that are left. A file of a few kilobytes may unpack to gigabytes.
     memory: u64,
+    /// Bytes of XML that one cell, one shared text or one other node may have.
+    node_max: u64,
 }
 
 /// What a number means.
@@ -79,8 +85,9 @@ pub(crate) fn unreadable(error: impl std::fmt::Display) -> Error {
 impl<R: Read + Seek> Xlsx<R> {
     /// Reads everything but the sheets, in about `memory` bytes at most.
     pub(crate) fn open(file: R, memory: Option<u64>) -> Result<Self, Error> {
-        let mut parts =
-            Parts { archive: ZipArchive::new(file).map_err(unreadable)?, memory: memory.unwrap_or(u64::MAX) };
+        let archive = ZipArchive::new(file).map_err(unreadable)?;
+        let memory = memory.unwrap_or(u64::MAX);
+        let mut parts = Parts { archive, memory, node_max: memory / NODE_FACTOR };
         let (mut targets, mut codes, mut is_for_cells) = (BTreeMap::new(), BTreeMap::new(), false);
         let (mut sheets, mut texts, mut formats, mut is_1904, mut text) =
             (vec![], vec![], vec![], false, String::new());
@@ -178,7 +185,6 @@ impl<R: Read + Seek> Parts<R> {
             return if is_held { Ok(()) } else { Err(unreadable("a sheet is missing")) };
         };
         let part = self.archive.by_index(at).map_err(unreadable)?;
-        // A single cell may be as long as its sheet.
         let (size, why) = (
             part.size(),
             "the workbook takes more memory than this node has for it; save the sheet as CSV, or use .import in the shell rqlite",
@@ -188,15 +194,28 @@ impl<R: Read + Seek> Parts<R> {
             .checked_sub(size.saturating_mul(if is_held { MEMORY_FACTOR } else { 1 }))
             .ok_or(Error::unusable(why))?;
         self.memory = if is_held { left } else { self.memory };
-        let mut reader = quick_xml::Reader::from_reader(BufReader::new(part.take(size.saturating_add(1))));
+        let mut reader = quick_xml::Reader::from_reader(BufReader::new(part.take(size.saturating_add(1))).take(0));
         reader.config_mut().expand_empty_elements = true;
         let (mut buffer, mut text, mut depth) = (Vec::new(), String::new(), 0);
         // A guide to the pronunciation of a text is no part of it.
         let (mut continues, mut is_phonetic) = (true, false);
+        // The depth of the cell or shared text that is being read. Its pieces add up, so they share one limit.
+        let mut cell_depth = None;
         while continues {
+            check_cancelled().map_err(Error::Read)?;
+            if cell_depth.take_if(|cell| depth <= *cell).is_some() || cell_depth.is_none() && text.is_empty() {
+                reader.get_mut().set_limit(self.node_max);
+            }
             buffer.clear();
-            match reader.read_event_into(&mut buffer).map_err(unreadable)? {
+            let event = reader.read_event_into(&mut buffer);
+            if reader.get_ref().limit() == 0 {
+                return Err(Error::unusable(why));
+            }
+            match event.map_err(unreadable)? {
                 Event::Start(element) if depth < DEPTH_MAX => {
+                    if matches!(element.local_name().as_ref(), b"c" | b"si") {
+                        cell_depth.get_or_insert(depth);
+                    }
                     is_phonetic |= element.local_name().as_ref() == b"rPh";
                     text.clear();
                     (depth, continues) = (depth + 1, visit(element.local_name().as_ref(), Node::Start(&element))?);

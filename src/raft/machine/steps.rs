@@ -7,6 +7,8 @@
 //! background
 //! ```
 //!
+//! Before a sync, the background also saves the old pages that long reads need, if there are many (`db/read_snapshot`).
+//!
 //! What is left is measured each time, and always on the lane. A measurement that was made earlier proves nothing: a
 //! long statement may have been waiting, and has filled the WAL since.
 
@@ -14,6 +16,7 @@ use super::{Checkpoint, Machine, Pinned};
 use rqlite_base::world::File;
 use rqlite_storage::db::checkpoint::Background;
 use rqlite_storage::db::database::Fault;
+use rqlite_storage::db::read_snapshot::Keeper;
 
 /// Number of frames in the WAL that may be copied while writes wait. This takes 4 ms if the pages are adjacent in the
 /// main file, and up to 25 ms if they are scattered.
@@ -27,6 +30,8 @@ const LONG_WAL_BYTES: u64 = 64 << 20;
 pub enum Step {
     /// Much of the WAL isn't synced yet. Sync it first, because the next step would have to wait for that.
     Sync(Box<dyn File>),
+    /// Many pages have changed under long reads. Copy their old content first, for the same reason.
+    Keep(Keeper),
     /// There is much to copy. Do that in the background, and pass the value to the next step.
     Copy(Box<Background>),
     /// The checkpoint has ended.
@@ -43,6 +48,8 @@ pub struct Progress {
     /// Number of syncs since the last copy, and how many frames were left to copy at the last one.
     syncs: u32,
     synced: u64,
+    /// How often old pages were kept since the last copy.
+    keeps: u32,
     rounds_min: u32,
     /// Whether the WAL's file is to be shortened with [`Machine::shorten_wal`].
     pub leaves_long_wal: bool,
@@ -76,6 +83,11 @@ impl Machine {
             {
                 return Ok(Step::Done(Checkpoint::Busy));
             }
+            let keeper = machine.database.keeper();
+            if keeper.pages_to_keep() > BLOCKING_FRAMES_MAX << (2 * progress.keeps).min(32) {
+                progress.keeps += 1;
+                return Ok(Step::Keep(keeper));
+            }
             let left = machine.wal_frames()?;
             let is_due = progress.rounds < progress.rounds_min && left > 0;
             if progress.is_short(left) && !is_due {
@@ -94,6 +106,7 @@ impl Machine {
             }
             let Some(background) = machine.begin_background()? else { return Ok(Step::Done(Checkpoint::Running)) };
             (progress.rounds, progress.syncs, progress.synced) = (progress.rounds + 1, 0, 0);
+            progress.keeps = 0;
             Ok(Step::Copy(Box::new(background)))
         })
     }

@@ -7,6 +7,7 @@
 //! so no program gets the other copy.
 
 mod math;
+pub mod pages;
 pub mod scans;
 
 use std::ffi::{CStr, c_char, c_int, c_uint};
@@ -18,8 +19,6 @@ unsafe extern "C" {
     fn rqlite_set_changes(db: *mut ffi::sqlite3, changes: i64, total: i64);
     fn rqlite_result_blob_to_fill(context: *mut ffi::sqlite3_context, length: c_int) -> *mut u8;
     fn rqlite_journal_bytes(db: *mut ffi::sqlite3) -> i64;
-    fn rqlite_wal_end(db: *mut ffi::sqlite3, salt: *mut c_uint) -> c_uint;
-    fn rqlite_wal_page(db: *mut ffi::sqlite3, frame: c_uint) -> c_uint;
     fn rqlite_changed_column(db: *mut ffi::sqlite3, n: c_int, is_virtual: *mut c_int) -> *const c_char;
     fn rqlite_read_page(db: *mut ffi::sqlite3, n: c_uint, out: *mut u8, size: *mut c_int) -> c_int;
     fn rqlite_locked_page(db: *mut ffi::sqlite3) -> c_uint;
@@ -73,28 +72,6 @@ pub fn journal_bytes(connection: &Connection) -> usize {
 pub unsafe fn is_connecting(db: *mut ffi::sqlite3) -> bool {
     // SAFETY: see above.
     unsafe { rqlite_is_connecting(db) != 0 }
-}
-
-/// How much of the WAL a read transaction sees.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct WalEnd {
-    /// Changes whenever the WAL begins again.
-    pub salt: u32,
-    pub frames: u32,
-}
-
-/// Returns how much of the WAL the open read transaction sees.
-pub fn wal_end(connection: &Connection) -> WalEnd {
-    let mut salt = 0;
-    // SAFETY: the connection is open.
-    let frames = unsafe { rqlite_wal_end(connection.handle(), &mut salt) };
-    WalEnd { salt, frames }
-}
-
-/// Returns the number of the page in a frame of the WAL, counted from 1. `None`: the open read transaction sees no such frame.
-pub fn wal_page(connection: &Connection, frame: u32) -> Option<u32> {
-    // SAFETY: the connection is open, and the callee checks the frame.
-    Some(unsafe { rqlite_wal_page(connection.handle(), frame) }).filter(|page| *page > 0)
 }
 
 /// Size of SQLite's largest pages, in bytes.

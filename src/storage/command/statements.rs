@@ -54,6 +54,20 @@ impl Statements {
         self.count += 1;
     }
 
+    /// Returns the encoded size of the largest statement, in bytes.
+    pub fn largest(&self) -> usize {
+        let mut rest = &self.encoded[..];
+        let next_size = || {
+            // Decoding nothing would build an error.
+            rest.first()?;
+            encoding::decode_key(&mut rest).ok()?;
+            let size = encoding::decode_varint(&mut rest).ok()? as usize;
+            rest = rest.get(size..)?;
+            Some(size)
+        };
+        std::iter::from_fn(next_size).max().unwrap_or(0)
+    }
+
     /// Adds the statements of another request.
     pub fn append(&mut self, others: Self) {
         if self.count == 0 {

@@ -1,7 +1,7 @@
 //! Produces the bytes of a backup, piece by piece, from a pinned file. `store/backup` uses it for `/db/backup` and for
 //! automatic backups.
 //!
-//! A binary backup is read directly from the pin, and so is a SQL dump, with SQLite in between (`db/pinned_file`). For a
+//! A binary backup is read directly from the pin, and so is a SQL dump, with SQLite in between (`db/image/pinned`). For a
 //! VACUUM, SQLite works on a copy in `tmp/`, which is made at the disk's speed. So neither a dump nor a slow client keeps a
 //! checkpoint waiting (`docs/design/hazards.md#h15`).
 
@@ -15,11 +15,12 @@ use super::SqlError;
 use super::authorizer::Role;
 use super::connection::Connection;
 use super::dump::Dump;
+use super::image::pinned;
 use super::main_file::FORMAT_VERSIONS;
 use super::pin::{COPY_FREE_MIN, FilePin};
-use super::pinned_file;
 use super::query::Progress;
 use super::temporary::TemporaryFile;
+use rqlite_base::world::lanes::check_cancelled;
 use rqlite_base::world::{Disk, File, Open};
 
 /// Size of a piece in bytes.
@@ -184,7 +185,7 @@ impl Spool {
 }
 
 fn dump(pin: &Arc<FilePin>, tables: &[String]) -> io::Result<Box<Dump>> {
-    let connection = pinned_file::open(pin).map_err(io::Error::other)?;
+    let connection = pinned::open(pin).map_err(io::Error::other)?;
     Ok(Box::new(Dump::new(connection, tables).map_err(io::Error::other)?))
 }
 
@@ -192,6 +193,7 @@ fn dump(pin: &Arc<FilePin>, tables: &[String]) -> io::Result<Box<Dump>> {
 fn vacuumed(pin: &FilePin, disk: &Arc<dyn Disk>, path: PathBuf) -> io::Result<Spool> {
     let mut copy = Spool::create(disk, path)?;
     while copy.size < pin.size {
+        check_cancelled()?;
         copy.append(&pin.read(PIECE)?)?;
     }
     let Spool { file, disk, temporary, .. } = copy;

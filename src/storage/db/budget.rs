@@ -1,7 +1,8 @@
 //! Limits how long a statement may run.
 //!
 //! On the writer the limit is a number of VM steps that comes with the log entry, so every node ends a statement at the
-//! same point. On a reader it is a deadline. SQLite calls the progress handler every [`STEPS_PER_CALL`] steps.
+//! same point. On a reader it is a deadline. SQLite calls the progress handler every [`STEPS_PER_CALL`] steps. The handler also ends
+//! the statements of a job that was cancelled, which those of the writer never are.
 //!
 //! The count must not depend on what a node did before (`docs/design/hazards.md#h9`). Two things would make it so:
 //!
@@ -27,6 +28,7 @@ use tokio::time::Instant;
 
 use super::{SqlError, read_memory};
 use crate::command::Limits;
+use rqlite_base::world::lanes::is_cancelled;
 
 /// VM steps between two calls of the progress handler: about a millisecond of work.
 pub const STEPS_PER_CALL: i32 = 20_000;
@@ -216,6 +218,9 @@ impl Budget {
     }
 
     fn is_over(&self) -> bool {
+        if is_cancelled() {
+            return true;
+        }
         if !self.is_charging.load(Ordering::Relaxed) {
             return false;
         }

@@ -26,8 +26,9 @@ pub(super) use structure::run_check;
 use super::authorizer::Role;
 use super::connection::Connection;
 use super::doubt::{Sign, Weight};
+use super::image::pinned;
 use super::pin::FilePin;
-use super::{SqlError, fault, main_file, pinned_file, text_functions};
+use super::{SqlError, fault, main_file, text_functions};
 use rqlite_base::world::{Disk, File};
 
 /// The beginning of every SQLite file. rqlite checks only these 13 bytes.
@@ -93,7 +94,7 @@ pub fn check(disk: &dyn Disk, path: &Path) -> Result<(), CheckError> {
 
 /// Returns SQLite's first complaint about the pages of the pinned file. This takes much less time than [`check`].
 pub fn destroyed_in_pin(pin: &Arc<FilePin>) -> Option<String> {
-    destroyed(pinned_file::open(pin))
+    destroyed(pinned::open(pin))
 }
 
 /// Does the same for the file at `path`.

@@ -33,6 +33,7 @@ use super::database::{Database, Fault};
 use super::frames::{Frames, NOOP, checkpoint};
 use super::main_file::MainFile;
 use super::past::{Overwrite, RecentPast};
+use super::read_snapshot::Keeper;
 use super::state::{self, Checkpointing, DbState};
 use super::wal;
 use rqlite_base::world::{File, Open};
@@ -42,7 +43,7 @@ use rqlite_base::world::{File, Open};
 pub enum Outcome {
     /// The main file contains the applied state.
     Clean,
-    /// Readers of an older state kept the checkpoint from completing. Nothing is lost; try again.
+    /// A connection that isn't a [snapshot](super::read_snapshot) reads an older state. Nothing is lost; try again.
     Busy,
     /// A pin still reads the main file. Copy the rest to a spool file first ([`super::pin::Leases::spool`]).
     Pinned,
@@ -90,7 +91,8 @@ impl Database {
         self.write_checkpointing(applied.to_vec(), frames.log)?;
         self.save(&overwrite);
         let recorded = frames.log;
-        let frames = self.unpinned(|| checkpoint(&self.writer.connection, mode))?;
+        self.keeper().advance();
+        let frames = checkpoint(&self.writer.connection, mode)?;
         let was_emptied = mode == ffi::SQLITE_CHECKPOINT_TRUNCATE && frames.log == 0;
         assert!(frames.log == recorded || was_emptied, "a checkpoint copied other frames than db.state records");
         if !frames.all_checkpointed() {
@@ -99,12 +101,20 @@ impl Database {
         }
         self.write_clean(applied.to_vec())?;
         if frames.log > 0 {
-            // Everything was copied, but SQLite hasn't started the WAL again from the beginning: because of `mode`, or of a
-            // reader. If no reader is left now, `draw_wal_salt` starts it. This must not happen before `db.state` says that
-            // the WAL's old content isn't needed any more.
-            self.draw_wal_salt()?;
+            self.restart_wal(mode)?;
         }
         Ok(Outcome::Clean)
+    }
+
+    /// Starts the WAL again from its beginning, after a checkpoint has copied everything but hasn't done that: because of `mode`, or of
+    /// a reader. This must not happen before `db.state` says that the WAL's old content isn't needed any more.
+    fn restart_wal(&self, mode: i32) -> Result<(), Fault> {
+        // A transaction that begins now reads only the main file, so it doesn't need the WAL to stay as it is.
+        self.keeper().advance();
+        if mode == ffi::SQLITE_CHECKPOINT_TRUNCATE && checkpoint(&self.writer.connection, mode)?.log == 0 {
+            return Ok(());
+        }
+        self.draw_wal_salt()
     }
 
     /// Begins a background checkpoint; the writer pauses for this call. `None`: there is nothing to copy, a background
@@ -119,7 +129,7 @@ impl Database {
         let overwrite = self.plan_overwrite(frames);
         self.write_checkpointing(applied.to_vec(), frames.log)?;
         // From now on, the snapshots rest on the newest state, so they don't hold up the copy.
-        self.unpinned(|| ());
+        self.keeper().advance();
         let open = |role| Connection::open(&self.main_path(), self.vfs(), role).map_err(Fault::of);
         let reader = open(Role::Reader)?;
         reader.run("BEGIN; SELECT count(*) FROM sqlite_schema").map_err(Fault::of)?;
@@ -146,9 +156,14 @@ impl Database {
         }
     }
 
-    /// See [`super::read_snapshot::ReadSnapshots::unpinned`].
-    fn unpinned<R>(&self, checkpoint: impl FnOnce() -> R) -> R {
-        self.snapshots.unpinned(&self.main_path(), &self.writer.connection, checkpoint)
+    /// Returns what keeps the snapshots of this database readable across a checkpoint.
+    pub fn keeper(&self) -> Keeper {
+        Keeper {
+            snapshots: self.snapshots.clone(),
+            disk: self.world.disk.clone(),
+            main_path: self.main_path(),
+            directory: self.paths.temporary(),
+        }
     }
 
     /// Whether a background checkpoint is running, or has failed. After a failed sync, a later one that succeeds

@@ -8,6 +8,7 @@ use rusqlite::OpenFlags;
 use rusqlite::config::DbConfig;
 use rusqlite::ffi;
 use rusqlite::hooks::Wal;
+use rusqlite::pages::PageReader;
 use rusqlite::types::FromSql;
 
 use super::authorizer::{Authorizer, Role, seen};
@@ -69,6 +70,24 @@ pub struct Connection {
     pub(super) commits: Arc<AtomicU64>,
 }
 
+/// Opens the file at `path` to read its pages, without SQL.
+pub(super) fn open_page_reader(path: &Path, vfs: &str) -> Result<PageReader, SqlError> {
+    Ok(PageReader::new(open_raw(path, vfs, OpenFlags::SQLITE_OPEN_READ_ONLY)?)?)
+}
+
+fn open_raw(path: &Path, vfs: &str, flags: OpenFlags) -> Result<rusqlite::Connection, SqlError> {
+    // FTS5 draws a random header for its locale blobs when a connection opens. They can be stored in tables, so the
+    // header must be the same on every node (`docs/design/hazards.md#h8`).
+    let raw = entry::scope(0, b"connection", || {
+        rusqlite::Connection::open_with_flags_and_vfs(path, flags | OpenFlags::SQLITE_OPEN_NO_MUTEX, vfs)
+    })?;
+    // Only `checkpoint` may write to the main file, so closing a connection must not (`docs/design/hazards.md#h3`).
+    raw.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
+    // SQLite never waits for a lock: other processes are locked out, and the simulation must not block.
+    raw.busy_timeout(std::time::Duration::ZERO)?;
+    Ok(raw)
+}
+
 impl Connection {
     /// Opens the file at `path` through the VFS named `vfs`. A writer creates the file if it doesn't exist, and sets
     /// WAL mode. A reader is read-only.
@@ -78,17 +97,9 @@ impl Connection {
             Role::Internal | Role::Overlay => OpenFlags::SQLITE_OPEN_READ_WRITE,
             Role::Reader => OpenFlags::SQLITE_OPEN_READ_ONLY,
         };
-        // FTS5 draws a random header for its locale blobs when a connection opens. They can be stored in tables, so the
-        // header must be the same on every node (`docs/design/hazards.md#h8`).
-        let mut raw = entry::scope(0, b"connection", || {
-            rusqlite::Connection::open_with_flags_and_vfs(path, flags | OpenFlags::SQLITE_OPEN_NO_MUTEX, vfs)
-        })?;
-        // Only `checkpoint` may write to the main file, so closing a connection must not (`docs/design/hazards.md#h3`).
-        raw.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
+        let mut raw = open_raw(path, vfs, flags)?;
         // The bundled SQLite enforces foreign keys by default. Here the replicated state decides.
         raw.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, false)?;
-        // SQLite never waits for a lock: other processes are locked out, and the simulation must not block.
-        raw.busy_timeout(std::time::Duration::ZERO)?;
         raw.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, role != Role::Internal)?;
         for &(limit, value) in LIMITS {
             // SAFETY: the connection is open.

@@ -29,6 +29,7 @@ use super::value::StatementResult;
 use super::writer::{OPTIMIZE, Writer};
 use crate::command::Limits;
 use rqlite_base::sql::Splitter;
+use rqlite_base::world::lanes::check_cancelled;
 use rqlite_base::world::{Disk, File, Open};
 use rqlite_import::foreign_keys::is_on_in_load;
 use rqlite_import::own_dump::TextEncoding;
@@ -251,6 +252,7 @@ impl Script<'_> {
 /// verified.
 fn read(text: &dyn File, buffer: &mut [u8], offset: u64) -> Result<(), Failure> {
     let fault = Fault::io("cannot read the staged SQL text");
+    check_cancelled().map_err(fault)?;
     if text.read_at(buffer, offset).map_err(fault)? < buffer.len() {
         return Err(fault(io::ErrorKind::UnexpectedEof.into()).into());
     }

@@ -10,13 +10,15 @@ use parking_lot::Mutex;
 use rusqlite::{TransactionState, ffi};
 
 use super::SqlError;
+use super::authorizer::Role;
 use super::execute::step::{self, Replay, StepResult};
 use super::fault::{self, Fault};
+use super::image::private_file::PrivateFile;
+use super::image::vfs;
 use super::ledger::Ledger;
 use super::outcome::Precision;
-use super::overlay_file::{self, Pages};
 use super::read_memory::{Account, Held, Refusal, Share};
-use super::read_snapshot::ReadSnapshots;
+use super::read_snapshot::{ReadSnapshots, SnapshotSource};
 use super::statement::Statement;
 use super::value::{Columns, StatementResult};
 use super::writer::{MAKES_CACHE_STALE, Writer};
@@ -29,7 +31,10 @@ const CACHE_KIB: usize = 1024;
 /// An overlay. A transaction is open in it all the time, and is never committed.
 pub struct Overlay {
     writer: Writer,
-    pages: Arc<Mutex<Pages>>,
+    source: Arc<SnapshotSource>,
+    file: Arc<Mutex<PrivateFile>>,
+    /// Everything that the overlay holds is charged to this.
+    share: Arc<Share>,
     memory: Option<Account>,
     /// Memory for SQLite's journals.
     journals: Ledger,
@@ -48,7 +53,7 @@ pub struct Start {
 pub enum Stop {
     /// It has done nothing, because it needs to write.
     WantsToWrite,
-    /// A checkpoint has taken the snapshot. This and all following reasons make the overlay useless.
+    /// The old pages of the snapshot could not be kept across a checkpoint. This and all following reasons make the overlay useless.
     SnapshotLost,
     Memory(Refusal),
     /// The step has exceeded a limit.
@@ -75,24 +80,27 @@ impl Overlay {
         start: Start,
         memory: &Arc<Share>,
     ) -> Result<Self, SqlError> {
-        let mut pages = Pages::new(snapshots.open(path, vfs)?, memory);
-        pages.begin(snapshots, memory)?;
-        let pages = Arc::new(Mutex::new(pages));
-        let connection = overlay_file::open(pages.clone(), vfs)?;
+        let source = snapshots.open(path, vfs)?;
+        let mut file = PrivateFile::default();
+        file.take_snapshot(&source)?;
+        let file = Arc::new(Mutex::new(file));
+        let connection = vfs::open_private(file.clone(), path, vfs, Role::Overlay)?;
         connection.run(&format!("PRAGMA cache_size=-{CACHE_KIB}"))?;
-        Self { writer: Writer::new(connection), pages, memory: None, journals: Ledger::new(memory) }
+        let writer = Writer::new(connection);
+        Self { writer, source, file, share: memory.clone(), memory: None, journals: Ledger::new(memory) }
             .begin(start, memory)
     }
 
     /// Opens a [closed](Overlay::close) overlay again. That is much faster than [`Overlay::open`], but right only as long as the
     /// file, the schema and the statistics are the same.
-    pub(super) fn reopen(self, snapshots: &ReadSnapshots, start: Start, memory: &Arc<Share>) -> Result<Self, SqlError> {
-        self.pages.lock().begin(snapshots, memory)?;
+    pub(super) fn reopen(self, start: Start, memory: &Arc<Share>) -> Result<Self, SqlError> {
+        self.file.lock().take_snapshot(&self.source)?;
         self.begin(start, memory)
     }
 
     fn begin(mut self, start: Start, memory: &Arc<Share>) -> Result<Self, SqlError> {
         let failed = |fault: Fault| SqlError::generic(fault.0);
+        self.share = memory.clone();
         self.memory = Some(Account::new(memory.clone()));
         self.journals = Ledger::new(memory);
         self.writer.stream = start.stream;
@@ -107,18 +115,18 @@ impl Overlay {
     /// Ends the overlay. Returns it if it may be [opened again](Overlay::reopen).
     pub(super) fn close(mut self) -> Option<Self> {
         let is_plain = self.writer.connection.authorizer.seen_in_request() & MAKES_CACHE_STALE == 0;
-        let is_small = !self.pages.lock().has_written();
+        let is_small = !self.file.lock().has_written();
         if !is_plain || !is_small || !self.has_snapshot() || self.writer.roll_back().is_err() {
             return None;
         }
-        self.pages.lock().end();
+        self.file.lock().release();
         self.journals.remove(self.journals.used());
         Some(self)
     }
 
     /// Lets the following steps write.
     pub fn allow_writes(&self) {
-        self.pages.lock().may_write = true;
+        self.file.lock().allow_writes(&self.share);
     }
 
     /// Runs step number `number`, within an entry's time and randomness. Also returns the memory of its rows.
@@ -151,7 +159,7 @@ impl Overlay {
 
     /// Whether the state under the overlay can still be read.
     pub(super) fn has_snapshot(&self) -> bool {
-        self.pages.lock().has_snapshot()
+        self.source.has_snapshot()
     }
 
     /// Describes a statement without running it.
@@ -196,14 +204,14 @@ impl Overlay {
         let (result, refusal) = Account::charge(&mut self.memory, || work(&mut self.writer));
         // SQLite ignores some failures.
         let result = fault::take().map_or(result, |recorded| Err(Fault(recorded)));
-        let mut pages = self.pages.lock();
-        if !pages.has_snapshot() {
+        let mut file = self.file.lock();
+        if !self.has_snapshot() {
             return Err(Stop::SnapshotLost);
         }
-        if std::mem::take(&mut pages.wants_to_write) {
+        if std::mem::take(&mut file.wants_to_write) {
             return Err(Stop::WantsToWrite);
         }
-        if let Some(refusal) = refusal.or(pages.refusal) {
+        if let Some(refusal) = refusal.or(file.refusal) {
             return Err(Stop::Memory(refusal));
         }
         self.journals.raise_to(rusqlite::journal_bytes(&self.writer.connection.raw)).map_err(Stop::Memory)?;

@@ -56,7 +56,7 @@ impl Overlays {
             let spare = self.idle.lock().spare.pop();
             let opened = match spare {
                 Some(spare) if (spare.generation, spare.schema_changes) != (generation, schema_changes) => continue,
-                Some(spare) => spare.overlay.reopen(snapshots, start, memory),
+                Some(spare) => spare.overlay.reopen(start, memory),
                 None => {
                     Overlay::open(snapshots, &self.paths.main(generation), self.world.disk.sqlite_vfs(), start, memory)
                 }

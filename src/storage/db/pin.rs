@@ -20,6 +20,7 @@ use super::connection::Connection;
 use super::main_file::MainFile;
 use super::temporary::TemporaryFile;
 use rqlite_base::world::disk::FREE_MIN;
+use rqlite_base::world::lanes::check_cancelled;
 use rqlite_base::world::{Disk, File, Open};
 
 /// Number of bytes copied at a time.
@@ -89,6 +90,8 @@ struct Copy {
 pub struct FilePin {
     /// Size of the pinned file in bytes.
     pub size: u64,
+    /// The VFS of the disk.
+    pub(super) vfs: String,
     /// Whether the pin reads the main file. This isn't behind the lock of `state`, which is held while a copy is
     /// made: the writer reads this flag and must not wait.
     reads_main_file: AtomicBool,
@@ -122,7 +125,7 @@ impl Pins {
         let state = PinState { offset: 0, keeps_all: false, backing: Backing::MainFile(Box::new(connection)) };
         let reads_main_file = AtomicBool::new(true);
         let read_at = Mutex::new(Instant::now());
-        let pin = Arc::new(FilePin { size, reads_main_file, read_at, state: Mutex::new(state) });
+        let pin = Arc::new(FilePin { size, vfs: vfs.into(), reads_main_file, read_at, state: Mutex::new(state) });
         let mut open = self.open.lock();
         open.retain(|pin| pin.strong_count() > 0);
         open.push(Arc::downgrade(&pin));
@@ -284,6 +287,7 @@ impl FilePin {
         let file = disk.open(path, Open::CreateNew)?;
         let mut length = 0;
         loop {
+            check_cancelled()?;
             let piece = self.read(PIECE)?;
             if piece.is_empty() {
                 return Ok(());

@@ -4,7 +4,7 @@
 //! enough bytes, so a slow client takes only one chunk of memory. The cursor owns its connection until it is finished,
 //! because the connection has a read transaction open, and a pause can be long.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use rusqlite::ffi;
 use tokio::time::Instant;
@@ -20,6 +20,7 @@ use super::statement::Statement;
 use super::value::{RowSink, ValueRef};
 use crate::command::{self, Parameter, RowCounts, Statements, StreamState};
 use rqlite_base::metrics::Metrics;
+use rqlite_base::world::lanes::is_cancelled;
 
 /// Options for a request's reads.
 #[derive(Clone, Debug, Default)]
@@ -35,8 +36,6 @@ pub struct QueryOptions {
     pub metrics: Arc<Metrics>,
     /// The read's share of the memory for reads. `None`: it has no limit.
     pub memory: Option<Arc<Share>>,
-    /// Why the node has interrupted the read, if it has. The text is for the client.
-    pub ended: Arc<OnceLock<String>>,
     /// Whether the pages must come from the file, and not from a connection's cache.
     pub is_uncached: bool,
 }
@@ -46,16 +45,7 @@ impl QueryOptions {
     /// longer than a short read.
     pub fn new(transaction: bool, deadline: Option<Instant>, metrics: Arc<Metrics>) -> Self {
         let (foreign_keys, is_uncached) = (false, false);
-        Self {
-            transaction,
-            deadline,
-            foreign_keys,
-            stream: None,
-            metrics,
-            memory: None,
-            ended: Arc::default(),
-            is_uncached,
-        }
+        Self { transaction, deadline, foreign_keys, stream: None, metrics, memory: None, is_uncached }
     }
 }
 
@@ -110,7 +100,8 @@ impl Cursor {
                 }
                 continue;
             }
-            let Some(statement) = self.statements.next_at(&mut self.at) else {
+            // SQLite doesn't call the progress handler in short statements, however many there are.
+            let Some(statement) = self.statements.next_at(&mut self.at).filter(|_| !is_cancelled()) else {
                 return Progress::Finished;
             };
             let statement = statement.expect("this node has encoded the statements itself");
@@ -242,9 +233,8 @@ fn step(
         Err(error) => {
             metrics.db.query_errors.increment();
             *sign = Sign::of(&error).or(sign.take());
-            match (error.primary(), refusal, options.ended.get()) {
-                (ffi::SQLITE_NOMEM, Some(refusal), _) => sink.refuse(refusal),
-                (ffi::SQLITE_INTERRUPT, _, Some(why)) => sink.fail(&error, why),
+            match (error.primary(), refusal) {
+                (ffi::SQLITE_NOMEM, Some(refusal)) => sink.refuse(refusal),
                 _ => sink.fail(&error, text(connection, &error)),
             }
         }
@@ -325,7 +315,7 @@ pub enum Class {
 /// whole text as a read, and silently skips the writes in it. Here, a text with a write is always run as a write.
 pub(crate) fn classify(connection: &Connection, sql: &str) -> Result<Class, SqlError> {
     let mut rest = sql;
-    while !rest.is_empty() {
+    while !rest.is_empty() && !is_cancelled() {
         let (prepared, seen) = connection.prepare(rest, 0)?;
         // SQLite takes a pragma like `foreign_keys=ON` for a read.
         if seen & seen::READER_SETTING != 0 || prepared.statement.is_some_and(|statement| !statement.is_read()) {

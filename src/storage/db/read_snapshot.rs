@@ -1,183 +1,161 @@
-//! A state of the database that stays readable across checkpoints, page by page. An overlay rests on one.
+//! Read snapshots: states of the database that stay readable across checkpoints. Every query and every overlay rests on one.
 //!
-//! A read transaction pins the state, but would hold back each checkpoint. So just before one, the writer's lane copies the old
-//! content of the pages that have changed since, and ends the transaction. After the checkpoint, it begins a new one. Nothing is
-//! written in between, so the copies and the new transaction together still show the old state.
+//! A snapshot is a read transaction of SQLite from which single pages are read. By itself, such a transaction would keep a checkpoint
+//! from overwriting the pages that it sees, and reads that overlap would do so for ever (`docs/design/hazards.md#h15`). So before each
+//! checkpoint, [`keeper`] does two things for each snapshot:
+//!
+//! 1. It copies the old content of the pages that have changed since the snapshot was taken ([`kept_pages`]).
+//! 2. It replaces the read transaction with one at the end of the WAL, which is in no checkpoint's way.
+//!
+//! The copies and the new transaction together still show the old state. The statement that reads the snapshot goes on meanwhile, and
+//! notices nothing.
+
+mod keeper;
+mod kept_pages;
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
-use rusqlite::{PAGE_BYTES_MAX, WalEnd};
+use rusqlite::pages::{PageReader, State};
 
-use super::SqlError;
-use super::authorizer::Role;
-use super::connection::Connection;
-use super::ledger::Ledger;
-use super::read_memory::Share;
-
-/// Limit on the bytes of old pages that a snapshot keeps. All snapshots together keep a quarter of the memory for reads.
-const KEPT_MAX: usize = 64 << 20;
-
-/// Limit on the bytes that are copied for one checkpoint, while writes wait.
-const COPIED_MAX: usize = 64 << 20;
-
-/// To look at a frame of the WAL takes as long as to copy this many bytes.
-const FRAME_COST: usize = 16;
-
-/// Begins a read transaction.
-const BEGIN: &str = "BEGIN; SELECT 1 FROM sqlite_schema LIMIT 1";
+use super::image::Image;
+use super::{SqlError, connection};
+pub use keeper::Keeper;
+pub use kept_pages::KeptLimits;
+use kept_pages::{KeptPages, OldPages};
 
 /// The snapshots of a node. Cloning is cheap.
 #[derive(Clone, Default)]
-pub struct ReadSnapshots(Arc<Mutex<Vec<Weak<Mutex<ReadSnapshot>>>>>);
+pub struct ReadSnapshots(Arc<Mutex<Registry>>);
 
-/// A connection, and the state that it shows.
-pub(super) struct ReadSnapshot {
+#[derive(Default)]
+struct Registry {
+    /// Whoever locks several sources locks them in this order.
+    sources: Vec<Weak<SnapshotSource>>,
+    limits: KeptLimits,
+    /// The copies for each database file, while any of its snapshots has one. Reads may go on in a file that a load has replaced.
+    kept: BTreeMap<PathBuf, Weak<KeptPages>>,
+    /// How many files for copies there have been. It is a part of their names.
+    files: u64,
+}
+
+/// Takes snapshots of one database file, one at a time.
+pub(super) struct SnapshotSource {
     path: PathBuf,
-    pin: Connection,
-    /// `None`: none was taken, or it is lost.
-    state: Option<State>,
-    page: Box<[u8; PAGE_BYTES_MAX]>,
+    /// Locked while a page is read, and while the keeper works on the snapshot.
+    inner: Mutex<Source>,
 }
 
-struct State {
-    pages: u32,
-    /// Where the WAL ends for the open read transaction.
-    end: WalEnd,
-    /// The pages that this transaction shows with a newer content.
-    kept: BTreeMap<u32, Box<[u8]>>,
-    ledger: Ledger,
-    /// How many bytes all snapshots may keep.
-    limit: usize,
+struct Source {
+    reader: PageReader,
+    /// How many snapshots were taken. It tells the present one from earlier ones.
+    count: u64,
+    /// `None`: there is no snapshot just now, or it is lost.
+    snapshot: Option<Taken>,
+    /// Why the present snapshot is lost.
+    loss: Option<String>,
 }
 
-/// How many more bytes may be copied, and kept.
-struct Allowance {
-    copied: usize,
-    kept_by_others: usize,
+/// What is known about the present snapshot of a source.
+struct Taken {
+    page_count: u32,
+    /// The pages in the WAL with this salt, up to this frame, are either unchanged or kept.
+    salt: u32,
+    compared_frames: u32,
+    /// All pages after this one are kept, because the database has become shorter.
+    uncut_count: u32,
+    old_pages: OldPages,
+}
+
+/// A snapshot. Dropping it ends its read transaction.
+pub(super) struct ReadSnapshot {
+    source: Arc<SnapshotSource>,
+    state: State,
+    /// Whether it may differ from the source's last snapshot.
+    pub has_changed: bool,
 }
 
 impl ReadSnapshots {
-    /// Opens a connection to the database at `path`. It shows no state yet.
-    pub(super) fn open(&self, path: &Path, vfs: &str) -> Result<Arc<Mutex<ReadSnapshot>>, SqlError> {
-        let pin = Connection::open(path, vfs, Role::Reader)?;
-        // The overlay's own connection keeps the pages that it needs.
-        pin.run("PRAGMA cache_size=8")?;
-        let page = Box::new([0; PAGE_BYTES_MAX]);
-        let snapshot = Arc::new(Mutex::new(ReadSnapshot { path: path.into(), pin, state: None, page }));
-        let mut all = self.0.lock();
-        all.retain(|snapshot| snapshot.strong_count() > 0);
-        all.push(Arc::downgrade(&snapshot));
-        Ok(snapshot)
+    /// Sets how much all snapshots together may keep.
+    pub(super) fn set_limits(&self, limits: KeptLimits) {
+        self.0.lock().limits = limits;
     }
 
-    /// Lets `snapshot` show the current state. Returns its number of pages, and their size.
-    pub(super) fn take(&self, snapshot: &Mutex<ReadSnapshot>, memory: &Arc<Share>) -> Result<(u32, usize), SqlError> {
-        // Otherwise the transaction could be in the way of a checkpoint.
-        let _all = self.0.lock();
-        let snapshot = &mut *snapshot.lock();
-        snapshot.pin.run(BEGIN)?;
-        let pages = snapshot.pin.pragma("page_count")?.unwrap_or_default() as u32;
-        let page_size = rusqlite::read_page(&snapshot.pin.raw, 1, &mut snapshot.page)?;
-        let (end, limit) = (rusqlite::wal_end(&snapshot.pin.raw), (memory.node_limit() / 4) as usize);
-        snapshot.state = Some(State { pages, end, kept: BTreeMap::new(), ledger: Ledger::new(memory), limit });
-        Ok((pages, page_size))
-    }
-
-    /// Runs `checkpoint` while no snapshot of the database at `path` has a read transaction. `writer` must not write meanwhile. A
-    /// snapshot that can't keep its state is lost.
-    pub(super) fn unpinned<R>(&self, path: &Path, writer: &Connection, checkpoint: impl FnOnce() -> R) -> R {
-        let all = self.0.lock();
-        let alive: Vec<_> = all.iter().filter_map(Weak::upgrade).collect();
-        let mut taken: Vec<_> = alive.iter().map(|snapshot| snapshot.lock()).collect();
-        taken.retain(|snapshot| snapshot.state.is_some() && snapshot.path == path);
-        if taken.is_empty() {
-            return checkpoint();
-        }
-        let pages = writer.run(BEGIN).and_then(|()| writer.pragma("page_count")).ok().flatten();
-        let kept = taken.iter().map(|snapshot| snapshot.kept_bytes()).sum();
-        let mut allowance = Allowance { copied: 0, kept_by_others: kept };
-        // The youngest come first. They have the least to copy.
-        taken.sort_by_key(|snapshot| std::cmp::Reverse(snapshot.state.as_ref().map(|state| state.end.frames)));
-        for snapshot in &mut taken {
-            allowance.kept_by_others -= snapshot.kept_bytes();
-            let kept = pages.and_then(|pages| snapshot.keep_changed(writer, pages as u32, &mut allowance));
-            snapshot.unpin();
-            snapshot.state.take_if(|_| kept.is_none());
-            allowance.kept_by_others += snapshot.kept_bytes();
-        }
-        // This only ends a read. If it fails, so does the checkpoint.
-        let _ = writer.run("COMMIT");
-        let done = checkpoint();
-        taken.iter_mut().for_each(|snapshot| snapshot.pin_again());
-        done
+    /// Opens the database at `path` for snapshots.
+    pub(super) fn open(&self, path: &Path, vfs: &str) -> Result<Arc<SnapshotSource>, SqlError> {
+        let reader = connection::open_page_reader(path, vfs)?;
+        let inner = Mutex::new(Source { reader, count: 0, snapshot: None, loss: None });
+        let source = Arc::new(SnapshotSource { path: path.into(), inner });
+        let sources = &mut self.0.lock().sources;
+        sources.retain(|source| source.strong_count() > 0);
+        sources.push(Arc::downgrade(&source));
+        Ok(source)
     }
 }
 
-impl ReadSnapshot {
-    /// Returns a page of the state, which the caller may change. `None`: it can't be read.
-    pub(super) fn read(&mut self, number: u32) -> Option<&mut [u8]> {
-        if let Some(kept) = self.state.as_ref()?.kept.get(&number) {
-            self.page[..kept.len()].copy_from_slice(kept);
-        } else if rusqlite::read_page(&self.pin.raw, number, &mut self.page).ok()? == 0 {
-            return None;
-        }
-        Some(&mut self.page[..])
+impl SnapshotSource {
+    /// Takes a snapshot of the newest state. The source's last snapshot must have been dropped.
+    pub(super) fn take(self: &Arc<Self>) -> Result<ReadSnapshot, SqlError> {
+        let source = &mut *self.inner.lock();
+        assert!(source.snapshot.is_none() && source.loss.is_none(), "a source has two snapshots at once");
+        let state = source.reader.begin()?;
+        source.count += 1;
+        source.snapshot = Some(Taken {
+            page_count: state.page_count,
+            salt: state.salt,
+            compared_frames: state.frames,
+            uncut_count: state.page_count,
+            old_pages: OldPages::default(),
+        });
+        Ok(ReadSnapshot { source: self.clone(), state, has_changed: source.reader.take_has_changed() })
     }
 
-    /// Whether it shows a state.
-    pub(super) fn is_taken(&self) -> bool {
-        self.state.is_some()
+    /// Whether the source has a snapshot that can still be read.
+    pub(super) fn has_snapshot(&self) -> bool {
+        self.inner.lock().snapshot.is_some()
+    }
+}
+
+impl Source {
+    /// Gives up the snapshot. Its next read fails with the text `why`.
+    fn lose(&mut self, why: &dyn std::fmt::Display) {
+        self.snapshot = None;
+        self.loss = Some(format!("the state of the database at which this read began can't be kept any longer: {why}"));
+        self.reader.end();
+    }
+}
+
+impl Image for ReadSnapshot {
+    fn page_size(&self) -> usize {
+        self.state.page_size as usize
     }
 
-    /// Forgets the state.
-    pub(super) fn release(&mut self) {
-        self.state = None;
-        self.unpin();
+    fn page_count(&self) -> u32 {
+        self.state.page_count
     }
 
-    fn kept_bytes(&self) -> usize {
-        self.state.as_ref().map_or(0, |state| state.ledger.used())
-    }
-
-    /// Copies the pages that differ for `writer`, which reads the newest state with this number of `pages`. `None`: they are too
-    /// many, or can't be read.
-    fn keep_changed(&mut self, writer: &Connection, pages: u32, allowance: &mut Allowance) -> Option<()> {
-        let state = self.state.as_mut()?;
-        let end = rusqlite::wal_end(&writer.raw);
-        // The WAL can have begun again only once, because no frame was copied to the main file since.
-        let seen = if end.salt == state.end.salt { state.end.frames } else { 0 };
-        let written = (seen + 1..=end.frames).map(|frame| rusqlite::wal_page(&writer.raw, frame));
-        let cut_off = (pages + 1..=state.pages).map(Some);
-        for number in written.chain(cut_off) {
-            let number = number?;
-            allowance.copied += FRAME_COST;
-            if number <= state.pages && !state.kept.contains_key(&number) {
-                let size = rusqlite::read_page(&self.pin.raw, number, &mut self.page).ok()?;
-                allowance.copied += size;
-                state.ledger.add(size).ok()?;
-                state.kept.insert(number, self.page[..size].into());
+    fn read(&self, first: u32, out: &mut [u8]) -> io::Result<()> {
+        let source = self.source.inner.lock();
+        let Some(snapshot) = &source.snapshot else {
+            return Err(io::Error::other(source.loss.clone().unwrap_or_default()));
+        };
+        for (number, page) in (first..).zip(out.chunks_exact_mut(self.page_size())) {
+            if !snapshot.old_pages.read(number, page)? {
+                source.reader.read(number, page).map_err(|error| io::Error::other(SqlError::from(error)))?;
             }
-            let kept = state.ledger.used();
-            if allowance.copied > COPIED_MAX || kept > KEPT_MAX || kept + allowance.kept_by_others > state.limit {
-                return None;
-            }
         }
-        Some(())
+        Ok(())
     }
+}
 
-    fn unpin(&self) {
-        // This fails only if no transaction is open. The next BEGIN would fail too otherwise.
-        let _ = self.pin.run("ROLLBACK");
-    }
-
-    fn pin_again(&mut self) {
-        let Some(state) = &mut self.state else { return };
-        match self.pin.run(BEGIN) {
-            Ok(()) => state.end = rusqlite::wal_end(&self.pin.raw),
-            Err(_) => self.release(),
-        }
+impl Drop for ReadSnapshot {
+    fn drop(&mut self) {
+        let source = &mut *self.source.inner.lock();
+        source.reader.end();
+        source.snapshot = None;
+        source.loss = None;
     }
 }

@@ -160,8 +160,7 @@ impl Session {
     /// Returns the entry that commits the transaction. `None`: it has only read, so there is nothing to commit. After an error of SQL,
     /// the transaction is still open.
     pub async fn finish(&self, last_change: u64) -> Result<Result<Option<Transaction>, SqlError>, AbortReason> {
-        let finished = self.lane.begin_quick(move |state| state.finish(last_change));
-        finished.await.expect("a lane's job panicked")
+        self.lane.call_quick_cancellable(move |state| state.finish(last_change)).await
     }
 
     /// Describes a statement.
@@ -175,17 +174,17 @@ impl Session {
         .await
     }
 
-    /// Runs `job` as one of the node's reads.
+    /// Runs `job` as one of the node's reads. A caller that gives up must drop the session, because the job ends anywhere.
     async fn call<R: Send + 'static>(
         &self,
         job: impl FnOnce(&mut SessionState) -> Result<R, AbortReason> + Send + 'static,
     ) -> Result<R, AbortReason> {
         let permit = self.readers.permit().await.ok_or(AbortReason::Busy)?;
-        let done = self.lane.begin_quick(move |state| {
+        let done = self.lane.call_quick_cancellable(move |state| {
             let _permit = permit;
             job(state)
         });
-        done.await.expect("a lane's job panicked")
+        done.await
     }
 }
 

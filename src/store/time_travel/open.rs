@@ -9,7 +9,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::{DatabaseCopy, FILE, RestoredPoint, TimeTravel};
 use crate::Error;
-use rqlite_base::world::{Lane, spawn};
+use rqlite_base::world::Lane;
 use rqlite_storage::command::LoadContent;
 use rqlite_storage::db::check;
 use rqlite_storage::db::temporary::TemporaryFile;
@@ -39,16 +39,11 @@ impl TimeTravel {
         if received.content == LoadContent::Database {
             return self.open_file(file, None, permit).await;
         }
-        let time_travel = self.clone();
-        // Nothing can interrupt the text, so the permit is held even if the client disconnects.
-        let building = spawn(async move {
-            let (built, _, executed) = time_travel.uploads.build(file.path(), &received).await?;
-            match executed.results.into_iter().next() {
-                Some(StatementResult::Error(error)) => Err(Error::InvalidData(error.message)),
-                _ => time_travel.open_file(built, None, permit).await,
-            }
-        });
-        building.await.map_err(|_| Error::Stopped("the node is stopping".into()))?
+        let (built, _, executed) = self.uploads.build(file.path(), &received).await?;
+        match executed.results.into_iter().next() {
+            Some(StatementResult::Error(error)) => Err(Error::InvalidData(error.message)),
+            _ => self.open_file(built, None, permit).await,
+        }
     }
 
     /// Opens a copy of the database as it is now. Only the leader can do this.

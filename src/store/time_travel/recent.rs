@@ -11,7 +11,8 @@ use crate::archive::BaseBackup;
 use crate::replay::{PartOfEntry, Replay};
 use rqlite_raft::applied::Applied;
 use rqlite_raft::machine::Machine;
-use rqlite_storage::db::past::{DatabaseFile, Image};
+use rqlite_storage::db::image::Image;
+use rqlite_storage::db::past::DatabaseFile;
 use rqlite_storage::db::temporary::TemporaryDirectory;
 
 /// How long the present state may wait for a quorum, and for an open load to end.

@@ -157,7 +157,7 @@ impl Undo {
         let proposer = &self.executor.proposer;
         self.executor.check_writable()?;
         let _turn = if hold.as_ref().is_some_and(Hold::keep) { None } else { proposer.write_lock.share().await };
-        proposer.enqueue().await?;
+        proposer.enqueue().await?.finish();
         let limits = proposer.limits(bytes.len(), None)?;
         let kind = Kind::Undo(command::Undo { outline: Some(outline), plan: bytes.into() });
         let proposed = proposer.propose_for(self.loads.author.as_ref().into(), kind, limits).await?;
@@ -168,29 +168,27 @@ impl Undo {
         }
     }
 
-    /// Replaces the whole database with the state before `step`, and returns the index of the entry that does it. `permit` is held until
-    /// that is done, even if the client gives up before.
-    pub async fn replace_with(self, step: UndoStep, permit: impl Send + 'static) -> Result<u64, Error> {
-        let replacing = async move {
-            let (_permit, copy) = (permit, step.before);
-            let World { disk, lanes, .. } = DatabaseFile::world(&self.world, [&copy.file]);
-            let path = self.temporaries.path("upload");
-            // The load takes its file away, and others may still read the copy.
-            let file = TemporaryFile::new(disk.clone(), path.clone());
-            let lane = Lane::background(&*lanes, "load", ());
-            let copied = lane.call(move |()| {
-                Pins::default()
-                    .take(&copy.file.path, disk.sqlite_vfs())
-                    .map_err(io::Error::other)?
-                    .copy_to(&*disk, &path)?;
-                measure(&*disk, &path)
-            });
-            let mut received = copied.await.map_err(Error::io("copying the file to load"))?;
-            self.uploads.check_received(file.path(), &mut received, ()).await?;
-            received.outline = Some(Outline { undone: step.description, ..Outline::default() });
+    /// Replaces the whole database with the state before `step`, and returns the index of the entry that does it. Once that state is
+    /// being sent through the log, the work goes on if the client gives up. `permit` is held until it has ended.
+    pub async fn replace_with(self, step: UndoStep, permit: impl Send + Sync + 'static) -> Result<u64, Error> {
+        let (permit, copy) = (Arc::new(permit), step.before);
+        let World { disk, lanes, .. } = DatabaseFile::world(&self.world, [&copy.file]);
+        // The load takes its file away, and others may still read the copy.
+        let file = self.temporaries.file("upload");
+        let lane = Lane::background(&*lanes, "load", permit.clone());
+        let copied = lane.call_cancellable(move |_| {
+            let pin = Pins::default().take(&copy.file.path, disk.sqlite_vfs()).map_err(io::Error::other)?;
+            pin.copy_to(&*disk, file.path())?;
+            measure(&*disk, file.path()).map(|received| (file, received))
+        });
+        let (file, mut received) = copied.await.map_err(Error::io("copying the file to load"))?;
+        self.uploads.check_received(file.path(), &mut received, permit.clone()).await?;
+        received.outline = Some(Outline { undone: step.description, ..Outline::default() });
+        let replacing = spawn(async move {
+            let _permit = permit;
             self.loads.replicate(file, received, None).await.map(|(_, index)| index)
-        };
-        spawn(replacing).await.map_err(|_| Error::LoadUnknown("the node is stopping".into()))?
+        });
+        replacing.await.map_err(|_| Error::LoadUnknown("the node is stopping".into()))?
     }
 
     fn deletions(&self, step: &UndoStep) -> Deletions {

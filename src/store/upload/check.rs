@@ -53,7 +53,8 @@ impl Uploads {
             let disk = self.world.disk.clone();
             let file = path.to_path_buf();
             let lane = Lane::background(&*self.world.lanes, "check", permit.clone());
-            warnings = lane.call(move |_| check::rebuild(&*disk, &file, &findings)).await.map_err(refusal)?;
+            warnings =
+                lane.call_cancellable(move |_| check::rebuild(&*disk, &file, &findings)).await.map_err(refusal)?;
             findings = self.find(path, permit).await?;
             findings.refuse_stale().map_err(refusal)?;
         }

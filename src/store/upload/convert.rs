@@ -13,6 +13,7 @@ use super::{Received, SPACE_CHECK_BYTES, UploadWriter, Uploads};
 use crate::Error;
 use crate::execute::check_pragma;
 use crate::free_space::FreeSpace;
+use rqlite_base::world::lanes::check_cancelled;
 use rqlite_base::world::{Disk, File, Lane, Open};
 use rqlite_import::compression::{self, CompressionFormat};
 use rqlite_import::dump::{self, Options, TextSummary};
@@ -47,7 +48,7 @@ impl Uploads {
         let options = Options { length_max, has_foreign_keys, ..Options::default() };
         let lane = Lane::background(&*self.world.lanes, "receive", ());
         let converter = self.converter(LAYERS_MAX + 1);
-        let taken = lane.call(move |()| {
+        let taken = lane.call_cancellable(move |()| {
             let _permit = permit;
             let found = encoding.as_deref().map(DetectedEncoding::named).transpose()?;
             converter.convert(file, received, found, options)
@@ -226,6 +227,7 @@ impl<'a> FileReader<'a> {
 
 impl Read for FileReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        check_cancelled()?;
         let length = self.file.read_at(buffer, self.offset)?;
         self.offset += length as u64;
         Ok(length)

@@ -81,7 +81,7 @@ impl Uploads {
         let limits = Limits { row: memory / ROW_GROWTH, workbook: Some(memory as u64) };
         let converter = self.converter(LAYERS_MAX + 1);
         let lane = Lane::background(&*self.world.lanes, "receive", ());
-        let read = lane.call(move |()| {
+        let read = lane.call_cancellable(move |()| {
             let _permit = permit;
             // Whatever is wrong with the file, only this request may fail.
             let read = contain(|| read(converter, file, received, options, limits, request));

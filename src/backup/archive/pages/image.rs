@@ -29,7 +29,7 @@ use crate::fetch::Error;
 use rqlite_base::world::lanes::Lanes;
 use rqlite_base::world::{Disk, spawn};
 use rqlite_net::objects::{self, Bucket};
-use rqlite_storage::db::past::Image;
+use rqlite_storage::db::image::Image;
 
 /// Bytes in the cache. Each item counts a little more than its size.
 const CACHE_BYTES: usize = 16 << 20;
@@ -313,8 +313,8 @@ impl Image for StoredImage {
         self.base.root.shape.page_count
     }
 
-    fn name(&self) -> String {
-        self.base.name.clone()
+    fn name(&self) -> Option<String> {
+        Some(self.base.name.clone())
     }
 
     fn read(&self, first: u32, out: &mut [u8]) -> io::Result<()> {

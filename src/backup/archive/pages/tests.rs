@@ -22,8 +22,8 @@ use rqlite_net::objects::{Bucket, Condition, Labels, put};
 use rqlite_raft::applied::Applied;
 use rqlite_raft::convert::log_id;
 use rqlite_raft::types::proto;
+use rqlite_storage::db::image::Image;
 use rqlite_storage::db::page_set::PageSet;
-use rqlite_storage::db::past::Image;
 use rqlite_store::archive::BaseBackup;
 
 const TIMELINE: &str = "h/cluster/line/";

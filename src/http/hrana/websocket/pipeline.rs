@@ -12,6 +12,7 @@ use serde::Deserialize;
 use serde_json::json;
 use serde_json::value::RawValue;
 
+use super::cursor::Cursor;
 use super::{Endpoints, messages};
 use crate::api::{Body, Failure, Request};
 use crate::hrana::baton::Baton;
@@ -69,7 +70,8 @@ impl Pipeline {
     pub(super) async fn run(&mut self, request_id: i32, request: String, token: Token) -> Result<Held<String>, Error> {
         let body = format!(r#"{{"baton":{},"requests":[{request}]}}"#, json!(self.baton));
         drop(request);
-        let Held { value, memory } = self.post("/v3/pipeline", body, &token).await?;
+        let body = self.post("/v3/pipeline", body, &token).await?;
+        let Held { value, memory } = collect(&self.api, body).await.map_err(|why| self.unknown(&why))?;
         let value = match self.advance(&value, token)?[..] {
             [StreamResult { response: Some(response), .. }] => messages::ok(request_id, response),
             [StreamResult { error: Some(error), .. }] => messages::error(request_id, &error),
@@ -78,14 +80,15 @@ impl Pipeline {
         Ok(Held { value, memory })
     }
 
-    /// Runs a batch, which is JSON. Returns a line for each entry of its cursor.
-    pub(super) async fn cursor(&mut self, batch: String, token: Token) -> Result<Held<Bytes>, Error> {
+    /// Opens a cursor for a batch, which is JSON.
+    pub(super) async fn cursor(&mut self, batch: String, token: Token) -> Result<Cursor, Error> {
         let body = format!(r#"{{"baton":{},"batch":{batch}}}"#, json!(self.baton));
         drop(batch);
-        let mut lines = self.post("/v3/cursor", body, &token).await?;
-        let head = lines.value.split_to(memchr::memchr(b'\n', &lines.value).map_or(0, |at| at + 1));
-        self.advance(&head, token)?;
-        Ok(lines)
+        let body = self.post("/v3/cursor", body, &token).await?;
+        let mut cursor = Cursor::new(self.api.clone(), body);
+        let head = cursor.next_line().await.map_err(|why| self.unknown(&why))?;
+        self.advance(&head.unwrap_or_default(), token)?;
+        Ok(cursor)
     }
 
     /// Rolls back the transaction, if there is one. If the leader can't be reached, it drops the transaction later.
@@ -103,17 +106,17 @@ impl Pipeline {
     }
 
     /// Returns the body of a response with the status 200.
-    async fn post(&mut self, path: &'static str, body: String, token: &Token) -> Result<Held<Bytes>, Error> {
+    async fn post(&mut self, path: &'static str, body: String, token: &Token) -> Result<Body, Error> {
         let mut request = Request::new(Body::from(body));
         *request.method_mut() = Method::POST;
         *request.uri_mut() = Uri::from_static(path);
         request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(response::JSON));
         request.headers_mut().extend(token.clone().map(|token| (AUTHORIZATION, token)));
         let (head, body) = (self.endpoints)(request).await.into_parts();
-        let body = collect(&self.api, body).await.map_err(|why| self.unknown(&why))?;
         if head.status == StatusCode::OK {
             return Ok(body);
         }
+        let body = collect(&self.api, body).await.map_err(|why| self.unknown(&why))?;
         let text = String::from_utf8_lossy(body.value.trim_ascii());
         let error = match head.status {
             StatusCode::BAD_REQUEST => Error::text(text),

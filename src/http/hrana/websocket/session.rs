@@ -56,8 +56,8 @@ struct Session {
     streams: BTreeMap<i32, OpenStream>,
     /// Stored SQL texts, as JSON strings.
     texts: BTreeMap<i32, Held<Box<RawValue>>>,
-    /// The task of each stream has a receiver until it ends.
-    ended: watch::Sender<()>,
+    /// The task of each stream has a receiver until it ends. The value that ends them says whether the client still waits.
+    ended: watch::Sender<bool>,
 }
 
 struct OpenStream {
@@ -83,7 +83,7 @@ pub(crate) async fn serve(
 ) {
     let (mut reader, writer) = socket::open(stream, &call.api).await;
     let writer = Arc::new(writer);
-    let ended = watch::Sender::new(());
+    let ended = watch::Sender::new(false);
     let mut session = Session {
         call,
         endpoints,
@@ -100,10 +100,11 @@ pub(crate) async fn serve(
         () = writer.failed() => End::Gone,
         Err(end) = session.receive(&mut reader) => end,
     };
-    ended.send_replace(());
-    drop(session);
     // As over HTTP, a node that stops answers the requests that are running.
-    if matches!(end, End::Close(CloseCode::Away, _)) {
+    let client_waits = matches!(end, End::Close(CloseCode::Away, _));
+    ended.send_replace(client_waits);
+    drop(session);
+    if client_waits {
         ended.closed().await;
     }
     socket::close(reader, &writer, end).await;

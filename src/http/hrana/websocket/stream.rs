@@ -3,24 +3,26 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
 use tokio::time::{sleep, timeout};
 
+use super::cursor::Cursor;
 use super::messages::{self, Kind};
 use super::pipeline::{Held, Pipeline, Token};
 use super::socket::Writer;
 use crate::connections::{Busy, Idle};
 use crate::hrana::messages::Error;
 
-/// How long an idle transaction protects its connection from eviction. After that, the leader drops it anyway.
-const TRANSACTION_IDLE_MAX: Duration = Duration::from_secs(300);
+/// How long an idle transaction protects its connection from eviction. After that, the leader drops it anyway. A cursor that isn't
+/// fetched for this long is closed, because it may hold one of the node's readers.
+const IDLE_MAX: Duration = Duration::from_secs(300);
 
-/// How long a request may go on after its WebSocket has ended. Only its response has the baton that closes the stream.
+/// How long a request may go on after its client has gone. Only its response has the baton that closes the stream, so a short request is
+/// better finished. Cancelling a longer one ends its transaction too.
+const ABANDONED_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// How long a request may go on when the node stops, and how long closing a stream may take.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// A cursor returns no further entry once a response has this size.
-const FETCH_BYTES: usize = 256 << 10;
 
 /// A request that has not been answered yet.
 pub(super) struct Job {
@@ -46,8 +48,8 @@ pub(super) struct Stream {
     pipeline: Pipeline,
     writer: Arc<Writer>,
     idle: Idle,
-    /// The lines that the client hasn't fetched yet, or why the cursor could not be opened.
-    cursor: Option<Result<Held<Bytes>, Error>>,
+    /// The open cursor, or why it has no more entries.
+    cursor: Option<Result<Cursor, Error>>,
     /// Keeps the connection from being evicted while a transaction is open.
     in_transaction: Option<Busy>,
 }
@@ -57,31 +59,47 @@ impl Stream {
         Self { pipeline, writer, idle, cursor: None, in_transaction: None }
     }
 
-    /// Runs `jobs` until there can be no more, or until `ended` changes. Jobs that haven't begun by then never run.
-    pub(super) async fn serve(mut self, mut jobs: mpsc::UnboundedReceiver<Job>, mut ended: watch::Receiver<()>) {
+    /// Runs `jobs` until there can be no more, or until `ended` changes. Jobs that haven't begun by then never run. The new value says
+    /// whether the client still waits for responses.
+    pub(super) async fn serve(mut self, mut jobs: mpsc::UnboundedReceiver<Job>, mut ended: watch::Receiver<bool>) {
         let mut overdue = ended.clone();
         let working = async {
             loop {
                 let job = tokio::select! {
                     biased;
                     _ = ended.changed() => break,
-                    job = timeout(TRANSACTION_IDLE_MAX, jobs.recv()) => job,
+                    job = timeout(IDLE_MAX, jobs.recv()) => job,
                 };
                 match job {
                     Ok(Some(job)) => self.answer(job).await,
                     Ok(None) => break,
-                    Err(_) => self.in_transaction = None,
+                    Err(_) => self.expire(),
                 }
             }
+        };
+        let time_is_up = async {
+            let _ = overdue.changed().await;
+            let client_waits = *overdue.borrow();
+            sleep(if client_waits { FINISH_TIMEOUT } else { ABANDONED_TIMEOUT }).await;
         };
         tokio::select! {
             biased;
             () = working => {}
-            () = async { let _ = overdue.changed().await; sleep(FINISH_TIMEOUT).await } => {}
+            () = time_is_up => {}
         }
         drop(jobs);
+        self.cursor = None;
         let _busy = self.idle.busy();
         let _ = timeout(FINISH_TIMEOUT, self.pipeline.close()).await;
+    }
+
+    /// Gives up what a stream holds that has been idle for long.
+    fn expire(&mut self) {
+        self.in_transaction = None;
+        if let Some(cursor @ Ok(_)) = &mut self.cursor {
+            *cursor =
+                Err(Error::new("CURSOR_CLOSED", "the cursor was closed, because it wasn't fetched for five minutes"));
+        }
     }
 
     /// Runs a job and sends its response. So a client that doesn't read has at most one response waiting for each stream.
@@ -105,7 +123,15 @@ impl Stream {
                 opened.map(|_| messages::done(request_id, Kind::OpenCursor)).map_err(Error::clone)
             }
             Action::FetchCursor { max_count } => match &mut self.cursor {
-                Some(Ok(lines)) => Ok(messages::ok(request_id, fetch(&mut lines.value, max_count))),
+                Some(Ok(cursor)) => match cursor.fetch(max_count).await {
+                    Ok(entries) => Ok(messages::ok(request_id, entries)),
+                    Err(why) => {
+                        let error =
+                            Error::new("SQLITE_IOERR", format!("the rest of the cursor's entries is lost: {why}"));
+                        self.cursor = Some(Err(error.clone()));
+                        Err(error)
+                    }
+                },
                 Some(Err(error)) => Err(error.clone()),
                 None => unreachable!("the session knows which cursors are open"),
             },
@@ -121,17 +147,4 @@ impl Stream {
         self.in_transaction = self.pipeline.has_transaction().then(|| self.idle.busy()).flatten();
         self.writer.send(message.unwrap_or_else(|error| messages::error(request_id, &error))).await;
     }
-}
-
-/// Removes up to `max_count` entries from `lines`, and returns the response with them.
-fn fetch(lines: &mut Bytes, max_count: u32) -> String {
-    let mut length = 0;
-    for end in memchr::memchr_iter(b'\n', lines).take(max_count as usize) {
-        length = end + 1;
-        if length >= FETCH_BYTES {
-            break;
-        }
-    }
-    let entries = String::from_utf8_lossy(lines.split_to(length).trim_ascii_end()).replace('\n', ",");
-    format!(r#"{{"type":"fetch_cursor","entries":[{entries}],"done":{}}}"#, lines.is_empty())
 }

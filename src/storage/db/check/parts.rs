@@ -21,6 +21,7 @@ use super::{
 };
 use crate::db::auto_vacuum;
 use rqlite_base::sql::identifier;
+use rqlite_base::world::lanes::is_cancelled;
 use rqlite_base::world::{Disk, File, Lane, Open, World};
 
 /// Maximum number of lanes for one check. Each takes two file descriptors and a cache of 2 MiB, and the structure can't be
@@ -72,7 +73,7 @@ pub async fn check_on_lanes(
     let parts = Arc::new(lanes[0].call(move |_| Parts::new(&*disk, &path)).await?);
     lanes.resize_with(world.lanes.cores().min(parts.items.len() + 1).clamp(1, LANES_MAX), start);
     let shares = vec![parts; lanes.len()];
-    let working = lanes.iter().zip(shares).map(|(lane, parts)| lane.call(move |_| parts.work()));
+    let working = lanes.iter().zip(shares).map(|(lane, parts)| lane.call_cancellable(move |_| parts.work()));
     combine(join_all(working).await.into_iter().flatten().collect())
 }
 
@@ -132,7 +133,7 @@ impl Parts {
         }
         let mut connection = open_untrusted(&self.path, &self.vfs)?;
         let is_broken = self.is_broken.clone();
-        connection.progress_handler(STOP_STEPS, Some(move || is_broken.load(Ordering::Relaxed)))?;
+        connection.progress_handler(STOP_STEPS, Some(move || is_broken.load(Ordering::Relaxed) || is_cancelled()))?;
         Ok(own.insert(connection))
     }
 }

@@ -23,10 +23,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::Image;
 use super::run::Run;
 use crate::db::authorizer::Role;
 use crate::db::connection::Connection;
+use crate::db::image::Image;
 use crate::db::main_file::{self, MainFile};
 use crate::db::page_set::PageSet;
 use crate::db::{fault, wal};

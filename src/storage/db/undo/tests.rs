@@ -11,8 +11,9 @@ use super::report::{SAMPLES, VALUE_BYTES_MAX};
 use super::states::{BEFORE, NOW};
 use super::*;
 use crate::command::Limits;
+use crate::db::image::Image;
 use crate::db::outcome::Precision;
-use crate::db::past::{DatabaseFile, Image};
+use crate::db::past::DatabaseFile;
 use crate::db::testing;
 use crate::db::value::Value;
 use crate::db::writer::Writer;
@@ -30,8 +31,8 @@ impl Image for InMemory {
         (self.0.len() / PAGE) as u32
     }
 
-    fn name(&self) -> String {
-        self.1.into()
+    fn name(&self) -> Option<String> {
+        Some(self.1.into())
     }
 
     fn read(&self, first: u32, out: &mut [u8]) -> io::Result<()> {

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::{Kept, RecentPast, State};
+use crate::db::image::Image;
 use crate::db::main_file::MainFile;
 use crate::db::page_set::PageSet;
-use crate::db::past::Image;
 use rqlite_base::world::Open;
 
 const ENDED: &str = "this node has given up that state, because disk space is short or its disk has failed";
@@ -91,8 +91,8 @@ impl Image for RecentImage {
         self.page_count
     }
 
-    fn name(&self) -> String {
-        format!("before run {}", self.first)
+    fn name(&self) -> Option<String> {
+        Some(format!("before run {}", self.first))
     }
 
     fn read(&self, first: u32, out: &mut [u8]) -> io::Result<()> {

@@ -1,6 +1,6 @@
 //! Readers and checkpoints. A checkpoint must come to its end although reads overlap all the time, and although clients
-//! stop reading. It must not hold up writes. If the disk has no space for what a slow client hasn't read yet, only that
-//! client loses its result. (`docs/design/hazards.md#h15`, `docs/design/hazards.md#s7`,
+//! stop reading. It must not hold up writes. If the disk has no space for the old pages that a slow client needs, only
+//! that client loses its result. (`docs/design/hazards.md#h15`, `docs/design/hazards.md#s7`,
 //! `docs/design/hazards.md#s31`)
 
 use std::sync::Arc;
@@ -65,7 +65,6 @@ fn s07_overlapping_short_reads_cannot_starve_a_checkpoint() {
             let began = Instant::now();
             assert!(served.checkpoint().await >= written, "the checkpoint was starved");
             assert!(began.elapsed() < Duration::from_secs(1), "it took {:?}", began.elapsed());
-            // Reads go on, because the gate is open again.
             let more = || reads.load(Ordering::Relaxed) > before + 20;
             served.wait_for("reads to go on", more).await;
         }
@@ -86,7 +85,6 @@ fn a_client_that_stops_reading_a_query_stops_nobody() {
         let taken = take(&stalled, 5).await;
         let written = served.insert(50).await;
         assert!(served.checkpoint().await >= written, "the client held up the checkpoint");
-        assert_eq!(served.temporary_files().len(), 1, "the rest of the rows isn't in tmp/");
 
         assert_eq!(served.read("SELECT count(*) FROM t").await.first, Some(250));
         let written = served.insert(50).await;
@@ -94,8 +92,7 @@ fn a_client_that_stops_reading_a_query_stops_nobody() {
         assert!(backup.index >= written, "a backup misses a write");
         assert_eq!(count(&all(backup).await.unwrap()), 300);
 
-        // The first statement had begun, and returns the rows of that time. The other two ran when the checkpoint asked
-        // the read to end.
+        // The first statement had begun, and returns the rows of that time. The other two run only now.
         let all = rest(stalled, taken).await;
         assert_eq!((all.rows, all.first, all.ended), (201, Some(1), 2));
         assert_eq!(all.errors, [r#"near "nonsense": syntax error"#]);
@@ -116,13 +113,27 @@ fn a_stalled_query_doesnt_stop_a_backup() {
     });
 }
 
+/// So many rows that their pages don't fit into the memory for old pages, which has 4 MiB.
+const MANY: u64 = 6000;
+
+/// Changes every page of the table, and checks that a checkpoint succeeds.
+async fn overwrite(served: &SingleStore) {
+    let written = served.execute("UPDATE t SET b = hex(randomblob(500))").await;
+    assert!(served.checkpoint().await >= written, "a slow client held up the checkpoint");
+}
+
+/// Checks that a read has ended early, for this reason.
+async fn assert_lost((reading, taken): (Reading, Rows), why: &str) {
+    let all = rest(reading, taken).await;
+    assert!(all.ended == 0 && matches!(&all.errors[..], [error] if error.contains(why)), "{all:?}");
+}
+
 #[test]
 fn a_client_that_goes_leaves_nothing() {
     serve(PLENTY, |served| async move {
-        served.insert(200).await;
+        served.insert(MANY).await;
         let (stalled, _) = stalled_query(&served).await;
-        let written = served.insert(1).await;
-        assert!(served.checkpoint().await >= written);
+        overwrite(&served).await;
         assert_eq!(served.temporary_files().len(), 1);
         drop(stalled);
         // `serve` checks that no temporary file is left.
@@ -130,63 +141,53 @@ fn a_client_that_goes_leaves_nothing() {
 }
 
 #[test]
-fn a_result_that_cant_be_kept_is_lost_alone() {
+fn a_state_that_cant_be_kept_costs_only_its_read() {
     for fails in [Error::NoSpace, Error::Io] {
         serve(PLENTY, move |served| async move {
-            served.insert(200).await;
-            let (unlucky, lucky) = (served.query(&[ROWS]).await.unwrap(), served.query(&[ROWS]).await.unwrap());
-            let (of_unlucky, of_lucky) = (take(&unlucky, 5).await, take(&lucky, 5).await);
-            let written = served.insert(50).await;
-            // The first temporary file holds the result of the first read.
-            let failure = Failure { counted: Counted::Writes, path: "tmp/result-0".into(), after: 0, error: fails };
-            served.disk.arm(failure);
-            assert!(served.checkpoint().await >= written, "a failed spool held up the checkpoint");
+            served.insert(MANY).await;
+            let unlucky = stalled_query(&served).await;
+            let written = served.execute("UPDATE t SET b = hex(randomblob(500))").await;
+            let (lucky, taken) = stalled_query(&served).await;
+            served.disk.arm(Failure { counted: Counted::Writes, path: "tmp/kept-".into(), after: 0, error: fails });
+            assert!(served.checkpoint().await >= written, "a failed copy held up the checkpoint");
             assert!(!served.disk.is_armed(), "nothing failed");
 
-            let all = rest(unlucky, of_unlucky).await;
-            assert_eq!((all.rows, all.ended, all.errors.len()), (5, 0, 1), "{all:?}");
-            let all = rest(lucky, of_lucky).await;
-            assert_eq!((all.rows, all.ended), (200, 1), "{all:?}");
-            assert_eq!(served.read("SELECT count(*) FROM t").await.first, Some(250));
+            assert_lost(unlucky, "can't be kept any longer").await;
+            assert_eq!(rest(lucky, taken).await.rows as u64, MANY);
         });
     }
 }
 
 #[test]
-fn slow_clients_get_no_more_than_their_part_of_the_disk() {
-    // There is space for one of the two results.
-    serve(300 << 10, |served| async move {
-        served.insert(200).await;
-        let (first, second) = (served.query(&[ROWS]).await.unwrap(), served.query(&[ROWS]).await.unwrap());
-        let (of_first, of_second) = (take(&first, 5).await, take(&second, 5).await);
-        let written = served.insert(50).await;
-        assert!(served.checkpoint().await >= written);
-        // Only the first result gets the space, and either of them can be the first.
-        let mut both = [rest(first, of_first).await, rest(second, of_second).await];
-        both.sort_by_key(|rows| rows.rows);
-        let [lost, kept] = both;
-        assert_eq!((lost.rows, lost.ended, lost.errors.len()), (5, 0, 1), "{lost:?}");
-        assert_eq!((kept.rows, kept.ended), (200, 1), "{kept:?}");
-
-        // Both reads are over, so there is space again.
-        let (third, of_third) = stalled_query(&served).await;
-        served.insert(1).await;
-        served.checkpoint().await;
-        assert_eq!(rest(third, of_third).await.rows, 250);
+fn slow_clients_share_their_old_pages_up_to_a_limit() {
+    // With the memory, there is room for one copy of the table, but not for two.
+    serve(4 << 20, |served| async move {
+        served.insert(MANY).await;
+        let (oldest, shared, shared_too) =
+            (stalled_query(&served).await, stalled_query(&served).await, stalled_query(&served).await);
+        overwrite(&served).await;
+        for (reading, taken) in [shared, shared_too] {
+            assert_eq!(rest(reading, taken).await.rows as u64, MANY);
+        }
+        let (younger, taken) = stalled_query(&served).await;
+        // The read that has kept most makes room.
+        overwrite(&served).await;
+        assert_lost(oldest, "more than 4 MiB have changed").await;
+        assert_eq!(rest(younger, taken).await.rows as u64, MANY);
     });
 }
 
 #[test]
 fn a_disk_that_fills_up_ends_the_slow_first() {
     serve(PLENTY, |served| async move {
-        served.insert(200).await;
-        let (stalled, taken) = stalled_query(&served).await;
-        let written = served.insert(50).await;
-        // This much space is enough for a checkpoint, but too little to keep results for slow clients.
-        served.disk.set_capacity(Some(served.disk.used() + (8 << 20)));
+        served.insert(MANY).await;
+        let stalled = stalled_query(&served).await;
+        let written = served.execute("UPDATE t SET b = hex(randomblob(500))").await;
+        // This much space is enough for a checkpoint, but too little to keep old pages.
+        served.disk.set_capacity(Some(served.disk.used() + (24 << 20)));
         assert!(served.checkpoint().await >= written, "a slow client held up the checkpoint");
-        assert_eq!(rest(stalled, taken).await.errors.len(), 1);
-        assert_eq!(served.read("SELECT count(*) FROM t").await.first, Some(250));
+        assert_lost(stalled, "the disk is nearly full").await;
+        assert_eq!(served.read("SELECT count(*) FROM t").await.first, Some(MANY as i64));
         served.disk.set_capacity(None);
     });
 }

@@ -1,16 +1,12 @@
-//! A database file whose pages come from an [`Image`], except for those that SQLite writes. The file on the disk has only these, and
-//! holes elsewhere. [`vfs`] puts the two together.
-
-mod vfs;
+//! The file of a database other than the node's own. It is an ordinary file, or a [layer](crate::db::image::layer) over an image.
 
 use std::any::Any;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use parking_lot::Mutex;
-
-use super::Image;
+use crate::db::image::layer::Layer;
+use crate::db::image::{Image, vfs};
 use crate::db::page_set::PageSet;
 use rqlite_base::world::{Disk, File, Open, Stat, World};
 
@@ -19,20 +15,6 @@ use rqlite_base::world::{Disk, File, Open, Stat, World};
 pub struct DatabaseFile {
     pub path: PathBuf,
     layer: Option<Arc<Layer>>,
-}
-
-struct Layer {
-    image: Arc<dyn Image>,
-    own: Mutex<OwnPages>,
-    /// Why the image could not be read, the first time that happened.
-    failure: Mutex<Option<String>>,
-}
-
-/// The pages that come from the file on the disk.
-struct OwnPages {
-    written: PageSet,
-    /// All pages after this one do. It falls if the file is truncated.
-    after: u32,
 }
 
 impl From<PathBuf> for DatabaseFile {
@@ -51,9 +33,7 @@ impl DatabaseFile {
     /// Creates a layer over `image` at `path`. SQLite has to open it in the world that [`DatabaseFile::world`] returns.
     pub fn over(image: Arc<dyn Image>, disk: &dyn Disk, path: PathBuf) -> io::Result<Self> {
         disk.open(&path, Open::CreateNew)?.set_len(u64::from(image.page_count()) * image.page_size() as u64)?;
-        let own = Mutex::new(OwnPages { written: PageSet::default(), after: image.page_count() });
-        Ok(Self { path: PathBuf::new(), layer: Some(Arc::new(Layer { image, own, failure: Mutex::new(None) })) }
-            .at(disk, path))
+        Ok(Self { path: PathBuf::new(), layer: Some(Arc::new(Layer::new(image))) }.at(disk, path))
     }
 
     /// Creates another layer over the image of this one, to which nothing was written.
@@ -65,7 +45,7 @@ impl DatabaseFile {
     /// Returns the same file under the name that it has, or is about to get, by a rename.
     pub fn at(&self, disk: &dyn Disk, path: PathBuf) -> Self {
         if let Some(layer) = &self.layer {
-            vfs::announce(disk.sqlite_vfs(), &path, layer);
+            vfs::announce_layer(disk.sqlite_vfs(), &path, layer);
         }
         Self { path, layer: self.layer.clone() }
     }
@@ -81,14 +61,14 @@ impl DatabaseFile {
         if layers.is_empty() {
             return world.clone();
         }
-        let disk = Arc::new(LayeredDisk { vfs: vfs::register(world.disk.sqlite_vfs()), disk: world.disk.clone() });
+        let disk = Arc::new(LayeredDisk { vfs: vfs::for_layers(world.disk.sqlite_vfs()), disk: world.disk.clone() });
         let waiting = layers.iter().any(|layer| layer.image.may_wait()).then(|| world.lanes.waiting()).flatten();
         World { disk, lanes: waiting.unwrap_or_else(|| world.lanes.clone()), ..world.clone() }
     }
 
     /// Returns why a page could not be read, if one couldn't.
     pub fn failure(&self) -> Option<String> {
-        self.layer.as_ref()?.failure.lock().clone()
+        self.layer.as_ref()?.failure()
     }
 
     /// Returns the pages that may differ from those of the node's main file now, if they are known.
@@ -100,14 +80,13 @@ impl DatabaseFile {
 
     /// Returns the pages that may differ from those of the layer's image.
     pub(crate) fn own_pages(&self) -> Option<PageSet> {
-        let layer = self.layer.as_ref()?;
-        let own = layer.own.lock();
-        Some(own.written.iter().chain(own.after.saturating_add(1)..=layer.image.page_count()).collect())
+        Some(self.layer.as_ref()?.own_pages())
     }
 
     /// Whether both are layers over the same pages.
     pub(crate) fn shares_image(&self, other: &Self) -> bool {
-        self.layer.as_ref().zip(other.layer.as_ref()).is_some_and(|(one, other)| one.image.name() == other.image.name())
+        let name = |file: &Self| file.layer.as_ref()?.image.name();
+        name(self).is_some_and(|own| Some(own) == name(other))
     }
 
     /// Returns the number of pages that the layer's image has.

@@ -1,0 +1,137 @@
+//! Liveness: after an overload, the rate of successful requests has to come back by itself.
+//!
+//! A few steady clients run short transactions throughout. Like real ones, they give up after a timeout, and begin again at once. Slow
+//! readers overlap all the time. The overload has two parts: one transaction keeps the write lock for longer than the steady clients wait,
+//! and a burst of impatient clients asks for that lock meanwhile. Afterwards, the steady clients must succeed at least half as often as
+//! before, within [`RECOVERY_WINDOWS`] windows of time. A backup must succeed beside the readers too.
+//!
+//! The transactions take the write lock, but change no row. So the model needn't know which of them were abandoned.
+//!
+//! Source: `docs/guide/operations.md#overload`.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use futures::future::join_all;
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+
+use super::backups;
+use super::http::{CallOptions, Client};
+use crate::cluster::shared::Shared;
+use crate::random::Random;
+
+const STEADY_CLIENTS: usize = 6;
+const BURST_CLIENTS: usize = 24;
+
+/// How long a steady client waits for an answer, and pauses after a transaction. Slow runs stretch all of these times.
+const STEADY_TIMEOUT: Duration = Duration::from_secs(2);
+const STEADY_PAUSE: Duration = Duration::from_millis(300);
+
+/// How long the overload lasts.
+const OVERLOAD: Duration = Duration::from_secs(3);
+
+/// The time over which successes are counted.
+const WINDOW: Duration = Duration::from_secs(2);
+
+const RECOVERY_WINDOWS: usize = 4;
+
+/// A query with a result of a megabyte. Each row counts the writes anew, and all have to see the same state.
+const REPORT: &str = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 50) \
+                      SELECT (SELECT count(*) FROM ops WHERE n.i > 0), hex(zeroblob(10000)) FROM n";
+
+/// Runs the check. `slowdown` is that of the run's conditions.
+pub async fn check(client: &mut Client, random: &mut Random, slowdown: u32, shared: &Shared) {
+    let mut spread = |count: usize| -> Vec<Client> {
+        let mut clients: Vec<_> = (0..count).map(|_| client.sibling()).collect();
+        clients.iter_mut().for_each(|client| client.switch_to(random.below(client.servers() as u64) as usize));
+        clients
+    };
+    let (steady, burst, readers, mut others) = (spread(STEADY_CLIENTS), spread(BURST_CLIENTS), spread(2), spread(1));
+    let (successes, is_over) = (Cell::new(0_u32), Cell::new(false));
+    let steady = steady.into_iter().map(async |mut client| {
+        while !is_over.get() {
+            if transaction(&mut client, STEADY_TIMEOUT, Duration::ZERO).await {
+                successes.set(successes.get() + 1);
+            }
+            sleep(STEADY_PAUSE * slowdown).await;
+        }
+    });
+    let readers = readers.into_iter().zip(1..).map(async |(mut client, number)| {
+        while !is_over.get() {
+            report(&mut client, Duration::from_millis(10 * number), shared).await;
+        }
+    });
+    let story = async {
+        let count_window = async || {
+            let before = successes.get();
+            sleep(WINDOW * slowdown).await;
+            successes.get() - before
+        };
+        let usual = count_window().await;
+        let until = Instant::now() + OVERLOAD * slowdown;
+        let burst = burst.into_iter().zip(0..).map(async |(mut client, number)| {
+            while Instant::now() < until {
+                transaction(&mut client, Duration::from_millis(200 + 30 * number), Duration::ZERO).await;
+                sleep(Duration::from_millis(50)).await;
+            }
+        });
+        futures::join!(transaction(&mut others[0], STEADY_TIMEOUT, OVERLOAD * slowdown), join_all(burst));
+        let mut counts = Vec::new();
+        while counts.len() < RECOVERY_WINDOWS && counts.last().is_none_or(|count| 2 * count < usual) {
+            counts.push(count_window().await);
+        }
+        if counts.last().is_some_and(|count| 2 * count < usual) {
+            let why = format!("progress: {usual} transactions in a window before an overload, and {counts:?} after it");
+            shared.history().record_violation(why);
+        }
+        check_backup(&mut others[0], shared).await;
+        is_over.set(true);
+    };
+    futures::join!(join_all(steady), join_all(readers), story);
+    shared.history().reached.note("progress: after an overload");
+}
+
+/// Runs a transaction that holds the write lock, and keeps working for `length`. Returns whether all its statements have succeeded.
+async fn transaction(client: &mut Client, timeout: Duration, length: Duration) -> bool {
+    let mut baton = Value::Null;
+    let mut run = async |sql: &str| {
+        let body = json!({"baton": baton, "requests": [{"type": "execute", "stmt": {"sql": sql}}]});
+        let mut answer = client.post("/v3/pipeline", body.to_string(), timeout).await.ok()?.json()?;
+        baton = answer.get_mut("baton")?.take();
+        (answer["results"][0]["type"] == "ok").then_some(())
+    };
+    let mut has_succeeded = run("BEGIN").await.is_some() && run("DELETE FROM counter WHERE 0").await.is_some();
+    let until = Instant::now() + length;
+    while has_succeeded && Instant::now() < until {
+        sleep(Duration::from_millis(100)).await;
+        has_succeeded = run("SELECT 1").await.is_some();
+    }
+    run("ROLLBACK").await.is_some() && has_succeeded
+}
+
+/// Reads a report slowly, with `pause` between the pieces of its response.
+async fn report(client: &mut Client, pause: Duration, shared: &Shared) {
+    let options = CallOptions::new(Duration::from_secs(20)).slow(pause);
+    let answer = client.post("/db/query?level=none", json!([REPORT]).to_string(), options).await;
+    match answer.ok().filter(|answer| answer.status == 200).and_then(|answer| answer.json()) {
+        Some(answer) => {
+            let result = &answer["results"][0];
+            let rows = result["values"].as_array().map_or(&[][..], Vec::as_slice);
+            if rows.iter().any(|row| row[0] != rows[0][0]) || result["error"].to_string().contains("can't be kept") {
+                shared.history().record_violation(format!("reads: a report has lost its state: {}", result["error"]));
+            }
+        }
+        None => sleep(STEADY_PAUSE).await,
+    }
+}
+
+async fn check_backup(client: &mut Client, shared: &Shared) {
+    for _ in 0..RECOVERY_WINDOWS {
+        if backups::plain(client, shared).await.is_ok() {
+            return;
+        }
+        sleep(WINDOW).await;
+    }
+    shared.history().record_violation("progress: no backup beside readers that overlap".into());
+}

@@ -1,0 +1,200 @@
+//! Runs the batch of a cursor, whose results go to the client in constant memory.
+//!
+//! The first line of the response has the stream's next baton. A baton holds the state of the stream *after* the request, so no row can
+//! be sent before the last step has run that may change this state. A batch therefore has two parts:
+//!
+//! 1. The steps up to the last one that isn't a read outside of a transaction. They run before the response begins. If their lines are
+//!    many, they wait in a temporary file.
+//! 2. The reads after it, which leave the stream as it is. They run while the client receives their rows, at its pace.
+//!
+//! Most cursors have only a single query, which belongs to the second part.
+
+mod lines;
+
+use std::io;
+
+use bytes::Bytes;
+use futures::stream::{self, BoxStream};
+use futures::{FutureExt, StreamExt, TryStreamExt};
+
+use super::autocommit::begin_read;
+use super::baton::Ending;
+use super::messages::Rows;
+use super::responses::RESPONSE_BYTES_MAX;
+use super::runner::{Done, Outcome, Runner, succeeded};
+use super::state::TransactionState;
+use super::task::Step;
+use crate::api::{Call, Failure};
+use crate::error::cause;
+use crate::memory::Reservation;
+use lines::Lines;
+use rqlite_storage::command::StreamState;
+use rqlite_storage::db::query::Progress;
+use rqlite_storage::db::readers::Reading;
+use rqlite_storage::db::value::RowSink;
+use rqlite_store::Store;
+use rqlite_store::backup::Backup;
+
+/// Bytes of lines from the first part that stay in memory.
+const UNSPOOLED_BYTES_MAX: usize = 1 << 20;
+
+/// A later chunk of the response is sent once it has this many bytes.
+const CHUNK_BYTES: usize = 64 << 10;
+
+/// The batch of a cursor while it runs.
+pub(super) struct Cursor {
+    call: Call,
+    store: Store,
+    steps: Vec<Step>,
+    /// Index of the first of the plain reads at the end of the batch.
+    reads_from: usize,
+    /// The outcomes so far, without their rows.
+    done: Done,
+    /// The read of the first step that isn't done, if it has begun.
+    reading: Option<Reading>,
+    /// `None` only while a reader has them.
+    lines: Option<Lines>,
+    spooled: Option<Backup>,
+    /// What reads find on their connection. It is known once the second part has begun.
+    final_state: Option<StreamState>,
+}
+
+impl Cursor {
+    /// Runs the first part of a batch, and enough of the second one to tell whether the response is short.
+    pub(super) async fn begin(runner: &mut Runner<'_>, steps: Vec<Step>) -> Result<Self, Failure> {
+        // While older nodes are in the cluster, each statement needs a check of the runner.
+        let is_free = |step: &Step| step.is_plain_read() && runner.is_logged;
+        let mut cursor = Self {
+            call: runner.call.clone(),
+            store: runner.store.clone(),
+            reads_from: steps.iter().rposition(|step| !is_free(step)).map_or(0, |last| last + 1),
+            done: Done::with_capacity(steps.len()),
+            steps,
+            reading: None,
+            lines: Some(Lines::new(&runner.stream.memory)),
+            spooled: None,
+            final_state: None,
+        };
+        cursor.fill(runner).await;
+        if cursor.needs_runner() {
+            let store = runner.store;
+            let chunks = stream::unfold((&mut cursor, runner), async |(cursor, runner)| {
+                let chunk = cursor.needs_runner().then(|| cursor.lines().take())?;
+                cursor.fill(runner).await;
+                Some((Ok(chunk), (cursor, runner)))
+            });
+            let spooled = store.backups().spool_backup(chunks).boxed().await;
+            cursor.spooled = Some(spooled.map_err(|error| Failure::Internal(cause(error)))?);
+        }
+        Ok(cursor)
+    }
+
+    /// Returns all lines, if they are complete and in memory.
+    pub(super) fn take_all(&mut self) -> Option<Bytes> {
+        (self.is_finished() && self.spooled.is_none() && self.lines().buffered() <= RESPONSE_BYTES_MAX)
+            .then(|| self.lines().take())
+    }
+
+    /// Returns all lines, in chunks. `held` is the memory of the request.
+    pub(super) fn into_chunks(mut self, held: Reservation) -> BoxStream<'static, io::Result<Bytes>> {
+        let spooled = stream::try_unfold(self.spooled.take(), async |file| {
+            let Some(mut file) = file else { return Ok(None) };
+            Ok(file.next().await?.map(|piece| (piece, Some(file))))
+        });
+        let rest = stream::unfold((self, held), async |(mut cursor, held)| {
+            while !cursor.is_finished() && cursor.lines().buffered() < CHUNK_BYTES {
+                let state = cursor.final_state.expect("the first part has run");
+                cursor.advance_read(Ok(state), CHUNK_BYTES).await;
+            }
+            let chunk = cursor.lines().take();
+            (!chunk.is_empty()).then(|| (Ok(chunk), (cursor, held)))
+        });
+        spooled.map_ok(Bytes::from).chain(rest).boxed()
+    }
+
+    fn is_finished(&self) -> bool {
+        self.done.len() == self.steps.len()
+    }
+
+    fn needs_runner(&self) -> bool {
+        !self.is_finished() && self.final_state.is_none()
+    }
+
+    fn lines(&mut self) -> &mut Lines {
+        self.lines.as_mut().expect("no reader has the lines")
+    }
+
+    /// Runs steps until there are as many lines as may stay in memory.
+    async fn fill(&mut self, runner: &mut Runner<'_>) {
+        loop {
+            let first = self.done.len();
+            let enough = if self.needs_runner() { UNSPOOLED_BYTES_MAX } else { RESPONSE_BYTES_MAX };
+            if self.is_finished() || self.lines().buffered() >= enough {
+                return;
+            }
+            let is_autocommit = matches!(runner.stream.state, TransactionState::Autocommit);
+            if is_autocommit && runner.is_logged && self.steps[first].is_plain_read() && self.is_due() {
+                self.read_for(runner, enough).await;
+                continue;
+            }
+            runner.next_steps(&self.steps, &mut self.done, &[]).await;
+            let lines = self.lines.as_mut().expect("no reader has the lines");
+            for (step, result) in self.done.iter_mut().enumerate().skip(first) {
+                result.iter_mut().for_each(|result| lines.write_result(step, result));
+            }
+            runner.results.remove(runner.results.used());
+        }
+    }
+
+    /// Goes on with a read outside of a transaction, and leaves the stream as any other statement would.
+    async fn read_for(&mut self, runner: &mut Runner<'_>, enough: usize) {
+        let state = runner.state_of_reads().await;
+        runner.stream.baton.ending = Ending::Usual;
+        runner.stream.baton.settings.reset("defer_foreign_keys");
+        let step = self.done.len();
+        self.final_state = state.as_ref().ok().copied().filter(|_| step >= self.reads_from);
+        self.advance_read(state, if self.final_state.is_some() { RESPONSE_BYTES_MAX } else { enough }).await;
+        runner.lacks_leader |= matches!(self.done.get(step), Some(Some(Err(error))) if error.lacks_leader);
+    }
+
+    /// Whether the next step is to run, outside of a transaction.
+    fn is_due(&self) -> bool {
+        self.steps[self.done.len()].is_due(&|at| succeeded(&self.done, at), true)
+    }
+
+    /// Begins or continues the next step, which is a read, until the lines have `enough` bytes.
+    async fn advance_read(&mut self, state: Outcome<StreamState>, enough: usize) {
+        if !self.is_due() {
+            return self.done.push(None);
+        }
+        let outcome = match self.read_rows(state, enough).await {
+            Ok(Progress::Paused) => return,
+            Ok(Progress::Finished) => Ok(()),
+            Err(error) => Err(error),
+        };
+        self.reading = None;
+        let outcome = self.lines().end_read(outcome);
+        self.done.push(Some(outcome.map(|()| Rows::default())));
+    }
+
+    async fn read_rows(&mut self, state: Outcome<StreamState>, enough: usize) -> Outcome<Progress> {
+        let mut basis = None;
+        if self.reading.is_none() {
+            let (number, step) = (self.done.len(), &self.steps[self.done.len()]);
+            self.lines.as_mut().expect("no reader has the lines").begin_read(number, step.wanted);
+            let reads = begin_read(&self.call, &self.store, state?, step, step.sql()?).await?;
+            basis = Some(reads.basis);
+            self.reading = Some(reads.reading);
+        }
+        let lines = self.lines.take().expect("no reader has the lines");
+        // The read has to get as far as its first row, which decides the state that it sees.
+        let enough = enough.max(lines.buffered() + 1);
+        let (lines, progress) = self.reading.as_ref().expect("it has begun").next(lines, enough).await;
+        self.lines = Some(lines);
+        // One check is enough: later rows come from the same state.
+        if let Some(basis) = basis {
+            self.store.confirm_lease(basis).await?;
+        }
+        Ok(progress)
+    }
+}

@@ -1,0 +1,139 @@
+//! Writes the lines of a cursor's response, one for each entry.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::Serialize;
+
+use crate::hrana::messages::{Entry, Error, Rows};
+use crate::hrana::rows::{self, Values, json_length};
+use crate::hrana::runner::Outcome;
+use crate::hrana::task::Wanted;
+use rqlite_storage::db::SqlError;
+use rqlite_storage::db::ledger::Ledger;
+use rqlite_storage::db::read_memory::{Refusal, Share};
+use rqlite_storage::db::value::{Columns, RowSink, ValueRef};
+
+/// Room for what a line has beside the values of its row.
+const LINE_OVERHEAD: usize = 32;
+
+/// The lines that haven't been sent yet.
+pub(super) struct Lines {
+    chunk: Chunk,
+    memory: Arc<Share>,
+    /// The step whose rows a reader is writing, and what its client wants of them.
+    step: usize,
+    wanted: Wanted,
+    /// Where the lines of that step begin, unless some have been sent.
+    step_start: Option<usize>,
+    error: Option<Error>,
+}
+
+/// Some lines, and the memory that is reserved for their large rows until they are sent.
+struct Chunk {
+    bytes: Vec<u8>,
+    ledger: Ledger,
+}
+
+impl AsRef<[u8]> for Chunk {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl Lines {
+    pub(super) fn new(memory: &Arc<Share>) -> Self {
+        let chunk = Chunk { bytes: Vec::new(), ledger: Ledger::new(memory) };
+        Self { chunk, memory: memory.clone(), step: 0, wanted: Wanted::Rows, step_start: None, error: None }
+    }
+
+    /// Returns the lines so far, and leaves none.
+    pub(super) fn take(&mut self) -> Bytes {
+        self.step_start = None;
+        Bytes::from_owner(std::mem::replace(&mut self.chunk, Self::new(&self.memory).chunk))
+    }
+
+    /// Writes the result of a step that has run as a whole. Its rows are moved out of it.
+    pub(super) fn write_result(&mut self, step: usize, result: &mut Outcome<Rows>) {
+        let before = self.buffered();
+        match result {
+            Ok(result) => {
+                let Rows { cols, rows, affected_row_count, last_insert_rowid } = std::mem::take(result);
+                self.write::<()>(&Entry::StepBegin { step, cols: &cols });
+                self.chunk.bytes.reserve(rows.iter().map(|row| row.get().len() + LINE_OVERHEAD).sum());
+                rows.into_iter().for_each(|row| self.write(&Entry::Row { row }));
+                self.write::<()>(&Entry::StepEnd { affected_row_count, last_insert_rowid });
+            }
+            Err(error) => self.write::<()>(&Entry::StepError { step, error }),
+        }
+        self.chunk.ledger.add_allocated(self.chunk.bytes.len() - before);
+    }
+
+    /// Prepares for the rows of a read, which come through [`RowSink`].
+    pub(super) fn begin_read(&mut self, step: usize, wanted: Wanted) {
+        self.step = step;
+        self.wanted = wanted;
+        self.step_start = Some(self.buffered());
+    }
+
+    /// Ends the lines of a read, and returns its outcome. `outcome` says whether it has failed outside of SQLite.
+    pub(super) fn end_read(&mut self, outcome: Outcome<()>) -> Outcome<()> {
+        let own_error = self.error.take();
+        let outcome = outcome.and(own_error.map_or(Ok(()), Err));
+        match &outcome {
+            Ok(()) => self.write::<()>(&Entry::StepEnd { affected_row_count: 0, last_insert_rowid: None }),
+            Err(error) => {
+                // The protocol allows an error after some rows. But rows whose lease has failed must not be sent.
+                self.chunk.bytes.truncate(self.step_start.unwrap_or(usize::MAX));
+                self.write::<()>(&Entry::StepError { step: self.step, error });
+            }
+        }
+        outcome
+    }
+
+    fn write<R: Serialize>(&mut self, entry: &Entry<'_, R>) {
+        serde_json::to_writer(&mut self.chunk.bytes, entry).expect("entries can be written as JSON");
+        self.chunk.bytes.push(b'\n');
+    }
+}
+
+impl RowSink for Lines {
+    fn begin(&mut self, columns: &Columns) {
+        self.write::<()>(&Entry::StepBegin { step: self.step, cols: &rows::columns(columns) });
+    }
+
+    fn row(&mut self, row: &[ValueRef<'_>]) -> Result<(), String> {
+        if self.wanted != Wanted::Rows {
+            return Ok(());
+        }
+        if rows::is_large(row) {
+            let length = json_length(&Values(row)) + LINE_OVERHEAD;
+            if let Err(refusal) = self.chunk.ledger.add(length) {
+                self.refuse(refusal);
+                return Err(refusal.to_string());
+            }
+            self.chunk.bytes.reserve(length);
+        }
+        self.write(&Entry::Row { row: Values(row) });
+        Ok(())
+    }
+
+    fn end(&mut self, _: Duration) {}
+
+    fn error(&mut self, text: &str) {
+        self.error.get_or_insert_with(|| Error::text(text));
+    }
+
+    fn fail(&mut self, error: &SqlError, text: &str) {
+        self.error = Some(SqlError::new(error.code, text).into());
+    }
+
+    fn refuse(&mut self, refusal: Refusal) {
+        self.error = Some(refusal.into());
+    }
+
+    fn buffered(&self) -> usize {
+        self.chunk.bytes.len()
+    }
+}

@@ -1,0 +1,228 @@
+//! A private file: an [`Image`] as a database file that only one connection has open. Pages that SQLite writes stay in memory.
+//!
+//! To SQLite it looks like a database without a WAL. SQLite therefore never waits for a lock, and nobody waits for it. It still asks
+//! for locks, and the file uses these calls:
+//!
+//! - The lock for reading marks the beginning and the end of a transaction. The file of a reader takes a new snapshot for each.
+//! - The lock for writing shows exactly which statements of an overlay need the leader's write lock.
+
+use std::collections::BTreeMap;
+use std::ffi::c_int;
+use std::io;
+use std::ops::Range;
+use std::sync::Arc;
+
+use rusqlite::ffi;
+
+use super::{Image, read_bytes};
+use crate::db::SqlError;
+use crate::db::ledger::Ledger;
+use crate::db::main_file::{COUNTERS, FORMAT_VERSIONS};
+use crate::db::read_memory::{Refusal, Share};
+use crate::db::read_snapshot::SnapshotSource;
+use crate::db::sql_error::explain_read_error;
+
+/// Limit on the bytes of pages that an overlay writes.
+const WRITTEN_MAX: usize = 64 << 20;
+
+/// Where the header of a database has its number of pages.
+const PAGE_COUNT: Range<usize> = 28..32;
+
+/// The format versions in the header of a database in WAL mode, and of one with a rollback journal.
+const WAL_FORMAT: [u8; 2] = [2, 2];
+const JOURNAL_FORMAT: [u8; 2] = [1, 1];
+
+/// The content of a private file.
+#[derive(Default)]
+pub(in crate::db) struct PrivateFile {
+    /// `None`: the file shows nothing just now.
+    image: Option<Arc<dyn Image>>,
+    /// If this is set, each transaction gets a new snapshot as its image.
+    follows: Option<Arc<SnapshotSource>>,
+    /// SQLite sees this number as the file's change counter, and empties its page cache whenever it changes.
+    version: u32,
+    /// The first page of this version, as SQLite sees it. SQLite looks at it at the beginning of each transaction.
+    first_page: Option<Box<[u8]>>,
+    hides_wal: bool,
+    page_size: usize,
+    /// Number of pages of the file, and how many of them may still come from the image.
+    page_count: u32,
+    image_count: u32,
+    written: BTreeMap<u32, Box<[u8]>>,
+    /// Memory for `written`. `None`: SQLite may not write.
+    ledger: Option<Ledger>,
+    /// Why there was no memory for a page.
+    pub refusal: Option<Refusal>,
+    /// SQLite wanted to write, but wasn't allowed to.
+    pub wants_to_write: bool,
+}
+
+impl PrivateFile {
+    /// Returns a file that shows `image`.
+    pub(in crate::db) fn of(image: Arc<dyn Image>) -> Self {
+        let mut file = Self::default();
+        file.show(image, true);
+        file
+    }
+
+    /// Returns a file in which each transaction sees the newest state of the database.
+    pub(in crate::db) fn following(source: Arc<SnapshotSource>) -> Self {
+        Self { follows: Some(source), ..Self::default() }
+    }
+
+    /// Shows a new snapshot, and forgets what was written. SQLite must have no transaction open on the file.
+    pub(in crate::db) fn take_snapshot(&mut self, source: &Arc<SnapshotSource>) -> Result<(), SqlError> {
+        self.release();
+        let snapshot = source.take()?;
+        // SQLite counts the changes of a file by itself when it writes. So its cache is only known to be right if it couldn't write.
+        let has_changed = snapshot.has_changed || self.ledger.is_some();
+        self.show(Arc::new(snapshot), has_changed);
+        Ok(())
+    }
+
+    fn show(&mut self, image: Arc<dyn Image>, has_changed: bool) {
+        if has_changed {
+            self.version = self.version.wrapping_add(1);
+            self.first_page = None;
+        }
+        self.page_size = image.page_size();
+        self.page_count = image.page_count();
+        self.image_count = image.page_count();
+        self.image = Some(image);
+        self.written.clear();
+        self.ledger = None;
+        self.refusal = None;
+        self.wants_to_write = false;
+    }
+
+    /// Gives up the image.
+    pub(in crate::db) fn release(&mut self) {
+        self.image = None;
+    }
+
+    /// Lets SQLite write until the next snapshot is taken. The written pages are charged to `memory`.
+    pub(in crate::db) fn allow_writes(&mut self, memory: &Arc<Share>) {
+        self.ledger.get_or_insert_with(|| Ledger::new(memory));
+    }
+
+    pub(in crate::db) fn has_written(&self) -> bool {
+        !self.written.is_empty()
+    }
+
+    /// Whether the image is that of a database in WAL mode.
+    pub(super) fn hides_wal(&self) -> bool {
+        self.hides_wal
+    }
+
+    // The following methods are those of the VFS. They return SQLite's codes.
+
+    pub(super) fn begin_read(&mut self) -> c_int {
+        let Some(source) = self.follows.clone() else { return ffi::SQLITE_OK };
+        self.take_snapshot(&source).map_or_else(|error| error.code, |()| ffi::SQLITE_OK)
+    }
+
+    pub(super) fn end_read(&mut self) {
+        if self.follows.is_some() {
+            self.release();
+        }
+    }
+
+    pub(super) fn begin_write(&mut self) -> c_int {
+        if self.ledger.is_some() {
+            return ffi::SQLITE_OK;
+        }
+        self.wants_to_write = true;
+        ffi::SQLITE_BUSY
+    }
+
+    pub(super) fn size(&self) -> u64 {
+        u64::from(self.page_count) * self.page_size as u64
+    }
+
+    pub(super) fn read(&mut self, out: &mut [u8], offset: u64) -> c_int {
+        let within_file = self.size().saturating_sub(offset).min(out.len() as u64) as usize;
+        let (found, missing) = out.split_at_mut(within_file);
+        missing.fill(0);
+        let part = offset as usize..offset as usize + found.len();
+        if let Some(header) = self.first_page.as_ref().filter(|_| !self.has_written()).and_then(|page| page.get(part)) {
+            found.copy_from_slice(header);
+        } else if let Err(error) =
+            read_bytes(found, offset, self.page_size, |number, page| self.read_page(number, page))
+        {
+            return code_of(&error);
+        }
+        if missing.is_empty() { ffi::SQLITE_OK } else { ffi::SQLITE_IOERR_SHORT_READ }
+    }
+
+    fn read_page(&mut self, number: u32, page: &mut [u8]) -> io::Result<()> {
+        if let Some(written) = self.written.get(&number) {
+            page.copy_from_slice(written);
+        } else if number > self.image_count {
+            page.fill(0);
+        } else {
+            self.image.as_ref().ok_or_else(|| io::Error::other("the snapshot was released"))?.read(number, page)?;
+            if number == 1 {
+                self.adapt_header(page);
+                self.first_page = Some((*page).into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Changes the header in the first page of the image into that of this file.
+    fn adapt_header(&mut self, page: &mut [u8]) {
+        // Otherwise SQLite would open a WAL.
+        self.hides_wal = page[FORMAT_VERSIONS] == WAL_FORMAT;
+        if self.hides_wal {
+            page[FORMAT_VERSIONS].copy_from_slice(&JOURNAL_FORMAT);
+        }
+        // SQLite trusts the number of pages in the header only if both counters are equal. They are about to become so.
+        let [counter, valid_for] = COUNTERS;
+        if page[counter.clone()] != page[valid_for.clone()] {
+            page[PAGE_COUNT].copy_from_slice(&self.image_count.to_be_bytes());
+        }
+        page[counter].copy_from_slice(&self.version.to_be_bytes());
+        page[valid_for].copy_from_slice(&self.version.to_be_bytes());
+    }
+
+    pub(super) fn write(&mut self, page: &[u8], offset: u64) -> c_int {
+        let Some(ledger) = &mut self.ledger else { return ffi::SQLITE_READONLY };
+        assert!(
+            page.len() == self.page_size && offset.is_multiple_of(self.page_size as u64),
+            "SQLite writes whole pages to a database"
+        );
+        let number = (offset / self.page_size as u64) as u32 + 1;
+        if let Some(written) = self.written.get_mut(&number) {
+            written.copy_from_slice(page);
+            return ffi::SQLITE_OK;
+        }
+        let bytes = (self.written.len() + 1) * self.page_size;
+        if bytes > WRITTEN_MAX {
+            return ffi::SQLITE_FULL;
+        }
+        // Within a statement, the journal grows by as much.
+        if let Err(refusal) = ledger.raise_to(2 * bytes) {
+            self.refusal = Some(refusal);
+            return ffi::SQLITE_FULL;
+        }
+        self.written.insert(number, page.into());
+        self.page_count = self.page_count.max(number);
+        ffi::SQLITE_OK
+    }
+
+    pub(super) fn truncate(&mut self, size: u64) -> c_int {
+        self.page_count = (size / self.page_size as u64) as u32;
+        self.image_count = self.image_count.min(self.page_count);
+        self.written.split_off(&(self.page_count + 1));
+        ffi::SQLITE_OK
+    }
+}
+
+/// Returns SQLite's code for a page that can't be read. An error of SQLite keeps its code, which may be a sign of damage.
+fn code_of(error: &io::Error) -> c_int {
+    if let Some(error) = error.get_ref().and_then(|cause| cause.downcast_ref::<SqlError>()) {
+        return error.code;
+    }
+    explain_read_error(error.to_string());
+    ffi::SQLITE_IOERR_READ
+}

@@ -1,0 +1,127 @@
+//! Keeps writes out of the log while the writer is far behind.
+//!
+//! An entry that is in the log has to be applied, whether its client still waits or not. The log takes entries much faster than the
+//! writer can apply costly ones. Without a limit, ten seconds of overload could leave minutes of work behind, and every later write would
+//! time out behind it. So a write waits *before* the log, in a [line](super::line), where it ends without a trace if its client leaves.
+//!
+//! The limit is a time, not a number of entries: thousands of small writes may be on their way at once, but only a few large ones.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use super::Error;
+use super::line::{Line, Place};
+
+/// How much work may wait in the log for the writer, beyond what is on its way to the other nodes.
+const WORK_MAX: Duration = Duration::from_millis(200);
+
+/// This many entries may always be in the log without being applied, so that the writer doesn't run dry.
+const ENTRIES_MIN: u64 = 4;
+
+/// How long a write waits at most. A single statement before it may take minutes.
+const WAIT_MAX: Duration = Duration::from_secs(600);
+
+/// How often the first write in the line looks for room.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// What the writer has before it.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Load {
+    /// Entries in the log that aren't applied yet.
+    pub entries: u64,
+    /// How long the writer has lately needed for one entry.
+    pub apply_time: Duration,
+}
+
+/// See the module documentation.
+#[derive(Default)]
+pub(crate) struct Backlog {
+    line: Line,
+    /// Number of admissions. Their entries may not have reached the log yet.
+    admitted: AtomicU64,
+}
+
+/// The right to propose one entry. It is kept until the entry is applied.
+pub(crate) struct Admission<'a> {
+    admitted: &'a AtomicU64,
+    /// `None`: the write didn't have to wait.
+    place: Option<Place<'a>>,
+}
+
+impl Backlog {
+    /// Waits until there is room for another entry. `commit_time` returns how long an entry takes to be committed.
+    ///
+    /// Errors: [`Error::EnqueueTimeout`]; the write was not done.
+    pub(crate) async fn admit(
+        &self,
+        load: impl Fn() -> Load,
+        commit_time: impl Fn() -> Duration,
+    ) -> Result<Admission<'_>, Error> {
+        let has_room = || {
+            let Load { entries, apply_time } = load();
+            let entries = entries.max(self.admitted.load(Ordering::Relaxed));
+            let work = apply_time.saturating_mul(u32::try_from(entries).unwrap_or(u32::MAX));
+            entries < ENTRIES_MIN || work < WORK_MAX || work < WORK_MAX + commit_time()
+        };
+        if self.line.is_empty() && has_room() {
+            return Ok(self.admission());
+        }
+        let wait = async {
+            let mut place = self.line.enter().await;
+            while !has_room() {
+                sleep(POLL_INTERVAL).await;
+            }
+            // The next write has to see this one.
+            let mut admission = self.admission();
+            place.pass_on();
+            admission.place = Some(place);
+            admission
+        };
+        // Boxed, so that each write's future doesn't have to hold it.
+        Box::pin(timeout(WAIT_MAX, wait)).await.map_err(|_| Error::EnqueueTimeout)
+    }
+
+    fn admission(&self) -> Admission<'_> {
+        self.admitted.fetch_add(1, Ordering::Relaxed);
+        Admission { admitted: &self.admitted, place: None }
+    }
+}
+
+impl Admission<'_> {
+    /// Notes that the client gets an answer. An admission that is merely dropped tells the line that its client has given up.
+    pub(crate) fn finish(mut self) {
+        if let Some(place) = self.place.take() {
+            place.finish();
+        }
+    }
+}
+
+impl Drop for Admission<'_> {
+    fn drop(&mut self) {
+        self.admitted.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    /// Returns how many writes are admitted at once, up to 10,000.
+    fn room(entries: u64, apply_us: u64, commit_ms: u64) -> usize {
+        let backlog = Backlog::default();
+        let load = Load { entries, apply_time: Duration::from_micros(apply_us) };
+        let admit = || backlog.admit(|| load, || Duration::from_millis(commit_ms)).now_or_never();
+        std::iter::from_fn(admit).take(10_000).collect::<Vec<_>>().len()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_room_depends_on_the_cost_of_a_write_and_on_the_distance() {
+        assert_eq!([room(0, 10, 0), room(0, 20_000, 0), room(0, 5_000_000, 0)], [10_000, 10, 4]);
+        assert_eq!(room(0, 20_000, 400), 30, "distance would leave the writer idle");
+        assert_eq!(room(10, 20_000, 0), 0, "entries count although their clients have left");
+    }
+}
