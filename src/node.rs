@@ -211,7 +211,7 @@ async fn run_with(
         last_backup: Mutex::default(),
         streams: Default::default(),
         memory: Memory::of_node(memory(&world, &config)),
-        transfers: Arc::new(Semaphore::new(shares.transfers)),
+        transfers: Arc::new(Semaphore::new(shares.transfers.min(store::memory::transfers(memory(&world, &config))))),
         discovery: cluster::form::discovery(&world, &config.cluster).map_err(reported(Error::Clustering))?,
         time_travel: Default::default(),
         not_ready_reason: Default::default(),

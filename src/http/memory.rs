@@ -50,10 +50,15 @@ impl Memory {
         Self { spare: available - limit, ..Self::new(limit) }
     }
 
-    /// Adds the memory for running a request's largest statement, which has `bytes`. A node with memory to spare uses that first, so
-    /// that the largest body can be a single statement there.
-    pub(crate) fn add_for_running(&self, held: &mut Reservation, bytes: usize) -> Result<(), Failure> {
-        held.add((RUNNING_COPIES * bytes).saturating_sub(self.spare))
+    /// Adds the memory for running a request's largest statement, which has `bytes`, and `preparing` for SQLite's parser. A node with
+    /// memory to spare uses that first, so that the largest body can be a single statement there.
+    pub(crate) fn add_for_running(
+        &self,
+        held: &mut Reservation,
+        bytes: usize,
+        preparing: usize,
+    ) -> Result<(), Failure> {
+        held.add((RUNNING_COPIES * bytes + preparing).saturating_sub(self.spare))
     }
 
     /// Whether a request that needs `bytes` would be refused even if it were alone.

@@ -3,7 +3,10 @@
 //! A browser adds the console's password to every request to this node, whichever page makes it. It also sends many kinds of requests
 //! to other sites without asking them first: forms, the pings of links, reports of a page's errors, the handshakes of WebSockets. No list
 //! of these stays complete. So a request that comes from another site may only be a GET, a HEAD or an OPTIONS, which change nothing,
-//! unless its origin is that of `-http-allow-origin`. Programs send neither `Origin` nor `Sec-Fetch-Site`, so they aren't affected.
+//! unless its origin is that of `-http-allow-origin`.
+//!
+//! Most programs send neither `Origin` nor `Sec-Fetch-Site`, so they aren't affected. Some do send an `Origin`. They are recognised by
+//! a content type that no browser sends to another site before it has asked that site in a CORS preflight.
 //!
 //! With DNS rebinding, an attacker points a name of their own at this node. The browser then treats their page as the
 //! node's, but doesn't give it the password. So by default only a node without users checks the host name
@@ -14,7 +17,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use hyper::header::{HOST, HeaderMap, ORIGIN};
+use hyper::header::{CONTENT_TYPE, HOST, HeaderMap, HeaderValue, ORIGIN};
 use hyper::http::uri::Authority;
 use hyper::{Method, Uri};
 use parking_lot::Mutex;
@@ -22,6 +25,9 @@ use tokio::time::Instant;
 
 use super::headers::is_websocket_handshake;
 use rqlite_config::Config;
+
+/// The content types of this API that need a preflight.
+const PREFLIGHT_TYPES: [&str; 3] = ["application/json", "application/octet-stream", "application/sql"];
 
 /// Suffixes that nobody can register: they are reserved, or aren't top-level domains. Kubernetes, clouds, Consul and
 /// mDNS use them.
@@ -79,7 +85,7 @@ impl Guard {
         }
         let action = if is_websocket_handshake(method, headers) {
             "open a WebSocket"
-        } else if !matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS) {
+        } else if !matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS) && !is_from_program(headers) {
             "send such a request"
         } else {
             return None;
@@ -122,6 +128,18 @@ fn is_private(host: &str) -> bool {
     // "The interpretation of rules in the ICANN gTLD Applicant Guidebook".
     let can_be_registered = last.starts_with("xn--") || last.bytes().all(|byte| byte.is_ascii_alphabetic());
     !can_be_registered || PRIVATE_SUFFIXES.iter().any(|end| host.ends_with(end))
+}
+
+/// Whether no browser has marked the request, and none could have sent it unasked.
+fn is_from_program(headers: &HeaderMap) -> bool {
+    // A browser goes by the last type in a list, so a page could hide a form's type behind another one.
+    let needs_preflight = |value: &HeaderValue| {
+        let value = String::from_utf8_lossy(value.as_bytes()).to_lowercase();
+        !value.contains(',') && PREFLIGHT_TYPES.contains(&value.split(';').next().unwrap_or_default().trim())
+    };
+    !headers.contains_key("sec-fetch-site")
+        && headers.contains_key(CONTENT_TYPE)
+        && headers.get_all(CONTENT_TYPE).iter().all(needs_preflight)
 }
 
 /// Returns the origin of a cross-site request; `None` if it comes from this node's own page, or from no page.
@@ -208,8 +226,7 @@ mod tests {
             "text/ping",
             "application/csp-report",
             "application/reports+json",
-            "application/json",
-            "application/octet-stream",
+            "application/json; a, text/plain",
         ] {
             let kind = format!("Content-Type: {kind}");
             check(&format!("{kind}\nOrigin: http://evil.example"), true);
@@ -222,6 +239,11 @@ mod tests {
             check(&kind, false);
         }
         check("Origin: http://evil.example", true);
+        for kind in PREFLIGHT_TYPES {
+            let lines = format!("Origin: http://evil.example\nContent-Type: {kind}");
+            check(&format!("{lines}\nSec-Fetch-Site: cross-site"), true);
+            check(&lines, false);
+        }
         check("Origin: http://evil.example\nSec-Fetch-Site: none", true);
         check("Origin: https://127.0.0.1:4001\nSec-Fetch-Site: cross-site", true);
         check("Origin: chrome-extension://abc\nSec-Fetch-Site: none", false);

@@ -5,12 +5,13 @@ use http_body_util::BodyExt;
 use hyper::body::Body as _;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 
-use super::api::{Body, Call};
+use super::api::{Body, Call, Endpoint};
 use super::body;
 use super::error::{Failure, cause};
 use super::memory::Reservation;
 use super::pace::TooSlow;
 use rqlite_base::panics::contain;
+use rqlite_base::sql::bytes_to_prepare;
 use rqlite_storage::command::{BODY_MAX, Statements};
 use rqlite_storage::db::value::StatementResult;
 
@@ -35,7 +36,7 @@ pub(crate) async fn text_or_json(call: &Call, body: Body) -> Result<Received, Fa
     let copied = reserve_for_parsing(call, &mut held, &bytes)?;
     let statements = contain(|| body::parse_text(&bytes))?;
     admit(call, &mut held, copied, &statements)?;
-    call.api.memory.add_for_running(&mut held, statements.largest())?;
+    reserve_for_running(call, &mut held, statements.largest(), statements.texts())?;
     Ok(Received { statements, bytes, held })
 }
 
@@ -45,8 +46,23 @@ pub(crate) async fn json(call: &Call, body: Body) -> Result<Received, Failure> {
     let copied = reserve_for_parsing(call, &mut held, &bytes)?;
     let admit = |statements: &_| admit(call, &mut held, copied, statements);
     let statements = contain(|| body::parse_json(&bytes, admit))??;
-    call.api.memory.add_for_running(&mut held, statements.largest())?;
+    reserve_for_running(call, &mut held, statements.largest(), statements.texts())?;
     Ok(Received { statements, bytes, held })
+}
+
+/// Reserves memory for running the statements in `texts`, the `largest` of which has that many bytes with its arguments.
+pub(crate) fn reserve_for_running<'a>(
+    call: &Call,
+    held: &mut Reservation,
+    largest: usize,
+    texts: impl Iterator<Item = &'a str>,
+) -> Result<(), Failure> {
+    let preparing = texts.map(bytes_to_prepare).max().unwrap_or(0);
+    let may_write = !matches!(call.route.endpoint, Endpoint::Query | Endpoint::Sql);
+    if may_write && preparing > 0 && call.store().is_ok_and(|store| !store.can_prepare(preparing)) {
+        return Err(Failure::TooLarge);
+    }
+    call.api.memory.add_for_running(held, largest, preparing)
 }
 
 /// Reserves memory for parsing `body`. Returns the size of the body with the copies that the parser makes of all of it.

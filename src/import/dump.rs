@@ -10,7 +10,7 @@ use super::foreign_keys::{self, PragmaCheck};
 use super::origin::Origin;
 use super::own_dump::{self, TextEncoding};
 use super::{Error, stray_characters};
-use rqlite_base::sql::{Class, Splitter, Token, classify, tokens};
+use rqlite_base::sql::{Class, Splitter, TOKEN_BYTES, Token, bytes_to_prepare, classify, tokens};
 
 /// Number of bytes that are read at once. For a longer statement, the chunks grow with its length.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -92,12 +92,33 @@ pub struct Options {
     pub has_foreign_keys: bool,
     /// Number of bytes that a statement may have. A statement is held in memory.
     pub length_max: usize,
+    /// Bytes of memory that SQLite may need to prepare a statement.
+    pub preparing_max: usize,
 }
 
 impl Default for Options {
     fn default() -> Self {
-        Options { has_only_returns: false, has_late_pragma: false, has_foreign_keys: false, length_max: LENGTH_MAX }
+        Options {
+            has_only_returns: false,
+            has_late_pragma: false,
+            has_foreign_keys: false,
+            length_max: LENGTH_MAX,
+            preparing_max: usize::MAX,
+        }
     }
+}
+
+/// Refuses a statement that has too many parts for the memory of a node.
+fn check_memory(statement: &[u8], options: Options) -> Result<(), Error> {
+    // No token is shorter than a byte, so few statements have to be counted.
+    let may_exceed = statement.len() > options.preparing_max / TOKEN_BYTES;
+    if may_exceed && bytes_to_prepare(&String::from_utf8_lossy(statement)) > options.preparing_max {
+        let limit = options.preparing_max >> 20;
+        return Err(Error::unusable(format!(
+            "the SQL text has a statement that needs more than {limit} MiB; split it"
+        )));
+    }
+    Ok(())
 }
 
 /// Reads a whole text. If there is an `out`, writes the statements that SQLite has to run to it.
@@ -130,6 +151,7 @@ pub fn clean(mut text: impl Read, options: Options, out: Option<&mut dyn Write>)
         lines += memchr::memchr_iter(b'\n', &chunk).count();
         splitter.push(&chunk);
         while let Some(statement) = splitter.next_statement() {
+            check_memory(statement, options)?;
             cleaner.add(statement)?;
             cleaner.check_split(&splitter)?;
         }
@@ -144,6 +166,7 @@ pub fn clean(mut text: impl Read, options: Options, out: Option<&mut dyn Write>)
     let has_only_returns = comment.is_some_and(|comment| comment.contains(&b'\r'));
     let hides_statement = comment.is_some_and(|comment| comment.contains(&b';')) && !has_only_returns;
     if let Some(statement) = splitter.finish() {
+        check_memory(statement, options)?;
         cleaner.add(statement)?;
         cleaner.check_split(&splitter)?;
     } else if hides_statement {

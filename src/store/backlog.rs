@@ -5,14 +5,22 @@
 //! time out behind it. So a write waits *before* the log, in a [line](super::line), where it ends without a trace if its client leaves.
 //!
 //! The limit is a time, not a number of entries: thousands of small writes may be on their way at once, but only a few large ones.
+//! There are two estimates of the time that the waiting entries will take, and the larger one counts:
+//!
+//! - The writer's recent average for an entry, times their number. This covers all entries, also those whose clients have left.
+//! - The sum of what each write's [shape](costs) has cost before. This notices a burst of costly writes before the first one has run.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+mod costs;
+
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
 use super::Error;
 use super::line::{Line, Place};
+use costs::Costs;
+pub(crate) use costs::Shape;
 
 /// How much work may wait in the log for the writer, beyond what is on its way to the other nodes.
 const WORK_MAX: Duration = Duration::from_millis(200);
@@ -39,13 +47,23 @@ pub(crate) struct Load {
 #[derive(Default)]
 pub(crate) struct Backlog {
     line: Line,
-    /// Number of admissions. Their entries may not have reached the log yet.
-    admitted: AtomicU64,
+    admitted: Mutex<Admitted>,
+}
+
+/// The writes that have an admission. Their entries may not have reached the log yet.
+#[derive(Default)]
+struct Admitted {
+    count: u64,
+    /// The sum of their predicted costs.
+    work: Duration,
+    costs: Costs,
 }
 
 /// The right to propose one entry. It is kept until the entry is applied.
 pub(crate) struct Admission<'a> {
-    admitted: &'a AtomicU64,
+    admitted: &'a Mutex<Admitted>,
+    shape: Option<Shape>,
+    predicted: Duration,
     /// `None`: the write didn't have to wait.
     place: Option<Place<'a>>,
 }
@@ -56,17 +74,20 @@ impl Backlog {
     /// Errors: [`Error::EnqueueTimeout`]; the write was not done.
     pub(crate) async fn admit(
         &self,
+        shape: Option<Shape>,
         load: impl Fn() -> Load,
         commit_time: impl Fn() -> Duration,
     ) -> Result<Admission<'_>, Error> {
         let has_room = || {
             let Load { entries, apply_time } = load();
-            let entries = entries.max(self.admitted.load(Ordering::Relaxed));
-            let work = apply_time.saturating_mul(u32::try_from(entries).unwrap_or(u32::MAX));
+            let admitted = self.admitted.lock();
+            let entries = entries.max(admitted.count);
+            let work = apply_time.saturating_mul(u32::try_from(entries).unwrap_or(u32::MAX)).max(admitted.work);
+            drop(admitted);
             entries < ENTRIES_MIN || work < WORK_MAX || work < WORK_MAX + commit_time()
         };
         if self.line.is_empty() && has_room() {
-            return Ok(self.admission());
+            return Ok(self.admission(shape));
         }
         let wait = async {
             let mut place = self.line.enter().await;
@@ -74,7 +95,7 @@ impl Backlog {
                 sleep(POLL_INTERVAL).await;
             }
             // The next write has to see this one.
-            let mut admission = self.admission();
+            let mut admission = self.admission(shape);
             place.pass_on();
             admission.place = Some(place);
             admission
@@ -83,13 +104,23 @@ impl Backlog {
         Box::pin(timeout(WAIT_MAX, wait)).await.map_err(|_| Error::EnqueueTimeout)
     }
 
-    fn admission(&self) -> Admission<'_> {
-        self.admitted.fetch_add(1, Ordering::Relaxed);
-        Admission { admitted: &self.admitted, place: None }
+    fn admission(&self, shape: Option<Shape>) -> Admission<'_> {
+        let mut admitted = self.admitted.lock();
+        let predicted = shape.map_or(Duration::ZERO, |shape| admitted.costs.predict(shape));
+        admitted.count += 1;
+        admitted.work += predicted;
+        Admission { admitted: &self.admitted, shape, predicted, place: None }
     }
 }
 
 impl Admission<'_> {
+    /// Records how long the write's statements have run.
+    pub(crate) fn record_cost(&self, cost: Duration) {
+        if let Some(shape) = self.shape {
+            self.admitted.lock().costs.record(shape, cost);
+        }
+    }
+
     /// Notes that the client gets an answer. An admission that is merely dropped tells the line that its client has given up.
     pub(crate) fn finish(mut self) {
         if let Some(place) = self.place.take() {
@@ -100,7 +131,9 @@ impl Admission<'_> {
 
 impl Drop for Admission<'_> {
     fn drop(&mut self) {
-        self.admitted.fetch_sub(1, Ordering::Relaxed);
+        let mut admitted = self.admitted.lock();
+        admitted.count -= 1;
+        admitted.work -= self.predicted;
     }
 }
 
@@ -114,7 +147,7 @@ mod tests {
     fn room(entries: u64, apply_us: u64, commit_ms: u64) -> usize {
         let backlog = Backlog::default();
         let load = Load { entries, apply_time: Duration::from_micros(apply_us) };
-        let admit = || backlog.admit(|| load, || Duration::from_millis(commit_ms)).now_or_never();
+        let admit = || backlog.admit(None, || load, || Duration::from_millis(commit_ms)).now_or_never();
         std::iter::from_fn(admit).take(10_000).collect::<Vec<_>>().len()
     }
 
@@ -123,5 +156,18 @@ mod tests {
         assert_eq!([room(0, 10, 0), room(0, 20_000, 0), room(0, 5_000_000, 0)], [10_000, 10, 4]);
         assert_eq!(room(0, 20_000, 400), 30, "distance would leave the writer idle");
         assert_eq!(room(10, 20_000, 0), 0, "entries count although their clients have left");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_burst_of_a_new_or_costly_shape_waits_although_recent_writes_were_cheap() {
+        let backlog = Backlog::default();
+        let admit = |shape| backlog.admit(Some(Shape(shape)), Load::default, Duration::default).now_or_never();
+        let room = |shape| std::iter::from_fn(|| admit(shape)).take(1000).collect::<Vec<_>>().len();
+        let run = |shape, micros| admit(shape).unwrap().unwrap().record_cost(Duration::from_micros(micros));
+        run(1, 10);
+        run(2, 300_000);
+        assert_eq!([room(1), room(2), room(3)], [1000, 4, 8]);
+        (100..300).for_each(|shape| run(shape, 10));
+        assert_eq!(room(3), 1000, "statements that never repeat are slowed down for good");
     }
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use self::vacuum::Vacuums;
+use super::backlog::Shape;
 use super::consistency::Consistency;
 use super::damage::Damage;
 use super::format_version::FormatVersion;
@@ -21,6 +22,7 @@ use rqlite_raft::machine::{Machine, Response};
 use rqlite_raft::observed::Observed;
 use rqlite_storage::command::{Execute, Kind, Statements};
 use rqlite_storage::db::execute::Executed;
+use rqlite_storage::db::value::StatementResult;
 
 impl Store {
     /// Runs the statements of a request on every node. Returns their results and the index of their entry.
@@ -30,6 +32,12 @@ impl Store {
     pub async fn execute(&self, request: Execute, db_timeout: Option<Duration>) -> Result<(Executed, u64), Error> {
         check_pragmas(&request.statements)?;
         self.parts.executor.run(self.author.as_ref().into(), request, Kind::Execute, db_timeout).await
+    }
+
+    /// Whether every voter has `bytes` of memory for [preparing](rqlite_base::sql::bytes_to_prepare) a statement. One that needs more must
+    /// stay out of the log: it would end a node, and again at each start.
+    pub fn can_prepare(&self, bytes: usize) -> bool {
+        bytes <= self.parts.executor.proposer.preparing_bytes()
     }
 
     /// Whether this node leads, and a VACUUM has stopped before its last part.
@@ -78,9 +86,15 @@ impl Executor {
             return Ok(vacuumed);
         }
         let _turn = self.proposer.write_lock.share_or_fail(sender.busy_timeout).await?;
-        let admission = self.proposer.enqueue().await?;
+        let admission = self.proposer.enqueue(Some(Shape::of(&request.statements))).await?;
         let limits = self.proposer.limits(request.statements.size(), db_timeout)?;
         let proposed = self.proposer.propose_for(sender, kind(request), limits).await?;
+        if let Response::Executed(executed) = &proposed.response
+            && let Some(cost) =
+                executed.results.iter().filter_map(StatementResult::elapsed).reduce(|sum, time| sum + time)
+        {
+            admission.record_cost(cost);
+        }
         admission.finish();
         match proposed.response {
             // The other nodes have probably written what failed here.

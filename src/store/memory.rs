@@ -19,6 +19,9 @@ const READ_BYTES_MIN: u64 = 64 << 20;
 /// read has ended.
 const READER_BYTES: u64 = 4 << 20;
 
+/// Memory for each concurrent backup or load. One that vacuums or compresses takes a little more than half of it.
+const TRANSFER_BYTES: u64 = 32 << 20;
+
 /// What a node needs for itself, whatever a statement does.
 const NODE_BYTES: u64 = 150 << 20;
 
@@ -30,6 +33,19 @@ pub(crate) const FORMAT_VERSION_MIN: u32 = 2;
 pub(crate) fn for_statement(memory: u64) -> u64 {
     // Whole megabytes, because the error names the limit.
     ((memory.saturating_sub(NODE_BYTES) / 5 * 2) >> 20 << 20).clamp(STATEMENT_BYTES_MIN, STATEMENT_BYTES_MAX)
+}
+
+/// Returns how much memory SQLite may need to prepare a statement that goes into the log. `agreed` is the cluster's limit for large values,
+/// and `memory` that of this node. Only a limit below the maximum tells anything about the other voters.
+pub(crate) fn for_preparing(agreed: u64, memory: u64) -> usize {
+    let own = memory / 3 * 2;
+    let bytes = if (1..STATEMENT_BYTES_MAX).contains(&agreed) { own.min(READ_BYTES_MIN.max(2 * agreed)) } else { own };
+    usize::try_from(bytes).unwrap_or(usize::MAX)
+}
+
+/// Returns how many backups and loads may run at the same time on a node with this much `memory`.
+pub fn transfers(memory: u64) -> usize {
+    usize::try_from(memory / TRANSFER_BYTES).unwrap_or(usize::MAX)
 }
 
 /// Returns how much reads may hold on a node with this much `memory`. Together they get what a writing statement leaves, but at

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Error;
-use super::backlog::{Admission, Backlog, Load};
+use super::backlog::{Admission, Backlog, Load, Shape};
 use super::free_space::{Allowance, FreeSpace};
 use super::members::Members;
 use super::role::Leadership;
@@ -164,11 +164,12 @@ impl Proposer {
         observed.fingerprint == self.members.identity().fingerprint() && !observed.is_waiting
     }
 
-    /// Waits until the log has room for another write. It always has, unless the writer or the disk is far behind.
+    /// Waits until the log has room for another write. It always has, unless the writer or the disk is far behind. Only writes of
+    /// which many may come at once need a `shape`.
     ///
     /// Errors: [`Error::EnqueueTimeout`]; the write was not done.
-    pub(crate) async fn enqueue(&self) -> Result<Admission<'_>, Error> {
-        let admission = self.backlog.admit(|| self.load(), || self.commit_time()).await?;
+    pub(crate) async fn enqueue(&self, shape: Option<Shape>) -> Result<Admission<'_>, Error> {
+        let admission = self.backlog.admit(shape, || self.load(), || self.commit_time()).await?;
         self.wait_for_disk().await?;
         Ok(admission)
     }
@@ -225,6 +226,11 @@ impl Proposer {
         let free_bytes = |voter: &NodeId| Some(self.raft.network.reports.of(voter.as_str())?.free_bytes);
         let others = self.raft.state().voters().filter_map(free_bytes).filter(|bytes| *bytes > 0).min();
         self.free_space.allowance(others)
+    }
+
+    /// Returns how much memory every voter has for preparing a statement.
+    pub(crate) fn preparing_bytes(&self) -> usize {
+        super::memory::for_preparing(self.statement_bytes(), self.options.memory)
     }
 
     /// Returns how much memory each statement of a new entry may hold; 0: the limit of older versions, which know no other.

@@ -236,7 +236,7 @@ impl Transactions {
             // An older node would take the longer digests for a conflict, and differ from the others.
             transaction.steps.iter_mut().for_each(|step| step.outcome.truncate(UNORDERED));
         }
-        let admission = self.proposer.enqueue().await?;
+        let admission = self.proposer.enqueue(None).await?;
         let limits = self.proposer.limits(transaction.encoded_len(), None)?;
         let sender = Sender { term: Some(term), ..sender };
         let proposed = self.proposer.propose_for(sender, Kind::Transaction(transaction), limits).await;

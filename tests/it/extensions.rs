@@ -58,6 +58,10 @@ fn extensions_are_loaded_on_every_connection() {
         assert_eq!(node.post("/db/load", backup).status, 200);
         node.execute("INSERT INTO t VALUES (twice(2))");
         assert_eq!(node.query("SELECT sum(a) FROM t"), [json!([48])], "{kind}");
+        assert_eq!(node.request("GET", "/db/backup?fmt=sql", &[], Vec::new()).status(), 200);
+        let steps = ["BEGIN", "SELECT twice(4)"].map(|sql| json!({"stmt": {"sql": sql}}));
+        let results = node.post("/v1/batch", json!({"batch": {"steps": steps}}).to_string()).json();
+        assert_eq!(results["result"]["step_results"][1]["rows"][0][0]["value"], "8");
         let status = node.request("GET", "/status", &[], Vec::new()).into_body();
         let status: serde_json::Value = serde_json::from_slice(&status).unwrap();
         assert_eq!(status["extensions"]["names"], json!(["twice.so"]));

@@ -41,10 +41,13 @@ fn work_ends_with_its_client() {
     let (leader, follower) = (&cluster.nodes[cluster.leader(0)], cluster.follower());
     leader.execute("CREATE TABLE t(v)");
     let endless = &format!("{NUMBERS} SELECT count(*) FROM n");
+    let cases: String = (0..400_000).map(|number| format!("WHEN v = {number} THEN 1 ")).collect();
+    let slow_to_prepare = &format!("SELECT CASE {cases} END FROM t");
     let far_apart = r#"<row r="1"><c r="A1"><v>1</v></c></row><row r="16000000"><c r="BXX16000000"><v>1</v></c></row>"#;
     for node in [leader, follower] {
         let baton = |sql| node.post("/v3/pipeline", pipeline(&Value::Null, &[sql])).json()["baton"].take();
-        let requests: [(&str, Vec<u8>); 8] = [
+        let requests: [(&str, Vec<u8>); 9] = [
+            ("/db/query", json!([slow_to_prepare]).to_string().into()),
             ("/db/query", json!([endless]).to_string().into()),
             ("/db/request", json!(["SELECT 1", endless]).to_string().into()),
             ("/v3/cursor", json!({"batch": steps(&[endless])}).to_string().into()),
@@ -74,7 +77,8 @@ fn writes_whose_clients_have_left_leave_little_work_behind() {
     let node = Node::started(&[]);
     node.execute("CREATE TABLE t(v)");
     let costly = format!("INSERT INTO t {NUMBERS} SELECT count(*) FROM (SELECT i FROM n LIMIT 2000000)");
-    node.execute(&costly);
+    // The writer's recent past says that writes are cheap.
+    (0..50).for_each(|_| node.execute("INSERT INTO t VALUES (0)"));
     let arrived = || get(&node, "/debug/vars").json()["http"]["execute_stmts_rx"].as_u64().unwrap();
     let before = arrived();
     let clients = Vec::from_iter((0..CLIENTS).map(|_| begin(&node, "/db/execute", json!([costly]).to_string())));
@@ -98,6 +102,15 @@ fn reports_hold_back_neither_checkpoints_nor_backups() {
         assert_eq!(node.status("store.sqlite3.wal_size"), 0);
     }
     assert_eq!(readers_in_use(&node), 2, "a report was ended");
+}
+
+#[test]
+fn a_client_that_has_stopped_reading_gives_up_its_reader() {
+    let node = Node::started(&["-db-max-ro-conns", "1"]);
+    let stalled = begin(&node, "/db/query", json!([format!("{NUMBERS} SELECT i FROM n")]).to_string());
+    eventually("the read has begun", || readers_in_use(&node) == 1);
+    eventually("others can read", || node.post("/db/query", r#"["SELECT 1"]"#).status == 200);
+    assert!(BufReader::new(stalled).lines().any(|line| line.unwrap().contains("its client had stopped reading")));
 }
 
 #[test]

@@ -51,7 +51,8 @@ fn a_form_of_another_site_changes_nothing() {
         ("/snapshot", ""),
         ("/leader", ""),
     ] {
-        for kind in ["text/plain", "application/x-www-form-urlencoded", "multipart/form-data; boundary=x"] {
+        for kind in ["text/plain", "application/x-www-form-urlencoded", "multipart/form-data; boundary=x", "text/ping"]
+        {
             assert_eq!(send(path, kind, "http://evil.example", body), 403, "{path} {kind}");
         }
     }

@@ -1,8 +1,7 @@
 //! The SQLite of a cluster changes while clients write. Here an extension makes the difference, which is a part of what
 //! voters must have in common.
 
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -47,11 +46,15 @@ fn nodes_are_restarted_one_by_one_with_another_sqlite() {
     let before = fingerprint(&cluster.nodes[0]);
 
     let targets: Vec<_> = cluster.nodes.iter().map(|node| (node.agent(), node.url("/db/execute"))).collect();
-    let (is_over, written) = (AtomicBool::new(false), Mutex::new((Vec::new(), Instant::now(), Duration::ZERO)));
+    let written = Mutex::new((Vec::new(), Instant::now(), Duration::ZERO));
+    let is_running = Arc::new(());
+    let runs = Arc::downgrade(&is_running);
     thread::scope(|scope| {
+        // A panic drops this too. Otherwise the scope would wait for the writer for ever.
+        let _is_running = is_running;
         scope.spawn(|| {
             for value in 0.. {
-                if is_over.load(Ordering::Relaxed) {
+                if runs.strong_count() == 0 {
                     return;
                 }
                 let (agent, url) = &targets[value % targets.len()];
@@ -77,7 +80,6 @@ fn nodes_are_restarted_one_by_one_with_another_sqlite() {
         }
         let so_far = count();
         eventually("writes go on", || count() > so_far + 20);
-        is_over.store(true, Ordering::Relaxed);
     });
 
     let (values, _, longest) = written.into_inner().unwrap();

@@ -50,6 +50,22 @@ fn a_statement_that_makes_large_values() {
     check("/db/execute", body, |status, text| status == 200 && text.contains("rows_affected"));
 }
 
+/// SQLite takes a hundred times the size of such a statement to prepare it. The leader has that much, but a follower doesn't.
+#[test]
+fn a_long_list_stays_out_of_the_log() {
+    let mut cluster = Cluster::form(1);
+    cluster.join(&["-mem-limit", "268435456"]);
+    let leader = &cluster.nodes[0];
+    leader.execute("CREATE TABLE t(a)");
+    let large = br#"["INSERT INTO t SELECT 1 WHERE length(randomblob(50000000)) = 0"]"#;
+    leader.wait_until(|node| node.post("/db/execute", large).text().contains("needs more than 42 MiB"));
+    let delete = |count: usize| format!("DELETE FROM t WHERE a IN ({}1);", "1,".repeat(count));
+    let execute = |count| leader.post("/db/execute", serde_json::json!([delete(count)]).to_string()).status;
+    assert_eq!((execute(100_000), execute(1_500_000)), (200, 413));
+    let refused = leader.post("/db/load", delete(1_500_000)).text();
+    assert!(refused.contains("needs more than 84 MiB"), "{refused}");
+}
+
 /// `ulimit -v` also counts addresses that are only reserved.
 #[test]
 fn a_large_request_under_a_limit_on_addresses() {

@@ -34,7 +34,13 @@ enum Input {
 
 fn inputs(path: &str) -> Option<Vec<Input>> {
     use Input::{Get, Held, Post};
-    let statements = |sql| [Held("[", sql, r#""SELECT 1"]"#), Held(r#"[["SELECT ?",""#, "x", r#""]]"#)];
+    let statements = |sql| {
+        [
+            Held("[", sql, r#""SELECT 1"]"#),
+            Held(r#"[["SELECT ?",""#, "x", r#""]]"#),
+            Held(r#"["SELECT 1 FROM t WHERE a IN ("#, "1,", r#"1)"]"#),
+        ]
+    };
     let all_rows: fn(&Node) -> Vec<u8> = |_| json!([ALL_ROWS]).to_string().into();
     let batch_of_all_rows: fn(&Node) -> Vec<u8> = |_| {
         let steps = [ALL_ROWS, "DELETE FROM t", ALL_ROWS, "BEGIN", ALL_ROWS].map(|sql| json!({"stmt": {"sql": sql}}));
@@ -67,6 +73,8 @@ fn inputs(path: &str) -> Option<Vec<Input>> {
         "/v1/execute" => vec![
             Held(r#"{"stmt":{"sql":"SELECT 1","args":["#, r#"{"type":"null"},"#, r#"{"type":"null"}]}}"#),
             Held(r#"{"stmt":{"sql":"INSERT INTO t VALUES(?)","args":[{"type":"text","value":""#, "x", r#""}]}}"#),
+            Held(r#"{"stmt":{"sql":"INSERT INTO t VALUES "#, "('a'),", r#"(1)"}}"#),
+            Held(r#"{"stmt":{"sql":"INSERT INTO t VALUES "#, "(abs(1)),", r#"(1)"}}"#),
             Post("", |_| json!({"stmt": {"sql": ALL_ROWS}}).to_string().into()),
         ],
         "/v1/batch" | "/v3/cursor" => batches.into(),

@@ -5,6 +5,7 @@
 
 mod alter_column;
 mod class;
+mod cost;
 mod quote;
 pub mod split;
 mod token;
@@ -12,6 +13,7 @@ mod virtual_table;
 
 pub use alter_column::{AlterColumn, ColumnDefinition, TableDefinition};
 pub use class::{BeginMode, Class, Pragma, Verb, classify, is_plain_control, surplus_word};
+pub use cost::{TOKEN_BYTES, bytes_to_prepare, hash_shape};
 pub use quote::{identifier, identifier_bytes, literal, write_quoted};
 pub use split::{Splitter, statements};
 pub use token::{Token, TokenKind, tokens, words};

@@ -19,7 +19,7 @@ use futures::{FutureExt, StreamExt, TryStreamExt};
 
 use super::autocommit::begin_read;
 use super::baton::Ending;
-use super::messages::Rows;
+use super::messages::{Error, Rows};
 use super::responses::RESPONSE_BYTES_MAX;
 use super::runner::{Done, Outcome, Runner, succeeded};
 use super::state::TransactionState;
@@ -38,6 +38,9 @@ use rqlite_store::backup::Backup;
 /// Bytes of lines from the first part that stay in memory.
 const UNSPOOLED_BYTES_MAX: usize = 1 << 20;
 
+/// Bytes of lines that may wait in the file. No client slows these down, so an endless query would fill the disk.
+const SPOOLED_BYTES_MAX: u64 = 1 << 30;
+
 /// A later chunk of the response is sent once it has this many bytes.
 const CHUNK_BYTES: usize = 64 << 10;
 
@@ -55,6 +58,7 @@ pub(super) struct Cursor {
     /// `None` only while a reader has them.
     lines: Option<Lines>,
     spooled: Option<Backup>,
+    spooled_bytes: u64,
     /// What reads find on their connection. It is known once the second part has begun.
     final_state: Option<StreamState>,
 }
@@ -73,6 +77,7 @@ impl Cursor {
             reading: None,
             lines: Some(Lines::new(&runner.stream.memory)),
             spooled: None,
+            spooled_bytes: 0,
             final_state: None,
         };
         cursor.fill(runner).await;
@@ -80,6 +85,7 @@ impl Cursor {
             let store = runner.store;
             let chunks = stream::unfold((&mut cursor, runner), async |(cursor, runner)| {
                 let chunk = cursor.needs_runner().then(|| cursor.lines().take())?;
+                cursor.spooled_bytes += chunk.len() as u64;
                 cursor.fill(runner).await;
                 Some((Ok(chunk), (cursor, runner)))
             });
@@ -185,6 +191,11 @@ impl Cursor {
             let reads = begin_read(&self.call, &self.store, state?, step, step.sql()?).await?;
             basis = Some(reads.basis);
             self.reading = Some(reads.reading);
+        }
+        if self.needs_runner() && self.spooled_bytes >= SPOOLED_BYTES_MAX {
+            let why =
+                "the rows before the last write of a cursor have more than 1 GiB; read them in a cursor of their own";
+            return Err(Error::new("SQLITE_TOOBIG", why));
         }
         let lines = self.lines.take().expect("no reader has the lines");
         // The read has to get as far as its first row, which decides the state that it sees.

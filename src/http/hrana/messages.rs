@@ -96,6 +96,18 @@ impl TryFrom<RequestFields> for Request {
 }
 
 impl Request {
+    /// Returns the SQL texts that it contains.
+    pub(crate) fn texts(&self) -> impl Iterator<Item = &str> {
+        let (text, steps) = match self {
+            Self::Execute(statement) => (statement.sql.as_deref(), &[][..]),
+            Self::Batch(batch) => (None, &batch.steps.0[..]),
+            Self::Sequence(text) | Self::Describe(text) => (text.sql.as_deref(), &[][..]),
+            Self::StoreSql { sql, .. } => (Some(sql.as_str()), &[][..]),
+            Self::CloseSql { .. } | Self::Close | Self::GetAutocommit => (None, &[][..]),
+        };
+        text.into_iter().chain(steps.iter().filter_map(|step| step.stmt.sql.as_deref()))
+    }
+
     /// Returns the bytes of its largest statement, with the arguments. A stored text doesn't count.
     pub(crate) fn largest_statement(&self) -> usize {
         match self {

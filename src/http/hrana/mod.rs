@@ -127,9 +127,8 @@ async fn answer<T: DeserializeOwned>(
         call.api.memory.grow(&mut held, MEMORY_FACTOR * bytes.len())?;
         let (parsed, mut held) = parse::parse(&bytes, held)?;
         let (baton, requests) = split(parsed);
-        call.api
-            .memory
-            .add_for_running(&mut held, requests.iter().map(Request::largest_statement).max().unwrap_or(0))?;
+        let largest = requests.iter().map(Request::largest_statement).max().unwrap_or(0);
+        receive::reserve_for_running(&call, &mut held, largest, requests.iter().flat_map(Request::texts))?;
         let baton = baton.map_or(Some(Baton::default()), |text| Baton::parse(&text));
         let baton = baton.ok_or_else(|| Failure::invalid("invalid baton"))?;
         baton.settings.busy_timeout().into_iter().for_each(|limit| call.resend.limit_wait(limit));

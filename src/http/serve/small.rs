@@ -130,9 +130,13 @@ async fn read(stream: &mut MonitoredStream, input: &mut BytesMut) -> Option<()> 
 
 /// Waits until the client closes the connection. If it sends another request, this never ends.
 async fn closed(stream: &mut MonitoredStream, input: &mut BytesMut) {
-    if !input.is_empty() || matches!(stream.read_buf(input).await, Ok(1..)) {
-        pending().await
+    // Some clients send an empty line after a body.
+    while input.len() < REQUEST_MAX && input.iter().all(|byte| matches!(byte, b'\r' | b'\n')) {
+        if !matches!(stream.read_buf(input).await, Ok(1..)) {
+            return;
+        }
     }
+    pending().await
 }
 
 /// Returns the head at the beginning of `input`, once it is complete. `None`: hyper has to read it.

@@ -7,6 +7,8 @@
 //! A reader doesn't have the database file open. Each of its transactions reads a [snapshot](super::read_snapshot), so it may take as
 //! long as its statement or its client needs, and is in no checkpoint's way.
 
+mod stalled;
+
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -31,6 +33,7 @@ use super::read_snapshot::KeptLimits;
 use super::value::RowSink;
 use crate::command::Statements;
 use rqlite_base::world::{Lane, World};
+use stalled::{Claim, PausedReads};
 
 /// Limits of the pool.
 #[derive(Clone, Copy, Debug)]
@@ -57,6 +60,7 @@ pub struct Readers {
     max_readers: usize,
     permits: Arc<Semaphore>,
     idle: Arc<Mutex<Vec<Lane<Reader>>>>,
+    paused: Arc<PausedReads>,
     memory: Arc<ReadMemory>,
     /// Size of a connection's page cache in bytes.
     cache: i64,
@@ -108,9 +112,9 @@ enum Work {
 pub struct Reading {
     /// Interrupts the running statement. Empty until the read has a connection.
     interrupt: Arc<OnceLock<InterruptHandle>>,
-    lane: Lane<Reader>,
+    claim: Arc<Claim>,
     idle: Arc<Mutex<Vec<Lane<Reader>>>>,
-    permit: Option<OwnedSemaphorePermit>,
+    paused: Arc<PausedReads>,
     is_finished: AtomicBool,
     /// What this read takes of the memory for reads.
     pub memory: Arc<Share>,
@@ -128,6 +132,7 @@ impl Readers {
             max_readers: bounds.readers,
             permits: Arc::new(Semaphore::new(bounds.readers)),
             idle: Arc::default(),
+            paused: Arc::default(),
             memory: ReadMemory::new(bounds.memory, &world.host),
             // All of them take at most half of what reads may hold.
             cache: i64::try_from(bounds.memory.together / 2 / bounds.readers.max(1) as u64)
@@ -158,7 +163,7 @@ impl Readers {
         let reading = self.reading(Some(permit), memory);
         let interrupt = reading.interrupt.clone();
         // Nobody waits for this job. The lane runs it before the job that returns the first rows.
-        reading.lane.submit_quick(move |reader| reader.start(statements, options, &interrupt));
+        reading.claim.lane.submit_quick(move |reader| reader.start(statements, options, &interrupt));
         Some(reading)
     }
 
@@ -166,7 +171,7 @@ impl Readers {
     /// `None`: all readers stayed busy.
     pub async fn classify(&self, statements: Statements) -> Option<(Statements, Classes)> {
         let reading = self.reading(Some(self.permit().await?), self.memory.share());
-        let classified = reading.lane.call_cancellable(move |reader| {
+        let classified = reading.claim.lane.call_cancellable(move |reader| {
             let classes = reader.connect().map(|(generation, connection)| {
                 let classes = statements.texts().map(|sql| classify(&connection, sql)).collect();
                 reader.connection = (!connection.has_reader_settings()).then_some((generation, connection));
@@ -185,7 +190,7 @@ impl Readers {
         let in_use = self.max_readers.saturating_sub(self.permits.available_permits());
         // This needs no permit, so /status also works while all readers are busy. There may be more than `max_readers` then.
         let reading = self.reading(None, self.memory.share());
-        let pages = reading.lane.call(Reader::pages).await;
+        let pages = reading.claim.lane.call(Reader::pages).await;
         reading.is_finished.store(true, Ordering::Relaxed);
         PoolStatus { max_readers: self.max_readers, in_use, idle, pages }
     }
@@ -194,9 +199,9 @@ impl Readers {
     fn reading(&self, permit: Option<OwnedSemaphorePermit>, memory: Arc<Share>) -> Reading {
         Reading {
             interrupt: Arc::default(),
-            lane: self.take_idle(),
+            claim: Claim::new(self.take_idle(), permit),
             idle: self.idle.clone(),
-            permit,
+            paused: self.paused.clone(),
             is_finished: AtomicBool::new(false),
             memory,
         }
@@ -207,6 +212,7 @@ impl Readers {
         if let Ok(permit) = self.permits.clone().try_acquire_owned() {
             return Some(permit);
         }
+        self.paused.end_longest_stalled();
         // The timer and the wait are boxed, so that each read's future doesn't have to hold them.
         Box::pin(timeout(PERMIT_TIMEOUT, self.permits.clone().acquire_owned())).await.ok()?.ok()
     }
@@ -233,12 +239,16 @@ impl Readers {
 impl Reading {
     /// Continues until `sink` contains `enough` bytes, or all statements are done.
     pub async fn next<S: RowSink + 'static>(&self, mut sink: S, enough: usize) -> (S, Progress) {
-        let next = self.lane.call_quick_cancellable(move |reader| {
+        self.claim.resume();
+        let next = self.claim.lane.call_quick_cancellable(move |reader| {
             let progress = reader.advance(&mut sink, enough);
             (sink, progress)
         });
         let (sink, progress) = next.await;
-        self.is_finished.store(progress == Progress::Finished, Ordering::Relaxed);
+        match progress {
+            Progress::Finished => self.is_finished.store(true, Ordering::Relaxed),
+            Progress::Paused => self.paused.note(&self.claim),
+        }
         (sink, progress)
     }
 }
@@ -246,8 +256,8 @@ impl Reading {
 impl Drop for Reading {
     fn drop(&mut self) {
         let idle = self.idle.clone();
-        let permit = self.permit.take();
-        let lane = self.lane.clone();
+        let permit = self.claim.end();
+        let lane = self.claim.lane.clone();
         if *self.is_finished.get_mut() {
             idle.lock().push(lane);
             return;
@@ -258,7 +268,7 @@ impl Drop for Reading {
             interrupt.interrupt();
         }
         // This job runs after the one that may still be running on the lane.
-        self.lane.submit(move |reader| {
+        self.claim.lane.submit(move |reader| {
             reader.finish();
             idle.lock().push(lane);
             drop(permit);
@@ -342,6 +352,13 @@ impl Reader {
             self.finish();
         }
         progress
+    }
+
+    /// Ends the read with an error, and closes the connection. Another reader takes this one's place in the meantime.
+    fn abandon(&mut self, why: &str) {
+        self.finish();
+        self.connection = None;
+        self.work = Work::Failed(why.into());
     }
 
     /// Ends the read transaction. The connection is kept for the next request.

@@ -17,6 +17,7 @@ use std::sync::OnceLock;
 use rusqlite::ffi;
 
 use super::{budget, fault, read_memory, vfs};
+use rqlite_base::world::lanes::is_cancelled;
 use rqlite_base::world::stack;
 
 /// `SQLITE_MUTEX_STATIC_PRNG`.
@@ -119,6 +120,10 @@ fn is_allowed(bytes: c_int) -> bool {
     if stack::is_low() {
         // Another build may need less stack for the same statement, so this isn't a result.
         fault::record(|| "SQLite needs more stack than its limits should allow".into());
+        return false;
+    }
+    // SQLite can prepare a statement for minutes without calling the progress handler, but not without allocating.
+    if is_cancelled() {
         return false;
     }
     // The budget has a limit for entries, which ends a statement on every node or on none.

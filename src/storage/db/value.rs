@@ -71,6 +71,14 @@ pub enum StatementResult {
 }
 
 impl StatementResult {
+    /// Returns how long the statement has run. That isn't known if it has failed.
+    pub fn elapsed(&self) -> Option<Duration> {
+        match self {
+            Self::Write { elapsed, .. } | Self::Rows { elapsed, .. } => Some(*elapsed),
+            Self::Error(_) | Self::ReadError(_) => None,
+        }
+    }
+
     /// Returns what its error says about the database file, if anything.
     pub fn sign(&self) -> Option<Sign> {
         match self {

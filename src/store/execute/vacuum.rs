@@ -85,7 +85,7 @@ impl Executor {
                 if growth_bytes > 0 && growth_bytes < self.free_space.used().unwrap_or(0) / 100 {
                     return Err(Error::DiskLow);
                 }
-                self.proposer.enqueue().await?.finish();
+                self.proposer.enqueue(None).await?.finish();
                 let part = Kind::Vacuum(Vacuum { from, bytes, packs });
                 let Proposed { index, response } =
                     self.proposer.propose_for(author.into(), part, Limits::default()).await?;

@@ -157,7 +157,7 @@ impl Undo {
         let proposer = &self.executor.proposer;
         self.executor.check_writable()?;
         let _turn = if hold.as_ref().is_some_and(Hold::keep) { None } else { proposer.write_lock.share().await };
-        proposer.enqueue().await?.finish();
+        proposer.enqueue(None).await?.finish();
         let limits = proposer.limits(bytes.len(), None)?;
         let kind = Kind::Undo(command::Undo { outline: Some(outline), plan: bytes.into() });
         let proposed = proposer.propose_for(self.loads.author.as_ref().into(), kind, limits).await?;

@@ -45,7 +45,12 @@ impl Uploads {
             bytes => dump::LENGTH_MAX.min(bytes as usize / 2),
         };
         let has_foreign_keys = self.observed.lock().foreign_keys;
-        let options = Options { length_max, has_foreign_keys, ..Options::default() };
+        let options = Options {
+            length_max,
+            preparing_max: self.proposer.preparing_bytes(),
+            has_foreign_keys,
+            ..Options::default()
+        };
         let lane = Lane::background(&*self.world.lanes, "receive", ());
         let converter = self.converter(LAYERS_MAX + 1);
         let taken = lane.call_cancellable(move |()| {

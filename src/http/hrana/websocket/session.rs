@@ -4,12 +4,13 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::time::Duration;
 
 use hyper::header::HeaderValue;
 use serde::Serialize;
 use serde_json::value::RawValue;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 
 use super::messages::{self, ClientMessage, Kind, MessageKind, Request};
@@ -29,6 +30,9 @@ use rqlite_net::auth::Denied;
 
 /// Maximum number of requests without a response. At the limit, the next message isn't read.
 const REQUESTS_MAX: usize = 1024;
+
+/// While no message is read, only a write can show that the client has gone. So it gets a ping this often.
+const PING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Maximum number of open streams.
 const STREAMS_MAX: usize = 256;
@@ -115,7 +119,12 @@ impl Session {
     async fn receive(&mut self, reader: &mut Reader) -> Result<Infallible, End> {
         let permits = Arc::new(Semaphore::new(REQUESTS_MAX));
         loop {
-            let permit = permits.clone().acquire_owned().await.expect("the semaphore is never closed");
+            let permit = loop {
+                match timeout(PING_INTERVAL, permits.clone().acquire_owned()).await {
+                    Ok(permit) => break permit.expect("the semaphore is never closed"),
+                    Err(_) => self.writer.ping().await,
+                }
+            };
             let Some(text) = reader.next().await? else { continue };
             let busy = self.idle.busy().ok_or(End::Gone)?;
             let parsed_bytes = if text.len() > SMALL_BYTES { parsed_bytes(&text) } else { 0 };

@@ -170,6 +170,13 @@ impl Writer {
         }
     }
 
+    /// Sends a ping. An error is reported by [`Writer::failed`].
+    pub(super) async fn ping(&self) {
+        if self.frames.lock().await.send(Message::Ping(Bytes::new())).await.is_err() {
+            self.failed.notify_one();
+        }
+    }
+
     /// Waits until a message could not be sent.
     pub(super) async fn failed(&self) {
         self.failed.notified().await;
