@@ -7,11 +7,12 @@
 //! The limit is a time, not a number of entries: thousands of small writes may be on their way at once, but only a few large ones.
 //! There are two estimates of the time that the waiting entries will take, and the larger one counts:
 //!
-//! - The writer's recent average for an entry, times their number. This covers all entries, also those whose clients have left.
+//! - The writer's recent average for an entry, times their number. This covers entries of every kind.
 //! - The sum of what each write's [shape](costs) has cost before. This notices a burst of costly writes before the first one has run.
 
 mod costs;
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -54,9 +55,20 @@ pub(crate) struct Backlog {
 #[derive(Default)]
 struct Admitted {
     count: u64,
-    /// The sum of their predicted costs.
+    /// The predicted costs of writes whose clients have left, oldest first. Their entries are in the log nevertheless.
+    abandoned: VecDeque<Duration>,
+    /// The sum of the predicted costs of both kinds.
     work: Duration,
     costs: Costs,
+}
+
+impl Admitted {
+    /// Forgets the abandoned writes that must have been applied, because only this many `entries` are left.
+    fn forget_applied(&mut self, entries: u64) {
+        while self.abandoned.len() as u64 > entries {
+            self.work -= self.abandoned.pop_front().expect("there are more than none");
+        }
+    }
 }
 
 /// The right to propose one entry. It is kept until the entry is applied.
@@ -64,6 +76,7 @@ pub(crate) struct Admission<'a> {
     admitted: &'a Mutex<Admitted>,
     shape: Option<Shape>,
     predicted: Duration,
+    is_finished: bool,
     /// `None`: the write didn't have to wait.
     place: Option<Place<'a>>,
 }
@@ -80,7 +93,8 @@ impl Backlog {
     ) -> Result<Admission<'_>, Error> {
         let has_room = || {
             let Load { entries, apply_time } = load();
-            let admitted = self.admitted.lock();
+            let mut admitted = self.admitted.lock();
+            admitted.forget_applied(entries);
             let entries = entries.max(admitted.count);
             let work = apply_time.saturating_mul(u32::try_from(entries).unwrap_or(u32::MAX)).max(admitted.work);
             drop(admitted);
@@ -109,7 +123,7 @@ impl Backlog {
         let predicted = shape.map_or(Duration::ZERO, |shape| admitted.costs.predict(shape));
         admitted.count += 1;
         admitted.work += predicted;
-        Admission { admitted: &self.admitted, shape, predicted, place: None }
+        Admission { admitted: &self.admitted, shape, predicted, is_finished: false, place: None }
     }
 }
 
@@ -123,6 +137,7 @@ impl Admission<'_> {
 
     /// Notes that the client gets an answer. An admission that is merely dropped tells the line that its client has given up.
     pub(crate) fn finish(mut self) {
+        self.is_finished = true;
         if let Some(place) = self.place.take() {
             place.finish();
         }
@@ -133,7 +148,11 @@ impl Drop for Admission<'_> {
     fn drop(&mut self) {
         let mut admitted = self.admitted.lock();
         admitted.count -= 1;
-        admitted.work -= self.predicted;
+        if self.is_finished {
+            admitted.work -= self.predicted;
+        } else {
+            admitted.abandoned.push_back(self.predicted);
+        }
     }
 }
 
@@ -169,5 +188,16 @@ mod tests {
         assert_eq!([room(1), room(2), room(3)], [1000, 4, 8]);
         (100..300).for_each(|shape| run(shape, 10));
         assert_eq!(room(3), 1000, "statements that never repeat are slowed down for good");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn abandoned_writes_count_until_they_are_applied() {
+        let backlog = Backlog::default();
+        let admit = |entries| {
+            let load = Load { entries, ..Load::default() };
+            backlog.admit(Some(Shape(1)), move || load, Duration::default).now_or_never().is_some()
+        };
+        assert_eq!((0..100).take_while(|entries| admit(*entries)).count(), 8);
+        assert!(admit(7));
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Source: `docs/guide/operations.md#overload`.
 
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
@@ -110,7 +110,11 @@ fn a_client_that_has_stopped_reading_gives_up_its_reader() {
     let stalled = begin(&node, "/db/query", json!([format!("{NUMBERS} SELECT i FROM n")]).to_string());
     eventually("the read has begun", || readers_in_use(&node) == 1);
     eventually("others can read", || node.post("/db/query", r#"["SELECT 1"]"#).status == 200);
-    assert!(BufReader::new(stalled).lines().any(|line| line.unwrap().contains("its client had stopped reading")));
+    assert!(node.log().contains("ended a read whose client"), "{}", node.log());
+    // The response is cut off, so that the client can't take it for complete.
+    let mut rest = Vec::new();
+    let _ = (&stalled).read_to_end(&mut rest);
+    assert!(rest.len() > 1000 && !rest.ends_with(b"\r\n0\r\n\r\n"));
 }
 
 #[test]

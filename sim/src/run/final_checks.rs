@@ -177,7 +177,9 @@ async fn check_nothing_hangs(client: &mut Client, names: &[String], shared: &Sha
                 let is_done = !path.starts_with("/db/load") || answer.body.starts_with(b"{\"results\":[{");
                 (statuses.contains(&answer.status) && is_done).then_some(())
             };
-            let done = ask_until(client, at, (method, path, body), Duration::from_secs(5), is_good).await;
+            // A simulated connection may carry only a megabyte a second, and a database may have ten.
+            let timeout = Duration::from_secs(if path == "/db/backup" { 15 } else { 5 });
+            let done = ask_until(client, at, (method, path, body), timeout, is_good).await;
             let hangs = done.map_err(|last| format!("stops: {path} of {name} hangs after all faults ended: {last}"));
             shared.history().record_check(hangs);
         }

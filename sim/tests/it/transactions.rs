@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use serde_json::json;
+use serde_json::{Value, json};
 use sim::clients::stream::Stream;
 use sim::database::execute::statement;
 
@@ -59,6 +59,11 @@ fn requests_whose_clients_have_hung_up_keep_nobody_waiting() {
         holder.sequence("COMMIT").await.unwrap().unwrap();
         let written = leader.post("/db/execute", INSERT, PATIENCE).await;
         assert!(written.is_ok_and(|answer| answer.status == 200), "an abandoned transaction has the lock");
+
+        // A client that goes on with another statement must learn that the first one is missing.
+        let baton = serde_json::from_str::<Value>(&abandoned[1]).unwrap()["baton"].take();
+        let other = Stream { client: &mut follower, baton }.sequence("INSERT INTO t VALUES(2)").await;
+        assert_eq!(other.unwrap().unwrap_err().code, "SQLITE_BUSY");
 
         // A client that sends its request again gets the answer, and can still commit.
         let answer = follower.post("/v3/pipeline", abandoned.remove(0), PATIENCE).await.unwrap().json().unwrap();

@@ -20,6 +20,9 @@ const BYTES_MAX: usize = 8 << 20;
 /// Memory that a cached response takes besides its body.
 const OVERHEAD_BYTES: usize = 512;
 
+/// Number of cancelled requests that are remembered.
+const CANCELLED_MAX: usize = 1024;
+
 /// Larger responses aren't cached.
 pub(crate) const RESPONSE_BYTES_MAX: usize = 256 << 10;
 
@@ -101,6 +104,8 @@ pub(crate) struct ResponseCache {
     /// The requests and sizes of complete responses, oldest first. `bytes` is their total size.
     complete: VecDeque<(RequestKey, usize)>,
     bytes: usize,
+    /// The last requests that were cancelled, oldest first.
+    cancelled: VecDeque<RequestKey>,
 }
 
 impl ResponseCache {
@@ -116,6 +121,19 @@ impl ResponseCache {
 
     pub(crate) fn insert(&mut self, request: RequestKey, response: SharedResponse, waiters: Waiters) {
         self.responses.insert(request, (response, waiters));
+    }
+
+    /// Drops the response to a request that is cancelled.
+    pub(crate) fn cancel(&mut self, request: RequestKey) {
+        self.responses.remove(&request);
+        if self.cancelled.len() == CANCELLED_MAX {
+            self.cancelled.pop_front();
+        }
+        self.cancelled.push_back(request);
+    }
+
+    pub(crate) fn was_cancelled(&self, request: RequestKey) -> bool {
+        self.cancelled.contains(&request)
     }
 
     /// Records the length of the completed response to `request`; `None` drops the response.

@@ -2,6 +2,7 @@
 
 use super::baton::{Baton, Ending};
 use super::messages::{BatchResult, Condition, Description, Error, Response, Rows};
+use super::responses::RequestKey;
 use super::rows;
 use super::state::{Open, Stream, TransactionState};
 use super::task::{Step, Task};
@@ -157,11 +158,13 @@ impl<'a> Runner<'a> {
             return Ok(());
         };
         // In the term in which it began, a transaction is missing only because a request has taken it whose response never arrived. That
-        // request may have written in it, so the client must not go on as if nothing had happened.
+        // request may have written in it, so the client must not go on as if nothing had happened. It may only repeat that request.
         let is_later_term = || self.stream.baton.untouched_term < Some(self.store.leadership().term());
+        let request = RequestKey { baton: self.stream.baton.random, mark: self.mark };
+        let is_repeated = || self.call.api.streams.was_cancelled(request);
         match self.store.transactions().outcome(name).await? {
             TransactionOutcome::Committed => self.stream.skip_transaction(Ending::Committed, Error::results_lost()),
-            TransactionOutcome::Aborted if may_begin_again && is_later_term() => {
+            TransactionOutcome::Aborted if may_begin_again && (is_later_term() || is_repeated()) => {
                 if let Err(error) = self.begin(BeginMode::Deferred, false).await {
                     if error.lacks_leader {
                         return Err(Failure::LeaderNotFound);

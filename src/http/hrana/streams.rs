@@ -48,6 +48,14 @@ struct Kept {
     is_expired: bool,
 }
 
+/// What a request has found when it began.
+struct Start {
+    /// Whether it is the request that has taken the stream of its baton.
+    has_stream: bool,
+    /// Whether that stream's transaction had written.
+    has_written: bool,
+}
+
 /// The response to a request.
 pub(crate) struct Completed {
     pub body: ResponseBody,
@@ -79,6 +87,8 @@ impl Streams {
             return (response, waiters.add());
         }
         let (kept, earlier) = registry.take(request.baton, user);
+        // A retry of a cancelled request takes its place.
+        let has_stream = kept.is_some() || registry.responses.was_cancelled(request);
         let has_written = kept.as_ref().is_some_and(Stream::has_written);
         let streams = self.clone();
         let waiters = Waiters::default();
@@ -93,7 +103,7 @@ impl Streams {
             let done = tokio::select! {
                 biased;
                 done = working => done,
-                () = streams.forget_when_abandoned(request, &watched, &writes, has_written) => return Err(Failure::TooBusy),
+                () = streams.forget_when_abandoned(request, &watched, &writes, Start { has_stream, has_written }) => return Err(Failure::TooBusy),
             };
             let length = done.as_ref().ok().filter(|done| done.is_final).and_then(|done| done.body.length());
             streams.0.lock().responses.completed(request, length);
@@ -106,14 +116,14 @@ impl Streams {
     }
 
     /// Waits until a request may be cancelled, and removes it from the cache. A later retry is then a new request.
-    /// `has_written`: its transaction had written before.
     async fn forget_when_abandoned(
         &self,
         request: RequestKey,
         waiters: &Waiters,
         writes: &RequestWrites,
-        has_written: bool,
+        start: Start,
     ) {
+        let Start { has_stream, has_written } = start;
         loop {
             waiters.wait_until_gone().await;
             let mut has_proposed = writes.hold().await;
@@ -125,21 +135,31 @@ impl Streams {
             // A retry joins the waiters under this lock.
             let mut registry = self.0.lock();
             if waiters.are_gone() {
-                registry.responses.completed(request, None);
+                if has_stream {
+                    registry.responses.cancel(request);
+                } else {
+                    registry.responses.completed(request, None);
+                }
                 return drop(has_proposed);
             }
         }
     }
 
-    /// Keeps a stream until its next request. If there are too many streams, it is dropped and only the next request fails: this
-    /// one has been executed, so its results must reach the client.
+    /// Whether `request` has taken the stream of its baton, and was then cancelled. So nothing else has happened in that stream.
+    pub(crate) fn was_cancelled(&self, request: RequestKey) -> bool {
+        self.0.lock().responses.was_cancelled(request)
+    }
+
+    /// Keeps a stream until its next request. If there are too many streams, the one that has been idle longest is dropped. Its client
+    /// has probably left, and such clients must not keep others from running transactions.
     pub(crate) fn keep(&self, stream: Stream) {
         let mut registry = self.0.lock();
         if registry.streams.len() >= STREAMS_MAX {
             registry.streams.retain(|_, kept| !kept.is_expired);
         }
         if registry.streams.len() >= STREAMS_MAX {
-            return;
+            let oldest = registry.streams.iter().min_by_key(|(_, kept)| kept.since).map(|(baton, _)| *baton);
+            registry.streams.remove(&oldest.expect("there are streams"));
         }
         registry.streams.insert(stream.baton.random, Kept { stream, since: Instant::now(), is_expired: false });
         if !std::mem::replace(&mut registry.is_reaping, true) {

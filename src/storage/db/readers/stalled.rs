@@ -84,6 +84,9 @@ impl PausedReads {
         // The lock keeps the read from resuming before the job is queued. Otherwise the job could hit the reader's next read.
         let mut state = claim.state.lock();
         if state.stalled_since().is_some() {
+            tracing::warn!(
+                "ended a read whose client had stopped reading, because no other connection for reads was free"
+            );
             let permit = state.permit.take();
             claim.lane.submit(move |reader| {
                 reader.abandon(
