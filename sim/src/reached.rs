@@ -86,7 +86,7 @@ pub const ALL: &[&str] = &[
     "reads: fresh",
     "reads: the body came later",
     "reads: stale",
-    "reads: kept for a slow client",
+    "reads: old pages kept",
     "registers: calls",
     "backups",
     "backups: binary",

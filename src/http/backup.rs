@@ -148,7 +148,7 @@ async fn relay(call: &Call, response: Response) -> Result<Response, Failure> {
     }
     let transfer = call.transfer_permit()?;
     let (head, body) = response.into_parts();
-    let spooled = warn_if_slow(call.store()?.backups().spool_backup(pieces(body))).await;
+    let spooled = warn_if_slow(call.store()?.backups().spool(pieces(body))).await;
     let backup = spooled.map_err(|error| Failure::Spool(cause(error)))?;
     let size = backup.size;
     Ok(with_length(Response::from_parts(head, Body::from_stream(chunks(backup, transfer))), size))

@@ -193,8 +193,9 @@ impl Backups {
         Err(Error::InvalidData(complaint))
     }
 
-    /// Receives a backup of another node into a temporary file, so that its size is known before it is passed on.
-    pub async fn spool_backup(&self, pieces: impl Stream<Item = io::Result<Bytes>>) -> io::Result<Backup> {
+    /// Receives `pieces` into a temporary file, which is then read like a backup. This is for a backup of another node, whose size has to
+    /// be known before it is passed on, and for the rows of a cursor that can't be sent yet.
+    pub async fn spool(&self, pieces: impl Stream<Item = io::Result<Bytes>>) -> io::Result<Backup> {
         let running = self.pins.begin_backup();
         let disk = self.world.disk.clone();
         let path = self.temporaries.path("backup");

@@ -146,7 +146,6 @@ impl Clusters {
             reached.add("clusters: neighbours", u64::from(options.cluster.is_neighbour));
             reached.add("disks: nearly full throughout", u64::from(options.disk_bytes.is_some()));
             for machine in machines {
-                reached.add("reads: kept for a slow client", machine.disk.temporaries("result"));
                 reached.add("backups: kept for a slow client", machine.disk.temporaries("lease"));
                 reached.add("peers.json recovery", u64::from(machine.was_recovered()));
             }

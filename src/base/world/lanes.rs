@@ -18,8 +18,7 @@ thread_local! {
 
 /// Whether the job on this thread is [cancellable](Lane::call_cancellable), and its caller has stopped waiting.
 pub fn is_cancelled() -> bool {
-    // A thread that ends can call this after its thread-local variables are gone.
-    CALLER.try_with(|caller| caller.borrow().as_ref().is_some_and(|caller| caller.strong_count() == 0)).unwrap_or(false)
+    CALLER.with_borrow(|caller| caller.as_ref().is_some_and(|caller| caller.strong_count() == 0))
 }
 
 /// Fails if the job on this thread [is cancelled](is_cancelled). Long loops call this.

@@ -40,6 +40,10 @@ it with <code>-join</code> to add it again.</p>
 <h3 id="help-the-leader-changes-often" tabindex="-1">The leader changes often</h3>
 <p>There were more than five changes in ten minutes, and more than the cluster has voters. Each one delays requests, and can fail writes in flight. The usual causes are a slow
 <a href="#/help/a-disk-is-slow">disk</a> or <a href="#/help/a-link-is-slow">link</a>, too little CPU, or lost packets. Remove the cause, or raise Raft&#39;s timeouts <small>(docs/guide/clusters.md#rafts-timeouts)</small>.</p>
+<h3 id="help-requests-time-out-but-all-nodes-are-ready" tabindex="-1">Requests time out, but all nodes are ready</h3>
+<p>The leader has more work than it can do, or one long statement <small>(docs/guide/operations.md#long-statements)</small> keeps all other writes waiting. <code>-log-slow</code> names the
+costly statements. No restart is needed: the node recovers by itself <small>(docs/guide/operations.md#overload)</small> when the load falls. If the processors stay busy after the
+clients have given up, look for a proxy that keeps their requests open.</p>
 <h2 id="help-a-node-is-down-or-behind" tabindex="-1">A node is down or behind</h2>
 <h3 id="help-a-node-has-exited" tabindex="-1">A node has exited</h3>
 <p>The last line of its log says why. <a href="#/help/messages">Messages</a> explains some.</p>
@@ -122,6 +126,15 @@ point-in-time recovery <small>(docs/guide/point-in-time-recovery.md)</small>. Th
 <p>The message has the store&#39;s error, such as expired credentials or a missing bucket. <code>rqlited -auto-backup-test FILE</code> tries the settings step by step. The
 node reads a changed file by itself, and tries again. Without an error, the backup is more than an hour late, or the log archive ten minutes: the upload is too
 slow, or the node keeps a <a href="#/help/the-database-file-is-damaged">damaged file</a> out of the store.</p>
+<h3 id="help-backups-fall-behind" tabindex="-1">Backups fall behind</h3>
+<p>Backups work, but slower than the settings ask for. The message says which part is late:</p>
+<ul>
+<li>The log archive lacks the writes of the last minute or more. Until the first base backup of a large database is complete, that is expected.</li>
+<li>A base backup takes longer than <code>base_every</code>, or a backup longer than its <code>interval</code>.</li>
+</ul>
+<p>A loss of all nodes would now cost more writes, or a longer recovery, than planned. Backups get the same share of the processors as any other work, so
+look at the load of the machine, and at the bandwidth to the store. If the database has simply grown, choose longer intervals. The problem ends by itself
+when the upload has caught up.</p>
 <h3 id="help-a-backup-is-damaged" tabindex="-1">A backup is damaged</h3>
 <p>The leader has read a backup back, and it was wrong. It uploads the backup once more, and has the nodes compare their files if the damage may have come from
 its own. If it happens again, check the store and whatever else writes to it. A drill <small>(docs/guide/disaster-recovery.md#prove-that-a-recovery-works)</small> shows what can be
@@ -220,7 +233,19 @@ Correct the file; the node reads it within a second.</p>
 </tr>
 <tr>
 <td><code>the checkpoint is postponed</code></td>
-<td>Nothing, if it is rare. Otherwise look for reads that take minutes</td>
+<td>Nothing, if it is rare. Otherwise look for a slow disk. Reads aren&#39;t in a checkpoint&#39;s way</td>
+</tr>
+<tr>
+<td><code>gave up the old state of the database that a long read or transaction uses</code></td>
+<td>Much was written during a read, and its old pages <small>(docs/reference/limits.md#reads)</small> had no more room. Run the read again, and free some disk space</td>
+</tr>
+<tr>
+<td><code>ended a read whose client had stopped reading</code></td>
+<td>Look for a program that leaves results or cursors unread, or allow more reads <small>(docs/reference/limits.md#reads)</small></td>
+</tr>
+<tr>
+<td><code>a page of another site (ORIGIN) may not ...</code></td>
+<td>If that page is yours, name it in <code>-http-allow-origin</code> <small>(docs/guide/security.md#cross-site-requests)</small></td>
 </tr>
 <tr>
 <td><code>the limit of N open files allows only ...</code></td>

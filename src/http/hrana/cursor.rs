@@ -89,7 +89,7 @@ impl Cursor {
                 cursor.fill(runner).await;
                 Some((Ok(chunk), (cursor, runner)))
             });
-            let spooled = store.backups().spool_backup(chunks).boxed().await;
+            let spooled = store.backups().spool(chunks).boxed().await;
             cursor.spooled = Some(spooled.map_err(|error| Failure::Internal(cause(error)))?);
         }
         Ok(cursor)

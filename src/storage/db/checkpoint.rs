@@ -160,7 +160,7 @@ impl Database {
     pub fn keeper(&self) -> Keeper {
         Keeper {
             snapshots: self.snapshots.clone(),
-            disk: self.world.disk.clone(),
+            world: self.world.clone(),
             main_path: self.main_path(),
             directory: self.paths.temporary(),
         }

@@ -122,8 +122,9 @@ fn is_allowed(bytes: c_int) -> bool {
         fault::record(|| "SQLite needs more stack than its limits should allow".into());
         return false;
     }
-    // SQLite can prepare a statement for minutes without calling the progress handler, but not without allocating.
-    if is_cancelled() {
+    // SQLite can prepare a statement for minutes without calling the progress handler, but not without allocating. Elsewhere
+    // a refusal would be unsafe: rusqlite panics if it gets no memory for a value.
+    if super::statement::is_preparing() && is_cancelled() {
         return false;
     }
     // The budget has a limit for entries, which ends a statement on every node or on none.

@@ -4,6 +4,7 @@
 //! from one job of a lane to the next, because a result is read in pieces while it is sent. They also split a text with
 //! several statements in the same way as rqlite.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::ffi::{CStr, CString, c_int};
 use std::ptr::NonNull;
@@ -13,6 +14,15 @@ use rusqlite::ffi;
 use super::SqlError;
 use super::value::{Columns, ValueRef};
 use crate::command::{self, Parameter};
+
+thread_local! {
+    static IS_PREPARING: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Whether SQLite is preparing a statement on this thread.
+pub(super) fn is_preparing() -> bool {
+    IS_PREPARING.get()
+}
 
 /// A prepared statement. It must be dropped before its connection.
 pub(super) struct Statement {
@@ -44,8 +54,10 @@ impl Statement {
         let Ok(length) = c_int::try_from(sql.len()) else {
             return Err(SqlError::new(ffi::SQLITE_TOOBIG, "string or blob too big"));
         };
+        IS_PREPARING.set(true);
         // SAFETY: `sql` has `length` bytes and outlives the call; the outputs are our own variables.
         let code = unsafe { ffi::sqlite3_prepare_v3(db, start, length, flags, &mut raw, &mut tail) };
+        IS_PREPARING.set(false);
         if code != ffi::SQLITE_OK {
             // SAFETY: the caller guarantees that `db` is open.
             return Err(unsafe { SqlError::of(db, code) });

@@ -14,7 +14,7 @@ use rusqlite::pages::{PageReader, State};
 use super::kept_pages::KeptPages;
 use super::{ReadSnapshots, SnapshotSource, Source, Taken};
 use crate::db::{connection, fault};
-use rqlite_base::world::Disk;
+use rqlite_base::world::World;
 
 /// Number of pages that are copied at a time. The snapshots that need them can't be read meanwhile.
 const BATCH_PAGES: u32 = 64;
@@ -22,7 +22,7 @@ const BATCH_PAGES: u32 = 64;
 /// Keeps the snapshots of one database file readable.
 pub struct Keeper {
     pub(in crate::db) snapshots: ReadSnapshots,
-    pub(in crate::db) disk: Arc<dyn Disk>,
+    pub(in crate::db) world: World,
     pub(in crate::db) main_path: PathBuf,
     /// Where the copies go that don't fit into memory.
     pub(in crate::db) directory: PathBuf,
@@ -89,7 +89,7 @@ impl Keeper {
         if snapshots.is_empty() {
             return None;
         }
-        let mut reader = connection::open_page_reader(&self.main_path, self.disk.sqlite_vfs()).ok()?;
+        let mut reader = connection::open_page_reader(&self.main_path, self.world.disk.sqlite_vfs()).ok()?;
         let newest = reader.begin().ok()?;
         Some(Comparison { snapshots, reader, newest })
     }
@@ -99,6 +99,9 @@ impl Keeper {
         store.shrink();
         keep_overwritten(comparison, &store);
         keep_cut_off(comparison, &store);
+        if Arc::strong_count(&store) > 1 {
+            self.world.chaos.reached("reads: old pages kept");
+        }
         // A page that couldn't be read has cost its snapshot. It is no fault of the checkpoint.
         fault::clear();
     }
@@ -112,7 +115,7 @@ impl Keeper {
         }
         registry.files += 1;
         let path = self.directory.join(format!("kept-{}", registry.files));
-        let store = Arc::new(KeptPages::new(self.disk.clone(), path, page_size, registry.limits));
+        let store = Arc::new(KeptPages::new(self.world.disk.clone(), path, page_size, registry.limits));
         registry.kept.insert(self.main_path.clone(), Arc::downgrade(&store));
         store
     }
