@@ -36,7 +36,7 @@ fn a_backup_is_measured_on_a_full_disk_and_stays_the_same_after_a_checkpoint() {
 fn the_backup_of_an_older_leader_is_stored_whole_or_not_at_all() {
     serve(PLENTY, |served| async move {
         let piece = || Ok(Bytes::from(vec![7; 200_000]));
-        let spool = |last| served.store.backups().spool_backup(stream::iter([piece(), last]));
+        let spool = |last| served.store.backups().spool(stream::iter([piece(), last]));
         let backup = spool(piece()).await.unwrap();
         assert_eq!(backup.size, Some(400_000));
         assert!(all(backup).await.unwrap() == [7; 400_000]);
