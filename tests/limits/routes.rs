@@ -64,7 +64,11 @@ fn inputs(path: &str) -> Option<Vec<Input>> {
     let list_of_numbers = Held(r#"{"id":["#, "0,", "0]}");
     Some(match path {
         "/db/execute" | "/db/execute/queued" => statements(r#""INSERT INTO t VALUES(1)","#).into(),
-        "/db/query" | "/db/query/past" => [&statements(r#""SELECT 1","#)[..], &[Post("", all_rows)]].concat(),
+        "/db/query" | "/db/query/past" => {
+            let wide_row =
+                Post("", |_| json!([format!("SELECT {}1", "zeroblob(1000000), ".repeat(300))]).to_string().into());
+            [&statements(r#""SELECT 1","#)[..], &[Post("", all_rows), wide_row]].concat()
+        }
         "/db/request" | "/db/request/past" => {
             let with_write = Post("", |_| json!(["DELETE FROM t", ALL_ROWS]).to_string().into());
             [&statements(r#""SELECT 1","#)[..], &[Post("", all_rows), with_write]].concat()

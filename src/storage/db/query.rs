@@ -221,7 +221,14 @@ fn step(
     }
     match stepped {
         Ok(true) => {
-            let row: Vec<_> = (0..statement.column_count()).map(|n| statement.value(n)).collect();
+            // SQLite may allocate here too, for a `zeroblob()` or to convert a text.
+            let values = || (0..statement.column_count()).map(|n| statement.value(n)).collect::<Vec<_>>();
+            let (row, refusal) = Account::charge(memory, values);
+            if let Some(refusal) = refusal {
+                metrics.db.query_errors.increment();
+                sink.refuse(refusal);
+                return false;
+            }
             if let Err(text) = sink.row(&row) {
                 metrics.db.query_errors.increment();
                 sink.error(&text);

@@ -10,8 +10,10 @@
 //! The system can have less than that, for example with `ulimit -d`, which also counts what the allocator reserves. Then a read fails
 //! before everything else in the process does.
 //!
-//! Only blocks of [`LARGE`] bytes or more count. The others of a read take a few megabytes, and there is a limit on the number of
-//! reads. A read waits a second for a block, and then fails: otherwise two reads could wait for each other for ever.
+//! Usually only blocks of [`LARGE`] bytes or more count. The others of a read take a few megabytes, and there is a limit on the number
+//! of reads. The exception is a row with hundreds of medium values, so these count once a step has allocated many of them.
+//!
+//! A read waits a second for a block, and then fails: otherwise two reads could wait for each other for ever.
 //!
 //! Log entries have to be applied, so their statements wait for longer if the system has no memory. Reads get none until then.
 
@@ -29,6 +31,10 @@ use rqlite_base::world::Host;
 
 /// Size in bytes from which a block of memory counts.
 pub const LARGE: usize = 2 << 20;
+
+/// Size in bytes from which a block may count, and how many bytes of such blocks one step gets before they do.
+const MEDIUM: usize = 16 << 10;
+const MEDIUM_UNCOUNTED: usize = 16 << 20;
 
 /// Rows are counted in steps of this many bytes.
 const ROWS_BLOCK: usize = 256 << 10;
@@ -119,6 +125,8 @@ pub(super) struct Account {
     refusal: Option<Refusal>,
     /// Memory for the rows that a step of a transaction has collected.
     rows: Option<Held>,
+    /// Bytes of the medium blocks that the running step has allocated.
+    medium: usize,
 }
 
 impl ReadMemory {
@@ -195,7 +203,7 @@ impl fmt::Debug for Share {
 
 impl Account {
     pub(crate) fn new(share: Arc<Share>) -> Self {
-        Self { share, next: None, refusal: None, rows: None }
+        Self { share, next: None, refusal: None, rows: None, medium: 0 }
     }
 
     /// Returns the memory that [`allows_rows`] has reserved since the last call.
@@ -212,6 +220,7 @@ impl Account {
         RUNNING.with_borrow_mut(|running| std::mem::swap(running, account));
         let refusal = account.as_mut().and_then(|account| {
             account.next = None;
+            account.medium = 0;
             account.refusal.take()
         });
         (result, refusal)
@@ -268,13 +277,19 @@ pub(super) fn allows_rows(bytes: usize) -> bool {
 
 /// Whether SQLite may allocate `bytes` on this thread.
 pub(super) fn allows(bytes: c_int) -> bool {
-    if (bytes as usize) < LARGE {
+    if (bytes as usize) < MEDIUM {
         return true;
     }
     RUNNING.with_borrow_mut(|running| {
-        let Some(Account { share, next, refusal, .. }) = running else { return true };
+        let Some(Account { share, next, refusal, medium, .. }) = running else { return true };
         // The last one may not have been used.
         *next = None;
+        if (bytes as usize) < LARGE {
+            *medium = medium.saturating_add(bytes as usize);
+            if *medium <= MEDIUM_UNCOUNTED {
+                return true;
+            }
+        }
         match share.take_or_wait(bytes as u64) {
             Ok(held) => *next = Some(held),
             Err(why) => *refusal = Some(why),
@@ -320,7 +335,7 @@ pub(super) fn failed() {
 
 /// Records that SQLite has allocated the block at `address`, which [`allows`] has allowed.
 pub(super) fn took(address: usize, bytes: c_int) {
-    if bytes as usize >= LARGE {
+    if bytes as usize >= MEDIUM {
         keep(address, RUNNING.with_borrow_mut(|running| running.as_mut()?.next.take()));
     }
 }
@@ -335,7 +350,7 @@ pub(super) fn keep(address: usize, held: Option<Held>) {
 /// Forgets the block at `address` before SQLite frees it. Returns the memory of the read that has allocated it, if one has. `bytes`
 /// is its size, which may be a little more than what SQLite has asked for.
 pub(super) fn freed(address: usize, bytes: c_int) -> Option<Held> {
-    if (bytes as usize) < LARGE {
+    if (bytes as usize) < MEDIUM {
         return None;
     }
     let held = BLOCKS.lock().remove(&address);
@@ -399,6 +414,16 @@ mod tests {
             failed();
         };
         assert_eq!(Account::charge(&mut account, fail), ((), Some(Refusal::Exhausted)));
+    }
+
+    #[test]
+    fn many_medium_blocks_of_one_step_count() {
+        let mut account = Some(Account::new(memory().share()));
+        let allocate = |address: &usize| allows(1 << 20).then(|| took(*address, 1 << 20)).is_some();
+        // No block has such an address.
+        let (count, refusal) = Account::charge(&mut account, || (100..200).take_while(allocate).count());
+        assert_eq!((count, refusal), (16 + 15, Some(Refusal::TooLarge(15 * MIB))));
+        (100..200).for_each(|address| drop(freed(address, 1 << 20)));
     }
 
     #[test]

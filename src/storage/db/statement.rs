@@ -287,7 +287,8 @@ impl Statement {
         unsafe {
             let bytes = |pointer: *const u8| {
                 let length = ffi::sqlite3_column_bytes(raw, n) as usize;
-                if length == 0 { &[] } else { std::slice::from_raw_parts(pointer, length) }
+                // SQLite expands a `zeroblob()` only now. If it gets no memory for that, the statement's next step fails.
+                if length == 0 || pointer.is_null() { &[] } else { std::slice::from_raw_parts(pointer, length) }
             };
             match ffi::sqlite3_column_type(raw, n) {
                 ffi::SQLITE_INTEGER => ValueRef::Integer(ffi::sqlite3_column_int64(raw, n)),
