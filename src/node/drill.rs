@@ -50,6 +50,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Recovers the database as the configuration file of automatic backups at `path` says. Works in `directory`, which is empty. Calls
 /// `on_check` after each check.
 ///
+/// Background tasks of the stopped nodes may create files in `directory` for as long as the runtime exists. So the caller has to remove
+/// it after the runtime has ended.
+///
 /// The future is boxed, because an `async fn` is compiled in the crate that awaits it: the program would compile the whole node again.
 pub fn run<'a>(
     world: &'a World,
@@ -74,7 +77,7 @@ async fn drill(world: &World, path: &Path, directory: &Path, on_check: &mut (dyn
     // The first failure is what the operator has to know.
     let settings = config::Restore { continue_on_failure: false, timeout: Duration::ZERO, ..settings };
     let drill = Drill { world, settings, directory };
-    let real = drill.recover(drill.settings.at.clone()).await;
+    let real = drill.recover("recovery", drill.settings.at.clone()).await;
     let mut checks = Vec::new();
     for (name, source) in [("backup", RecoverySource::Backup), ("history", RecoverySource::Archive)] {
         // A recovery uses one source. The operator relies on the other one too, so that gets a node of its own.
@@ -84,7 +87,7 @@ async fn drill(world: &World, path: &Path, directory: &Path, on_check: &mut (dyn
                 Check { name, recovery: Some(recovery.clone()), problem }
             }
             _ if source == RecoverySource::Archive && !drill.expects_archive().await => continue,
-            _ => match drill.recover(Target::Only(source)).await {
+            _ => match drill.recover(name, Target::Only(source)).await {
                 Ok((_, recovery)) => Check { name, recovery: Some(recovery), problem: None },
                 Err(why) => Check::failed(name, why),
             },
@@ -109,12 +112,16 @@ impl Drill<'_> {
     }
 
     /// Starts a node with the state `at`, and checks its database. The error is a text for the report.
-    async fn recover(&self, at: Target) -> Result<(Recovered, Recovery), String> {
-        let directory = self.directory.join("node");
+    ///
+    /// Each node needs another `name` for its directory, because the tasks of an earlier one may still write to theirs.
+    async fn recover(&self, name: &str, at: Target) -> Result<(Recovered, Recovery), String> {
+        let directory = self.directory.join(name);
         let recovered = self.recover_in(&directory, at).await;
-        // The next node must start with an empty directory.
+        // This makes room for the next node. What a task creates in the meantime is removed at the end of the drill.
         match remove_all(&*self.world.disk, &directory) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error.to_string()),
+            Err(error) if !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::DirectoryNotEmpty) => {
+                Err(error.to_string())
+            }
             _ => recovered.map_err(|error| error.to_string().rsplit(DOWNLOAD_FAILED).next().unwrap_or_default().into()),
         }
     }

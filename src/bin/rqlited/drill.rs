@@ -15,12 +15,14 @@ use super::recovery;
 const READABLE: u32 = 0o644;
 
 pub fn run(config: &Path, reports: &[PathBuf], extensions: &[PathBuf]) -> ExitCode {
+    // The directory has to outlive the runtime, in which tasks of the drill's nodes may still write to it.
+    let mut directory = None;
     recovery::run(async |world| {
-        let directory = tempfile::tempdir()?;
+        let directory = directory.insert(tempfile::tempdir()?);
         recovery::prepare_sqlite(world, extensions, directory.path())?;
         let on_check = &mut |check: &Check| recovery::print(&check.to_string());
         let drilling = drill::run(world, config, directory.path(), on_check);
-        let report = recovery::work_in(&directory, drilling).await?;
+        let report = recovery::work_in(directory, drilling).await?;
         recovery::print(&report.summary());
         for file in reports {
             write(&report, file).map_err(|error| recovery::cannot_write(file, &error))?;
