@@ -9,7 +9,7 @@ pub const LATEST: u32 = RELEASES.len() as u32;
 pub const FIRST: u32 = 1;
 
 /// The first release that knows each format version, from [`FIRST`] on.
-const RELEASES: [&str; 7] = ["0.1.0", "0.2.0", "0.2.0", "0.3.0", "0.3.0", "0.3.0", "0.3.0"];
+const RELEASES: [&str; 8] = ["0.1.0", "0.2.0", "0.2.0", "0.3.0", "0.3.0", "0.3.0", "0.3.0", "0.4.0"];
 
 /// Returns the format version that a message or file names. 0 means that it names none.
 pub fn named(version: u32) -> u32 {

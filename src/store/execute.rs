@@ -14,7 +14,7 @@ use super::damage::Damage;
 use super::format_version::FormatVersion;
 use super::free_space::FreeSpace;
 use super::proposer::{Proposer, Sender};
-use super::{Error, Store};
+use super::{Error, Store, memory};
 use rqlite_base::metrics::Metrics;
 use rqlite_base::sql::Pragma;
 use rqlite_base::world::{Lane, World};
@@ -87,7 +87,8 @@ impl Executor {
         }
         let _turn = self.proposer.write_lock.share_or_fail(sender.busy_timeout).await?;
         let admission = self.proposer.enqueue(Some(Shape::of(&request.statements))).await?;
-        let limits = self.proposer.limits(request.statements.size(), db_timeout)?;
+        let mut limits = self.proposer.limits(request.statements.size(), db_timeout)?;
+        limits.rows_bytes = memory::for_rows(self.proposer.options.memory, self.format_version.current());
         let proposed = self.proposer.propose_for(sender, kind(request), limits).await?;
         if let Response::Executed(executed) = &proposed.response
             && let Some(cost) =

@@ -22,6 +22,12 @@ const READER_BYTES: u64 = 4 << 20;
 /// Memory for each concurrent backup or load. One that vacuums or compresses takes a little more than half of it.
 const TRANSFER_BYTES: u64 = 32 << 20;
 
+/// The least that a request through the log may return.
+const ROWS_BYTES_MIN: u64 = 4 << 20;
+
+/// The first format version whose entries may have a limit for their rows.
+const ROWS_FORMAT_VERSION_MIN: u32 = 8;
+
 /// What a node needs for itself, whatever a statement does.
 const NODE_BYTES: u64 = 150 << 20;
 
@@ -41,6 +47,20 @@ pub(crate) fn for_preparing(agreed: u64, memory: u64) -> usize {
     let own = memory / 3 * 2;
     let bytes = if (1..STATEMENT_BYTES_MAX).contains(&agreed) { own.min(READ_BYTES_MIN.max(2 * agreed)) } else { own };
     usize::try_from(bytes).unwrap_or(usize::MAX)
+}
+
+/// Returns how many bytes of rows an entry may return if a node with this much `memory` proposes it, in a cluster with this format
+/// `version`. 0: the limit of older versions.
+///
+/// The rows exist only after the entry is committed, when it is too late to refuse it for lack of memory. So the entry itself has the
+/// limit, and all nodes roll a statement back that exceeds it. It leaves room for the copies that a response needs, and for the results
+/// of other entries that are in the log at the same time.
+pub(crate) fn for_rows(memory: u64, version: u32) -> u64 {
+    if version < ROWS_FORMAT_VERSION_MIN {
+        0
+    } else {
+        (memory.saturating_sub(NODE_BYTES) / 12).max(ROWS_BYTES_MIN) >> 20 << 20
+    }
 }
 
 /// Returns how many backups and loads may run at the same time on a node with this much `memory`.
@@ -88,6 +108,12 @@ mod tests {
         let limits = memory.map(for_reads).map(|Limits { together, alone }| (together >> 20, alone >> 20));
         assert_eq!(memory.map(|memory| readers(for_reads(memory))), [16, 54, 109, 730, 3802]);
         assert_eq!(limits, [(64, 64), (217, 435), (437, 874), (2922, 3946), (15210, 16234)]);
+    }
+
+    #[test]
+    fn rows_are_limited_once_all_nodes_know_the_limit() {
+        assert_eq!([128 << 20, 512 << 20, 1 << 30].map(|memory| for_rows(memory, 8) >> 20), [4, 30, 72]);
+        assert_eq!(for_rows(128 << 20, 7), 0);
     }
 
     #[test]

@@ -211,8 +211,8 @@ impl Proposer {
         if size > LARGE_REQUEST_BYTES {
             self.free_space.ensure_free(size as u64).map_err(|_| Error::DiskLow)?;
         }
-        let statement_bytes = self.statement_bytes();
-        Ok(Limits { request_steps, statement_steps: STATEMENT_STEPS, max_bytes, growth_bytes, statement_bytes })
+        let (statement_steps, statement_bytes) = (STATEMENT_STEPS, self.statement_bytes());
+        Ok(Limits { request_steps, statement_steps, max_bytes, growth_bytes, statement_bytes, rows_bytes: 0 })
     }
 
     /// Returns the limits of a load, which may take any time.

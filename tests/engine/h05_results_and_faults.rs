@@ -26,6 +26,17 @@ fn check_error_is_a_result(before: &[&str], poison: &str, limits: Limits, want: 
 }
 
 #[test]
+fn an_entry_may_have_a_lower_limit_for_its_rows() {
+    let mut node = Node::new();
+    node.run("CREATE TABLE t(a)");
+    let mut command =
+        request(&["INSERT INTO t VALUES (1) RETURNING a", "INSERT INTO t VALUES (2) RETURNING zeroblob(1000)"]);
+    command.limits = Some(Limits { rows_bytes: 1000, ..Limits::default() });
+    assert_eq!(show(&node.apply(command)), "[1]; the request returns more than 1000 bytes of rows");
+    assert_eq!(node.value("SELECT group_concat(a) FROM t"), "1");
+}
+
+#[test]
 fn rows_of_a_request_are_bounded_by_a_result_and_its_writes_stay() {
     let mut node = Node::new();
     node.run("CREATE TABLE t(a)");

@@ -20,6 +20,9 @@ const TOO_MUCH: usize = LIMIT + (32 << 20);
 /// A query whose result is larger than the memory, in rows of 1,000 bytes.
 const ALL_ROWS: &str = "SELECT hex(b) FROM filler";
 
+/// A write that returns 60 MB.
+const RETURNING: &str = "UPDATE filler SET b = b WHERE rowid <= 30000 RETURNING hex(b)";
+
 /// How the requests of a route become large.
 #[derive(Clone, Copy)]
 enum Input {
@@ -55,6 +58,7 @@ fn inputs(path: &str) -> Option<Vec<Input>> {
         Held(r#"{"batch":{"steps":[{"stmt":{"sql":"SELECT ?","args":[{"type":"text","value":""#, "x", r#""}]}}]}}"#),
         Held(r#"{"batch":{"steps":["#, r#"{"stmt":{}},"#, r#"{"stmt":{}}]}}"#),
         Post("", batch_of_all_rows),
+        Post("", |_| json!({"batch": {"steps": [{"stmt": {"sql": RETURNING}}]}}).to_string().into()),
     ];
     let database = Post("", |node| node.request("GET", "/db/backup", &[], Vec::new()).into_body());
     let text = Post("", |_| {

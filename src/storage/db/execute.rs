@@ -24,7 +24,7 @@ use super::{SqlError, alter_column, budget, entry, read_memory};
 use crate::command::{Execute, Limits, Parameter, RowCounts, StreamState};
 use rqlite_base::sql::AlterColumn;
 
-/// Limit in bytes on the rows that one request returns. A statement that exceeds it fails, on every node.
+/// Limit in bytes on the rows that one request returns, if its entry sets no lower one. A statement that exceeds it fails, on every node.
 const ROWS_BYTES_MAX: usize = 64 << 20;
 
 /// Bytes that a value takes in memory, without its text or blob.
@@ -402,7 +402,7 @@ impl<'a> Run<'a> {
         let steps = budget::statement_steps(self.options.limits);
         let held = budget::statement_bytes(self.options.limits);
         let wants_rows = self.options.wants_rows;
-        let bytes = &mut self.executed.rows_bytes;
+        let (bytes, bytes_max) = (&mut self.executed.rows_bytes, rows_bytes_max(self.options.limits));
         let is_returning = statement.column_count() > 0 && !statement.is_read() && cached.seen & seen::PRAGMA == 0;
         let returns_rows = is_returning || (self.is_read && self.is_last);
         // Set before the statement runs, because a statement that fails may leave changes behind (`INSERT OR FAIL`).
@@ -410,7 +410,7 @@ impl<'a> Run<'a> {
         let (rows, is_too_large) = connection.authorizer.stepping(cached.seen, || {
             connection.budget.charge_entry(steps, held, || {
                 if returns_rows {
-                    return collect(statement, wants_rows, bytes, connection.handle()).map(Some);
+                    return collect(statement, wants_rows, bytes, bytes_max, connection.handle()).map(Some);
                 }
                 // As in rqlite, the statement makes one step: a SELECT runs to its first row, which is dropped.
                 statement.step().map(|_| None)
@@ -449,11 +449,19 @@ impl<'a> Run<'a> {
             full @ Failure::Result(_) if growth::is_over() => full,
             Failure::Result(_) if is_expired && (is_interrupt || is_out_of_memory) => self.timeout(),
             Failure::Result(_) if is_interrupt => {
-                let message = format!("the request returns more than {ROWS_BYTES_MAX} bytes of rows");
+                let message =
+                    format!("the request returns more than {} bytes of rows", rows_bytes_max(self.options.limits));
                 Failure::Result(SqlError::new(ffi::SQLITE_INTERRUPT, message))
             }
             failure => failure,
         }
+    }
+}
+
+fn rows_bytes_max(limits: &Limits) -> usize {
+    match usize::try_from(limits.rows_bytes) {
+        Ok(bytes @ 1..ROWS_BYTES_MAX) => bytes,
+        _ => ROWS_BYTES_MAX,
     }
 }
 
@@ -463,6 +471,7 @@ fn collect(
     statement: &mut Statement,
     build: bool,
     bytes: &mut usize,
+    bytes_max: usize,
     db: *mut ffi::sqlite3,
 ) -> Result<Vec<Vec<Value>>, SqlError> {
     let columns = statement.column_count();
@@ -475,7 +484,7 @@ fn collect(
                 _ => VALUE_BYTES,
             };
         }
-        if *bytes > ROWS_BYTES_MAX || (build && !read_memory::allows_rows(*bytes)) {
+        if *bytes > bytes_max || (build && !read_memory::allows_rows(*bytes)) {
             // SAFETY: the connection is open. The interrupt makes the next step fail, which rolls the statement back.
             unsafe { ffi::sqlite3_interrupt(db) };
         } else if build {
