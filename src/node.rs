@@ -315,6 +315,9 @@ async fn run_with(
         serving.clone().await;
     }
     queue.close().await;
+    if restriction.is_some() {
+        store.archive_before_hand_over().await;
+    }
     let left = cluster::leave::leave(&store, client, config.leave, deadline).await;
     drop(restriction);
     closing.send_replace(true);

@@ -10,6 +10,7 @@ use super::catalogue::Catalogue;
 use super::config::{self, DAY};
 use super::prefix::BackupPrefix;
 use super::publisher::Publisher;
+use super::requests::Requests;
 use rqlite_store::backup::DatabaseState;
 
 /// How often the leader checks whether a daily backup is due.
@@ -25,6 +26,8 @@ pub struct FullBackups {
     /// the database was loaded from a file.
     pub(crate) is_restore_source: bool,
     pub(crate) archiver: Option<Archiver>,
+    /// Requests to read the file of the settings again. If they have changed, these backups are replaced instead.
+    pub reloads: Requests,
     pub(crate) backup_status: Mutex<BackupStatus>,
 }
 
@@ -49,6 +52,8 @@ pub struct BackupMemory {
     pub(crate) verified: Option<(Instant, String)>,
     /// Name of a backup that is due to be read back.
     pub(crate) unverified: Option<String>,
+    /// Whether retention has run since the last upload.
+    pub(crate) is_cleaned_up: bool,
     /// Whether the newest backup is damaged. Then it is uploaded once more.
     pub is_damaged: bool,
     /// State that was uploaded once more. If this upload is damaged too, there is no third one: the store isn't the
@@ -69,8 +74,6 @@ pub(crate) struct BackupStatus {
     pub verification_took: Duration,
     /// What was wrong with the last backup that was read back, if it was damaged.
     pub damaged: Option<String>,
-    /// Whether the store enforces the conditions of all kinds of writes. `None` until they have been tried.
-    pub enforces_conditions: Option<bool>,
 }
 
 impl Backups {
@@ -80,6 +83,7 @@ impl Backups {
         // A backup from the future was made with a wrong clock.
         let age = made_at.and_then(|made_at| self.world.clock.unix_now().checked_sub(made_at));
         self.job.settings.is_daily
+            && !self.rounds.is_open()
             && there.incarnation == state.incarnation
             && age.is_some_and(|age| age + DAILY_POLL_INTERVAL <= DAY)
     }

@@ -12,17 +12,22 @@ use super::archive::archiver::{Archiver, LogArchive};
 pub use super::backup_state::Backups;
 use super::backup_state::{BackupMemory, DAILY_POLL_INTERVAL, FullBackups};
 use super::config::{self, DAY, Keep};
+pub use super::duties::Duty;
+use super::duties::{Health, QUORUM_TIMEOUT};
 use super::examine::{Enforcement, Finding, check_rules, conditions};
 use super::failure::Failure;
+use super::manifest::keeper::Keeper;
+use super::manifest::{BackupRecord, Standing};
 use super::prefix::{self, BackupPrefix};
 use super::publish::{Capabilities, capabilities, may_read};
-use super::publisher::{Health, Job, QUORUM_TIMEOUT};
+use super::publisher::{Context, Job};
+use super::requests::Requests;
 use super::upload::{Current, Upload};
-use super::{fetch, identity};
+use super::{embedded, fetch, identity};
 use rqlite_base::go;
 use rqlite_base::metrics::Metrics;
 use rqlite_base::world::World;
-use rqlite_net::objects::{Error, Http};
+use rqlite_net::objects::{Bucket, Error, Http};
 use rqlite_storage::db::temporary::TemporaryFile;
 use rqlite_store::damage::{Sign, Weight};
 use rqlite_store::{self as store, Store};
@@ -43,12 +48,20 @@ impl Backups {
         begins_with: &str,
     ) -> Self {
         let location = &settings.location;
+        let health = Arc::<Mutex<Health>>::default();
+        let keeper = Arc::new(Keeper::new(world, store, http, settings, health.clone()));
+        let context = Context { world, store, http, location, metrics, keeper };
         let archive = settings.history.clone().map(LogArchive::new);
-        let archiver = archive.map(|archive| Archiver::with(archive, world, store, http, location, metrics));
+        let archiver = archive.map(|archive| Archiver::with(archive, &context, Arc::default()));
         let is_restore_source = location.to_string() == begins_with;
-        let own =
-            FullBackups { settings: settings.clone(), is_restore_source, archiver, backup_status: Mutex::default() };
-        Self::with(own, world, store, http, location, metrics)
+        let own = FullBackups {
+            settings: settings.clone(),
+            is_restore_source,
+            archiver,
+            reloads: Requests::default(),
+            backup_status: Mutex::default(),
+        };
+        Self::with(own, &context, health)
     }
 
     /// Makes backups and writes the log archive, forever. Dropping the future stops both.
@@ -63,7 +76,10 @@ impl Backups {
                 }
             };
             let poll_interval = if self.job.settings.is_daily { DAILY_POLL_INTERVAL } else { interval };
-            tokio::join!(archiving, self.run(poll_interval, prefix::heartbeat_interval(interval), memory));
+            let heartbeat_interval = prefix::heartbeat_interval(interval);
+            let manifest_interval = self.archiver().map_or(heartbeat_interval, Archiver::check_interval);
+            let keeping = self.keeper.watch(prefix::heartbeat_interval(manifest_interval.min(interval)));
+            tokio::join!(archiving, self.run(poll_interval, heartbeat_interval, memory), keeping);
         })
     }
 
@@ -99,6 +115,7 @@ impl Backups {
             self.health().capabilities = Some(Capabilities { is_conditional: false, may_read: false });
         }
         let Some(Current { name, state, made_at, bytes }) = outcome? else { return Ok(false) };
+        self.record_in_manifest(&*bucket, &name).await;
         let mut status = self.backup_status();
         (status.index, status.name) = (state.changed.1, heartbeat.name.clone());
         if let Some(bytes) = bytes {
@@ -118,6 +135,7 @@ impl Backups {
                 memory.unverified = Some(name.clone());
             }
             memory.is_damaged = false;
+            memory.is_cleaned_up = false;
         } else {
             uploader.num_uploads_skipped_id.increment();
         }
@@ -126,6 +144,24 @@ impl Backups {
         (memory.known, memory.made_at) = (Some(state), made_at);
         (health.newest, health.heartbeat, health.error) = (vec![name], Some(heartbeat), None);
         Ok(bytes.is_some())
+    }
+
+    /// Records that `name` is the newest backup. A recovery also finds a backup that isn't recorded, so a failure doesn't count as one of
+    /// the upload.
+    async fn record_in_manifest(&self, bucket: &dyn Bucket, name: &str) {
+        if self.capabilities().may_read
+            && let Ok(Some(found)) = embedded::head(bucket, name).await
+        {
+            let encrypt_to = self.location.encrypt_to();
+            self.keeper.note_backup(BackupRecord {
+                name: name.into(),
+                size: found.size,
+                labels: found.labels,
+                encrypt_to,
+                is_copy: false,
+            });
+            self.keeper.try_update().await;
+        }
     }
 
     /// Finds out what the store and the account can do, and logs what weakens backups. Backups are tried even if that fails: some
@@ -139,7 +175,7 @@ impl Backups {
             }
         }
         let is_first = memory.examined.is_none();
-        let is_untested = self.backup_status().enforces_conditions.is_none();
+        let is_untested = self.health().enforces_conditions.is_none();
         if !is_untested || memory.examined.is_some_and(|at| at.elapsed() < EXAMINATION_PAUSE) {
             return Ok(());
         }
@@ -161,7 +197,7 @@ impl Backups {
                 if let Some(Finding::Note(text)) = ignored.map(Enforcement::finding) {
                     tracing::info!("{}: {text}", self.location);
                 }
-                self.backup_status().enforces_conditions = Some(ignored.is_none());
+                self.health().enforces_conditions = Some(ignored.is_none());
             }
             Err(error) => tracing::debug!("cannot test the conditional writes of {}: {error}", self.location),
         }
@@ -192,23 +228,23 @@ impl Backups {
         let began = Instant::now();
         if let Err(error) = self.try_restore(&name).await {
             uploader.num_verifications_fail.increment();
-            if matches!(error, Failure::Read(fetch::Error::Damaged(_))) {
+            // A backup in cold storage is of no more use to a recovery than a damaged one.
+            if matches!(error, Failure::Read(fetch::Error::Damaged(_) | fetch::Error::Store(Error::Cold(_)))) {
                 self.backup_status().damaged = Some(format!("{name}: {error}"));
                 memory.unverified = None;
                 memory.is_damaged = memory.replaced != memory.known;
                 memory.replaced.clone_from(&memory.known);
             }
-            return Err(Failure::Verification(Box::new(error)));
+            return Err(error);
         }
         uploader.num_verifications_ok.increment();
+        memory.replaced = None;
         (memory.verified, memory.unverified) = (Some((Instant::now(), name)), None);
         let took = began.elapsed();
         uploader.last_verification_ms.set(took.as_millis() as i64);
         let mut status = self.backup_status();
         (status.verified_at, status.verification_took, status.damaged) =
             (Some(self.world.clock.unix_now()), took, None);
-        drop(status);
-        self.health().error = None;
         Ok(())
     }
 
@@ -231,24 +267,58 @@ impl Backups {
         })
     }
 
-    /// Removes this cluster's backups that the settings don't keep, except for the newest one and the last one that was
-    /// read back without errors.
+    /// Reads a backup back if that is due.
+    async fn check(&self, is_new: bool, memory: &mut BackupMemory) {
+        // Without changes there are no new backups to check, so the newest one is read back again.
+        let last = memory.verified.as_ref().map(|(at, _)| *at).or(memory.begun);
+        if !is_new && (self.rounds.is_open() || last.is_some_and(|at| at.elapsed() >= self.job.settings.verify)) {
+            memory.unverified = self.health().newest.first().cloned();
+        }
+        if self.capabilities().may_read
+            && let Some(name) = memory.unverified.clone()
+        {
+            let failure = self.verify(name, memory).await.err();
+            self.record(
+                Duty::Check,
+                failure.map(|why| format!("cannot read the backup back from {}: {why}", self.location)),
+            );
+        }
+    }
+
+    /// Removes the backups of this cluster and its predecessors that the settings don't keep, except for the newest one and the last one
+    /// that was read back without errors. This needs no upload, so it also makes room in a store that is full.
     async fn clean_up(&self, memory: &mut BackupMemory) -> Result<(), Failure> {
-        let (keep, Health { newest, heartbeat, .. }) = (self.job.settings.keep, self.health().clone());
-        let (Some(heartbeat), Some((_, verified))) = (heartbeat.filter(|_| keep != Keep::All), &memory.verified) else {
+        let Some((state, _)) = self.store.backups().state(QUORUM_TIMEOUT).await? else { return Ok(()) };
+        let bucket = self.bucket()?;
+        let Some(prefix) = memory.prefix.find(&*bucket, self.location.name(), &state.cluster_id).await? else {
             return Ok(());
         };
-        let bucket = self.bucket()?;
-        match memory.catalogue.complete(&*bucket, &heartbeat.name).await {
+        match memory.catalogue.complete(&*bucket, &prefix).await {
             // The account may not list objects, so this node knows only its own ones.
             Err(Error::Forbidden(_)) => {}
             completed => completed?,
         }
-        for name in memory.catalogue.expired(&heartbeat.cluster, keep) {
-            if !newest.contains(&name) && name != *verified {
-                bucket.remove(&name).await?;
-            }
+        let known = self
+            .keeper
+            .known()
+            .filter(|_| self.keeper.standing() == Some(Standing::Current) && self.keeper.owns_prefix());
+        let lines = known.iter().flat_map(|known| &known.manifest.lines);
+        let former = lines
+            .filter(|line| line.standing == Standing::Former && line.is_managed && line.cluster != state.cluster_id);
+        let mut clusters: Vec<&str> = former.map(|line| &*line.cluster).chain([&*state.cluster_id]).collect();
+        clusters.dedup();
+        let expired = memory.catalogue.expired(&clusters, self.job.settings.keep);
+        let newest = memory.catalogue.newest_of(&state.cluster_id).map(String::from);
+        if let Some(newest) =
+            newest.clone().filter(|_| !expired.is_empty() && memory.verified.is_none() && !memory.is_damaged)
+        {
+            self.verify(newest, memory).await?;
         }
+        let Some((_, verified)) = &memory.verified else { return Ok(()) };
+        for name in expired.iter().filter(|name| Some(*name) != newest.as_ref() && *name != verified) {
+            bucket.remove(name).await?;
+        }
+        memory.is_cleaned_up = true;
         Ok(())
     }
 }
@@ -264,21 +334,23 @@ impl Job for Backups {
             // The last good backup must stay.
             return Err(Failure::Early);
         }
-        let is_new = match self.upload(memory).await {
+        let uploaded = match self.upload(memory).await {
             Err(_) if self.store.damage().is_damaged() => return Err(Failure::Early),
-            uploaded => uploaded?,
+            uploaded => uploaded,
         };
-        // Without changes there are no new backups to check, so the newest one is read back again.
-        let last = memory.verified.as_ref().map(|(at, _)| *at).or(memory.begun);
-        if !is_new && last.is_some_and(|at| at.elapsed() >= self.job.settings.verify) {
-            memory.unverified = self.health().newest.first().cloned();
+        if let Ok(is_new) = uploaded {
+            self.check(is_new, memory).await;
         }
-        if self.capabilities().may_read
-            && let Some(name) = memory.unverified.clone()
-        {
-            self.verify(name, memory).await?;
+        // Other failures than those of the store mean that these may not be this node's backups.
+        let is_ours = uploaded.as_ref().err().is_none_or(|failure| matches!(failure, Failure::Store(_)));
+        if is_ours && !memory.is_cleaned_up && self.job.settings.keep != Keep::All && self.capabilities().may_read {
+            let failure = self.clean_up(memory).await.err();
+            self.record(
+                Duty::Removal,
+                failure.map(|why| format!("cannot remove old backups from {}: {why}", self.location)),
+            );
         }
-        if is_new { self.clean_up(memory).await } else { Ok(()) }
+        uploaded.map(drop)
     }
 
     fn retry_limit(&self) -> Duration {

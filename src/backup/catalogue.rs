@@ -174,9 +174,9 @@ impl Catalogue {
         Some(&self.0.get(name)?.state)
     }
 
-    /// Returns the backups of `cluster` that aren't kept.
-    pub(crate) fn expired(&self, cluster: &str, keep: Keep) -> Vec<String> {
-        let made = self.in_order(Some(cluster));
+    /// Returns the backups that aren't kept, of `clusters` that have followed each other in this order.
+    pub(crate) fn expired(&self, clusters: &[&str], keep: Keep) -> Vec<String> {
+        let made: Vec<_> = clusters.iter().flat_map(|cluster| self.in_order(Some(cluster))).collect();
         let times: Vec<Duration> = made.iter().map(|(name, _)| time_of(name)).collect();
         let expired = made.iter().zip(expired(&times, keep)).filter(|(_, is_old)| *is_old);
         expired.map(|((name, _), _)| (*name).into()).collect()
@@ -241,7 +241,7 @@ mod tests {
             [("2026", "c", 0, 3), ("2027", "c", 1, 5), ("2028", "c", 0, 7), ("2029", "c", 2, 8), ("2030", "c", 0, 9)];
         assert_eq!(catalogue(&mixed).newest().unwrap(), Some("2030"));
         assert_eq!(catalogue(&mixed[..4]).newest_of("c"), Some("2029"));
-        assert_eq!(catalogue(&mixed).expired("c", Keep::Newest(2)), ["2026", "2027", "2028"]);
+        assert_eq!(catalogue(&mixed).expired(&["c"], Keep::Newest(2)), ["2026", "2027", "2028"]);
         // The next leader could not list the others.
         assert_eq!(catalogue(&[("2027", "c", 9, 5), ("2028", "c", 1, 7)]).newest().unwrap(), Some("2028"));
         // An older version has made the backup after a boot. Or the account may not list objects, and the number is the index.

@@ -83,6 +83,23 @@ pub struct Backup {
     pub history: Option<archive::Settings>,
 }
 
+impl Backup {
+    /// Returns the settings that find the newest state of these backups.
+    pub(crate) fn for_recovery(&self) -> Restore {
+        Restore {
+            location: self.location.clone(),
+            timeout: RESTORE_TIMEOUT,
+            continue_on_failure: false,
+            if_exists: false,
+            latest: false,
+            cluster: String::new(),
+            at: Target::Latest,
+            timestamp: self.timestamp,
+            has_archive: self.history.is_some(),
+        }
+    }
+}
+
 /// Which backups with a time in their names are kept. The newest one, and the last one that was read back without
 /// errors, always are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,6 +117,8 @@ pub struct Restore {
     pub timeout: Duration,
     /// Whether the cluster starts empty if the restore fails.
     pub continue_on_failure: bool,
+    /// Whether it starts empty if the store has no backup at all. Not in rqlite.
+    pub if_exists: bool,
     /// Whether to restore the newest of the objects with a time in their names. Not in rqlite.
     pub latest: bool,
     /// Id of the cluster whose backups to restore, if the store has several. Not in rqlite.
@@ -135,6 +154,7 @@ struct File {
     // Only for restores.
     timeout: Value,
     continue_on_failure: bool,
+    if_exists: bool,
     latest: bool,
     cluster: String,
     at: String,
@@ -242,6 +262,7 @@ fn parse_restore(text: &str) -> Result<Restore, Cause> {
         location: location.for_restore(timeout),
         timeout,
         continue_on_failure: file.continue_on_failure,
+        if_exists: file.if_exists,
         latest: file.latest,
         cluster: file.cluster,
         at,
@@ -336,7 +357,9 @@ fn archive_settings(value: Value) -> Result<Option<archive::Settings>, Cause> {
         );
     }
     let base_every = time("base_every", &history.base_every, "1h")?.unwrap_or(BASE_INTERVAL);
-    let renew_after = time("renew_after", &history.renew_after, "30d")?.unwrap_or(RENEW_AFTER);
+    let renew_after = time("renew_after", &history.renew_after, "30d")?;
+    // Kept base backups would hold on to the old copy of each renewed page, so each monthly one would be a whole copy.
+    let renew_after = renew_after.unwrap_or(RENEW_AFTER.max(2 * tiers.reach()));
     Ok(Some(archive::Settings { every, keep, tiers, base_every, renew_after }))
 }
 
@@ -436,7 +459,8 @@ mod tests {
         let settings =
             parse_backup(&format!(r#"{{{file},"history":{{"keep":"7d","base_every":"1d",{tiers}}}}}"#)).unwrap();
         let tiers = Tiers { hourly: 1, daily: 2, weekly: 3, monthly: 4 };
-        assert_eq!(settings.history, Some(archive::Settings { tiers, base_every: DAY, ..history }));
+        let renew_after = DAY * 2 * 4 * 31;
+        assert_eq!(settings.history, Some(archive::Settings { tiers, base_every: DAY, renew_after, ..history }));
     }
 
     #[test]

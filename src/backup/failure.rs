@@ -22,8 +22,6 @@ pub enum Failure {
     Io(#[from] io::Error),
     #[error("leadership lost during the backup")]
     LeadershipLost,
-    #[error("cannot read the backup back: {0}")]
-    Verification(#[source] Box<Self>),
     /// Trying again doesn't help: an operator has to act.
     #[error("{0}")]
     Refused(String),
@@ -39,4 +37,14 @@ pub enum Failure {
     /// Nothing is wrong, but the upload has to wait for a later round.
     #[error("it is too early")]
     Early,
+}
+
+impl Failure {
+    /// Returns the error of the object store that has caused this failure, if one has.
+    pub(crate) fn store_error(&self) -> Option<&Error> {
+        match self {
+            Self::Head(error) | Self::Store(error) | Self::Read(fetch::Error::Store(error)) => Some(error),
+            _ => None,
+        }
+    }
 }

@@ -35,17 +35,19 @@ pub enum Error {
 }
 
 impl Error {
-    /// Whether the failure concerns one object, which is missing, damaged or locked away in cold storage. Others may be readable.
+    /// Whether the failure concerns one object, which is missing, damaged, forbidden or in cold storage. Others may be readable.
     pub(crate) fn affects_one_object(&self) -> bool {
-        matches!(self, Self::Damaged(_) | Self::Store(objects::Error::Missing(_) | objects::Error::Forbidden(_)))
+        use objects::Error::{Cold, Forbidden, Missing};
+        matches!(self, Self::Damaged(_) | Self::Store(Missing(_) | Forbidden(_) | Cold(_)))
     }
 
     /// Adds the name of the object to an error of the store that lacks it.
     pub(crate) fn naming(self, name: &str) -> Self {
-        use objects::Error::{Failed, Forbidden, Missing};
+        use objects::Error::{Cold, Failed, Forbidden, Missing};
         let named = |why: String| if why.contains(name) { why } else { format!("cannot read {name}: {why}") };
         match self {
             Self::Store(Forbidden(why)) => Self::Store(Forbidden(named(why))),
+            Self::Store(Cold(why)) => Self::Store(Cold(named(why))),
             Self::Store(Missing(why)) => Self::Store(Missing(named(why))),
             Self::Store(Failed(why)) => Self::Store(Failed(named(why))),
             other => other,

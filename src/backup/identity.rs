@@ -4,6 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use chrono::DateTime;
+use sha2::{Digest, Sha256};
 
 use rqlite_base::go::time::rfc3339;
 use rqlite_net::objects::{Labels, Location};
@@ -19,6 +20,10 @@ const SIZE: &str = "rqlite-size";
 pub(crate) const TIME: &str = "rqlite-time";
 /// Sequence number of a backup. It is higher than all before it, including those of a cluster whose prefix this one took over.
 const NUMBER: &str = "rqlite-number";
+/// Whether the cluster writes a log archive, which has later writes than the backup: `yes` or `no`.
+const ARCHIVE: &str = "rqlite-archive";
+/// Identifies the public keys with which the backup is encrypted.
+const KEYS: &str = "rqlite-keys";
 
 /// Where an object comes from, as one cluster sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -79,6 +84,25 @@ pub(crate) fn labels(
     // Some stores don't keep empty labels.
     let labels = labels.into_iter().filter(|(_, value)| !value.is_empty());
     labels.map(|(name, value)| (name.into(), value)).collect()
+}
+
+/// Returns the labels that say with which settings a backup was made.
+pub(crate) fn settings_labels(location: &Location, has_archive: bool) -> Labels {
+    let keys = format!("{:x}", Sha256::digest(location.encrypt_to().concat()));
+    let archive = if has_archive { "yes" } else { "no" };
+    Labels::from([(ARCHIVE.into(), archive.into()), (KEYS.into(), keys[..16].into())])
+}
+
+/// Whether a backup with these labels has to be replaced even if the database hasn't changed: it needs other keys, or doesn't point to
+/// the log archive. `wanted` are the [`settings_labels`] of a new one. Earlier releases don't say which keys they have used.
+pub(crate) fn is_outdated(labels: &Labels, wanted: &Labels) -> bool {
+    let has_other_keys = labels.get(KEYS).is_some_and(|keys| *keys != wanted[KEYS]);
+    has_other_keys || has_archive(labels).or(Some(false)) != has_archive(wanted)
+}
+
+/// Whether a log archive continues the backup. `None`: the labels don't say.
+pub(crate) fn has_archive(labels: &Labels) -> Option<bool> {
+    labels.get(ARCHIVE).map(|archive| archive == "yes")
 }
 
 /// Returns the state that an object holds according to its labels, or `None` if they don't say.

@@ -8,19 +8,25 @@
 //!
 //! One [`publisher`] runs the full backups, and another one the log archive. [`publish`] writes every object. The labels of a backup
 //! say which state of which cluster it holds ([`identity`]). So an unchanged database isn't uploaded again, and no cluster overwrites
-//! another one's backups. [`prefix`] chooses their prefix.
+//! another one's backups. [`prefix`] chooses their prefix. The [`manifest`] records which of them are the newest.
 
 pub mod archive;
 mod backup_state;
 pub mod backups;
 pub mod config;
 mod download;
+mod duties;
+mod embedded;
 mod error;
 mod failure;
 mod fetch;
 mod identity;
+pub mod manifest;
+mod on_demand;
+mod pace;
 pub mod probe;
 pub mod recovery;
+mod requests;
 pub mod restore;
 pub mod store_errors;
 mod target;

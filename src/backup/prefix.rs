@@ -17,6 +17,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::stream;
 use tokio::time::Instant;
 
@@ -25,7 +26,7 @@ use super::identity::{CLUSTER, TIME};
 use super::publish::{Capabilities, publish, sweep};
 use rqlite_base::go;
 use rqlite_base::world::World;
-use rqlite_net::objects::{Bucket, Error, Labels, ObjectInfo, has_time, split};
+use rqlite_net::objects::{Bucket, Condition, Error, Labels, ObjectInfo, has_time, put_versioned, split};
 
 /// The heartbeat is rewritten as often as backups are made, within these limits.
 const HEARTBEAT_INTERVAL_MIN: Duration = Duration::from_secs(1);
@@ -40,7 +41,12 @@ pub(crate) const LOST_AFTER: Duration = Duration::from_secs(5 * 60);
 const CHANGES_TO_PROVE_ALIVE: u32 = 3;
 
 /// Label of a heartbeat: the name of the process, and a random number that differs each time.
-const NONCE: &str = "rqlite-sign";
+pub(crate) const NONCE: &str = "rqlite-sign";
+
+/// Returns the name of the process in a [`NONCE`].
+pub(crate) fn process_of(nonce: &str) -> &str {
+    nonce.get(..nonce.len().saturating_sub(16)).unwrap_or_default()
+}
 
 /// Label of a heartbeat: the timeline that the leader writes. If two copies of a disk have run side by side, a recovery takes this one.
 pub(crate) const TIMELINE: &str = "rqlite-line";
@@ -60,6 +66,8 @@ pub(crate) struct BackupPrefix {
     watched: Option<Watched>,
     /// Whether this leader has left a heartbeat there.
     is_claimed: bool,
+    /// Whether it has moved because it saw that another cluster is running.
+    pub has_seen_owner: bool,
 }
 
 /// The heartbeat and the newest backup of another process.
@@ -132,6 +140,7 @@ impl BackupPrefix {
             tracing::warn!(
                 "cluster {other} makes backups to {name}, so those of this cluster go to {own}; to restore one of them, use that name"
             );
+            self.has_seen_owner = true;
             return Ok(self.choose(own, None));
         }
         if silent < LOST_AFTER {
@@ -218,13 +227,27 @@ pub(crate) struct Heartbeat {
 
 impl Heartbeat {
     /// Rewrites the heartbeat. Returns false if another cluster has taken the prefix.
-    pub(crate) async fn renew(&self, bucket: &dyn Bucket) -> Result<bool, Error> {
-        let found = head_if_allowed(bucket, &heartbeat_name(&self.name)).await?;
+    ///
+    /// `version` is that of the last heartbeat of this process, and gets that of the new one. If the heartbeat still has it, one
+    /// conditional write is enough. The caller must not pass it on if the store ignores conditions.
+    pub(crate) async fn renew(&self, bucket: &dyn Bucket, version: &mut Option<String>) -> Result<bool, Error> {
+        let name = heartbeat_name(&self.name);
+        let (labels, text) = self.content();
+        if let Some(last) = version.take() {
+            match put_versioned(bucket, &name, &labels, Condition::Matches(last), text.clone()).await {
+                Err(Error::Changed) => {}
+                written => return written.map(|new| *version = new).map(|()| true),
+            }
+        }
+        let found = head_if_allowed(bucket, &name).await?;
         if found.is_some_and(|found| found.labels.get(CLUSTER).is_some_and(|other| *other != self.cluster)) {
             return Ok(false);
         }
-        // The heartbeat was just checked, so another comparison isn't worth a request.
-        self.write(bucket, None, Capabilities { is_conditional: false, may_read: false }).await?;
+        *version = match put_versioned(bucket, &name, &labels, Condition::None, text).await {
+            // The account may only write the backups.
+            Err(Error::Forbidden(_)) => None,
+            written => written?,
+        };
         Ok(true)
     }
 
@@ -234,26 +257,36 @@ impl Heartbeat {
         there.get(CLUSTER) == Some(&self.cluster) && !is_ours
     }
 
+    /// Returns the labels and the body of a new heartbeat.
+    fn content(&self) -> (Labels, Bytes) {
+        let Self { world, name, cluster, process, timeline } = self;
+        let heartbeat = format!("{process}{:016x}", world.entropy.next_u64());
+        let labels = [
+            (CLUSTER, cluster.clone()),
+            (NONCE, heartbeat.clone()),
+            (TIME, go::time::rfc3339(Some(world.clock.unix_now()))),
+        ]
+        .into_iter()
+        .chain(timeline.clone().map(|timeline| (TIMELINE, timeline)));
+        let labels: Labels = labels.map(|(name, value)| (name.into(), value)).collect();
+        // The ETag of an object depends only on its body.
+        let text = format!(
+            "Cluster {cluster} makes backups to {name}. It rewrites this heartbeat periodically, so that no other cluster takes \
+             over that prefix while it is running.\n{heartbeat}\n"
+        );
+        (labels, text.into())
+    }
+
     async fn write(
         &self,
         bucket: &dyn Bucket,
         before: Option<ObjectInfo>,
         capabilities: Capabilities,
     ) -> Result<(), Error> {
-        let Self { world, name, cluster, process, timeline } = self;
-        let heartbeat = format!("{process}{:016x}", world.entropy.next_u64());
-        let labels =
-            [(CLUSTER, cluster.clone()), (NONCE, heartbeat), (TIME, go::time::rfc3339(Some(world.clock.unix_now())))]
-                .into_iter()
-                .chain(timeline.clone().map(|timeline| (TIMELINE, timeline)));
-        let labels: Labels = labels.map(|(name, value)| (name.into(), value)).collect();
-        let text = format!(
-            "Cluster {cluster} makes backups to {name}. It rewrites this heartbeat periodically, so that no other cluster takes \
-             over that prefix while it is running.\n"
-        );
+        let (labels, text) = self.content();
         let size = text.len() as u64;
-        let content = stream::iter([Ok(text.into())]);
-        match publish(bucket, &heartbeat_name(name), labels, before, capabilities, size, content).await {
+        let content = stream::iter([Ok(text)]);
+        match publish(bucket, &heartbeat_name(&self.name), labels, before, capabilities, size, content).await {
             // The account may only write the backups.
             Err(Error::Forbidden(_)) => Ok(()),
             written => written.map(drop),
@@ -267,7 +300,7 @@ mod tests {
 
     use super::*;
     use rqlite_net::objects::folder::Folder;
-    use rqlite_net::objects::{Condition, put};
+    use rqlite_net::objects::put;
     use rqlite_os as os;
 
     fn heartbeat(process: &str) -> Heartbeat {
@@ -284,7 +317,7 @@ mod tests {
     async fn a_short_outage_costs_no_cluster_its_prefix() {
         let directory = tempfile::tempdir().unwrap();
         let bucket = Folder::open(&os::world(), directory.path());
-        assert_eq!(heartbeat("1").renew(&bucket).await, Ok(true));
+        assert_eq!(heartbeat("1").renew(&bucket, &mut None).await, Ok(true));
 
         let mut prefix = BackupPrefix::default();
         assert_eq!(prefix.find(&bucket, "db", "copy").await, Ok(None));
@@ -301,7 +334,7 @@ mod tests {
         let (original, copy) = (heartbeat("1"), heartbeat("2"));
         let mut prefix = BackupPrefix::default();
         for _ in 0..=CHANGES_TO_PROVE_ALIVE {
-            assert_eq!(original.renew(&bucket).await, Ok(true));
+            assert_eq!(original.renew(&bucket, &mut None).await, Ok(true));
             assert_eq!(prefix.find(&bucket, "db", "production").await, Ok(Some("db".into())));
             let early = prefix.wait_for_twin(&bucket, &copy, interval).await;
             let changes = prefix.watched.as_ref().unwrap().changes;
@@ -322,7 +355,7 @@ mod tests {
         for backups in [["db", "db"], ["20261122215447_db", "20261122215448_db"]] {
             let directory = tempfile::tempdir().unwrap();
             let bucket = Folder::open(&os::world(), directory.path());
-            assert_eq!(heartbeat("1").renew(&bucket).await, Ok(true));
+            assert_eq!(heartbeat("1").renew(&bucket, &mut None).await, Ok(true));
 
             let mut prefix = BackupPrefix::default();
             for (backup, found) in backups.into_iter().zip([None, Some("db.copy".to_string())]) {

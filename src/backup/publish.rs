@@ -200,19 +200,7 @@ async fn test(bucket: &dyn Bucket, probe: &str) -> Result<Capabilities, Error> {
 
 /// Whether the account may read an object that exists.
 pub(crate) async fn may_read(bucket: &dyn Bucket, name: &str) -> bool {
-    let found = insist_on_head(bucket, name).await;
-    !matches!(found, Err(Error::Forbidden(_)))
-}
-
-/// Returns the metadata of an object. One 403 may have another reason than a missing permission, so it takes five in a row to fail.
-pub(crate) async fn insist_on_head(bucket: &dyn Bucket, name: &str) -> Result<Option<ObjectInfo>, Error> {
-    for _ in 1..5 {
-        match bucket.head(name).await {
-            Err(Error::Forbidden(_)) => {}
-            found => return found,
-        }
-    }
-    bucket.head(name).await
+    !matches!(bucket.head(name).await, Err(Error::Forbidden(_)))
 }
 
 #[cfg(test)]

@@ -14,10 +14,13 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::archive::placeholder::has_begun;
+use super::duties::{Duty, Health};
 use super::failure::Failure;
+use super::manifest::keeper::Keeper;
+use super::pace::Pace;
 use super::prefix::Heartbeat;
 use super::publish::Capabilities;
+use super::requests::Requests;
 use rqlite_base::go;
 use rqlite_base::metrics::Metrics;
 use rqlite_base::world::World;
@@ -25,6 +28,7 @@ use rqlite_net::objects::dialect::{ConditionForm, WriteKind};
 use rqlite_net::objects::retry::RetryPolicy;
 use rqlite_net::objects::{Bucket, Error, Http, Location};
 use rqlite_store::Store;
+use rqlite_store::archive::has_begun;
 
 /// Pause before a failed round is tried again. It doubles after each failure, up to [`BACKOFF_MAX`].
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
@@ -38,9 +42,6 @@ const FIRST_ROUND_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// Begins the error that /status shows while a transfer waits for the store.
 const UNAVAILABLE: &str = "the store is unavailable";
-
-/// Longest wait for a quorum, or for the end of a load.
-pub(crate) const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What a [`Publisher`] uploads: full backups, or the log archive.
 pub trait Job {
@@ -82,55 +83,52 @@ pub struct Publisher<T> {
     pub(crate) location: Location,
     pub(crate) metrics: Arc<Metrics>,
     pub job: T,
+    pub(crate) keeper: Arc<Keeper>,
     health: Arc<Mutex<Health>>,
     /// Signals that the store has changed behind this node's back.
-    store_changed: Notify,
+    pub(crate) store_changed: Notify,
+    /// Only a round that succeeds serves these.
+    pub(crate) rounds: Requests,
 }
 
-/// The status that both jobs share. Times are since 1970.
-#[derive(Clone, Default)]
-pub(crate) struct Health {
-    /// When this node began to publish, if it leads now.
-    begun: Option<Duration>,
-    /// When the store was last known to have everything.
-    pub complete_at: Option<Duration>,
-    pub error: Option<String>,
-    /// `None` until the store was tested.
-    pub capabilities: Option<Capabilities>,
-    /// Names of the newest objects in the store, as long as this node leads.
-    pub newest: Vec<String>,
-    /// The ownership heartbeat beside them, if there is one.
-    pub heartbeat: Option<Heartbeat>,
-}
-
-impl Health {
-    /// Checks after each round that a node that doesn't lead monitors nothing: what it remembers belongs to an earlier term. In
-    /// production, stopping the node would do more harm than this mistake.
-    fn check(&self) {
-        let is_idle = self.newest.is_empty() && self.heartbeat.is_none();
-        debug_assert!(self.begun.is_some() || is_idle, "a node that doesn't publish monitors {:?}", self.newest);
-    }
+/// What the two publishers of a node have in common.
+pub(crate) struct Context<'a> {
+    pub world: &'a World,
+    pub store: &'a Store,
+    pub http: &'a Http,
+    pub location: &'a Location,
+    pub metrics: &'a Arc<Metrics>,
+    pub keeper: Arc<Keeper>,
 }
 
 impl<T> Publisher<T> {
-    pub(crate) fn with(
-        own: T,
-        world: &World,
-        store: &Store,
-        http: &Http,
-        location: &Location,
-        metrics: &Arc<Metrics>,
-    ) -> Self {
+    pub(crate) fn with(job: T, context: &Context<'_>, health: Arc<Mutex<Health>>) -> Self {
         Self {
-            world: world.clone(),
-            store: store.clone(),
-            http: http.clone(),
-            location: location.clone(),
-            metrics: metrics.clone(),
-            job: own,
-            health: Arc::default(),
+            world: context.world.clone(),
+            store: context.store.clone(),
+            http: context.http.clone(),
+            location: context.location.clone(),
+            metrics: context.metrics.clone(),
+            job,
+            keeper: context.keeper.clone(),
+            health,
             store_changed: Notify::new(),
+            rounds: Requests::default(),
         }
+    }
+
+    /// Records the result of a duty, and logs a failure that is new.
+    pub(crate) fn record(&self, duty: Duty, error: Option<String>) {
+        let before = std::mem::replace(&mut self.health().duty_errors[duty as usize], error.clone());
+        if let Some(error) = error.filter(|_| before.is_none()) {
+            tracing::warn!("{error}");
+        }
+    }
+
+    /// Returns why a duty has failed when it was last done, if this node still publishes.
+    pub fn duty_error(&self, duty: Duty) -> Option<String> {
+        let health = self.health();
+        health.begun.and(health.duty_errors[duty as usize].clone())
     }
 
     pub(crate) fn health(&self) -> MutexGuard<'_, Health> {
@@ -193,6 +191,7 @@ where
                     Self::forget(&mut memory);
                     true
                 }
+                () = self.rounds.wanted() => true,
                 () = self.wanted() => true,
                 () = sleep_until(due) => false,
             };
@@ -203,7 +202,14 @@ where
             if self.store.is_leader() {
                 let now = self.world.clock.unix_now();
                 _ = self.health().begun.get_or_insert(now);
+                let asked = self.rounds.count();
                 outcome = self.round(&mut memory).await;
+                let is_full = |error: &Error| matches!(error, Error::Full(_));
+                self.health().is_full =
+                    outcome.as_ref().is_err_and(|failure| failure.store_error().is_some_and(is_full));
+                if outcome.is_ok() {
+                    self.rounds.serve(asked);
+                }
             }
             let now = Instant::now();
             let mut is_refused = false;
@@ -215,9 +221,11 @@ where
                     let mut health = self.health();
                     (health.begun, health.heartbeat) = (None, None);
                     health.newest.clear();
+                    health.duty_errors = Default::default();
                     health.error.take_if(|error| error.starts_with(UNAVAILABLE));
                 }
-                Ok(()) => {}
+                Ok(()) if self.duty_error(Duty::Check).or(self.duty_error(Duty::Removal)).is_none() => {}
+                Ok(()) => (due, backoff) = (next.min(now + backoff), BACKOFF_MAX.min(backoff * 2)),
                 Err(Failure::Early) => due = now + interval.min(FIRST_ROUND_WAIT_MAX),
                 Err(failure) => {
                     self.record_failure(&failure, &mut memory);
@@ -246,15 +254,20 @@ where
 
     /// Periodically checks that the newest objects still exist, and renews the ownership heartbeat.
     async fn monitor(&self, interval: Duration) {
+        let mut pace = Pace::new(&self.store, interval, Duration::MAX);
+        let mut version = None;
         loop {
             sleep(interval).await;
-            let Health { newest, heartbeat, .. } = self.health().clone();
+            let is_due = pace.is_due();
+            let Health { newest, heartbeat, enforces_conditions, .. } = self.health().clone();
+            version.take_if(|_| enforces_conditions != Some(true));
             // The first upload can take longer than other clusters wait for a heartbeat.
             if newest.is_empty() && heartbeat.is_none() || !self.store.is_leader() {
                 continue;
             }
             let heartbeat = heartbeat.map(|heartbeat| Heartbeat { timeline: self.timeline(), ..heartbeat });
-            let checked = async { check_newest(&*self.bucket()?, &newest, heartbeat.as_ref()).await };
+            let wanted = if is_due { &newest[..] } else { &[] };
+            let checked = async { check_newest(&*self.bucket()?, wanted, heartbeat.as_ref(), &mut version).await };
             match checked.await {
                 // What was replaced meanwhile is no loss.
                 Ok((gone, is_ours)) if (gone.is_some() || !is_ours) && self.health().newest == newest => {
@@ -335,11 +348,12 @@ impl RetryPolicy for WhileLeading {
 }
 
 /// Returns which of the newest objects is gone, if any. Also renews the heartbeat, and returns whether the prefix still belongs to this
-/// cluster.
+/// cluster. `version`: see [`Heartbeat::renew`].
 async fn check_newest(
     bucket: &dyn Bucket,
     newest: &[String],
     heartbeat: Option<&Heartbeat>,
+    version: &mut Option<String>,
 ) -> Result<(Option<String>, bool), Error> {
     let mut gone = None;
     for name in newest {
@@ -352,7 +366,7 @@ async fn check_newest(
     }
     // The heartbeat comes last: if everything was removed, this cluster still finds its prefix by it.
     let is_ours = match heartbeat {
-        Some(heartbeat) => heartbeat.renew(bucket).await?,
+        Some(heartbeat) => heartbeat.renew(bucket, version).await?,
         None => true,
     };
     Ok((gone, is_ours))
@@ -430,9 +444,9 @@ mod tests {
         put(&bucket, "db.copy", &Labels::new(), Condition::None, "content".into()).await.unwrap();
         let heartbeat =
             Heartbeat { world, name: "db.copy".into(), cluster: "copy".into(), process: "1".into(), timeline: None };
-        assert_eq!(heartbeat.renew(&bucket).await, Ok(true));
+        assert_eq!(heartbeat.renew(&bucket, &mut None).await, Ok(true));
 
-        let checked = check_newest(&bucket, &["db.copy".into()], Some(&heartbeat)).await;
+        let checked = check_newest(&bucket, &["db.copy".into()], Some(&heartbeat), &mut None).await;
         assert_eq!(checked, Ok((Some("db.copy".into()), true)));
         // The leader now forgets what it knew of the store. The original's prefix is free too.
         assert_eq!(BackupPrefix::default().find(&bucket.folder, "db", "copy").await, Ok(Some("db.copy".into())));

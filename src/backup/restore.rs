@@ -74,6 +74,7 @@ impl Restore {
             let mut restorer = None;
             loop {
                 if self.store.consistency().was_written() {
+                    self.report_if_unused().await;
                     return Ok(());
                 }
                 if !self.store.is_leader() {
@@ -86,7 +87,15 @@ impl Restore {
                 }
                 tracing::info!("this node is now leader, auto-restoring from {location}");
                 let (file, recovered) = match self.recover().await {
-                    Ok(recovered) => recovered,
+                    Ok(Some(recovered)) => recovered,
+                    Ok(None) => {
+                        tracing::info!(
+                            "{location} has no backup, so the cluster starts empty, because if_exists is set"
+                        );
+                        self.metrics.store.num_auto_restores_skipped.increment();
+                        self.store.consistency().begin_empty();
+                        return Ok(());
+                    }
                     // Another node leads now, and restores the backup.
                     Err(_) if !self.store.is_leader() => continue,
                     Err(error) => return self.fail(Error::Download(error)),
@@ -118,6 +127,17 @@ impl Restore {
                 }
             }
         })
+    }
+
+    /// Warns if the cluster's first write wasn't the load of a backup. A leader without `-auto-restore` takes writes until it hands over.
+    async fn report_if_unused(&self) {
+        let config::Restore { location, if_exists, continue_on_failure, .. } = &self.settings;
+        if !if_exists && !continue_on_failure && !self.store.backups().was_loaded().await {
+            tracing::warn!(
+                "-auto-restore was not applied: the cluster has data that doesn't come from the backup in {location}. If it was to start \
+                 from that backup, stop it, empty its data directories, and start all nodes with -auto-restore"
+            );
+        }
     }
 
     /// Waits until this node leads, or its leader changes. `restorer` is the id of the last leader that restores the backup itself.
@@ -189,7 +209,8 @@ impl Restore {
     }
 
     /// Recovers the state that the settings ask for. If that fails, `continue_on_failure` prefers an older state to an empty database.
-    async fn recover(&self) -> Result<(TemporaryFile, Recovered), RestoreError> {
+    /// `None`: the store has nothing, and the settings allow that.
+    async fn recover(&self) -> Result<Option<(TemporaryFile, Recovered)>, RestoreError> {
         tracing::info!("auto-restore requested, initiating download");
         let why = match self.download(&self.settings).await {
             Err(why) if self.store.is_leader() => why,
@@ -210,7 +231,7 @@ impl Restore {
 
     /// Downloads and decompresses the backup. Retries until no attempt has got further than the earlier ones for the settings'
     /// `timeout`.
-    async fn download(&self, settings: &config::Restore) -> Result<(TemporaryFile, Recovered), RestoreError> {
+    async fn download(&self, settings: &config::Restore) -> Result<Option<(TemporaryFile, Recovered)>, RestoreError> {
         let started = Instant::now();
         let mut backoff = BACKOFF_MIN;
         let mut advanced = started;
@@ -219,12 +240,13 @@ impl Restore {
             let file = TemporaryFile::new(self.world.disk.clone(), self.store.temporary("backup"));
             let mut bytes = 0;
             let error = match self.fetch(settings, &file, &mut bytes).await {
-                Ok(recovered) => {
+                Ok(None) => return Ok(None),
+                Ok(Some(recovered)) => {
                     self.metrics.downloader.num_downloads_ok.increment();
                     self.metrics.downloader.download_bytes.add(bytes as usize);
                     let took = go::Duration::from_std(started.elapsed());
                     tracing::info!("auto-restore file downloaded in {took}");
-                    return Ok((file, recovered));
+                    return Ok(Some((file, recovered)));
                 }
                 Err(error) => error,
             };
@@ -247,12 +269,15 @@ impl Restore {
         settings: &config::Restore,
         file: &TemporaryFile,
         received: &mut u64,
-    ) -> Result<Recovered, RestoreError> {
+    ) -> Result<Option<Recovered>, RestoreError> {
+        if settings.if_exists && recovery::is_empty(&self.world, &self.http, settings).await? {
+            return Ok(None);
+        }
         let directory = TemporaryDirectory::new(self.world.disk.clone(), self.store.temporary("restore"));
         let on_progress = &mut |message: &str| tracing::info!("auto-restore: {message}");
         let recovered =
             recovery::recover(&self.world, &self.http, settings, directory.path(), received, on_progress).await?;
         self.world.disk.rename(&recovered.path, file.path())?;
-        Ok(Recovered { path: file.path().into(), file: file.path().to_path_buf().into(), ..recovered })
+        Ok(Some(Recovered { path: file.path().into(), file: file.path().to_path_buf().into(), ..recovered }))
     }
 }

@@ -1,14 +1,9 @@
-//! Retention: decides which stored objects are removed. Clocks can be wrong by years, so the age of an object is the sum of the
+//! Retention: decides which full backups are removed. Clocks can be wrong by years, so the age of an object is the sum of the
 //! intervals between the objects after it, and each interval is capped.
 
-use std::iter;
 use std::time::Duration;
 
-use futures::TryStreamExt;
-
-use super::archive::timelines::{Indexed, Segments};
 use super::config::Keep;
-use rqlite_net::objects::Error;
 
 /// Adds up the time that has passed between objects.
 struct Elapsed {
@@ -43,38 +38,9 @@ pub(crate) fn expired(times: &[Duration], keep: Keep) -> Vec<bool> {
     (0..times.len()).map(is_old).collect()
 }
 
-/// Returns the index of the second newest of the `bases` that are older than `keep`. No recovery point since then needs anything before
-/// it, even if one base backup is damaged.
-///
-/// Time is measured by the store's clock between two segments. That may be a node's clock, because a store can be a directory. An
-/// interval counts as at most an eighth of `keep`, and what is removed is older than `keep` by that much.
-pub(crate) async fn first_kept(
-    bases: &[Indexed],
-    mut segments: Segments,
-    keep: Duration,
-) -> Result<Option<u64>, Error> {
-    let step_max = keep / 8;
-    let mut bases = bases.iter().peekable();
-    let mut elapsed = Elapsed::new(step_max);
-    let mut newest = Duration::ZERO;
-    let mut ends = Vec::new();
-    while let Some((first, segment)) = segments.try_next().await? {
-        let until = (elapsed.until(segment.written), segment.written);
-        newest = newest.max(segment.written);
-        // Everything in a base backup is older than a segment that begins after it.
-        ends.extend(iter::from_fn(|| bases.next_if(|(base, _)| *base < first)).map(|(base, _)| (*base, until)));
-    }
-    // In a copy of the store, the times may be in any order.
-    let is_old = |(until, written)| elapsed.total - until >= keep + step_max && newest - written >= keep;
-    Ok(ends.iter().rev().filter(|(_, end)| is_old(*end)).nth(1).map(|(base, _)| *base))
-}
-
 #[cfg(test)]
 mod tests {
-    use futures::{FutureExt, StreamExt, stream};
-
     use super::*;
-    use rqlite_net::objects::ListedObject;
 
     #[test]
     fn a_jump_of_the_clock_is_capped() {
@@ -113,42 +79,5 @@ mod tests {
             assert_eq!(expired.iter().filter(|is_old| **is_old).count(), removed, "{keep:?}");
             assert!(expired.is_sorted_by(|one, other| one >= other), "{keep:?}: only the oldest ones go");
         }
-    }
-
-    const HOUR: u64 = 3600;
-
-    /// Returns the first base backup that is kept for a week, if a segment with ten entries was written in each of `hours`, and a base
-    /// backup every day.
-    fn kept_of(hours: impl Iterator<Item = u64>) -> Option<u64> {
-        let object = |hour| ListedObject { name: String::new(), size: 1, written: Duration::from_secs(hour * HOUR) };
-        let segments: Vec<Indexed> = hours.enumerate().map(|(at, hour)| (at as u64 * 10 + 1, object(hour))).collect();
-        let bases: Vec<Indexed> =
-            segments.iter().step_by(24).map(|(first, segment)| (first - 1, segment.clone())).collect();
-        let segments = stream::iter(segments.into_iter().map(Ok)).boxed().peekable();
-        first_kept(&bases, segments, Duration::from_secs(7 * 24 * HOUR)).now_or_never().expect("nothing waits").unwrap()
-    }
-
-    #[test]
-    fn a_wrong_clock_removes_nothing_of_the_last_week() {
-        const NOW: u64 = 500_000;
-        let (days, years) = (|days: u64| NOW - days * 24, 10 * 365 * 24);
-        assert_eq!(kept_of(days(7)..NOW), None);
-        assert_eq!(kept_of(days(9)..NOW), Some(0));
-        // The base backup of each day is that of its first hour.
-        assert_eq!(kept_of(days(20)..NOW), Some(11 * 240));
-        let wrong = |from: u64, to: u64, by: i64| {
-            let clock = move |hour: u64| if (from..to).contains(&hour) { hour.strict_add_signed(by) } else { hour };
-            kept_of((days(20)..NOW).map(clock)).expect("some of it is old") / 240
-        };
-        for (from, to) in [(NOW - 1, NOW), (NOW - 30, NOW), (days(5), days(3)), (days(20), NOW)] {
-            for by in [years, -years] {
-                let kept = wrong(from, to, by);
-                assert!((9..=12).contains(&kept), "{kept} with {by} hours more from {from} to {to}");
-            }
-        }
-        // A copy of all, made at once by several programs.
-        assert_eq!(kept_of((0..5000).map(|segment| NOW + segment % 7)), None);
-        // A database that is written once a month.
-        assert_eq!(kept_of((0..30).map(|month| NOW + month * 720)), None);
     }
 }

@@ -5,6 +5,8 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::backup_state::{BackupStatus, Backups};
+use super::duties::Duty;
+use super::manifest::Standing;
 use super::publish::Capabilities;
 use rqlite_base::go;
 use rqlite_base::go::time::rfc3339;
@@ -12,9 +14,8 @@ use rqlite_base::go::time::rfc3339;
 impl Backups {
     /// Returns `auto_backups` in /status: rqlite's keys, and some of our own.
     pub fn status(&self) -> Value {
-        let BackupStatus {
-            index, name, uploaded_at, took, verified_at, verification_took, enforces_conditions, ..
-        } = self.backup_status().clone();
+        let BackupStatus { index, name, uploaded_at, took, verified_at, verification_took, .. } =
+            self.backup_status().clone();
         let health = self.health().clone();
         let age = |at| self.since(at).map_or("never".into(), |age| go::Duration::from_std(age).to_string());
         let mut status = json!({
@@ -26,12 +27,17 @@ impl Backups {
             "last_upload_age": age(uploaded_at),
             "last_verified_age": age(verified_at),
             "last_verification_duration": go::Duration::from_std(verification_took).to_string(),
-            "last_error": health.error.unwrap_or_default(),
+            "last_error": health.error.or(self.duty_error(Duty::Check)).unwrap_or_default(),
+            "last_check_error": self.duty_error(Duty::Check).unwrap_or_default(),
+            "last_removal_error": self.duty_error(Duty::Removal).unwrap_or_default(),
         });
+        if let Some(standing) = self.keeper.standing().filter(|_| self.age().is_some()) {
+            status["standing"] = json!(standing);
+        }
         if self.http.dialect().omits_conditions() || health.capabilities.is_some_and(|found| !found.is_conditional) {
             status["conditional_writes"] = json!(false);
         } else if health.capabilities.is_some() {
-            status["conditional_writes"] = json!(enforces_conditions != Some(false));
+            status["conditional_writes"] = json!(health.enforces_conditions != Some(false));
         }
         if let Some(Capabilities { may_read, .. }) = health.capabilities {
             status["may_read"] = json!(may_read);
@@ -48,6 +54,25 @@ impl Backups {
     /// Returns what was wrong with the last backup that was read back, until another one passes.
     pub fn damaged_backup(&self) -> Option<String> {
         self.backup_status().damaged.clone()
+    }
+
+    /// Returns why the last update of the manifest has failed, if this node still leads.
+    pub fn manifest_error(&self) -> Option<String> {
+        self.age().and(self.keeper.error())
+    }
+
+    /// Returns the cluster that may have replaced this one while it was down.
+    pub fn contesting_cluster(&self) -> Option<String> {
+        let known = self.age().and(self.keeper.known())?;
+        known.line().filter(|line| line.standing == Standing::Current)?;
+        Some(known.manifest.contesting()?.cluster.clone())
+    }
+
+    /// Returns the cluster that the manifest calls current, if that is lost and this one is running instead.
+    pub fn outlived_cluster(&self) -> Option<String> {
+        let known = self.age().and(self.keeper.known())?;
+        known.line().filter(|line| line.standing == Standing::Outlived)?;
+        Some(known.manifest.current()?.cluster.clone())
     }
 
     /// Describes the newest backup, as far as this process knows it.

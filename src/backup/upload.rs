@@ -12,21 +12,18 @@ use futures::{Stream, stream};
 
 use super::backup_state::{BackupMemory, Backups};
 use super::catalogue::with_time;
+use super::duties::QUORUM_TIMEOUT;
+use super::embedded;
 use super::failure::Failure;
 use super::identity::{self, Owner};
 use super::prefix::{self, Heartbeat};
 use super::publish::{Capabilities, publish, sweep};
-use super::publisher::QUORUM_TIMEOUT;
 use rqlite_net::objects::{Bucket, Error, Labels, ObjectInfo};
 use rqlite_storage::db::backup::Format;
 use rqlite_store::backup::{Backup, DatabaseState, Options, SealedBackup};
 
 /// Label of a copy: the version of the object that was copied.
-const COPY_OF: &str = "rqlite-copy-of";
-
-/// How often the store must forbid a copy before the backup is replaced without one, and the pause in between.
-const COPY_ATTEMPTS: u32 = 4;
-const COPY_PAUSE: Duration = Duration::from_secs(1);
+pub(crate) const COPY_OF: &str = "rqlite-copy-of";
 
 /// A backup that holds the current state, or one that is recent enough.
 pub(crate) struct Current {
@@ -75,6 +72,7 @@ impl<'a> Upload<'a> {
         let name = backups.location.name();
         let process = backups.store.members().identity().hello().run;
         let name = memory.prefix.find(bucket, name, &cluster).await.map_err(Failure::Head)?.ok_or(Failure::Early)?;
+        backups.health().has_seen_owner = memory.prefix.has_seen_owner;
         let now = world.clock.unix_now();
         Ok(Self {
             backups,
@@ -101,13 +99,19 @@ impl<'a> Upload<'a> {
             }
         }
         let Some(Comparison { state, is_loaded, name, owner, found }) = compared? else { return Ok(None) };
-        if owner == Some(Owner::Ours(state.clone())) && !self.memory.is_damaged {
+        let there = match &owner {
+            Some(Owner::Ours(_)) if found.is_none() => self.head(&name).await?,
+            _ => found.clone(),
+        };
+        let settings_labels = identity::settings_labels(&settings.location, settings.history.is_some());
+        let is_outdated = there.as_ref().is_some_and(|there| identity::is_outdated(&there.labels, &settings_labels));
+        let made_at = there.and_then(|there| identity::time(&there.labels)).filter(|_| settings.is_daily);
+        let is_usable = !self.memory.is_damaged && !is_outdated;
+        if owner == Some(Owner::Ours(state.clone())) && is_usable {
             self.claim().await?;
-            let made_at = self.made_at(&name).await?;
             return Ok(Some(Current { name, state, made_at, bytes: None }));
         }
-        if let Some(Owner::Ours(there)) = owner.as_ref().filter(|_| !self.memory.is_damaged)
-            && let made_at = self.made_at(&name).await?
+        if let Some(Owner::Ours(there)) = owner.as_ref().filter(|_| is_usable)
             && self.backups.is_recent(there, made_at, &state)
         {
             self.claim().await?;
@@ -125,14 +129,15 @@ impl<'a> Upload<'a> {
         // An account that may not list objects doesn't know the numbers of other backups. Within one cluster, the log index exceeds
         // them.
         let number = self.memory.catalogue.next_number().max(replaced + 1).max(sealed.state.changed.1);
-        let labels = identity::labels(&settings.location, &sealed.state, &sealed.seal, number, self.now);
+        let mut labels = identity::labels(&settings.location, &sealed.state, &sealed.seal, number, self.now);
+        labels.extend(settings_labels);
         let name = &self.heartbeat.name;
         let name = if settings.timestamp { with_time(name, self.now) } else { name.clone() };
         let SealedBackup { state, seal, backup } = sealed;
         // Only the leader uploads, so unfinished uploads of other nodes are abandoned.
         sweep(self.bucket, &self.heartbeat.name, self.now).await;
         let capabilities = self.backups.capabilities();
-        let content = content(backup);
+        let content = content(backup, labels.clone());
         let bytes = publish(self.bucket, &name, labels.clone(), found, capabilities, seal.size, content).await?;
         if settings.timestamp {
             self.memory.catalogue.add(name.clone(), &labels);
@@ -140,13 +145,8 @@ impl<'a> Upload<'a> {
         Ok(Some(Current { name, state, made_at: Some(self.now), bytes: Some(bytes) }))
     }
 
-    /// Returns when the backup `name` was made, if backups are daily. Otherwise that doesn't matter.
-    async fn made_at(&mut self, name: &str) -> Result<Option<Duration>, Failure> {
-        if !self.backups.job.settings.is_daily {
-            return Ok(None);
-        }
-        let found = prefix::head_if_allowed(self.bucket, name).await.map_err(Failure::Head)?;
-        Ok(found.and_then(|found| identity::time(&found.labels)))
+    async fn head(&self, name: &str) -> Result<Option<ObjectInfo>, Failure> {
+        prefix::head_if_allowed(self.bucket, name).await.map_err(Failure::Head)
     }
 
     /// Writes this leader's first heartbeat, unless it has done so already.
@@ -167,7 +167,7 @@ impl<'a> Upload<'a> {
         let found = if is_timed {
             memory.catalogue.refresh(self.bucket, name, self.now).await.map(|()| None)
         } else {
-            self.bucket.head(name).await
+            embedded::head(self.bucket, name).await
         };
         let Capabilities { is_conditional, may_read } = backups.capabilities();
         let found = match found {
@@ -210,7 +210,7 @@ impl<'a> Upload<'a> {
         let cluster = || identity::state(&found.labels).map_or("before".into(), |state| state.cluster_id);
         match owner {
             Owner::Ours(_) => Ok(()),
-            Owner::Origin => match self.insist_on_copy(found, &cluster()).await {
+            Owner::Origin => match self.keep_copy(found, &cluster()).await {
                 // The account may only write the backup itself.
                 Err(Failure::Store(Error::Forbidden(why))) => {
                     tracing::warn!(
@@ -237,18 +237,6 @@ impl<'a> Upload<'a> {
                  copied and replaced"
             ))),
         }
-    }
-
-    /// Does the same as [`Self::keep_copy`], but takes no single 403 for a missing permission: it may come from a proxy, or from credentials
-    /// that are being renewed.
-    async fn insist_on_copy(&self, found: &ObjectInfo, owner: &str) -> Result<(), Failure> {
-        for _ in 1..COPY_ATTEMPTS {
-            match self.keep_copy(found, owner).await {
-                Err(Failure::Store(Error::Forbidden(_))) => tokio::time::sleep(COPY_PAUSE).await,
-                copied => return copied,
-            }
-        }
-        self.keep_copy(found, owner).await
     }
 
     /// Copies the old backup to a name of its own before it is replaced. Only the newest copy of each cluster is kept.
@@ -283,12 +271,15 @@ impl<'a> Upload<'a> {
     }
 }
 
-/// Returns the bytes of a backup. Fails at the end if this node lost leadership meanwhile: another leader may have acknowledged writes
-/// that the backup lacks.
-fn content(backup: Backup) -> impl Stream<Item = Result<Bytes, Failure>> + Send {
-    stream::try_unfold(backup, |mut backup| async move {
+/// Returns the bytes of a backup with these `labels`. Fails at the end if this node lost leadership meanwhile: another leader may have
+/// acknowledged writes that the backup lacks.
+fn content(backup: Backup, labels: Labels) -> impl Stream<Item = Result<Bytes, Failure>> + Send {
+    stream::try_unfold((backup, Some(labels)), |(mut backup, labels)| async move {
         match backup.next().await? {
-            Some(piece) => Ok(Some((Bytes::from(piece), backup))),
+            Some(piece) => {
+                let piece = if let Some(labels) = labels { embedded::embed(&labels, piece) } else { piece };
+                Ok(Some((Bytes::from(piece), (backup, None))))
+            }
             None if backup.is_current(QUORUM_TIMEOUT).await => Ok(None),
             None => Err(Failure::LeadershipLost),
         }

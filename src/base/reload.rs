@@ -121,6 +121,12 @@ impl<T: Send + Sync + 'static> Reloaded<T> {
         }
     }
 
+    /// Parses the files again if they have changed, without waiting for the next poll.
+    pub async fn refresh_now(&self, world: &World) {
+        let (files, disk) = (self.clone(), world.disk.clone());
+        Lane::serial_queue(&*world.lanes, "reload", ()).call(move |()| files.refresh(&*disk)).await;
+    }
+
     pub fn refresh(&self, disk: &dyn Disk) {
         let Shared { files, parse, last, value, rejection } = &*self.shared;
         let now = contents(disk, files);

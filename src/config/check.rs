@@ -20,8 +20,16 @@ pub(crate) struct Addresses {
 }
 
 /// The flags that make the program do one task instead of running a node.
-const TASKS: [&str; 7] =
-    ["auto-backup-test", "history", "restore-from", "drill", "check-takeover", "undo-takeover", "hash-password"];
+const TASKS: [&str; 8] = [
+    "auto-backup-test",
+    "history",
+    "prune",
+    "restore-from",
+    "drill",
+    "check-takeover",
+    "undo-takeover",
+    "hash-password",
+];
 
 /// Refuses a flag that asks for another result than the program would give. A task ignores a node's other flags and its data directory,
 /// because scripts and the container's entrypoint pass them along.
@@ -34,6 +42,7 @@ pub(crate) fn mode(args: &Arguments) -> Result<(), Error> {
     refuse(args.0.given("query").is_some() && !args.has("restore-from"), "-query needs -restore-from and -at")?;
     refuse(args.duration("recent-past") < Duration::ZERO, "-recent-past must not be negative")?;
     refuse(args.flag("prove") && !args.has("history"), "-prove needs -history")?;
+    refuse(args.flag("dry-run") && !args.has("prune"), "-dry-run needs -prune")?;
 
     let Some(task) = TASKS.into_iter().find(is_set) else { return Ok(()) };
     for name in TASKS.into_iter().chain(["skip-entry"]).filter(is_set) {

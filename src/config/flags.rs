@@ -87,6 +87,8 @@ pub const FLAGS: &[Flag] = &[
     flag("auto-backup-test", Text(""), "Test the store and the settings in this automatic backup configuration file, and exit. Not in rqlite"),
     flag("history", Text(""), "List the recovery points in the log archive that this automatic backup configuration file names, and exit. Not in rqlite"),
     flag("prove", Bool(false), "With -history: also replay the log archive between the two newest base backups, and compare the result. Not in rqlite"),
+    flag("prune", Text(""), "Remove the timelines that ended more than history.keep ago from the store that this automatic backup configuration file names, and exit. Not in rqlite"),
+    flag("dry-run", Bool(false), "With -prune: only list what would be removed. Not in rqlite"),
     flag("restore-from", Text(""), "Point-in-time recovery: restore the database from the store that this automatic backup configuration file names to the file given in place of the data directory, and exit. Not in rqlite"),
     flag("at", Text(""), "Recovery point for -restore-from: latest, backup for the newest full backup, a time such as 2026-12-21T14:03:00Z, or TIMELINE/INDEX as -history lists it. Not in rqlite"),
     flag("query", Text(""), "With -restore-from and -at: print the result of this SQL query as of the recovery point, as CSV, instead of restoring a file. Pages are downloaded as they are needed. Not in rqlite"),

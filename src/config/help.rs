@@ -108,6 +108,8 @@ mod tests {
             	Choose clustering discovery mode (consul-kv, etcd-kv, dns, dns-srv)
           -drill string
             	Disaster recovery drill: restore temporary nodes from the store that this automatic backup configuration file names, report the recovery time and the data loss, and exit. The report also goes to the files given in place of the data directory, NAME.json or NAME.prom. Not in rqlite
+          -dry-run
+            	With -prune: only list what would be removed. Not in rqlite
           -extensions-path string
             	Comma-delimited list of paths to directories, zipfiles, or tar.gz files containing SQLite extensions
           -fk
@@ -184,6 +186,8 @@ mod tests {
             	Skip verification of the OTLP collector's certificate
           -prove
             	With -history: also replay the log archive between the two newest base backups, and compare the result. Not in rqlite
+          -prune string
+            	Remove the timelines that ended more than history.keep ago from the store that this automatic backup configuration file names, and exit. Not in rqlite
           -query string
             	With -restore-from and -at: print the result of this SQL query as of the recovery point, as CSV, instead of restoring a file. Pages are downloaded as they are needed. Not in rqlite
           -raft-addr string

@@ -143,6 +143,12 @@ pub enum Outcome {
         prove: bool,
         extensions: Vec<PathBuf>,
     },
+    /// Remove the old timelines of that log archive, then exit.
+    Prune {
+        config: PathBuf,
+        /// Whether to only list what would be removed.
+        is_dry_run: bool,
+    },
     /// Point-in-time recovery: restore the database as of the recovery point `at` to `file`, then exit.
     Restore {
         config: PathBuf,
@@ -209,6 +215,10 @@ pub fn parse(arguments: &[String], cwd: &Path) -> Outcome {
         let config = absolute(cwd, args.text("history"));
         let prove = args.flag("prove");
         return Outcome::ShowHistory { config, prove, extensions: extensions(&args, cwd) };
+    }
+
+    if args.has("prune") {
+        return Outcome::Prune { config: absolute(cwd, args.text("prune")), is_dry_run: args.flag("dry-run") };
     }
 
     if args.has("restore-from") {
@@ -770,6 +780,8 @@ mod tests {
         check("-auto-restore c -at= d", error);
         check("-drill c -at a/8", "fatal: -at needs -restore-from");
         check("-prove d", "fatal: -prove needs -history");
+        check("-dry-run d", "fatal: -dry-run needs -prune");
+        check("-prune c d -dry-run", "fatal: -dry-run comes after d, which ends the flags");
         check("-drill c -prove", "fatal: -prove needs -history");
         check("-history c -drill c", "fatal: -drill cannot be used with -history");
         check("-restore-from c -at a/8 -skip-entry 7 f", "fatal: -skip-entry cannot be used with -restore-from");

@@ -29,6 +29,7 @@ pub mod params;
 pub mod body;
 
 mod attest;
+mod auto_backup;
 mod backup;
 mod boot;
 mod console;

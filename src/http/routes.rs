@@ -10,7 +10,7 @@ use super::api::{Endpoint as E, Permission as P, Route};
 use super::checks::{Checks, Guarded};
 use super::past::{compare, log, open, restore, time_travel};
 use super::state::Api;
-use super::{attest, backup, boot, console, debug, execute, hour, hrana, leader, licenses, load, metrics};
+use super::{attest, auto_backup, backup, boot, console, debug, execute, hour, hrana, leader, licenses, load, metrics};
 use super::{nodes, openapi, pprof, query, queue, readyz, remove, request, snapshot, sql, status, table};
 
 const ANY: &[Method] = &[];
@@ -73,6 +73,8 @@ fn table() -> Vec<Route> {
         Route::new(GET, "/db/backup", E::Backup, &[P::Backup], backup::present).prefix().count(|n| &n.http.backups)
             .variant("at", past_backup.count(|n| &n.http.backups))
             .about("Downloads the database", Nothing, Backup),
+        Route::new(POST, "/auto-backup", E::Snapshot, &[P::Backup], auto_backup::handle).strict()
+            .about("Uploads what the store of the automatic backups lacks, and waits until it has it", Nothing, OBJECT),
         Route::new(POST, "/db/load", E::Load, &[P::Load], load::handle).prefix().count(|n| &n.http.loads)
             .about("Replaces the database with an SQLite file, or runs SQL text", Database, Text),
         Route::new(POST, "/boot", E::Boot, &[P::Load], boot::handle).count(|n| &n.http.boot)

@@ -51,11 +51,25 @@ pub async fn run(
         let next = tokio::select! {
             biased;
             next = changed_settings(&settings, &now) => next,
-            () = backups.watch() => unreachable!("backups are made forever"),
+            () = reload_on_request(&world, &settings, &backups) => unreachable!("requests are served forever"),
+            () = backups.clone().watch() => unreachable!("backups are made forever"),
         };
         // Uploads with the old settings end as they would in a crash. The new publisher finds their remains in the store.
         store.archive().set_archives(next.1.history.is_some()).await;
         now = next;
+    }
+}
+
+/// Reads the file at once if somebody is about to back up with its settings. Never returns.
+async fn reload_on_request(world: &World, settings: &Reloaded<Settings>, backups: &Backups) {
+    let requests = &backups.job.reloads;
+    loop {
+        requests.wanted().await;
+        let asked = requests.count();
+        settings.refresh_now(world).await;
+        if settings.get().1 == backups.job.settings {
+            requests.serve(asked);
+        }
     }
 }
 

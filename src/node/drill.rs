@@ -75,7 +75,8 @@ async fn drill(world: &World, path: &Path, directory: &Path, on_check: &mut (dyn
         }
     };
     // The first failure is what the operator has to know.
-    let settings = config::Restore { continue_on_failure: false, timeout: Duration::ZERO, ..settings };
+    let settings =
+        config::Restore { continue_on_failure: false, if_exists: false, timeout: Duration::ZERO, ..settings };
     let drill = Drill { world, settings, directory };
     let real = drill.recover("recovery", drill.settings.at.clone()).await;
     let mut checks = Vec::new();

@@ -8,6 +8,7 @@ use std::path::Path;
 
 use hyper::StatusCode;
 
+use super::client::Request;
 use super::compare;
 use super::confirm::confirm;
 use super::error::Error;
@@ -41,7 +42,7 @@ pub(crate) async fn restore(session: &mut Session, argument: Option<&str>) -> Re
     }
     // SQL text doesn't replace the database; it adds to it.
     if upload.is_database {
-        ask_before_replacing(session)?;
+        ask_before_replacing(session).await?;
     }
     let content_type = if upload.is_database { "application/octet-stream" } else { "text/plain" };
     let parameter = encoding.map_or(String::new(), |encoding| format!("?encoding={}", escape(&encoding)));
@@ -63,7 +64,7 @@ pub(crate) async fn boot(session: &mut Session, argument: Option<&str>) -> Resul
         }
         Err(error) => return Err(error),
     };
-    ask_before_replacing(session)?;
+    ask_before_replacing(session).await?;
     let response = upload.send(session, "boot", None).await?;
     match response.status {
         StatusCode::OK => {
@@ -76,11 +77,18 @@ pub(crate) async fn boot(session: &mut Session, argument: Option<&str>) -> Resul
     }
 }
 
-fn ask_before_replacing(session: &Session) -> Result<(), Error> {
-    if session.behaviour.confirms {
+async fn ask_before_replacing(session: &mut Session) -> Result<(), Error> {
+    if session.behaviour.confirms && !is_empty(session).await {
         confirm(&format!("This replaces the whole database of {}. Continue?", session.client.host()))?;
     }
     Ok(())
+}
+
+/// Whether the leader's database is known to have no schema. A user who may load, but not query, can't find that out.
+async fn is_empty(session: &mut Session) -> bool {
+    let request = Request::get(format!("db/query?q={}", escape("SELECT count(*) FROM sqlite_schema")));
+    let Ok(Ok(body)) = session.client.fetch(request).await else { return false };
+    serde_json::from_slice::<serde_json::Value>(&body).is_ok_and(|answer| answer["results"][0]["values"][0][0] == 0)
 }
 
 /// Describes the response to a load. It has one result for SQL text, and none for a database file.

@@ -45,6 +45,15 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// From this format version on, base backups consist of pages. An older leader would take such a timeline for one without any.
 const PAGES_FORMAT_VERSION: u32 = 6;
 
+/// From this format version on, leaders keep a manifest in the store. An older leader would leave it outdated.
+const MANIFEST_FORMAT_VERSION: u32 = 8;
+
+/// Whether `timeline` names a timeline in the archive. While a first base backup is uploaded, the cluster has a placeholder instead, which
+/// begins with a dash.
+pub fn has_begun(timeline: &str) -> bool {
+    !timeline.is_empty() && !timeline.starts_with('-')
+}
+
 /// The database for a base backup.
 pub enum BaseContent {
     /// The compressed file.
@@ -230,27 +239,43 @@ impl Archive {
         purged == Some(log_id(term, index)) || self.archived(index, index).await.next().await.is_some_and(is_there)
     }
 
-    /// Waits until the archive has everything that was written before the call, if there is one. After the timeout, the archive
-    /// lacks the last entries.
+    /// Waits until the archive has everything that was written before the call, if there is one. After the timeout, it warns that the
+    /// archive lacks the last entries.
     pub(crate) async fn wait_for_archive(&self, timeout: Duration) {
-        let observed = || self.observed.lock();
-        let wanted = observed().last_change.map_or(0, |id| id.index);
+        if let Err(lacking) = self.flush(timeout).await {
+            tracing::warn!("the log archive will lack {lacking}: the upload didn't finish in time");
+        }
+    }
+
+    /// Makes the archiver upload now, and waits until the archive has everything that was written before the call, if this node writes
+    /// one. The error describes what the archive lacks after the timeout.
+    pub async fn flush(&self, timeout: Duration) -> Result<(), String> {
+        let wanted = self.observed.lock().last_change.map_or(0, |id| id.index);
         let began = Instant::now();
-        let archived = || {
-            let observed = observed();
-            if observed.timeline.is_empty() { wanted } else { observed.archived }
+        let lacking = || {
+            if self.awaits_first_base() {
+                return Some("the first base backup of this timeline, and the writes since".into());
+            }
+            let observed = self.observed.lock();
+            let is_behind = has_begun(&observed.timeline) && observed.archived < wanted;
+            is_behind.then(|| format!("the log entries {} to {wanted}", observed.archived + 1))
         };
-        while archived() < wanted {
+        while let Some(lacking) = lacking() {
             if began.elapsed() >= timeout {
-                let first = archived() + 1;
-                tracing::warn!(
-                    "the log archive will lack the log entries {first} to {wanted}: they could not be uploaded in time"
-                );
-                break;
+                return Err(lacking);
             }
             self.archive_wanted.notify_one();
             sleep(POLL_INTERVAL).await;
         }
+        Ok(())
+    }
+
+    /// Whether the database has data and is to be archived, but its timeline has no base backup yet.
+    pub(crate) fn awaits_first_base(&self) -> bool {
+        let observed = self.observed.lock();
+        self.options.archives.load(Ordering::Relaxed)
+            && observed.last_change.is_some()
+            && !has_begun(&observed.timeline)
     }
 
     /// Returns how many bytes of commands this process has applied.
@@ -289,6 +314,11 @@ impl Archive {
     /// Whether base backups consist of pages, because all members know them.
     pub fn has_paged_bases(&self) -> bool {
         self.format_version.current() >= PAGES_FORMAT_VERSION
+    }
+
+    /// Whether all members know the manifest.
+    pub async fn has_manifest(&self) -> Result<bool, Error> {
+        self.format_version.is_at_least(MANIFEST_FORMAT_VERSION).await
     }
 
     /// Returns the node's recent past.

@@ -217,6 +217,11 @@ impl Backups {
         Ok(state(&applied).map(|state| (state, applied.loaded_sha256)))
     }
 
+    /// Whether this node's database was ever loaded from a file.
+    pub async fn was_loaded(&self) -> bool {
+        self.machine.call(|machine| !machine.applied().loaded_sha256.is_empty()).await
+    }
+
     /// Ends the backups that still run, because the node stops. Otherwise its last checkpoint would have to copy the whole database for
     /// them first.
     pub(crate) async fn end_backups(&self) {

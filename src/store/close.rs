@@ -12,6 +12,9 @@ use super::checkpoint::Purge;
 /// How long a leader that stops waits until the archive has its last writes.
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// How long it waits for that before it hands over. The next leader goes on with the archive, unless it is stopped too.
+const HAND_OVER_ARCHIVE_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// How long closing the store may take, and how much of it the last checkpoint has at least.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(8);
 const CHECKPOINT_TIME_MIN: Duration = Duration::from_secs(1);
@@ -30,6 +33,15 @@ impl Store {
         }
     }
 
+    /// Lets a leader that is about to hand over and stop upload its last writes.
+    pub async fn archive_before_hand_over(&self) {
+        if let Err(lacking) = self.parts.archive.flush(HAND_OVER_ARCHIVE_TIMEOUT).await {
+            tracing::warn!(
+                "the log archive lacks {lacking}; keep a majority of the nodes running until it has caught up"
+            );
+        }
+    }
+
     /// Does the same as [`Store::close_by`], within some seconds.
     pub async fn close(&self) {
         self.close_by(Instant::now() + CLOSE_TIMEOUT).await;
@@ -38,13 +50,19 @@ impl Store {
     /// Ends the work that still runs, makes a last checkpoint, so that the next start has nothing to replay, and shuts Raft down. What
     /// isn't done at `deadline` is given up.
     pub async fn close_by(&self, deadline: Instant) {
+        // Without its first base backup, the store has nothing of this timeline. So that gets nearly all the time there is.
+        let awaits_base = self.parts.leadership.is_leader() && self.parts.archive.awaits_first_base();
+        if awaits_base {
+            let time = deadline.saturating_duration_since(Instant::now() + CHECKPOINT_TIME_MIN);
+            self.parts.archive.wait_for_archive(time).await;
+        }
         let archive = async {
-            if self.parts.leadership.is_leader() {
+            if self.parts.leadership.is_leader() && !awaits_base {
                 self.parts.archive.wait_for_archive(ARCHIVE_TIMEOUT).await;
             }
             self.parts.sqlite_upgrade.finish_log().await;
         };
-        // The archive may be waiting for a part of the log. A copy of the whole database would take too long.
+        // The archive may be waiting for a part of the log. Other backups would take too long.
         let _ = timeout_at(deadline, async { tokio::join!(archive, self.parts.backups.end_backups()) }).await;
         let checkpoint = self.parts.checkpointer.run(Purge::Window);
         let is_clean = timeout_at(deadline.max(Instant::now() + CHECKPOINT_TIME_MIN), checkpoint).await.is_ok();

@@ -41,6 +41,10 @@ use rqlite_storage::db::readers::Readers;
 use rqlite_storage::db::temporary::TemporaryFile;
 use rqlite_storage::db::value::StatementResult;
 
+/// Why an empty load is refused. Most clients turn a POST that gets a 301 into a request without a body.
+const EMPTY_BODY: &str = "the request has no body, so nothing was loaded. If the client has followed a redirect, it has dropped the \
+                          body: leave out `redirect`, send the file to the leader, or use curl's --post301";
+
 /// SQL text of this many bytes or more is first made into a database file, if the database is empty. Any other text is
 /// run by each node.
 const BUILD_BYTES_MIN: u64 = 16 << 20;
@@ -107,7 +111,7 @@ impl Loads {
 
     /// Replaces the database with the file in `body`, or runs the SQL text in it and returns the results. `announced`
     /// is the length of the body, if known, and `encoding` that of the text. Returns once this is done on this node. An
-    /// empty body changes nothing. `permit` is held until the work has ended, even if the client disconnects before that.
+    /// empty body is refused. `permit` is held until the work has ended, even if the client disconnects before that.
     pub async fn load_encoded<S, E>(
         self,
         body: S,
@@ -126,7 +130,7 @@ impl Loads {
         let file = self.temporaries.file("upload");
         let path = file.path().to_path_buf();
         let Some(received) = self.uploads.receive(body, announced, path).await? else {
-            return Ok(Loaded::default());
+            return Err(Error::InvalidData(EMPTY_BODY.into()));
         };
         let (file, mut received) = self.uploads.convert(file, received, encoding, permit.clone()).await?;
         let (warnings, built) = match received.content {

@@ -301,6 +301,8 @@ fn an_entry_that_was_passed_over_is_not_restored() {
     let directory = tempfile::tempdir().unwrap();
     let mut node = begin(&directory);
     node.kill();
+    // Otherwise the node would watch its own heartbeat for two minutes before it looks at the full backup.
+    drop(std::fs::remove_file(directory.path().join("backups/db.gz.owner/sign")));
     configure(&directory, "1h");
     node.start();
     // A new leader archives at once, and after that not before the hour is over.

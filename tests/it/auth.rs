@@ -37,6 +37,7 @@ const ROWS: &[Row] = &[
     ("/db/restore", "POST", "/db/restore?at=x", "", &["history", "query", "restore"]),
     ("/db/backup", "GET", "/db/backup", "", &["backup"]),
     ("/db/backup/past", "GET", "/db/backup?at=x", "", &["backup", "history"]),
+    ("/auto-backup", "POST", "/auto-backup", "", &["backup"]),
     ("/db/load", "POST", "/db/load", "", &["load"]),
     ("/snapshot", "POST", "/snapshot", "", &["snapshot"]),
     ("/reap", "POST", "/reap", "", &["snapshot"]),

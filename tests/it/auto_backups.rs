@@ -102,7 +102,8 @@ fn s12_an_unchanged_state_is_uploaded_once() {
     assert_ne!(first.etag, second.etag);
     assert_eq!(store.objects.versions("backups", NAME).len(), 2);
     let names: Vec<String> = store.objects.names().into_iter().map(|(_, name)| name).collect();
-    assert_eq!(names, [NAME.to_string(), format!("{NAME}.owner/sign")], "a test object is left in the store");
+    let expected = ["", ".owner/manifest.json", ".owner/sign"].map(|suffix| format!("{NAME}{suffix}"));
+    assert_eq!(names, expected, "a test object is left in the store");
     assert_eq!(unpacked(&second).len(), second.metadata["rqlite-size"].parse::<usize>().unwrap());
 }
 

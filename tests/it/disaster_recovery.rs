@@ -1,6 +1,8 @@
 //! Disaster recovery: all nodes are lost, and a new cluster begins with the newest state in the store.
 
 mod gaps;
+mod manifest;
+mod retention;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -33,10 +35,23 @@ const NAME: &str = "db.gz";
 struct Reads {
     rules: Mutex<Vec<(String, Outcome)>>,
     keys: Mutex<BTreeSet<String>>,
+    /// The fates of the next requests of any kind.
+    burst: Mutex<Vec<Outcome>>,
+    /// The only object that the account may access, if there is such a limit.
+    only: Mutex<Option<&'static str>>,
+    refuses_removals: AtomicBool,
 }
 
 impl Faults for Reads {
     fn fate(&self, what: &'static str, key: &str) -> Outcome {
+        if let Some(fate) = self.burst.lock().pop() {
+            return fate;
+        }
+        let is_refused_removal =
+            what == "DeleteObject" && key.contains(".history/") && self.refuses_removals.load(Ordering::Relaxed);
+        if is_refused_removal || self.only.lock().is_some_and(|only| key != only) {
+            return Outcome::Refused(403);
+        }
         if what != "GetObject" {
             return Outcome::Done;
         }
@@ -122,6 +137,11 @@ impl Site {
     /// Returns the keys that contain `part`, sorted.
     fn keys(&self, part: &str) -> Vec<String> {
         self.store.objects.names().into_iter().map(|(_, key)| key).filter(|key| key.contains(part)).collect()
+    }
+
+    /// From now on the account may access only the object `key`.
+    fn refuse_all_but(&self, key: &'static str) {
+        *self.reads.only.lock() = Some(key);
     }
 
     /// From now on only the objects whose keys contain one of these texts are in cold storage.
@@ -228,6 +248,8 @@ fn what_other_clusters_have_written_is_not_recovered() {
     wait_for_archive(&copy);
     insert(&production, &[3]);
     insert(&copy, &[-1]);
+    eventually("production has shown that it runs", || site.standing(&cluster_id(&production)) == "current");
+    let production_id = cluster_id(&production);
     production.kill();
     insert(&copy, &[-2]);
     assert_eq!(site.latest(), Ok(vec![1, 2, 3]));
@@ -237,9 +259,9 @@ fn what_other_clusters_have_written_is_not_recovered() {
     let empty = site.start(&["-auto-backup"]);
     empty.execute("CREATE TABLE t AS SELECT -3 AS a");
     wait_for_archive(&empty);
-    assert_eq!(site.latest(), Ok(vec![1, 2, 3]));
     let (is_ok, said) = site.run("-drill", json!({}), &[]);
-    assert!(!is_ok && said.contains(&format!("cluster {} began later", cluster_id(&empty))), "{said}");
+    assert!(!is_ok && said.contains("several clusters may have") && said.contains(&cluster_id(&empty)), "{said}");
+    assert_eq!(site.restore("latest", json!({"cluster": production_id})), Ok(vec![1, 2, 3]));
 
     // This one may be an experiment, or the new production.
     let mut older = site.node(&["-auto-restore", "-auto-backup"], json!({"at": "backup"}));
@@ -266,7 +288,7 @@ fn a_successor_is_never_passed_over() {
     let base = site.keys(&id).into_iter().find(|key| key.contains("/base/")).unwrap();
     site.store.objects.remove(BUCKET, &base);
     let why = site.latest().unwrap_err();
-    assert!(why.contains(&format!("cluster {id} has later writes")) && why.contains("/base/ is missing"), "{why}");
+    assert!(why.contains(&id) && why.contains("/base/ is missing"), "{why}");
 }
 
 #[test]
@@ -299,7 +321,9 @@ fn a_recovery_needs_only_the_objects_that_it_uses() {
     node.kill();
     let new = site.keys("/log/").into_iter().filter(|key| !key.contains(old.as_str().unwrap())).collect::<Vec<_>>();
 
-    site.freeze(&[old.as_str().unwrap()]);
+    // The new timeline shares pages with the old one.
+    let unused = ["base", "log"].map(|kind| format!("{}/{kind}/", old.as_str().unwrap()));
+    site.freeze(&[&unused[0], &unused[1]]);
     site.store.objects.put(BUCKET, NAME, "nonsense", site.store.objects.get(BUCKET, NAME).unwrap().metadata);
     assert_eq!(site.latest(), Ok(vec![1, 2, 3, 4, 5]));
     let base = site.keys("/base/").into_iter().find(|key| !key.contains(old.as_str().unwrap())).unwrap();
@@ -326,13 +350,12 @@ fn either_source_will_do_if_both_have_the_newest_state() {
 fn a_copy_of_the_store_without_metadata_has_the_newest_state_too() {
     let site = Site::new();
     site.production(&[2]).kill();
-    site.store.objects.put(BUCKET, NAME, site.store.objects.get(BUCKET, NAME).unwrap().body, Default::default());
-    // Somebody may as well have put this file there.
-    assert!(site.latest().unwrap_err().contains("has lost its metadata"));
     for key in site.keys("") {
         site.store.objects.put(BUCKET, &key, site.store.objects.get(BUCKET, &key).unwrap().body, Default::default());
+        assert_eq!(site.latest(), Ok(vec![1, 2]), "{key}");
     }
-    assert_eq!(site.latest(), Ok(vec![1, 2]));
+    site.store.objects.put(BUCKET, NAME, "somebody has put this file there", Default::default());
+    assert!(site.latest().unwrap_err().contains("somebody has replaced it"));
 }
 
 #[test]

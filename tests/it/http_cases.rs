@@ -16,6 +16,7 @@ const DIFFERENT: &[(&str, &str)] = &[
     // This one isn't `free` in the file. `noparse` switches off rqlite's rewriting of SQL, which we don't have.
     ("returning-execute-noparse", "RETURNING is known from the prepared statement"),
     ("load-sql-error-no-transaction-keeps-earlier", "a load that fails keeps nothing"),
+    ("load-empty-body", "a client that has followed a redirect may have dropped the body"),
     ("exec-rewrite-multi-statement-drops-tail", "nothing is rewritten, so no tail is dropped"),
     ("query-strong-rewritten-text-changes-column-name", "nothing is rewritten, so column names stay"),
     ("exec-rewrite-turns-current-timestamp-into-text", "CURRENT_TIMESTAMP is the entry's time"),

@@ -119,7 +119,10 @@ mod s29_bad_loads {
     #[test]
     fn empty_garbage_and_gzip() {
         let mut old = Old::new();
-        old.refuses(b"", 200, r#"{"results":[]}"#);
+        // That is what is left of a load after most clients have followed a 301.
+        let empty = old.node.post("/db/load", "");
+        assert!(empty.status == 400 && empty.text().contains("redirect"), "{}", empty.text());
+        old.refuses(b"", 400, &empty.text());
         let sql = "SQLite format is what this SQL file talks about;";
         old.refuses(sql.as_bytes(), 400, &format!("{INVALID}file is shorter than a database header\n"));
         let long = sql.repeat(100);

@@ -142,6 +142,10 @@ fn the_object_store_of_an_older_version_is_read_and_continued() {
         new.start();
         check(&new, &directory.join("content.sqlite"), &what);
 
+        // A recovery has to infer the newest state, because these stores have no manifest.
+        let drill = Command::new(programs::rqlited()).args(["-drill", &backups]).output().unwrap();
+        assert!(drill.status.success(), "{what}: {drill:?}");
+
         let mut node = Node::new(&directory, &["-auto-backup", &backups]);
         node.start();
         node.execute("INSERT INTO customers(name) VALUES ('Dara')");

@@ -1,5 +1,5 @@
-//! Backups, the log archive, drills and restores on object stores that people run: Ceph's gateway and SeaweedFS.
-//! `cargo xtask servers` installs both.
+//! Backups, the log archive, drills and restores on object stores that people run: Ceph's gateway, SeaweedFS and MinIO.
+//! `cargo xtask servers` installs them.
 
 use std::env::consts::ARCH;
 use std::fs::{self, File};
@@ -19,9 +19,11 @@ use crate::store_differences::tested;
 
 const CEPH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/ceph");
 const WEED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/seaweedfs/bin/weed");
+const MINIO: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/minio/bin/minio");
+const RCLONE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/rclone/bin/rclone");
 
-/// The keys of the only account.
-const KEYS: [&str; 2] = ["id", "secret"];
+/// The keys of the only account. MinIO refuses shorter ones.
+const KEYS: [&str; 2] = ["account", "a-long-secret"];
 
 #[test]
 #[ignore = "starts a Ceph cluster: `cargo xtask ci stores` runs it"]
@@ -42,6 +44,62 @@ fn a_database_is_recovered_from_seaweedfs() {
     assert!(said.lines().all(|line| line.starts_with("ok ")), "{said}");
     store.reads_encrypted_pages();
     store.warns_of_its_settings();
+}
+
+#[test]
+#[ignore = "starts MinIO: `cargo xtask ci stores` runs it"]
+fn a_database_is_recovered_from_minio() {
+    let store = Store::minio();
+    let said = store.recover();
+    assert!(!said.contains("FAILED"), "{said}");
+    store.reads_encrypted_pages();
+}
+
+/// Plays the section on a second destination in `docs/guide/disaster-recovery.md`. A directory keeps no metadata of S3.
+#[test]
+#[ignore = "starts MinIO and rclone: `cargo xtask ci stores` runs it"]
+fn a_copy_that_rclone_makes_while_the_cluster_writes_is_a_second_backup() {
+    assert_installed(RCLONE);
+    let (store, directory) = (Store::minio(), tempdir().unwrap());
+    let mut config: Value = serde_json::from_slice(&fs::read(store.config(json!("1s"))).unwrap()).unwrap();
+    config["history"] = json!({"every": "20ms", "base_every": "300ms"});
+    let mut node =
+        Node::new(directory.path(), &["-auto-backup", &write_config(directory.path(), "backup.json", &config)]);
+    node.start();
+    node.execute("CREATE TABLE t(a)");
+    let copy = directory.path().join("copy");
+    let (file_name, folder) = (NAME.rsplit('/').next().unwrap(), copy.join(NAME).parent().unwrap().to_path_buf());
+    let of_copy = write_config(
+        directory.path(),
+        "copy.json",
+        &json!({"type": "file", "sub": {"dir": folder, "name": file_name}}),
+    );
+    let [id, secret] = KEYS;
+    let source = format!(
+        ":s3,provider=Minio,endpoint='http://{}',access_key_id={id},secret_access_key={secret}:backups",
+        store.address
+    );
+    let mut written = 0;
+    for round in 0..8 {
+        assert_eq!(node.post("/auto-backup", "").status, 200);
+        let before = written;
+        let mut rclone = Command::new(RCLONE);
+        rclone
+            .args(["sync", "-q", "--config", "", "--tpslimit", "100", &source])
+            .arg(&copy)
+            .env_remove("AWS_CA_BUNDLE");
+        let mut rclone = rclone.spawn().unwrap();
+        // It fails if an object changes while it is copied, and the copy has to restore nevertheless.
+        while rclone.try_wait().unwrap().is_none() {
+            node.execute("INSERT INTO t VALUES(randomblob(100))");
+            written += 1;
+        }
+        let file = directory.path().join(format!("{round}.db"));
+        succeed(Command::new(programs::rqlited()).args(["-restore-from", &of_copy, "-at", "latest"]).arg(&file));
+        let rows: u64 =
+            succeed(Command::new("sqlite3").arg(&file).arg("SELECT count(*) FROM t")).trim().parse().unwrap();
+        assert!((before..=written).contains(&rows), "{rows} rows, of {before} to {written}");
+    }
 }
 
 /// A store on loopback with the bucket `backups`. Its processes end when it goes out of scope.
@@ -187,6 +245,16 @@ impl Store {
             weed.arg(format!("-{name}.localSocket={}/{name}.sock", root.display()));
         }
         store.spawn(&mut weed);
+        store.with_bucket()
+    }
+
+    fn minio() -> Self {
+        assert_installed(MINIO);
+        let mut store = Self::new();
+        let mut minio = Command::new(MINIO);
+        minio.args(["server", "--quiet", "--address", &store.address]).arg(store.directory.path().join("data"));
+        minio.env("HOME", store.directory.path()).env("MINIO_ROOT_USER", KEYS[0]).env("MINIO_ROOT_PASSWORD", KEYS[1]);
+        store.spawn(minio.env("MINIO_BROWSER", "off").env("MINIO_UPDATE", "off"));
         store.with_bucket()
     }
 

@@ -23,8 +23,8 @@ struct Quirky {
     refusal: Refusal,
     /// Whether the account may write the test object.
     may_probe: bool,
-    /// The last condition that each operation was let through with.
-    taken: Mutex<BTreeMap<&'static str, String>>,
+    /// The operations that were let through, each with its condition without quotes.
+    taken: Mutex<Vec<(&'static str, String)>>,
 }
 
 impl Faults for Quirky {
@@ -35,7 +35,7 @@ impl Faults for Quirky {
     fn refuses_condition(&self, what: &'static str, condition: &str) -> Option<u16> {
         let status = (self.refusal)(what, condition);
         if status.is_none() {
-            self.taken.lock().insert(what, condition.into());
+            self.taken.lock().push((what, condition.trim_matches('"').into()));
         }
         status
     }
@@ -71,7 +71,7 @@ fn backups_go_on(refusal: Refusal, may_probe: bool, keeps_conditions: bool) {
         node.execute(sql);
         let etag = wait_for_backup(&node, &store).etag;
         if let Some(operation) = operation.filter(|_| keeps_conditions) {
-            assert_eq!(quirky.taken.lock()[operation].trim_matches('"'), before, "{operation}");
+            assert!(quirky.taken.lock().contains(&(operation, before)), "{operation}");
         }
         before = etag;
     }

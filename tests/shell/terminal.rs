@@ -303,3 +303,17 @@ fn time_travel_at_a_terminal() {
     assert!(stub.requests().contains("POST /db/restore?at=x%2F8&table=orders "), "{}", stub.requests());
     terminal.exits();
 }
+
+#[test]
+fn a_file_replaces_an_empty_database_without_a_question() {
+    for tables in [0, 1] {
+        let stub = Stub::start(move |request| match request.target.split('?').next().unwrap() {
+            "/db/load" => Reply::ok(r#"{"results":[]}"#),
+            _ => Reply::ok(format!(r#"{{"results":[{{"columns":["n"],"types":["integer"],"values":[[{tables}]]}}]}}"#)),
+        });
+        let directory = tempfile::tempdir().unwrap();
+        let mut terminal = Terminal::start(directory.path(), stub.address, (24, 200), &[]);
+        let command = concat!(".restore ", env!("CARGO_MANIFEST_DIR"), "/fixtures/sqlite/chinook/chinook.sqlite");
+        terminal.types(command, ["Database restored successfully.", "Continue?"][tables]);
+    }
+}

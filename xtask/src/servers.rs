@@ -9,13 +9,15 @@ use anyhow::{Context, ensure};
 use crate::packages::{Installer, TARGET, apt_get, install, install_from_pypi, is_installed, run_installers, unpack};
 use crate::step::run_to;
 
-const INSTALLERS: [Installer; 6] = [
+const INSTALLERS: [Installer; 8] = [
     ("emulators", install_emulators),
     ("etcd", || unpack("etcd-server", "usr/bin/etcd")),
     ("prometheus", || unpack("prometheus", "usr/bin/prometheus")),
     ("proxies", install_proxies),
     ("ceph", install_ceph),
-    ("seaweedfs", install_seaweedfs),
+    ("seaweedfs", || install_from_conda("seaweedfs", "weed", "seaweedfs=4.18")),
+    ("minio", || install_from_conda("minio", "minio", "minio-server=2025.01.20.14.49.07")),
+    ("rclone", || install_from_conda("rclone", "rclone", "rclone")),
 ];
 
 /// Emulators of S3 and Google Cloud Storage, the libraries of the OTLP collectors in `fixtures/clients`, and Prometheus' parser.
@@ -26,8 +28,6 @@ const FROM_PYPI: [&str; 5] = [
     "opentelemetry-proto==1.46.2",
     "prometheus-client==0.27.0",
 ];
-
-const SEAWEEDFS: &str = "seaweedfs=4.18";
 
 pub fn run(names: &[String]) -> anyhow::Result<()> {
     run_installers(&INSTALLERS, names)
@@ -51,15 +51,17 @@ fn install_ceph() -> anyhow::Result<()> {
     unpack_with_dependencies("ceph", "usr/bin/radosgw", &packages)
 }
 
-fn install_seaweedfs() -> anyhow::Result<()> {
-    let directory = format!("{TARGET}/seaweedfs");
-    if fs::exists(format!("{directory}/bin/weed"))? {
+/// Installs a `package` of conda-forge into a `folder` of `target`, unless `program` is there already.
+fn install_from_conda(folder: &str, program: &str, package: &str) -> anyhow::Result<()> {
+    let directory = format!("{TARGET}/{folder}");
+    if fs::exists(format!("{directory}/bin/{program}"))? {
         return Ok(());
     }
     let conda = ["micromamba", "mamba", "conda"].into_iter().find(|program| is_installed(program));
-    let conda = conda.context("SeaweedFS comes from conda-forge: install micromamba, then run this again")?;
-    let create = ["create", "-q", "-y", "-p", &directory, "-c", "conda-forge", SEAWEEDFS];
-    run_to(&format!("install {SEAWEEDFS}"), Command::new(conda).args(create))
+    let conda =
+        conda.with_context(|| format!("{package} comes from conda-forge: install micromamba, then run this again"))?;
+    let create = ["create", "-q", "-y", "-p", &directory, "-c", "conda-forge", package];
+    run_to(&format!("install {package}"), Command::new(conda).args(create))
 }
 
 /// Unpacks Debian's `packages` into a `folder` of `target`, with the dependencies that the system lacks, unless `program` is there already.

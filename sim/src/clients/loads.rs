@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::http::{Answer, CallOptions, Client, Disconnect};
 use crate::checks::operations::Work;
 use crate::cluster::shared::Shared;
-use crate::database::images::{self, Bad};
+use crate::database::images;
 use crate::database::schema;
 use crate::plan::workload::{WRITES, Workload};
 use crate::random::Random;
@@ -146,10 +146,8 @@ pub async fn bad_load(client: &mut Client, random: &mut Random, shared: &Shared)
     let mut history = shared.history();
     let Ok(answer) = result else { return false };
     let text = answer.text();
-    let is_empty = bad == Bad::Empty;
     match answer.status {
-        200 if is_empty && text == r#"{"results":[]}"# => history.refuse(id),
-        400 if !is_empty && text.starts_with("invalid SQLite data") => history.refuse(id),
+        400 if text.starts_with("invalid SQLite data") => history.refuse(id),
         500..600 => return false,
         // A node whose database isn't open yet doesn't check the file.
         200 if text.contains("\"error\"") => return false,

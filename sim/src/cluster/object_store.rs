@@ -2,7 +2,7 @@
 //! backups in it are checked.
 //!
 //! The store refuses requests, loses answers, returns old objects, doesn't answer at all, cuts bodies short, and may
-//! ignore the conditions of writes. Nodes crash and restart while they upload.
+//! ignore the conditions of writes. Its listings may lag or be cut off, its objects may go cold, and it may reach its quota. Nodes crash and restart while they upload.
 
 mod checks;
 
@@ -10,9 +10,10 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use bucket::{Faults, Objects, Outcome};
+use bucket::{Faults, Listings, Objects, Outcome};
 use parking_lot::Mutex;
 use rqlite::backup::archive::archiver::FIRST_BACKOFF_FACTOR;
 use rqlite::world::Net;
@@ -53,7 +54,7 @@ const REFUSALS: [u16; 11] = [301, 307, 400, 403, 408, 409, 429, 500, 502, 503, 5
 
 /// A node's timeout for a request to the store.
 ///
-/// Source: `docs/design/backup-and-restore.md`.
+/// Source: `docs/design/object-stores.md`.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The nodes' configuration file for automatic backups.
@@ -117,6 +118,8 @@ pub struct Store {
     faults: Arc<StoreFaults>,
     /// Names of the objects of the log archive that were removed or damaged on purpose.
     lost: Arc<Mutex<Vec<String>>>,
+    /// In a full store, retention has no grace period.
+    has_been_full: Arc<AtomicBool>,
 }
 
 /// Decides which requests fail.
@@ -126,6 +129,8 @@ struct StoreFaults {
     /// Until when an unanswered request blocks a node.
     waiting_until: Mutex<Duration>,
     outage: Range<Duration>,
+    /// How many more requests get a 403.
+    burst: Mutex<u64>,
     /// The cluster whose phases decide when there are faults.
     main: Mutex<Shared>,
 }
@@ -139,10 +144,18 @@ impl Faults for StoreFaults {
         let stale = if awaits_data { 0 } else { stale };
         let drawn = random.below(1_000);
         let is_read = matches!(what, "GetObject" | "HeadObject");
+        let mut burst = self.burst.lock();
+        if self.storage.has_bursts && (500..510).contains(&drawn) {
+            *burst = random.between(2, 12);
+            shared.history().reached.note("uploads: burst of refusals");
+        }
+        let is_in_burst = *burst > 0;
+        *burst = burst.saturating_sub(1);
         let fate = match () {
             // A restore begins anew after some refusals, so it may never end unless they pause like other faults.
             () if shared.phase() >= Phase::Healed || awaits_data && shared.lacks_writes() => Outcome::Done,
             () if self.outage.contains(&clock::elapsed()) && !awaits_data => Outcome::Refused(503),
+            () if is_in_burst => Outcome::Refused(403),
             () if drawn >= 1_000 - unanswered => Outcome::Never,
             () if drawn < refused => Outcome::Refused(random.one_of(REFUSALS)),
             () if drawn < refused + lost && !is_read => Outcome::ReplyLost,
@@ -182,10 +195,17 @@ impl Store {
     pub fn new(storage: Storage, random: Random, shared: &Shared) -> Self {
         let outage = if storage.has_outages { random.fork("outage").outage(Duration::ZERO) } else { Range::default() };
         let (random, waiting_until) = (Mutex::new(random), Mutex::default());
-        let faults = Arc::new(StoreFaults { storage, random, waiting_until, outage, main: shared.clone().into() });
+        let faults = Arc::new(StoreFaults {
+            storage,
+            random,
+            waiting_until,
+            outage,
+            burst: Mutex::new(0),
+            main: shared.clone().into(),
+        });
         let objects = Objects::with(faults.clone());
         objects.put(BUCKET, OTHER.0, OTHER.1, BTreeMap::new());
-        Self { storage, objects, faults, lost: Arc::default() }
+        Self { storage, objects, faults, lost: Arc::default(), has_been_full: Arc::default() }
     }
 
     /// Answers requests until the run ends.
@@ -251,7 +271,7 @@ impl Store {
         }
     }
 
-    /// Removes or damages objects during the chaos phase, as a lifecycle rule or a bad disk does.
+    /// Removes, damages or freezes objects during the chaos phase, as a lifecycle rule or a bad disk does.
     pub async fn lose_objects(&self, mut random: Random, shared: &Shared) {
         shared.wait_for(Phase::Chaos).await;
         for _ in 0..self.storage.losses {
@@ -265,7 +285,10 @@ impl Store {
             }
             let name = &names[random.below(names.len() as u64) as usize];
             let mut body = self.objects.get(BUCKET, name).expect("it was listed").body.to_vec();
-            if random.chance(1, 2) {
+            if random.chance(1, 3) {
+                self.objects.make_cold(name);
+                shared.history().reached.note("history: objects cold");
+            } else if random.chance(1, 2) {
                 self.objects.remove(BUCKET, name);
             } else {
                 let at = random.below(body.len() as u64) as usize;
@@ -276,6 +299,33 @@ impl Store {
             shared.history().reached.note("history: pages lost");
             self.lost.lock().push(name.clone());
         }
+    }
+
+    /// Lets listings lag, and the bucket reach its quota, during the chaos phase. Listings are cut off all the time.
+    pub async fn lag_and_fill_up(&self, mut random: Random, shared: &Shared) {
+        let Storage { lag_ms, cut_after, fills_up, .. } = self.storage;
+        self.objects.set_listings(Listings { lag: Duration::from_millis(lag_ms), cut_after });
+        shared.history().reached.add("uploads: listings lag", u64::from(lag_ms > 0));
+        shared.wait_for(Phase::Chaos).await;
+        let filling = async {
+            tokio::time::sleep(Duration::from_millis(random.between(1_000, 20_000))).await;
+            if fills_up {
+                self.objects.set_quota(Some(self.objects.size("")));
+                self.has_been_full.store(true, Ordering::Relaxed);
+                shared.trace.line(format_args!("{HOST} is full"));
+                shared.history().reached.note("uploads: store full");
+                tokio::time::sleep(Duration::from_millis(random.between(2_000, 15_000))).await;
+                self.objects.set_quota(None);
+            }
+            std::future::pending::<()>().await
+        };
+        tokio::select! {
+            biased;
+            () = shared.wait_for(Phase::Draining) => {}
+            () = filling => {}
+        }
+        self.objects.set_quota(None);
+        self.objects.set_listings(Listings { lag: Duration::ZERO, cut_after });
     }
 
     /// Returns the names of the objects that [`Store::lose_objects`] has hit.

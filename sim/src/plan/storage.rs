@@ -28,8 +28,15 @@ pub struct Storage {
     /// Time between two base backups, and the age at which their objects are renewed. `None`: the defaults.
     pub base_ms: Option<u64>,
     pub renew_ms: Option<u64>,
-    /// Number of objects of the log archive that somebody removes or damages.
+    /// Number of objects of the log archive that somebody removes, damages or moves to cold storage.
     pub losses: u64,
+    /// By how much listings lag, and after how many names they are cut off.
+    pub lag_ms: u64,
+    pub cut_after: Option<usize>,
+    /// Whether a 403 may be the first of a burst.
+    pub has_bursts: bool,
+    /// Whether the bucket reaches its quota for a while.
+    pub fills_up: bool,
     /// How many of a thousand requests are refused. The next four fields count those that are done although the answer
     /// is lost, answered with an old object, cut short, and not answered at all.
     pub refused: u64,
@@ -45,6 +52,7 @@ impl Storage {
         let mut rarely = |most: u64| if random.chance(1, 2) { random.between(1, most) } else { 0 };
         let (refused, lost, stale, cut, unanswered) = (rarely(200), rarely(100), rarely(100), rarely(100), rarely(20));
         let mut more = archive.fork("settings");
+        let mut traits = archive.fork("traits");
         let drawn = random.chance(9, 10).then(|| Self {
             is_timestamped: more.chance(1, 3),
             is_encrypted: more.chance(1, 3),
@@ -61,6 +69,10 @@ impl Storage {
             base_ms: archive.chance(2, 3).then(|| archive.between(500, 8_000)),
             renew_ms: archive.chance(1, 4).then(|| archive.between(5_000, 30_000)),
             losses: if archive.chance(1, 2) { archive.between(1, 4) } else { 0 },
+            lag_ms: if traits.chance(1, 3) { traits.between(500, 3_000) } else { 0 },
+            cut_after: traits.chance(1, 3).then(|| traits.between(5, 50) as usize),
+            has_bursts: traits.chance(1, 3),
+            fills_up: traits.chance(1, 4),
             refused,
             lost,
             stale,

@@ -211,6 +211,7 @@ impl Cluster {
         let is_drawn = options.scenario.is_none() && options.only_failure.is_none() && self.main.is_none();
         if let Some(store) = store.as_ref().filter(|_| is_drawn) {
             add("losses", store.lose_objects(random("losses"), shared).boxed_local());
+            add("quota", store.lag_and_fill_up(random("quota"), shared).boxed_local());
             add("monitoring", store.watch(client("monitoring"), shared).boxed_local());
         }
         if options.workload.travels {

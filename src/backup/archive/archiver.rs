@@ -12,28 +12,26 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use super::Settings;
-use super::garbage::Collector;
 use super::pages::{ObjectId, Predecessor};
-pub use super::placeholder::has_begun;
-use super::ranges::range;
-use super::timelines::{self, Timeline};
+use super::ranges::Range;
+use super::timelines;
+use crate::duties::{Duty, QUORUM_TIMEOUT};
 use crate::failure::Failure;
-use crate::publisher::{Job, Publisher, QUORUM_TIMEOUT};
+use crate::manifest::keeper::OwnTimeline;
+use crate::publisher::{Job, Publisher};
+use crate::requests::Requests;
 use rqlite_base::go::time::rfc3339;
-use rqlite_net::objects::Bucket;
 use rqlite_store::archive::ArchiveProgress;
+pub use rqlite_store::archive::has_begun;
 
 /// Bytes of entries in a segment, before compression. A segment ends with the entry that reaches this size.
 pub const SEGMENT_BYTES: usize = 8 << 20;
 
-/// Longest time between two scans of the timeline. A scan also removes what isn't kept any more.
-const SCAN_INTERVAL_MAX: Duration = Duration::from_secs(3600);
-
 /// Number of upload intervals between two checks that the newest objects still exist.
-pub(super) const UPLOADS_PER_CHECK: u32 = 3;
+const UPLOADS_PER_CHECK: u32 = 3;
 
 /// How often to check whether a segment is full.
 const SIZE_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -58,6 +56,8 @@ pub type Archiver = Publisher<LogArchive>;
 /// The job of the publisher that writes the log archive.
 pub struct LogArchive {
     pub(crate) settings: Settings,
+    /// Requests to check the newest base backup, and the segments after it.
+    pub(crate) checks: Requests,
     archive_status: Mutex<ArchiveStatus>,
 }
 
@@ -96,6 +96,8 @@ pub(crate) struct Gaps {
     pub(crate) unbroken_from: Option<Duration>,
     /// The objects of pages that are lost or damaged.
     pub(crate) unsound: BTreeSet<ObjectId>,
+    /// See `Line::scrubbed`.
+    pub(crate) scrubbed: Option<String>,
 }
 
 /// What a leader remembers between rounds.
@@ -163,7 +165,7 @@ pub(crate) fn backoff_until(began: Instant, times: u32) -> Instant {
 
 impl LogArchive {
     pub(crate) fn new(settings: Settings) -> Self {
-        Self { settings, archive_status: Mutex::default() }
+        Self { settings, checks: Requests::default(), archive_status: Mutex::default() }
     }
 }
 
@@ -179,7 +181,23 @@ impl Archiver {
             has_tried: false,
             pages: PagesMemory::default(),
         };
-        tokio::join!(self.run(every, every * UPLOADS_PER_CHECK, memory), self.scan_periodically(), self.watch_gaps());
+        let comparing = async {
+            loop {
+                self.keeper.twin_found.notified().await;
+                self.store_changed.notify_one();
+            }
+        };
+        tokio::join!(
+            self.run(every, self.check_interval(), memory),
+            self.scan_periodically(),
+            self.watch_gaps(),
+            comparing
+        );
+    }
+
+    /// Returns the time between two checks that the newest objects still exist, while the cluster writes.
+    pub(crate) fn check_interval(&self) -> Duration {
+        self.job.settings.every * UPLOADS_PER_CHECK
     }
 
     fn archive_status(&self) -> MutexGuard<'_, ArchiveStatus> {
@@ -195,6 +213,17 @@ impl Archiver {
         self.archive_status().gaps = gaps;
     }
 
+    /// Notes where the timeline begins.
+    pub(super) fn record_range(&self, range: Option<Range>) {
+        let mut status = self.archive_status();
+        status.first = range.as_ref().map(|range| range.first.1);
+        status.proved = range.and_then(|range| range.proved);
+    }
+
+    pub(super) fn scrubbed(&self) -> Option<String> {
+        self.archive_status().gaps.scrubbed.clone()
+    }
+
     pub(super) fn unsound(&self) -> BTreeSet<ObjectId> {
         self.archive_status().gaps.unsound.clone()
     }
@@ -202,6 +231,12 @@ impl Archiver {
     /// Returns the time between two uploads.
     pub fn interval(&self) -> Duration {
         self.job.settings.every
+    }
+
+    /// Returns why the newest recovery points can't be restored, as long as no base backup has healed that.
+    pub(crate) fn open_gap(&self) -> Option<String> {
+        let status = self.archive_status();
+        status.gaps.open_gap.and(status.gaps.reasons.last().cloned())
     }
 
     /// Returns the number of gaps in the timeline.
@@ -250,6 +285,11 @@ impl Archiver {
                 found
             }
         };
+        self.keeper.note_timeline(OwnTimeline { name: at.timeline.clone(), from: at.next, ..OwnTimeline::default() });
+        if self.keeper.is_due(at.next <= progress.changed) {
+            // The writes matter more than their record, so the round goes on after a failure.
+            self.keeper.try_update().await;
+        }
         if progress.fingerprint_since > at.base.0 {
             // What follows can't be applied to the base backups of this timeline.
             self.upload_log(&*bucket, &mut at, progress.fingerprint_since).await?;
@@ -282,6 +322,11 @@ impl Archiver {
         if self.archive_status().gaps.open_gap.is_some() {
             return true;
         }
+        // After a change of keys, the newest state must not depend on the old ones.
+        let keys_from = self.keeper.known().and_then(|known| Some(known.line()?.keys.last()?.from));
+        if keys_from.is_some_and(|from| from > at.base.0) {
+            return true;
+        }
         // If the clock was wrong, an extra base backup does no harm.
         let age = self.world.clock.unix_now().abs_diff(at.base.1);
         let work = self.work();
@@ -292,50 +337,6 @@ impl Archiver {
             age >= WHOLE_AGE_MAX || seconds >= WHOLE_APPLYING_MAX
         };
         progress.changed > at.base.0 && (is_due || self.world.chaos.should_inject("history: another base"))
-    }
-
-    /// Periodically scans the timeline while this node writes it. Uploads continue meanwhile, because removing a day's objects takes
-    /// minutes.
-    async fn scan_periodically(&self) {
-        let interval = self.scan_interval();
-        let mut last = None;
-        let mut collector = Collector::default();
-        loop {
-            sleep(self.job.settings.every).await;
-            let Some(directory) = self.directory() else { continue };
-            let is_due =
-                last.as_ref().is_none_or(|(seen, at): &(_, Instant)| *seen != directory || at.elapsed() >= interval);
-            if !is_due {
-                continue;
-            }
-            if last.as_ref().is_some_and(|(seen, _)| *seen != directory) {
-                collector = Collector::default();
-            }
-            if let Err(failure) = self.scan(&directory, &mut collector).await {
-                tracing::warn!("cannot scan the log archive in {directory} and remove what isn't kept: {failure}");
-            }
-            last = Some((directory, Instant::now()));
-        }
-    }
-
-    /// Returns the time between two scans. If a cluster from a copy of this disk continues the timeline, this one notices before
-    /// retention removes the evidence.
-    fn scan_interval(&self) -> Duration {
-        self.job.settings.keep.map_or(SCAN_INTERVAL_MAX, |keep| SCAN_INTERVAL_MAX.min(keep / 10))
-    }
-
-    /// Removes what isn't kept any more, and finds out what can be restored.
-    async fn scan(&self, directory: &str, collector: &mut Collector) -> Result<(), Failure> {
-        let bucket: Arc<dyn Bucket> = self.bucket()?.into();
-        let mut timeline = Timeline::open(&*bucket, directory).await?;
-        let cleaned = match self.job.settings.keep {
-            Some(keep) => collector.run(&bucket, &mut timeline, keep, self.job.settings.tiers).await,
-            None => Ok(()),
-        };
-        let range = range(&*bucket, timeline).await?;
-        let mut status = self.archive_status();
-        (status.first, status.proved) = range.map_or((None, None), |range| (Some(range.first.1), range.proved));
-        Ok(cleaned?)
     }
 
     pub(super) fn work(&self) -> Work {
@@ -378,6 +379,8 @@ impl Archiver {
             "proved_up_to": rfc3339(status.proved),
             "gaps": status.gaps.reasons,
             "last_error": health.error.or(open_gap).unwrap_or_default(),
+            "last_check_error": self.duty_error(Duty::Check).unwrap_or_default(),
+            "last_removal_error": self.duty_error(Duty::Removal).unwrap_or_default(),
         })
     }
 }

@@ -3,6 +3,7 @@
 //! A base backup takes minutes, in which leadership may change. The old leader still completes its upload. The new leader can't know
 //! whether it will, so it begins one too, and abandons it if the other one finishes first.
 
+use std::collections::BTreeSet;
 use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,12 +12,14 @@ use sha2::{Digest, Sha256};
 use tokio::time::{Instant, timeout_at};
 
 use super::archiver::{ArchiveMemory, Archiver, FIRST_BACKOFF_FACTOR, LastPages, PagesMemory, Position, backoff_until};
-use super::pages::{Predecessor, ReadPage, Request, Source, Upload};
+use super::pages::{PagedBase, Predecessor, ReadPage, Request, Source, Upload};
 use super::placeholder::{placeholder, predecessor};
 use super::timelines::{self, Timeline};
+use crate::duties::QUORUM_TIMEOUT;
 use crate::failure::Failure;
+use crate::identity::Origin;
+use crate::manifest::keeper::{Known, OwnBase, OwnTimeline};
 use crate::publish::sweep;
-use crate::publisher::QUORUM_TIMEOUT;
 use rqlite_net::objects::{Bucket, Labels, Location};
 use rqlite_storage::db::page_set::PageSet;
 use rqlite_store::Error;
@@ -63,17 +66,59 @@ impl Archiver {
         previous: (String, u64),
         memory: &mut ArchiveMemory,
     ) -> Result<Position, Failure> {
+        self.keeper.forget_timeline();
         let FirstBase { timeline: name, object, base } = match self.first_base(bucket, progress).await {
             Some(found) => found,
             None => self.upload_first(bucket, progress, previous, memory).await?,
         };
-        // The cluster learns the name only now, so any copy of this node's disk that continues the timeline has its base backup too.
-        self.store.archive().set_archived(Some(name.clone()), base.index).await?;
+        let recording = async {
+            self.record_first(&name, &object, &base).await?;
+            // The cluster learns the name only now, so any copy of this node's disk that continues the timeline has its base backup too.
+            Ok::<_, Failure>(self.store.archive().set_archived(Some(name.clone()), base.index).await?)
+        };
+        recording.await.inspect_err(|_| self.keeper.forget_timeline())?;
         let directory = timelines::directory(&self.location, &progress.cluster_id, &name);
         tracing::info!("point-in-time recovery is possible from now on, from {directory}");
         self.world.chaos.reached("history: line begun");
         let at = self.position_after(name, object, &base);
         Ok(Position { base: (base.index, at.compared), ..at })
+    }
+
+    /// Records in the manifest that the `timeline` begins with `base`, whose name is `object`.
+    async fn record_first(&self, timeline: &str, object: &str, base: &BaseBackup) -> Result<(), Failure> {
+        let mut shares = BTreeSet::new();
+        if timelines::is_paged(object) {
+            let root = PagedBase::open(&self.bucket()?.into(), object).await?;
+            let others = root.objects().filter(|other| *other.directory != *timelines::directory_of(object));
+            shares.extend(others.map(|other| timelines::split_directory(&other.directory).1.to_string()));
+        }
+        let (name, previous) = (timeline.into(), base.previous.clone());
+        self.keeper.note_timeline(OwnTimeline {
+            name,
+            from: 0,
+            previous,
+            shares,
+            base: Some(own_base(object, base, None)),
+        });
+        self.keeper.update(&|_| ()).await.map(drop)
+    }
+
+    /// Returns the root of another timeline whose pages the first base backup `base` can share.
+    async fn inherited(&self, base: &BaseBackup) -> Result<Option<String>, Failure> {
+        let Known { manifest, own, .. } = self.keeper.read().await?;
+        let fork = Some(base.previous.clone()).filter(|(name, _)| !name.is_empty());
+        let fork = fork.or_else(|| Origin::parse(base.origin()).end.filter(|_| own.is_none()));
+        let line = match &fork {
+            Some((name, _)) => manifest.lines.iter().find(|line| line.timeline == *name),
+            // A cluster that has begun empty has nothing in common with the others.
+            None => own.map(|own| &manifest.lines[own]).or(manifest.current().filter(|_| !base.origin().is_empty())),
+        };
+        // The retention of an earlier release would remove pages that are shared.
+        let Some(line) = line.filter(|line| !line.writer.is_empty()) else { return Ok(None) };
+        let timeline = line.recorded(&timelines::root(&self.location));
+        let roots = || timeline.kept.iter().chain(&timeline.bases).filter(|(_, root)| timelines::is_paged(&root.name));
+        let before_fork = roots().rfind(|(index, _)| fork.as_ref().is_none_or(|(_, end)| index <= end));
+        Ok(before_fork.or_else(|| roots().next()).map(|(_, root)| root.name.clone()))
     }
 
     /// Uploads the first base backup of a new timeline.
@@ -158,9 +203,12 @@ impl Archiver {
         let behind = self.store.archive().set_archived(None, at.next - 1).await?;
         self.upload_log(bucket, at, behind).await?;
         (base.previous, base.latest) = (at.previous.clone(), base.latest.max(mem::take(&mut at.latest)));
-        let (began, work) = (self.world.clock.unix_now(), self.work());
+        let (began, work, segment) = (self.world.clock.unix_now(), self.work(), at.segment);
         at.base_name =
             self.upload_base(bucket, &at.directory.clone(), &base, backup, Purpose::Later(at), memory).await?;
+        self.keeper.note_base(own_base(&at.base_name, &base, segment));
+        // A recovery also finds a base backup that isn't recorded yet.
+        self.keeper.try_update().await;
         let now = self.world.clock.unix_now();
         // After an upload that took long, the next one waits at least as long.
         let made = if now.abs_diff(began) > self.job.settings.base_every / 2 { now } else { began };
@@ -228,11 +276,13 @@ impl Archiver {
         memory: &mut PagesMemory,
     ) -> Result<String, Failure> {
         let mut attended = Attended { logged: Instant::now(), checked: Instant::now() };
-        let before = if let Purpose::Later(at) = purpose { Some(at.base_name.clone()) } else { None };
-        let before = before.filter(|name| timelines::is_paged(name));
+        let before = match purpose {
+            Purpose::First(_) => self.inherited(base).await?,
+            Purpose::Later(at) => Some(at.base_name.clone()).filter(|name| timelines::is_paged(name)),
+        };
         let (page_size, page_count) = (image.page_size() as u32, image.page_count());
         // The image ends if very much is written while it is open. The pin costs more, but lasts.
-        let read_page: ReadPage = if before.is_none() || memory.has_failed {
+        let read_page: ReadPage = if matches!(purpose, Purpose::First(_)) || before.is_none() || memory.has_failed {
             drop(image);
             Box::new(move |number, page| {
                 pin.skip_to(u64::from(number) * u64::from(page_size));
@@ -395,6 +445,15 @@ impl Archiver {
             _ = timeout_at(deadline, self.store.wait_for_role_change()).await;
         }
         Ok(())
+    }
+}
+
+/// Describes the base backup with this `name` for the manifest. `segment` is the one that leads on from it.
+fn own_base(name: &str, base: &BaseBackup, segment: Option<u64>) -> OwnBase {
+    OwnBase {
+        root: name[timelines::directory_of(name).len()..].into(),
+        reached: base.changed,
+        segment: segment.unwrap_or(0),
     }
 }
 

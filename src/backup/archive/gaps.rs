@@ -7,15 +7,18 @@ use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, timeout};
 
-use super::archiver::{Archiver, Gaps, UPLOADS_PER_CHECK};
+use super::archiver::{Archiver, Gaps};
 use super::ranges::first_time;
 use super::restorable::BYTES_READ_MAX;
 use super::soundness::Soundness;
 use super::spans::{Extent, Span, Spans};
 use super::timelines::{self, Indexed, Timeline};
+use crate::config::DAY;
+use crate::duties::Duty;
 use crate::fetch::{Error, fetch};
+use crate::pace::Pace;
 use rqlite_base::go::time::rfc3339;
 use rqlite_net::objects::{self, Bucket};
 
@@ -23,10 +26,16 @@ use rqlite_net::objects::{self, Bucket};
 const CHECK_UPLOADS: u32 = 30;
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(45);
 
-/// Each check lists a timeline with up to this many segments completely. Of a longer one it lists the newest span, and the rest only
-/// in each [`FULL_CHECK_INTERVAL`]: stores charge for each thousand names.
-const SEGMENTS_LISTED_MAX: usize = 10_000;
+/// Each check looks at the newest span. The older ones are checked too if the timeline has at most this many segments, and otherwise in
+/// each [`FULL_CHECK_INTERVAL`]: stores charge for each thousand names.
+const SEGMENTS_SHORT_MAX: usize = 1_000;
 const FULL_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
+
+/// Such a check ends with the span that reaches this many segments. The next one goes on from there.
+const SEGMENTS_LISTED_MAX: usize = 10_000;
+
+/// While nobody writes, the older spans are checked whenever the cluster has been idle this many times as long, but at least daily.
+const IDLE_FACTOR: u32 = 8;
 
 /// What the leader remembers from check to check.
 #[derive(Default)]
@@ -35,6 +44,8 @@ struct GapWatch {
     /// The spans, by the index of their base backups.
     spans: BTreeMap<u64, Checked>,
     fully_checked_at: Option<Instant>,
+    /// The index of the base backup with which the next check of older spans begins.
+    tour: u64,
     /// Index and time of the base backup that follows the last gap.
     unbroken_from: Option<(u64, Duration)>,
     soundness: Soundness,
@@ -58,42 +69,61 @@ impl Archiver {
     /// Periodically checks the timeline while this node writes it. Never returns.
     pub(super) async fn watch_gaps(&self) {
         let every = self.job.settings.every;
-        let interval = (every * CHECK_UPLOADS).min(CHECK_INTERVAL_MAX).max(every * UPLOADS_PER_CHECK);
+        let interval = (every * CHECK_UPLOADS).min(CHECK_INTERVAL_MAX).max(self.check_interval());
+        let mut pace = Pace::new(&self.store, interval, Duration::MAX);
         let mut watch = GapWatch::default();
-        let mut has_failed = false;
         loop {
-            sleep(interval).await;
+            drop(timeout(interval, self.job.checks.wanted()).await);
+            let asked = self.job.checks.count();
+            let is_due = pace.is_due() || self.job.checks.is_open() || self.duty_error(Duty::Check).is_some();
             let directory = self.directory().unwrap_or_default();
             if directory != watch.directory {
-                watch = GapWatch { directory, ..GapWatch::default() };
+                let scrubbed = self.keeper.known().and_then(|known| Some(known.line()?.scrubbed.clone()));
+                watch = GapWatch {
+                    directory,
+                    soundness: Soundness::after(&scrubbed.unwrap_or_default()),
+                    ..GapWatch::default()
+                };
                 self.record_gaps(Gaps::default());
             }
-            if watch.directory.is_empty() {
-                continue;
+            if is_due && !watch.directory.is_empty() {
+                let is_full = watch.is_full_check_due(pace.idle(), interval);
+                let failure = self.check(&mut watch, is_full).await.err();
+                let directory = &watch.directory;
+                self.record(
+                    Duty::Check,
+                    failure.map(|why| format!("cannot check the log archive in {directory} for gaps: {why}")),
+                );
             }
-            let checked = self.check(&mut watch).await;
-            if let Err(error) = &checked
-                && !has_failed
-            {
-                tracing::warn!("cannot check the log archive in {} for gaps: {error}", watch.directory);
-            }
-            has_failed = checked.is_err();
+            self.job.checks.serve(asked);
         }
     }
 
-    async fn check(&self, watch: &mut GapWatch) -> Result<(), Error> {
+    /// Returns the first index from which on this node has the keys for the timeline. An operator may keep older ones only in a safe.
+    fn readable_from(&self) -> u64 {
+        let Some(line) = self.keeper.known().and_then(|known| known.line().cloned()) else { return 0 };
+        let locked =
+            line.keys.iter().rposition(|period| !self.location.can_decrypt(&*self.world.disk, &period.encrypt_to));
+        locked.and_then(|locked| line.keys.get(locked + 1)).map_or(0, |next| next.from)
+    }
+
+    /// Checks the newest span, and older ones too if the check `is_full`.
+    async fn check(&self, watch: &mut GapWatch, is_full: bool) -> Result<(), Error> {
         let bucket: Arc<dyn Bucket> = self.bucket()?.into();
-        let timeline = Timeline::open(&*bucket, &watch.directory).await?;
+        let mut timeline = self.open_timeline(&*bucket, &watch.directory).await?;
+        let readable_from = self.readable_from();
+        timeline.kept.retain(|(index, _)| *index >= readable_from);
+        // The segments before a base backup that the listing doesn't show yet may not be listed either.
+        timeline.bases.retain(|(index, base)| *index >= readable_from && !base.written.is_zero());
         let has_base = |index: &u64| timeline.bases.iter().any(|(base, _)| base == index);
         if let Some((oldest, checked)) = watch.spans.first_key_value()
             && !has_base(oldest)
+            && *oldest >= readable_from
             && self.job.settings.keep.is_none()
         {
             tracing::error!("somebody has removed {}, so the oldest recovery points are lost", checked.base.1.name);
         }
         watch.spans.retain(|index, _| has_base(index));
-        let is_short = watch.spans.values().map(|span| span.segments).sum::<usize>() <= SEGMENTS_LISTED_MAX;
-        let is_full = is_short || watch.fully_checked_at.is_none_or(|at| at.elapsed() >= FULL_CHECK_INTERVAL);
         watch.soundness.check(&bucket, &timeline, is_full).await?;
         let before = mem::replace(&mut watch.faults, watch.soundness.faults(&timeline));
         for (_, (index, time)) in timeline.kept_points().filter(|(_, (index, _))| !before.contains_key(index)) {
@@ -104,33 +134,46 @@ impl Archiver {
         // The newest span comes first, so that a long timeline doesn't delay its healing.
         self.check_spans(&bucket, &timeline, timeline.bases.len().saturating_sub(1), watch).await?;
         if timeline.bases.len() > 1 && is_full {
-            self.check_spans(&bucket, &timeline, 0, watch).await?;
+            let from = timeline.bases.iter().position(|(index, _)| *index >= watch.tour).unwrap_or(0);
+            watch.tour = self.check_spans(&bucket, &timeline, from, watch).await?.unwrap_or(0);
+        }
+        if is_full {
             watch.fully_checked_at = Some(Instant::now());
         }
         Ok(())
     }
 
-    /// Checks the spans of `timeline` from the base backup at position `from` on, and shows the result.
+    /// Checks the spans of `timeline` from the base backup at position `from` on, and shows the result. If it stops before the last
+    /// one, returns the index of the next base backup.
     async fn check_spans(
         &self,
         bucket: &Arc<dyn Bucket>,
         timeline: &Timeline,
         from: usize,
         watch: &mut GapWatch,
-    ) -> Result<(), Error> {
+    ) -> Result<Option<u64>, Error> {
         let mut spans = Spans::new(&**bucket, timeline, &timeline.bases[from..]);
-        while let Some(span) = spans.next().await? {
+        let (mut listed, mut next) = (0, None);
+        while listed < SEGMENTS_LISTED_MAX
+            && let Some(span) = spans.next().await?
+        {
+            listed += span.segments.len();
+            next = span.end;
             let before = watch.spans.get(&span.base.0);
             let fault = watch.faults.get(&span.base.0).cloned();
             // Many base backups may share one object.
             let is_known = |fault: &Error| watch.spans.values().any(|other| other.has_gap(fault));
             let (is_faulty, is_reported) = (fault.is_some(), fault.as_ref().is_some_and(is_known));
             let mut extent = match fault {
-                None => self.check_span(bucket, &span, before.filter(|before| !before.is_faulty)).await?,
+                None => self.check_span(bucket, &span, before.filter(|before| before.is_settled())).await?,
                 gap => Extent { last: None, gap },
             };
-            // An account that may not read an object can't know whether it is sound.
-            extent.gap.take_if(|gap| matches!(gap, Error::Store(objects::Error::Forbidden(_))));
+            if let Some(forbidden) =
+                extent.gap.take_if(|gap| !is_faulty && matches!(gap, Error::Store(objects::Error::Forbidden(_))))
+            {
+                // An account that may not read a segment can't know whether it is sound.
+                return Err(forbidden);
+            }
             if let Some(gap) = &extent.gap
                 && before.is_none_or(|before| before.extent.gap.is_none())
                 && !is_reported
@@ -164,7 +207,7 @@ impl Archiver {
             watch.spans.insert(base.0, checked);
         }
         self.record_gaps(watch.gaps(&**bucket, timeline, self.world.clock.unix_now()).await?);
-        Ok(())
+        Ok(next)
     }
 
     /// Reads only what is new in the span, unless something has changed that was checked `before`.
@@ -200,6 +243,17 @@ impl Archiver {
 }
 
 impl GapWatch {
+    /// Whether the older spans are due, if the cluster has been `idle` for so long. `interval` is the usual one between two checks.
+    fn is_full_check_due(&self, idle: Duration, interval: Duration) -> bool {
+        let Some(since) = self.fully_checked_at.map(|at| at.elapsed()) else { return true };
+        let is_short = self.spans.values().map(|span| span.segments).sum::<usize>() <= SEGMENTS_SHORT_MAX;
+        let is_affordable = is_short || since >= FULL_CHECK_INTERVAL;
+        match idle.checked_sub(since) {
+            Some(idle_then) => is_affordable && idle >= idle_then.max(interval) * IDLE_FACTOR || since >= DAY,
+            None => is_affordable,
+        }
+    }
+
     async fn gaps(&mut self, bucket: &dyn Bucket, timeline: &Timeline, now: Duration) -> Result<Gaps, Error> {
         let broken = || self.spans.iter().filter(|(_, span)| span.extent.gap.is_some());
         let kept = timeline.kept_points().filter_map(|(_, (index, _))| self.faults.get(&index));
@@ -225,11 +279,17 @@ impl GapWatch {
             open_gap,
             unbroken_from: self.unbroken_from.map(|(_, time)| time),
             unsound: self.soundness.unsound(),
+            scrubbed: self.soundness.scrubbed(),
         })
     }
 }
 
 impl Checked {
+    /// Whether its result holds for as long as the listing is the same. An object may come back from cold storage without a change there.
+    fn is_settled(&self) -> bool {
+        !self.is_faulty && !matches!(self.extent.gap, Some(Error::Store(objects::Error::Cold(_))))
+    }
+
     fn has_gap(&self, why: &Error) -> bool {
         self.extent.gap.as_ref().is_some_and(|gap| gap.to_string() == why.to_string())
     }

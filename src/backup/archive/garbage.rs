@@ -1,173 +1,488 @@
-//! Removes base backups of pages, and the objects that none of the others needs.
+//! Removes base backups that have expired, their log, and the pages that no other one needs.
 //!
 //! ```text
 //! base/ ─► older than `keep` ─┬─► kept/, while a tier wants it ─┐
-//!                             └─────────────────────────────────┴─► retired/ ─► after a day: its objects, and then the root itself
+//!                             └─────────────────────────────────┴─► retired/ ─► after a day: its log, its pages, and the root itself
 //! ```
 //!
-//! A retired root isn't offered any more, but protects its objects for those who have opened it before: a reader, or a deposed leader whose
-//! next root shares them. Everything is decided from the store, so any leader can go on, and so can two at once. Timelines share nothing.
+//! A retired root isn't offered any more, but protects its objects for those who have opened it before: a restore, or a deposed leader whose
+//! next root shares them. If the store is full, there is no room for such a copy, and everything goes at once.
+//!
+//! The current timeline and its predecessors count as one sequence of base backups. What must stay is known from the manifest, so a
+//! listing that lags only delays the collection. A pass has two halves, between which the caller records the moves in the manifest:
+//! [`Collector::retire`] only adds objects, and [`Collector::remove`] only removes some.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::TryStreamExt;
+use tokio::time::Instant;
 
+use super::expiry::{Age, first_kept};
+use super::needed::{Needed, Staying};
 use super::pages::{Inventory, ObjectId, list_objects};
-use super::tiers::Tiers;
+use super::recovery_point::CLOCK_SKEW_MAX;
+use super::tiers::{Dated, Tiers};
 use super::timelines::{self, Indexed, Timeline, list_kind};
 use crate::fetch::Error;
-use crate::retention::first_kept;
+use crate::manifest::{Line, Manifest, Standing};
 use rqlite_net::objects::{self, Bucket, Condition, Labels, ListedObject, put, split};
 
 /// How long a retired root stays, unless `keep` is shorter, and an object that no root has ever named.
 const GRACE: Duration = Duration::from_secs(24 * 3600);
 
-/// Applies the retention settings to one timeline. It remembers the roots that it has read.
+/// If the store refuses the writes of so many passes in a row, that is no accident.
+const STUCK_PASSES: u32 = 5;
+
+/// A rival that is running renews its claim much more often than this.
+const RIVAL_SILENCE: Duration = Duration::from_secs(3600);
+
+/// What a pass works with.
+pub(crate) struct Scope<'a> {
+    pub bucket: &'a Arc<dyn Bucket>,
+    /// The same store without encryption. Roots are moved as they are, because the nodes may lack their keys.
+    pub plain: &'a dyn Bucket,
+    /// The directory of the archive.
+    pub archive: &'a str,
+    pub manifest: &'a Manifest,
+    /// The position of this cluster's line in it.
+    pub own: usize,
+    /// Whether this cluster is responsible for the other lines too.
+    pub tends_others: bool,
+    pub keep: Duration,
+    pub tiers: Tiers,
+    /// This node's clock.
+    pub now: Duration,
+}
+
+/// Applies the retention settings. It remembers what it has read, and since when it knows each root.
 #[derive(Default)]
 pub(crate) struct Collector {
-    inventory: Inventory,
+    /// The listings of the other timelines, each with the roots that the manifest had then.
+    listings: BTreeMap<String, (BTreeSet<String>, Timeline)>,
+    needed: Needed,
+    watch: Watch,
+    /// For the directory of a timeline: the index before which its log is gone.
+    log_cuts: BTreeMap<String, u64>,
+    swept_at: Option<Instant>,
+    /// Since when, and in how many passes, the store has refused what retention has to write.
+    refusals: Option<(Instant, u32)>,
+}
+
+/// Since when this process knows of roots, and of the ends of lines. Forgets what a pass hasn't asked for.
+#[derive(Default)]
+struct Watch {
+    before: BTreeMap<String, Instant>,
+    now: BTreeMap<String, Instant>,
+}
+
+/// A pass between its halves.
+pub(crate) struct Pass {
+    lines: Vec<Surveyed>,
+    /// The time of the store, as far as its newest base backup shows it.
+    store_now: Duration,
+    /// Whether room is needed so urgently that nothing waits for its grace period.
+    is_urgent: bool,
+    /// Why a root could not be moved.
+    pub failure: Option<Error>,
+}
+
+/// A line that is collected, or that may share pages with one.
+struct Surveyed {
+    line: Line,
+    /// The roots that exist, and stay in this pass.
+    timeline: Timeline,
+    /// Roots that the manifest has, but the store doesn't seem to. They protect their pages for a while, in case the store is wrong.
+    missing: Vec<Indexed>,
+    /// The names that moved roots had before.
+    moved: Vec<Indexed>,
+    /// Roots that go in this pass, with their pages.
+    due: Vec<Indexed>,
+    is_tended: bool,
+    /// Whether all its recovery points are older than `keep`.
+    has_ended: bool,
+    /// The index of its oldest base backup that hasn't expired.
+    first_kept: u64,
+}
+
+/// What has gone completely in a pass.
+#[derive(Default)]
+pub(crate) struct Gone {
+    /// Lines, by their clusters and timelines.
+    pub lines: Vec<(String, String)>,
+    /// The clusters whose lines have all ended more than `keep` ago.
+    pub ended_clusters: Vec<String>,
+}
+
+impl Watch {
+    fn elapsed(&mut self, key: &str) -> Duration {
+        let since = self.before.get(key).copied().unwrap_or_else(Instant::now);
+        self.now.entry(key.into()).or_insert(since).elapsed()
+    }
+
+    fn end_pass(&mut self) {
+        self.before = std::mem::take(&mut self.now);
+    }
+}
+
+impl Scope<'_> {
+    fn grace(&self) -> Duration {
+        self.keep.min(GRACE)
+    }
+}
+
+impl Pass {
+    /// Makes the roots in the `manifest` those that stay.
+    pub(crate) fn record(&self, manifest: &mut Manifest) {
+        for surveyed in self.lines.iter().filter(|surveyed| surveyed.is_tended) {
+            let Some(at) = manifest.position(&surveyed.line.cluster, &surveyed.line.timeline) else { continue };
+            let roots = &mut manifest.lines[at].roots;
+            let directory = &surveyed.timeline.directory;
+            // Roots that were recorded since the survey stay.
+            roots.retain(|root| !surveyed.line.roots.contains(root));
+            roots.extend(surveyed.missing.iter().map(|(_, root)| root.name[directory.len()..].to_string()));
+            roots.extend(surveyed.timeline.root_names());
+        }
+    }
 }
 
 impl Collector {
-    /// Removes what isn't needed for the recovery points of the last `keep`, or for the `tiers`.
-    pub(crate) async fn run(
-        &mut self,
-        bucket: &Arc<dyn Bucket>,
-        timeline: &mut Timeline,
-        keep: Duration,
-        tiers: Tiers,
-    ) -> Result<(), Error> {
-        if let Some(first) = first_kept(&timeline.bases, timeline.segments(&**bucket, 0), keep).await? {
-            expire_bases(&**bucket, timeline, first, tiers).await?;
-            expire_log(&**bucket, timeline, first).await?;
+    /// Copies the base backups that have expired to `kept/` or `retired/`. `is_full`: the store has just refused an upload for lack of
+    /// room.
+    pub(crate) async fn retire(&mut self, scope: &Scope<'_>, is_full: bool) -> Result<Pass, Error> {
+        let mut lines = self.survey(scope).await?;
+        let own = lines.iter().find(|surveyed| surveyed.line == scope.manifest.lines[scope.own]);
+        let newest = own.and_then(|own| own.timeline.bases.iter().rev().find(|(_, base)| !base.written.is_zero()));
+        let store_now = newest.map_or(Duration::ZERO, |(_, base)| base.written);
+        // Nothing has expired while the timeline that replaces it has no base backup.
+        if newest.is_none() {
+            lines.iter_mut().for_each(|surveyed| surveyed.is_tended = false);
         }
-        expire_kept(&**bucket, timeline, tiers).await?;
-        if timeline.bases.iter().any(|(_, base)| timelines::is_paged(&base.name)) {
-            self.collect(bucket, timeline, keep.min(GRACE)).await?;
+        self.find_expired(scope, &mut lines);
+        let lineage = lines.iter().filter(|surveyed| surveyed.is_in_lineage(scope));
+        let roots = lineage.flat_map(|surveyed| surveyed.timeline.kept.iter().chain(&surveyed.timeline.bases));
+        let chosen = chosen(scope.tiers, scope.now, roots);
+        let mut pass = Pass { lines: Vec::new(), store_now, is_urgent: is_full, failure: None };
+        for mut surveyed in lines {
+            if surveyed.is_tended {
+                self.move_roots(scope, &mut surveyed, &chosen, &mut pass).await;
+                let is_due = |(_, root): &mut Indexed| self.has_had_grace(scope, root, &pass);
+                let due: Vec<Indexed> = surveyed.timeline.retired.extract_if(.., is_due).collect();
+                surveyed.due.extend(due);
+            }
+            pass.lines.push(surveyed);
         }
+        Ok(pass)
+    }
+
+    /// Notes whether the store has taken all writes of a pass. Returns whether removals are to go on although it hasn't.
+    pub(crate) fn note_writes(&mut self, scope: &Scope<'_>, pass: &Pass, have_failed: bool) -> bool {
+        let (since, passes) = self.refusals.unwrap_or((Instant::now(), 0));
+        self.refusals = have_failed.then_some((since, passes + 1));
+        pass.is_urgent || self.is_stuck(scope)
+    }
+
+    /// Whether the store has refused writes for a whole grace period. It may be full, and say so in unknown words.
+    fn is_stuck(&self, scope: &Scope<'_>) -> bool {
+        self.refusals.is_some_and(|(since, passes)| since.elapsed() >= scope.grace() && passes >= STUCK_PASSES)
+    }
+
+    /// Whether a root has been in `kept/` or `retired/` for so long that no restore uses what it had in `base/`.
+    fn has_had_grace(&mut self, scope: &Scope<'_>, root: &ListedObject, pass: &Pass) -> bool {
+        let is_old_by_store = !root.written.is_zero() && root.written + scope.grace() <= pass.store_now;
+        self.watch.elapsed(&root.name) >= scope.grace() || is_old_by_store || pass.is_urgent
+    }
+
+    /// Finds the roots of the lines that matter.
+    async fn survey(&mut self, scope: &Scope<'_>) -> Result<Vec<Surveyed>, Error> {
+        let all = &scope.manifest.lines;
+        let mut listings = std::mem::take(&mut self.listings);
+        let mut lines = Vec::new();
+        for (at, line) in all.iter().enumerate() {
+            let is_over = matches!(line.standing, Standing::Former | Standing::Answered) && !line.may_be_successor;
+            let is_tended = at == scope.own || scope.tends_others && line.is_managed && is_over;
+            if !is_tended && line.shares.is_empty() && !all.iter().any(|other| other.shares.contains(&line.path())) {
+                continue;
+            }
+            let directory = line.directory(scope.archive);
+            let listed = listings.remove(&directory).filter(|(roots, _)| *roots == line.roots && at != scope.own);
+            let mut timeline = match listed {
+                Some((_, timeline)) => timeline,
+                None if line.timeline.is_empty() => Timeline::new(&directory),
+                None => {
+                    let timeline = Timeline::open(&**scope.bucket, &directory).await?;
+                    Timeline { retired: list_kind(&**scope.bucket, &directory, "retired").await?, ..timeline }
+                }
+            };
+            self.listings.insert(directory, (line.roots.clone(), timeline.clone()));
+            let mut missing = Vec::new();
+            for (index, root) in line.recorded(scope.archive).roots() {
+                if timeline.roots().any(|(_, listed)| listed.name == root.name) {
+                    continue;
+                }
+                match scope.bucket.head(&root.name).await? {
+                    Some(found) => timeline.add(ListedObject { size: found.size, ..root.clone() }),
+                    None => missing.push((*index, root.clone())),
+                }
+            }
+            missing.retain(|(index, root)| {
+                let is_moved = timeline.roots().any(|(other, _)| other == index);
+                !is_moved && self.watch.elapsed(&format!("missing {}", root.name)) < scope.grace()
+            });
+            let (moved, due) = Default::default();
+            lines.push(Surveyed {
+                line: line.clone(),
+                timeline,
+                missing,
+                moved,
+                due,
+                is_tended,
+                has_ended: false,
+                first_kept: 0,
+            });
+        }
+        Ok(lines)
+    }
+
+    /// Sets [`Surveyed::first_kept`] and [`Surveyed::has_ended`].
+    fn find_expired(&mut self, scope: &Scope<'_>, lines: &mut [Surveyed]) {
+        let mut ages = Vec::new();
+        for surveyed in lines.iter().filter(|surveyed| surveyed.is_in_lineage(scope)) {
+            for (_, base) in &surveyed.timeline.bases {
+                let time = timelines::times(&base.name).map_or(base.written, |(time, _)| time);
+                ages.push(Age { time, written: base.written, watched: self.watch.elapsed(&base.name) });
+            }
+        }
+        let first = first_kept(&ages, scope.keep);
+        let mut expired = first.unwrap_or(0);
+        for surveyed in lines.iter_mut().filter(|surveyed| surveyed.is_tended) {
+            let Surveyed { line, timeline, .. } = &*surveyed;
+            let is_own = *line == scope.manifest.lines[scope.own];
+            let margin = if line.standing == Standing::Former { Duration::ZERO } else { RIVAL_SILENCE };
+            let watched = self.watch.elapsed(&format!("{} ended {}", line.path(), line.ended_ms));
+            let ended = Duration::from_millis(line.ended_ms);
+            let has_ended = !is_own
+                && (watched >= scope.keep + margin || first.is_some_and(|first| ended + margin <= ages[first].time));
+            let mut count = 0;
+            if surveyed.is_in_lineage(scope) {
+                // A predecessor may have gone on writing after the next line had begun. That log needs its last base backups.
+                count = expired.min(timeline.bases.len().saturating_sub(if is_own { 1 } else { 2 }));
+                expired = expired.saturating_sub(timeline.bases.len());
+            }
+            surveyed.first_kept =
+                if has_ended { u64::MAX } else { timeline.bases.get(count).map_or(0, |(index, _)| *index) };
+            surveyed.has_ended = has_ended;
+        }
+    }
+
+    /// Copies the roots of a line that have to leave `base/` or `kept/`. Settings without any tier leave the kept ones alone: a node may
+    /// have an older file.
+    async fn move_roots(&self, scope: &Scope<'_>, surveyed: &mut Surveyed, chosen: &BTreeSet<String>, pass: &mut Pass) {
+        let has_tiers = !scope.tiers.is_empty() && surveyed.is_in_lineage(scope);
+        let Surveyed { timeline, first_kept, moved, due, .. } = surveyed;
+        let is_chosen = |root: &ListedObject| chosen.contains(&identity_of(&root.name));
+        let mut leaving: Vec<Indexed> = timeline.bases.extract_if(.., |(index, _)| index < first_kept).collect();
+        leaving.extend(timeline.kept.extract_if(.., |(_, root)| has_tiers && !is_chosen(root)));
+        for (index, root) in leaving {
+            let is_kept = is_chosen(&root);
+            let name =
+                format!("{}{}/{}", timeline.directory, if is_kept { "kept" } else { "retired" }, split(&root.name).1);
+            if timeline.roots().any(|(_, other)| other.name == name) {
+                moved.push((index, root));
+                continue;
+            }
+            if !is_kept && (pass.is_urgent || !timelines::is_paged(&root.name)) {
+                due.push((index, root));
+                continue;
+            }
+            match copy(scope.plain, &root.name, &name).await {
+                Ok(()) => {
+                    timeline.add(ListedObject { name, size: root.size, ..ListedObject::default() });
+                    moved.push((index, root));
+                }
+                // A listing that lags has shown a root that was moved before.
+                Err(objects::Error::Missing(_)) => {}
+                Err(objects::Error::Cold(_)) if !is_kept => due.push((index, root)),
+                Err(error) if !is_kept && (matches!(error, objects::Error::Full(_)) || self.is_stuck(scope)) => {
+                    pass.is_urgent = true;
+                    due.push((index, root));
+                }
+                Err(error) => {
+                    pass.failure.get_or_insert(Error::from(error).naming(&root.name));
+                    timeline.add(root);
+                }
+            }
+        }
+    }
+
+    /// Removes what the first half of the `pass` has found to be due.
+    pub(crate) async fn remove(&mut self, scope: &Scope<'_>, pass: &Pass) -> Result<Gone, Error> {
+        let bucket = &**scope.bucket;
+        let staying = pass.lines.iter().map(|surveyed| Staying {
+            directory: &surveyed.timeline.directory,
+            roots: surveyed.timeline.roots().chain(&surveyed.missing).cloned().collect(),
+            shares: &surveyed.line.shares,
+        });
+        self.needed.update(scope.bucket, &staying.collect::<Vec<_>>()).await?;
+        for surveyed in pass.lines.iter().filter(|surveyed| surveyed.is_tended) {
+            if !surveyed.moved.is_empty() || !surveyed.due.is_empty() {
+                self.listings.remove(&surveyed.timeline.directory);
+            }
+            // If one of these can't be read, its objects go like those that no root has named.
+            let mut released = Inventory::default();
+            released.update(scope.bucket, &surveyed.due).await?;
+            let (retired, offered): (Vec<_>, Vec<_>) =
+                surveyed.due.iter().partition(|(_, root)| is_retired(&root.name));
+            for (_, root) in surveyed.moved.iter().chain(offered) {
+                bucket.remove(&root.name).await?;
+            }
+            self.expire_log(scope, surveyed, pass).await?;
+            for (object, _) in released.objects() {
+                // The roots of a timeline that wasn't surveyed may need the object.
+                let is_surveyed = pass.lines.iter().any(|other| other.timeline.directory == *object.directory);
+                if is_surveyed && !self.needed.has(&object.directory, &object.id) {
+                    bucket.remove(&object.name()).await?;
+                }
+            }
+            for (_, root) in retired {
+                bucket.remove(&root.name).await?;
+            }
+        }
+        let mut gone = Gone::default();
+        let has_ended = |line: &Line| pass.lines.iter().any(|surveyed| surveyed.has_ended && surveyed.line == *line);
+        for cluster in scope.manifest.backups.keys() {
+            let mut lines = scope.manifest.lines.iter().filter(|line| line.cluster == *cluster).peekable();
+            gone.ended_clusters.extend((lines.peek().is_some() && lines.all(has_ended)).then(|| cluster.clone()));
+        }
+        if self.swept_at.is_none_or(|at| at.elapsed() >= scope.grace()) {
+            gone.lines = self.sweep(scope, pass).await?;
+            self.swept_at = Some(Instant::now());
+        }
+        self.watch.end_pass();
+        Ok(gone)
+    }
+
+    /// Removes the log, and the proofs, that only base backups lead to which have left `base/` a grace period ago.
+    async fn expire_log(&mut self, scope: &Scope<'_>, surveyed: &Surveyed, pass: &Pass) -> Result<(), Error> {
+        let (bucket, timeline) = (&**scope.bucket, &surveyed.timeline);
+        // Base backups expire in their order, so the newest one that has had its grace speaks for all before it.
+        let kept = timeline.kept.iter().filter(|(_, root)| self.has_had_grace(scope, root, pass));
+        let Some(newest) = kept.chain(&surveyed.due).map(|(index, _)| *index).max() else { return Ok(()) };
+        let next = timeline.roots().map(|(index, _)| *index).filter(|index| *index > newest).min();
+        let first = next.unwrap_or(u64::MAX).min(surveyed.first_kept);
+        if self.log_cuts.get(&timeline.directory) >= Some(&first) {
+            return Ok(());
+        }
+        for (_, proof) in timeline.proofs.iter().filter(|(index, _)| *index < first) {
+            bucket.remove(&proof.name).await?;
+        }
+        // A segment ends where the next one begins.
+        let mut segments = timeline.segments(bucket, 0);
+        let mut before = None::<ListedObject>;
+        while let Some((begins, segment)) = segments.try_next().await?
+            && begins <= first.saturating_add(1)
+        {
+            if let Some(before) = before.replace(segment) {
+                bucket.remove(&before.name).await?;
+            }
+        }
+        if let Some(last) = before.filter(|_| first == u64::MAX) {
+            bucket.remove(&last.name).await?;
+        }
+        self.log_cuts.insert(timeline.directory.clone(), first);
         Ok(())
     }
 
-    async fn collect(&mut self, bucket: &Arc<dyn Bucket>, timeline: &Timeline, grace: Duration) -> Result<(), Error> {
-        let directory = &timeline.directory;
-        // A root is copied before it is removed. So in this order, the listings show one that another node is moving.
-        let mut roots = list_kind(&**bucket, directory, "base").await?;
-        let Some((newest, base)) = roots.last().cloned() else { return Ok(()) };
-        roots.extend(list_kind(&**bucket, directory, "kept").await?);
-        let retired = list_kind(&**bucket, directory, "retired").await?;
-        // By the store's clock. It stands still for us while nothing is written.
-        let now =
-            timeline.newest_segments(&**bucket).await?.last().map_or(base.written, |(_, segment)| segment.written);
-        let (due, young): (Vec<Indexed>, Vec<Indexed>) =
-            retired.into_iter().partition(|(_, root)| root.written + grace <= now);
-        roots.extend(young);
-        if let Some((_, why)) = self.inventory.update(bucket, &roots).await?.pop() {
-            return Err(Error::Damaged(format!("no pages are removed while a base backup can't be read: {why}")));
-        }
-        // If one of these can't be read, its objects go like those that no root has named.
-        let mut released = Inventory::default();
-        released.update(bucket, &due).await?;
-        for (id, object) in list_objects(&**bucket, directory, 0).await? {
+    /// Removes the pages that failed uploads have left. Returns the lines of which nothing is left.
+    async fn sweep(&mut self, scope: &Scope<'_>, pass: &Pass) -> Result<Vec<(String, String)>, Error> {
+        let bucket = &**scope.bucket;
+        let mut gone = Vec::new();
+        for Surveyed { line, timeline, has_ended, .. } in pass.lines.iter().filter(|surveyed| surveyed.is_tended) {
+            let directory = &timeline.directory;
             // The objects of an upload that is still running have a higher index than all roots. Otherwise it is given up.
-            let is_abandoned = id.index <= newest && object.written + GRACE <= now;
-            if !self.inventory.has(&id) && (released.has(&id) || is_abandoned) {
-                bucket.remove(&object.name).await?;
+            let newest = if *has_ended { u64::MAX } else { timeline.bases.last().map_or(0, |(index, _)| *index) };
+            let mut is_empty = *has_ended && timeline.roots().next().is_none();
+            let listed =
+                if line.timeline.is_empty() { BTreeMap::new() } else { list_objects(bucket, directory, 0).await? };
+            for (id, object) in listed {
+                if id.index <= newest && object.written + GRACE <= pass.store_now && !self.needed.has(directory, &id) {
+                    bucket.remove(&object.name).await?;
+                } else {
+                    is_empty = false;
+                }
+            }
+            if is_empty {
+                self.log_cuts.remove(directory);
+                gone.push((line.cluster.clone(), line.timeline.clone()));
             }
         }
-        for (_, root) in &due {
-            bucket.remove(&root.name).await?;
-        }
-        remove_unbegun(&**bucket, directory, now).await
+        self.remove_abandoned_timelines(scope, pass).await?;
+        Ok(gone)
     }
-}
 
-/// Returns the indexes of the base backups that the `tiers` keep.
-fn chosen(timeline: &Timeline, tiers: Tiers) -> BTreeSet<u64> {
-    let roots = timeline.kept.iter().chain(&timeline.bases);
-    let times: BTreeMap<u64, Duration> =
-        roots.filter_map(|(index, root)| Some((*index, timelines::times(&root.name)?.0))).collect();
-    let chosen = tiers.choose(&times.values().copied().collect::<Vec<_>>());
-    times.into_keys().zip(chosen).filter(|(_, is_kept)| *is_kept).map(|(index, _)| index).collect()
-}
-
-/// Removes the base backups before the one at `first` from `base/`.
-async fn expire_bases(bucket: &dyn Bucket, timeline: &mut Timeline, first: u64, tiers: Tiers) -> Result<(), Error> {
-    let chosen = chosen(timeline, tiers);
-    while let Some((index, base)) = timeline.bases.first().filter(|(index, _)| *index < first).cloned() {
-        if !timelines::is_paged(&base.name) {
-            bucket.remove(&base.name).await?;
-        } else if chosen.contains(&index) {
-            let name = move_root(bucket, &base.name, "kept").await?;
-            timeline.kept.retain(|(other, _)| *other != index);
-            timeline.kept.extend(name.map(|name| (index, ListedObject { name, ..base })));
-        } else {
-            move_root(bucket, &base.name, "retired").await?;
-        }
-        timeline.bases.remove(0);
-    }
-    Ok(())
-}
-
-/// Retires the base backups that no tier wants any more. Settings without any tier leave them alone: a node may have an older file.
-async fn expire_kept(bucket: &dyn Bucket, timeline: &mut Timeline, tiers: Tiers) -> Result<(), Error> {
-    let chosen = chosen(timeline, tiers);
-    let unwanted: Vec<Indexed> =
-        timeline.kept.extract_if(.., |(index, _)| !tiers.is_empty() && !chosen.contains(index)).collect();
-    for (_, root) in unwanted {
-        move_root(bucket, &root.name, "retired").await?;
-    }
-    Ok(())
-}
-
-/// Moves a root to the directory `kind` of its timeline. Returns its new name, or `None` if it is gone or can't be decrypted.
-async fn move_root(bucket: &dyn Bucket, name: &str, kind: &str) -> Result<Option<String>, Error> {
-    let target = format!("{}{kind}/{}", timelines::directory_of(name), split(name).1);
-    let content = async { bucket.read(name).await?.1.try_collect::<Vec<_>>().await };
-    let moved = match content.await {
-        Err(objects::Error::Missing(_)) => None,
-        Err(objects::Error::Damaged(_)) if kind == "retired" => None,
-        content => Some(put(bucket, &target, &Labels::new(), Condition::None, content?.concat().into()).await?),
-    };
-    bucket.remove(name).await?;
-    Ok(moved.map(|()| target))
-}
-
-/// Removes the proofs and the segments before the base backup at `first`.
-async fn expire_log(bucket: &dyn Bucket, timeline: &mut Timeline, first: u64) -> Result<(), Error> {
-    for (_, proof) in timeline.proofs.extract_if(.., |(index, _)| *index < first) {
-        bucket.remove(&proof.name).await?;
-    }
-    // A segment ends where the next one begins.
-    let mut segments = timeline.segments(bucket, 0);
-    let mut before = None::<ListedObject>;
-    while let Some((begins, segment)) = segments.try_next().await?
-        && begins <= first + 1
-    {
-        if let Some(before) = before.replace(segment) {
-            bucket.remove(&before.name).await?;
-        }
-    }
-    Ok(())
-}
-
-/// Removes the timelines beside the one in `directory` that have nothing but pages: their first base backup was never completed.
-async fn remove_unbegun(bucket: &dyn Bucket, directory: &str, now: Duration) -> Result<(), Error> {
-    let cluster = split(directory.trim_end_matches('/')).0;
-    let mut after = String::new();
-    while let Some(first) = bucket.list_under(cluster, &after).try_next().await? {
-        let name = first.name[cluster.len()..].split_once('/').map(|(name, _)| name);
-        // `0` sorts right after the slash, so this skips the whole timeline.
-        after = name.map_or(first.name.clone(), |name| format!("{cluster}{name}0"));
-        // `base/`, `kept/` and `log/` would come first.
-        let Some((other, _)) = ObjectId::parse(&first.name).filter(|(other, _)| *other != directory) else { continue };
-        let objects = list_objects(bucket, other, 0).await?;
-        if objects.values().all(|object| object.written + GRACE <= now) {
-            for object in objects.values() {
-                bucket.remove(&object.name).await?;
+    /// Removes the timelines that the manifest doesn't know, and that have nothing but pages: their first base backup was never completed.
+    async fn remove_abandoned_timelines(&self, scope: &Scope<'_>, pass: &Pass) -> Result<(), Error> {
+        let bucket = &**scope.bucket;
+        let cluster = &scope.manifest.lines[scope.own].cluster;
+        let within = if scope.tends_others { scope.archive.into() } else { format!("{}{cluster}/", scope.archive) };
+        let mut after = String::new();
+        while let Some(first) = bucket.list_under(&within, &after).try_next().await? {
+            let end =
+                first.name[scope.archive.len()..].match_indices('/').nth(1).map(|(at, _)| scope.archive.len() + at);
+            // `0` sorts right after the slash, so this skips the whole timeline.
+            after = end.map_or(first.name.clone(), |end| format!("{}0", &first.name[..end]));
+            // `base/`, `kept/` and `log/` would come first.
+            let Some((directory, _)) = ObjectId::parse(&first.name) else { continue };
+            if scope.manifest.lines.iter().any(|line| line.directory(scope.archive) == directory) {
+                continue;
+            }
+            let objects = list_objects(bucket, directory, 0).await?;
+            if objects.values().all(|object| object.written + GRACE <= pass.store_now) {
+                for (_, object) in objects.iter().filter(|(id, _)| !self.needed.has(directory, id)) {
+                    bucket.remove(&object.name).await?;
+                }
             }
         }
+        Ok(())
     }
-    Ok(())
+}
+
+impl Surveyed {
+    /// Whether it is this cluster's line, or a predecessor that this cluster is responsible for.
+    fn is_in_lineage(&self, scope: &Scope<'_>) -> bool {
+        self.is_tended && (self.line.standing == Standing::Former || self.line == scope.manifest.lines[scope.own])
+    }
+}
+
+/// Returns a text that is the same for a root in `base/`, `kept/` and `retired/`.
+pub(super) fn identity_of(root: &str) -> String {
+    format!("{}{}", timelines::directory_of(root), split(root).1)
+}
+
+fn is_retired(root: &str) -> bool {
+    split(root).0.ends_with("/retired/")
+}
+
+/// Returns the [identities](identity_of) of those of the `roots` that the `tiers` keep. `now` is this machine's clock.
+pub(super) fn chosen<'a>(tiers: Tiers, now: Duration, roots: impl Iterator<Item = &'a Indexed>) -> BTreeSet<String> {
+    let (mut chosen, mut identities, mut dates) = (BTreeSet::new(), Vec::new(), Vec::new());
+    for (_, root) in roots {
+        let Some((time, _)) = timelines::times(&root.name) else { continue };
+        if root.written.is_zero() {
+            // No listing has shown it yet. Without the store's time, it can neither displace another one nor be displaced.
+            chosen.extend((!tiers.is_empty()).then(|| identity_of(&root.name)));
+            continue;
+        }
+        let is_after = |clock: Duration| time > clock + CLOCK_SKEW_MAX;
+        identities.push(identity_of(&root.name));
+        dates.push(Dated { time, is_from_future: is_after(now), is_ahead_of_store: is_after(root.written) });
+    }
+    chosen.extend(tiers.choose(&dates).into_iter().map(|at| identities[at].clone()));
+    chosen
+}
+
+pub(super) async fn copy(bucket: &dyn Bucket, from: &str, to: &str) -> Result<(), objects::Error> {
+    let content: Vec<_> = bucket.read(from).await?.1.try_collect().await?;
+    put(bucket, to, &Labels::new(), Condition::None, content.concat().into()).await
 }

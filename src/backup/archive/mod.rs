@@ -20,22 +20,28 @@
 //! - [`ranges`] finds out where each timeline begins and ends, and [`spans`] where it has gaps: for the leader ([`gaps`]), and for
 //!   `-history` ([`restorable`]).
 //! - [`restore`] restores a recovery point without any node, and [`prove`] shows that a replay has the same result.
-//! - [`pages`] is the format of base backups, [`soundness`] watches their objects, and [`garbage`] and [`tiers`] decide which ones stay.
+//! - [`pages`] is the format of base backups, and [`soundness`] watches their objects.
+//! - [`scan`] runs retention on the leader: [`expiry`] and [`tiers`] decide which base backups stay, [`needed`] which pages, and
+//!   [`garbage`] removes the rest. [`prune`] does that for old timelines, when an operator asks.
 //! - [`writes`] reads the entries again, the newest first.
 
 pub mod archiver;
 mod base_backups;
+mod expiry;
 mod gaps;
 mod garbage;
+mod needed;
 pub mod pages;
-pub(crate) mod placeholder;
+mod placeholder;
 mod position;
 mod prefetch;
 pub mod prove;
+pub mod prune;
 pub mod ranges;
 pub(crate) mod recovery_point;
 pub mod restorable;
 pub mod restore;
+mod scan;
 mod segments;
 mod soundness;
 mod spans;

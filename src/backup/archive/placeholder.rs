@@ -11,8 +11,3 @@ pub(super) fn predecessor(timeline: &str) -> Option<(String, u64)> {
     let previous = timeline.strip_prefix('-')?.rsplit_once('-');
     Some(previous.and_then(|(timeline, end)| Some((timeline.into(), end.parse().ok()?))).unwrap_or_default())
 }
-
-/// Whether `timeline` names a timeline in the archive: it is neither empty nor a placeholder.
-pub fn has_begun(timeline: &str) -> bool {
-    !timeline.is_empty() && predecessor(timeline).is_none()
-}

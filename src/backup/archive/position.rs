@@ -1,8 +1,6 @@
 //! Finds out where a leader continues the archive: after the end of the timeline if the cluster's log has its last entry, and otherwise
 //! in a new timeline.
 
-use std::time::Duration;
-
 use futures::StreamExt;
 
 use super::archiver::{ArchiveMemory, Archiver, Position};
@@ -10,6 +8,7 @@ use super::placeholder::predecessor;
 use super::timelines::{self, Indexed, SegmentReader, Timeline};
 use crate::failure::Failure;
 use crate::fetch;
+use crate::recovery::tail::TimelineEnd;
 use rqlite_net::objects::{Bucket, Error, ListedObject};
 use rqlite_store::archive::{ArchiveProgress, BaseBackup};
 
@@ -32,8 +31,10 @@ impl Archiver {
             return self.begin(bucket, progress, previous, memory).await;
         }
         if !timeline.is_empty() {
+            // Without the manifest, a listing that lags could hide the whole timeline. But the archive must go on if it can't be read.
+            drop(self.keeper.read().await);
             let directory = timelines::directory(&self.location, cluster_id, timeline);
-            let found = Timeline::open(bucket, &directory).await?;
+            let found = self.open_timeline(bucket, &directory).await?;
             let why = match self.resume(bucket, &found, progress).await {
                 Err(Failure::Read(fetch::Error::Damaged(why))) => why,
                 position => match position? {
@@ -47,6 +48,19 @@ impl Archiver {
             );
         }
         self.begin(bucket, progress, (timeline.clone(), *archived), memory).await
+    }
+
+    /// Looks up a timeline of this cluster, with the base backups that the manifest has but the listing may lack.
+    pub(super) async fn open_timeline(&self, bucket: &dyn Bucket, directory: &str) -> Result<Timeline, fetch::Error> {
+        let mut timeline = Timeline::open(bucket, directory).await?;
+        let archive = timelines::root(&self.location);
+        let known = self.keeper.known();
+        if let Some(line) =
+            known.iter().flat_map(|known| &known.manifest.lines).find(|line| line.directory(&archive) == directory)
+        {
+            timeline.add_recorded(bucket, line.recorded(&archive)).await?;
+        }
+        Ok(timeline)
     }
 
     /// Returns the position right after the newest base backup of a timeline.
@@ -77,7 +91,12 @@ impl Archiver {
         let Some((_, newest)) = found.bases.last() else { return Ok(None) };
         let base = timelines::describe(bucket, &newest.name).await?;
         let mut at = self.position_after(found.name.clone(), newest.name.clone(), &base);
-        let segments = found.newest_segments(bucket).await?;
+        let mut segments = found.newest_segments(bucket).await?;
+        // The listing may lag.
+        if let Some(end) = TimelineEnd::after(bucket, &progress.cluster_id, found, segments.last().cloned()).await? {
+            let listed = segments.last().map(|(first, _)| *first);
+            segments.extend(end.last_segment.filter(|(first, _)| Some(*first) > listed));
+        }
         let is_ours = if segments.is_empty() {
             self.store.archive().has_entry(base.term, base.index).await
         } else {
@@ -95,7 +114,7 @@ impl Archiver {
     pub(super) async fn skip_if_uploaded(&self, bucket: &dyn Bucket, at: &mut Position) -> Result<(), Failure> {
         let name = timelines::segment_name(&at.directory, at.next);
         let Some(found) = bucket.head(&name).await? else { return Ok(()) };
-        let segment = (at.next, ListedObject { name, size: found.size, written: Duration::ZERO });
+        let segment = (at.next, ListedObject { name, size: found.size, ..ListedObject::default() });
         at.number = at.number.wrapping_add(1);
         if self.advance(bucket, &[segment], at).await? { Ok(()) } else { Err(Error::Changed.into()) }
     }

@@ -97,7 +97,7 @@ async fn open_newest(
     };
     let read: BTreeSet<_> = PagedBase::open(bucket, &before.name).await?.objects().map(|object| object.id).collect();
     for object in newest.objects().filter(|object| !read.contains(&object.id)).collect::<Vec<_>>() {
-        verify(&**bucket, &newest.directory, object).await?;
+        verify(&**bucket, object).await?;
     }
     let replayed = world.disk.open(replayed, Open::Read)?;
     let local: LocalPages = Arc::new(move |page, offset| replayed.read_at(page, offset).is_ok());

@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::recovery_point::{CLOCK_SKEW_MAX, RecoveryPoint};
 use super::timelines::{self, Indexed, LastEntry, SegmentReader, Timeline};
 use crate::fetch::Error;
+use crate::manifest;
 use rqlite_base::go::time::rfc3339;
 use rqlite_base::world::World;
 use rqlite_net::objects::{Bucket, Http, Location};
@@ -41,8 +42,9 @@ pub async fn ranges(
     location: &Location,
 ) -> Result<(Box<dyn Bucket>, Vec<Range>, Vec<Unreadable>), Error> {
     let bucket = location.open(&Http::new(world)?)?;
+    let all = manifest::all_timelines(&*bucket, location.name()).await?;
     let (ranges, unreadable) =
-        ranges_of(&*bucket, timelines::list(&*bucket, &timelines::root(location)).await?).await?;
+        ranges_of(&*bucket, all.into_iter().map(|described| described.timeline).collect()).await?;
     Ok((bucket, ranges, unreadable))
 }
 
@@ -72,14 +74,18 @@ pub(crate) async fn ranges_of(
 
 /// Returns where a timeline begins and ends, or `None` if it has no base backup. Base backups at the beginning, and segments at the
 /// end, that can't be read are left out. If no base backup is left, that is an error.
-pub(crate) async fn range(bucket: &dyn Bucket, timeline: Timeline) -> Result<Option<Range>, Error> {
-    if timeline.bases.is_empty() {
-        return Ok(None);
+pub(crate) async fn range(bucket: &dyn Bucket, mut timeline: Timeline) -> Result<Option<Range>, Error> {
+    let has_log = !timeline.bases.is_empty();
+    if !has_log {
+        // Of an old timeline, only kept base backups may be left. The last one stands for its end.
+        let Some(last) = timeline.kept.pop() else { return Ok(None) };
+        timeline.bases.push(last);
     }
     let base = timeline.beginning(bucket).await?;
     let mut last = (base.index, base.time);
     let mut damage = None;
-    for (_, segment) in timeline.newest_segments(bucket).await?.iter().rev() {
+    let segments = if has_log { timeline.newest_segments(bucket).await? } else { Vec::new() };
+    for (_, segment) in segments.iter().rev() {
         let before = LastEntry { term: base.term, index: base.index, time: base.time };
         match async { SegmentReader::open(bucket, &segment.name).await?.last(Some(before)).await }.await {
             Err(error) if error.affects_one_object() => drop(damage.get_or_insert(error.to_string())),

@@ -9,10 +9,10 @@ use std::time::Duration;
 use futures::TryStreamExt;
 use futures::future::ready;
 
-use super::pages::{ObjectId, PagedBase, list_objects, verify};
+use super::pages::{ObjectId, PagedBase, list_needed, list_objects, verify};
 use super::ranges::{describe_kept, describe_points, first_time};
 use super::spans::{Extent, Spans};
-use super::timelines::{self, Indexed, Timeline};
+use super::timelines::{self, Indexed, Timeline, list_kind};
 use crate::fetch::{Error, fetch};
 use rqlite_base::go::bytes::friendly;
 use rqlite_base::go::time::rfc3339;
@@ -79,7 +79,9 @@ impl Restorable {
             content,
             is_read: reads_log,
         };
-        found.unreadable.extend(timeline.bases.is_empty().then(|| timelines::no_base(&timeline.directory)));
+        let has_lost_its_bases =
+            timeline.roots().next().is_none() && list_kind(&**bucket, &timeline.directory, "retired").await?.is_empty();
+        found.unreadable.extend(has_lost_its_bases.then(|| timelines::no_base(&timeline.directory)));
         let mut spans = Spans::new(&**bucket, timeline, &timeline.bases);
         while let Some(span) = spans.next().await? {
             if found.stretches.last().is_none_or(|stretch| stretch.gap.is_some()) {
@@ -150,7 +152,9 @@ struct Pages {
 impl Pages {
     /// Fails if an object of `base` is missing or damaged. Returns whether all of them were read.
     async fn check(&mut self, bucket: &dyn Bucket, base: &PagedBase) -> Result<bool, Error> {
-        base.objects().try_for_each(|object| object.check_listed(&base.directory, self.listed.get(&object.id)))?;
+        let unlisted = base.objects().filter(|object| !self.listed.contains_key(&object.id)).collect();
+        self.listed.extend(list_needed(bucket, unlisted).await?);
+        base.objects().try_for_each(|object| object.check_listed(&self.listed))?;
         base.objects().filter_map(|object| self.read.get(&object.id)).try_for_each(Clone::clone)?;
         let unread: Vec<_> = base.objects().filter(|object| !self.read.contains_key(&object.id)).collect();
         if self.bytes + unread.iter().map(|object| u64::from(object.size)).sum::<u64>() > BYTES_READ_MAX {
@@ -158,7 +162,7 @@ impl Pages {
         }
         for object in unread {
             self.bytes += u64::from(object.size);
-            let read = verify(bucket, &base.directory, object).await;
+            let read = verify(bucket, object).await;
             self.read.insert(object.id, read.clone());
             read?;
         }

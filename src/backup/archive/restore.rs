@@ -14,13 +14,13 @@ use super::prefetch::Prefetch;
 use super::ranges::{self, Range, Unreadable, ranges_of};
 use super::recovery_point::CLOCK_SKEW_MAX;
 pub use super::recovery_point::RecoveryPoint;
-use super::timelines::{self, Indexed, Timeline};
+use super::timelines::{self, Indexed, SegmentReader, Timeline};
 use crate::error::RestoreError;
 use crate::fetch::{Error, fetch};
-use crate::store_errors;
+use crate::{manifest, store_errors};
 use rqlite_base::go::time::rfc3339;
 use rqlite_base::world::World;
-use rqlite_net::objects::{self, Bucket, Http, Location};
+use rqlite_net::objects::{self, Bucket, Http, ListedObject, Location};
 use rqlite_storage::db::past::DatabaseFile;
 use rqlite_store::archive::{Archived, BaseBackup};
 use rqlite_store::replay::{self, PartOfEntry, Replay};
@@ -151,7 +151,8 @@ impl Replaying<'_> {
         location: &Location,
         point: &RecoveryPoint,
     ) -> Result<Restored, RestoreError> {
-        let mut timelines = timelines::list(&**self.bucket, &timelines::root(location)).await?;
+        let all = manifest::all_timelines(&**self.bucket, location.name()).await?;
+        let mut timelines: Vec<Timeline> = all.into_iter().map(|described| described.timeline).collect();
         if timelines.is_empty() {
             return Err(store_errors::no_archive(location));
         }
@@ -356,6 +357,12 @@ impl Replaying<'_> {
                 // SQLite only knows that a page can't be read.
                 Err(error) => file.failure().map_or(error, |why| objects::Error::Failed(why).into()),
             };
+            if let RestoreError::Read(Error::Damaged(why)) = &error
+                && let Some((_, root)) = bases.iter().find(|(index, _)| *index == base.index)
+                && self.bucket.head(&root.name).await == Ok(None)
+            {
+                return Err(RestoreError::Removed(objects::Error::Missing(why.clone())));
+            }
             if on_demand.is_none_or(|(paged, _)| !paged.is_incomplete()) || tried.contains(&base.index) {
                 return Err(match skipped {
                     Some(first) => RestoreError::context(format!("{first}; and from an older base backup"), error),
@@ -390,25 +397,48 @@ impl Replaying<'_> {
             return Ok(());
         }
         let mut listing = timeline.segments(&**self.bucket, base + 1);
-        let first = timelines::segment_at(&mut listing, base + 1).await?;
+        let mut first = timelines::segment_at(&mut listing, base + 1).await?;
+        if let Some(known) = timeline.known_segment.filter(|known| *known <= base + 1) {
+            let name = timelines::segment_name(&timeline.directory, known);
+            if first.as_ref().is_none_or(|listed| listed.name < name) {
+                first = Some(ListedObject { name, size: u64::MAX, ..ListedObject::default() });
+            }
+        }
         // The entry after the recovery point is read too, to report its time.
         let upto = if let RecoveryPoint::Entry { index, .. } = point { end.min(index + 1) } else { end };
         let listing = listing.try_take_while(move |(first, _)| ready(Ok(*first <= upto)));
         let mut segments =
             Prefetch::new(self.bucket, stream::iter(first.map(|first| Ok((0, first)))).chain(listing).boxed());
         let mut expected = base + 1;
+        let mut listed = None;
         while state.next.is_none() && state.last.0 < end {
             // Then the next segment would only give the time of the next entry, so it may be missing or damaged.
             let has_all = match point {
                 RecoveryPoint::Entry { index, .. } => *index == state.last.0,
                 RecoveryPoint::Time { time, .. } => *time == state.last.1,
             };
-            let mut segment = match segments.next().await? {
-                Some(((first, _), Ok(segment))) if first <= expected => segment,
-                Some((_, Err(error))) if has_all && error.affects_one_object() => break,
-                Some(((first, _), Err(error))) if first <= expected => return Err(unread(error)),
-                _ if has_all => break,
-                _ => return Err(gap(&timelines::missing(&timeline.directory, expected))),
+            if listed.is_none() {
+                listed = segments.next().await?;
+            }
+            let opened = match listed.take_if(|((first, _), _)| *first <= expected) {
+                Some((_, opened)) => opened.map_err(unread),
+                None if has_all => break,
+                // The listing may lag.
+                None => {
+                    match SegmentReader::open(&**self.bucket, &timelines::segment_name(&timeline.directory, expected))
+                        .await
+                    {
+                        Err(Error::Store(objects::Error::Missing(_))) => {
+                            Err(gap(&timelines::missing(&timeline.directory, expected)))
+                        }
+                        opened => opened.map_err(RestoreError::from),
+                    }
+                }
+            };
+            let mut segment = match opened {
+                Err(RestoreError::Removed(_)) if has_all => break,
+                Err(RestoreError::Read(error)) if has_all && error.affects_one_object() => break,
+                opened => opened?,
             };
             let before = state.last;
             // The whole segment is read, because its checksum comes last.

@@ -10,9 +10,9 @@ use futures::StreamExt;
 
 use super::archiver::{Archiver, Position, SEGMENT_BYTES};
 use super::timelines;
+use crate::duties::QUORUM_TIMEOUT;
 use crate::failure::Failure;
 use crate::publish::PendingObject;
-use crate::publisher::QUORUM_TIMEOUT;
 use rqlite_base::world::Lane;
 use rqlite_net::objects::{self, Bucket, Labels};
 use rqlite_store::archive::Archived;

@@ -1,6 +1,7 @@
 //! Finds lost and damaged objects of pages. All later base backups would share them, so the next one has to send their pages again.
 //!
-//! A listing shows objects that are missing or replaced. A new object is read back once, and all of them in turn, once a week.
+//! A listing shows objects that are missing, replaced or cold. A new object is read back once, and all of them in turn, once a week. The
+//! manifest has the position of that tour, so the next leader goes on from there.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,11 +9,11 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::pages::{Inventory, ObjectId, list_objects, verify};
+use super::pages::{Inventory, ObjectId, list_needed, verify};
 use super::restorable::BYTES_READ_MAX;
 use super::timelines::Timeline;
 use crate::fetch::Error;
-use rqlite_net::objects::{self, Bucket};
+use rqlite_net::objects::Bucket;
 
 /// Time in which all objects are read once more.
 const REREAD_PERIOD: Duration = Duration::from_secs(7 * 24 * 3600);
@@ -25,7 +26,8 @@ pub(super) struct Soundness {
     /// Index of the newest base backup when the leader began to watch. Its objects and older ones aren't new, unless they are few.
     first: Option<u64>,
     /// The object that was read again last, and when the next one is due.
-    reread: Option<(ObjectId, Instant)>,
+    last_reread: Option<ObjectId>,
+    reread_at: Option<Instant>,
     /// The roots that can't be read.
     unreadable: Vec<(u64, Error)>,
 }
@@ -38,6 +40,18 @@ struct Seen {
 }
 
 impl Soundness {
+    /// Continues the tour after the object with the name `scrubbed`, if that is one.
+    pub(super) fn after(scrubbed: &str) -> Self {
+        let last = ObjectId::parse(scrubbed).map(|(_, id)| id);
+        Self { last_reread: last, ..Self::default() }
+    }
+
+    /// Returns the name of the object that the tour has reached.
+    pub(super) fn scrubbed(&self) -> Option<String> {
+        let (object, _) = self.inventory.objects().find(|(object, _)| Some(object.id) == self.last_reread)?;
+        Some(object.name())
+    }
+
     /// Checks the objects that the base backups of `timeline` need. Unless the check `is_full`, only those of the newest one.
     pub(super) async fn check(
         &mut self,
@@ -46,32 +60,31 @@ impl Soundness {
         is_full: bool,
     ) -> Result<(), Error> {
         let Some((newest, _)) = timeline.bases.last() else { return Ok(()) };
-        let directory = &timeline.directory;
         self.unreadable = self.inventory.update(bucket, &[&timeline.kept[..], &timeline.bases].concat()).await?;
         self.seen.retain(|id, _| self.inventory.has(id));
         let objects = self.inventory.objects().filter(|(_, users)| is_full || users.contains(newest));
-        let objects: Vec<_> = objects.map(|(object, _)| *object).collect();
-        let Some(oldest) = objects.first() else { return Ok(()) };
-        let listed = list_objects(&**bucket, directory, oldest.id.index).await?;
+        let objects: Vec<_> = objects.map(|(object, _)| object.clone()).collect();
+        let listed = list_needed(&**bucket, objects.iter().collect()).await?;
         let is_small = objects.iter().map(|object| u64::from(object.size)).sum::<u64>() <= BYTES_READ_MAX;
         let first = *self.first.get_or_insert(if is_small { 0 } else { *newest });
         self.choose_reread();
         let mut bytes = 0;
         // The newest ones come first.
         for object in objects.iter().rev() {
-            let listed = listed.get(&object.id);
-            let fault = object.check_listed(directory, listed).err();
-            let listed = listed.map(|listed| (listed.size, listed.written));
-            let seen =
-                self.seen.entry(object.id).or_insert(Seen { listed, is_read: object.id.index <= first, fault: None });
+            let fault = object.check_listed(&listed).err();
+            let listed = listed.get(&object.id).map(|listed| (listed.size, listed.written));
+            // The indexes of another timeline say nothing about this one.
+            let is_old = object.id.index <= first || first > 0 && *object.directory != *timeline.directory;
+            let seen = self.seen.entry(object.id).or_insert(Seen { listed, is_read: is_old, fault: None });
+            // Somebody may have restored the object from cold storage, or have given the account its right back.
+            seen.is_read &= !matches!(seen.fault, Some(Error::Store(_)));
             if seen.listed != listed || fault.is_some() {
                 *seen = Seen { listed, is_read: fault.is_some(), fault: fault.or(seen.fault.take()) };
             }
             if !seen.is_read && bytes < BYTES_READ_MAX {
                 bytes += u64::from(object.size);
-                seen.fault = match verify(&**bucket, directory, object).await {
-                    // An account that may not read an object can't know whether it is sound.
-                    Ok(()) | Err(Error::Store(objects::Error::Forbidden(_))) => None,
+                seen.fault = match verify(&**bucket, object).await {
+                    Ok(()) => None,
                     Err(error) if error.affects_one_object() => Some(error),
                     Err(error) => return Err(error),
                 };
@@ -84,12 +97,13 @@ impl Soundness {
     /// Marks the objects whose turn has come as unread.
     fn choose_reread(&mut self) {
         let pause = REREAD_PERIOD / self.seen.len().max(1) as u32;
-        let (last, due) = self.reread.get_or_insert((ObjectId { index: 0, random: 0 }, Instant::now() + pause));
+        let due = self.reread_at.get_or_insert(Instant::now() + pause);
         while *due <= Instant::now() {
-            let after = self.seen.range(*last..).map(|(id, _)| *id).find(|id| id != last);
-            let Some(next) = after.or(self.seen.keys().next().copied()) else { return };
+            let after = self.seen.keys().find(|id| Some(**id) > self.last_reread);
+            let Some(next) = after.or(self.seen.keys().next()).copied() else { return };
             self.seen.entry(next).and_modify(|seen| seen.is_read = false);
-            (*last, *due) = (next, *due + pause);
+            self.last_reread = Some(next);
+            *due += pause;
         }
     }
 

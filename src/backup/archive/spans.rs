@@ -12,7 +12,7 @@ use futures::{StreamExt, stream};
 use super::prefetch::Prefetch;
 use super::timelines::{self, Indexed, LastEntry, Segments, Timeline};
 use crate::fetch::Error;
-use rqlite_net::objects::Bucket;
+use rqlite_net::objects::{self, Bucket};
 
 /// The spans of a timeline, oldest first. Only one of them is in memory.
 pub(crate) struct Spans<'a> {
@@ -97,16 +97,25 @@ impl Span<'_> {
         // The last sound segment shows where the next one has to begin.
         let from = sound.saturating_sub(1);
         let missing = |first: u64| Some(Error::Damaged(timelines::missing(self.directory, first)));
+        // A listing that lags may lack a segment although it has later ones. Those are checked the next time.
+        let unless_there = async |first: u64| {
+            let is_there = bucket.head(&timelines::segment_name(self.directory, first)).await?.is_some();
+            if is_there {
+                Err(objects::Error::Failed("the store's listing lacks a segment".into()).into())
+            } else {
+                Ok::<_, Error>(missing(first))
+            }
+        };
         let mut next = self.base.0 + 1;
         if self.segments.first().is_some_and(|(first, _)| *first > next) {
-            return Ok(Extent { last: None, gap: missing(next) });
+            return Ok(Extent { last: None, gap: unless_there(next).await? });
         }
         let mut segments = Prefetch::new(bucket, stream::iter(self.segments[from..].to_vec()).map(Ok).boxed());
         let mut last = None::<LastEntry>;
         while let Some(((first, _), segment)) = segments.next().await? {
             let reached = last.filter(|last| last.index > self.base.0);
             if last.is_some() && first > next {
-                return Ok(Extent { last: reached, gap: missing(next) });
+                return Ok(Extent { last: reached, gap: unless_there(next).await? });
             }
             match async { segment?.last(last).await }.await {
                 Ok(end) => (last, next) = (Some(end), end.index + 1),
@@ -114,7 +123,7 @@ impl Span<'_> {
                 Err(error) => return Err(error),
             }
         }
-        let gap = if self.end.is_some_and(|end| end >= next) { missing(next) } else { None };
+        let gap = if self.end.is_some_and(|end| end >= next) { unless_there(next).await? } else { None };
         Ok(Extent { last: last.filter(|last| last.index > self.base.0), gap })
     }
 }

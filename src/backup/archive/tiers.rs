@@ -1,5 +1,6 @@
 //! Chooses the hourly, daily, weekly and monthly base backups that stay after their log is gone.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use chrono::{DateTime, Datelike};
@@ -14,19 +15,44 @@ pub(crate) struct Tiers {
     pub monthly: u32,
 }
 
+/// The date of a base backup.
+#[derive(Clone, Copy)]
+pub(super) struct Dated {
+    pub time: Duration,
+    /// Whether that is later than this node's clock is now.
+    pub is_from_future: bool,
+    /// Whether it is later than the store's clock was when it got the base backup.
+    pub is_ahead_of_store: bool,
+}
+
 impl Tiers {
     pub(crate) fn is_empty(self) -> bool {
         self == Self::default()
     }
 
-    /// Returns for each base backup whether it is kept. `times` has the oldest one first, even if the clock says otherwise.
-    pub(super) fn choose(self, times: &[Duration]) -> Vec<bool> {
-        let mut chosen = vec![false; times.len()];
+    /// Returns about how far back the oldest kept base backup is.
+    pub(crate) fn reach(self) -> Duration {
+        let hours = [(self.hourly, 1), (self.daily, 24), (self.weekly, 7 * 24), (self.monthly, 31 * 24)];
+        Duration::from_secs(hours.into_iter().map(|(count, hours)| u64::from(count) * hours * 3600).max().unwrap_or(0))
+    }
+
+    /// Returns the positions of the base backups that are kept.
+    ///
+    /// The periods are ordered by their dates, and not by the order of the base backups. So what was made while a clock was behind comes
+    /// last. What was made while a clock was ahead of the store's is counted separately, and takes no other's place. All periods of the
+    /// future are kept, because it may be this node's clock that is behind.
+    pub(super) fn choose(self, bases: &[Dated]) -> BTreeSet<usize> {
+        let mut chosen = BTreeSet::new();
         let periods: [fn(u64) -> u64; 4] = [|seconds| seconds / 3600, day, week, month];
+        let mut by_time: Vec<(usize, &Dated)> = bases.iter().enumerate().collect();
+        by_time.sort_by_key(|(_, base)| base.time);
         for (count, period) in [self.hourly, self.daily, self.weekly, self.monthly].into_iter().zip(periods) {
-            let period = |at: usize| times.get(at).map(|time| period(time.as_secs()));
-            let newest = (0..times.len()).rev().filter(|at| period(*at) != period(at + 1));
-            newest.take(count as usize).for_each(|at| chosen[at] = true);
+            for is_ahead in [false, true] {
+                let alike = by_time.iter().filter(|(_, base)| count > 0 && base.is_ahead_of_store == is_ahead);
+                let newest: BTreeMap<u64, usize> = alike.map(|(at, base)| (period(base.time.as_secs()), *at)).collect();
+                let future = newest.values().filter(|at| bases[**at].is_from_future).count();
+                chosen.extend(newest.into_values().rev().take(future + count as usize));
+            }
         }
         chosen
     }
@@ -55,8 +81,12 @@ mod tests {
         let end = DateTime::parse_from_rfc3339("2026-12-02T01:40:00Z").unwrap().timestamp() as u64;
         let times: Vec<Duration> = (0..4800).rev().map(|ago| Duration::from_secs(end - ago * 1800)).collect();
         let kept = |tiers: Tiers, times: &[Duration]| -> Vec<String> {
-            let kept = times.iter().zip(tiers.choose(times)).filter(|(_, is_kept)| *is_kept);
-            kept.map(|(time, _)| DateTime::from_timestamp(time.as_secs() as i64, 0).unwrap().to_string()[5..16].into())
+            let dates: Vec<Dated> = times
+                .iter()
+                .map(|&time| Dated { time, is_from_future: time.as_secs() > end, is_ahead_of_store: false })
+                .collect();
+            let kept = tiers.choose(&dates).into_iter().map(|at| times[at]);
+            kept.map(|time| DateTime::from_timestamp(time.as_secs() as i64, 0).unwrap().to_string()[5..16].into())
                 .collect()
         };
         let none = Tiers::default();
@@ -68,5 +98,16 @@ mod tests {
         // Days without a base backup don't count, so a pause or a wrong clock removes nothing.
         let paused = [times[0], times[48], times[4799]];
         assert_eq!(kept(Tiers { daily: 3, ..none }, &paused).len(), 3);
+        // Every other base backup of the last days was made with a clock that was wrong, each time by another number of years.
+        for sign in [1, -1] {
+            let mut spoiled = times.clone();
+            for (spell, time) in spoiled[4700..4780].iter_mut().step_by(2).enumerate() {
+                *time =
+                    Duration::from_secs(time.as_secs().strict_add_signed(sign * (spell as i64 + 1) * 366 * 24 * 3600));
+            }
+            let monthly = Tiers { monthly: 4, ..none };
+            let kept_anyway = kept(monthly, &spoiled);
+            assert!(kept(monthly, &times).iter().all(|time| kept_anyway.contains(time)), "{kept_anyway:?}");
+        }
     }
 }

@@ -56,6 +56,10 @@ pub struct Timeline {
     pub kept: Vec<Indexed>,
     /// Markers of the base backups that a replay has reproduced.
     pub(crate) proofs: Vec<Indexed>,
+    /// Base backups that are no longer offered. Only retention lists them.
+    pub(crate) retired: Vec<Indexed>,
+    /// The first entry of a segment that is known to exist, even if listings don't show it yet.
+    pub(crate) known_segment: Option<u64>,
 }
 
 /// Returns the directory of the archive that belongs to the backups at `location`.
@@ -96,6 +100,16 @@ pub(crate) fn is_paged(name: &str) -> bool {
 /// Returns the directory of the timeline that has the object `name`.
 pub(crate) fn directory_of(name: &str) -> &str {
     objects::split(objects::split(name).0.trim_end_matches('/')).0
+}
+
+/// Splits the directory of a timeline into that of the archive, and `CLUSTER/TIMELINE/`.
+pub(crate) fn split_directory(directory: &str) -> (&str, &str) {
+    directory.split_at(directory.rmatch_indices('/').nth(2).map_or(0, |(at, _)| at + 1))
+}
+
+/// Whether a text can be the id of a cluster or of a timeline.
+pub(crate) fn is_id(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric())
 }
 
 pub(crate) fn segment_name(directory: &str, first: u64) -> String {
@@ -142,6 +156,11 @@ pub async fn segment_at(segments: &mut Segments, index: u64) -> Result<Option<Li
     Ok(found)
 }
 
+/// Whether the name is that of a base backup, a segment or a proof.
+pub(crate) fn is_ours(name: &str) -> bool {
+    parse(name).is_some()
+}
+
 /// Splits the name of an object into the directory of its timeline, its kind and its index.
 fn parse(name: &str) -> Option<(&str, &str, u64)> {
     let (rest, file) = name.rsplit_once('/')?;
@@ -158,12 +177,67 @@ fn parse(name: &str) -> Option<(&str, &str, u64)> {
 }
 
 impl Timeline {
+    /// Returns the timeline in `directory`, without any objects.
+    pub(crate) fn new(directory: &str) -> Self {
+        let name = directory.trim_end_matches('/').rsplit('/').next().unwrap_or_default().into();
+        let (bases, kept, proofs, retired) = Default::default();
+        Self { directory: directory.into(), name, bases, kept, proofs, retired, known_segment: None }
+    }
+
     /// Looks up the timeline in `directory`. One that doesn't exist has no base backups.
     pub(crate) async fn open(bucket: &dyn Bucket, directory: &str) -> Result<Self, Error> {
-        let name = directory.trim_end_matches('/').rsplit('/').next().unwrap_or_default().into();
         let list = |kind| list_kind(bucket, directory, kind);
         let (bases, kept, proofs) = try_join3(list("base"), list("kept"), list("proof")).await?;
-        Ok(Self { directory: directory.into(), name, bases, kept, proofs })
+        Ok(Self { bases, kept, proofs, ..Self::new(directory) })
+    }
+
+    /// Returns all its roots: in `base/`, `kept/` and `retired/`.
+    pub(crate) fn roots(&self) -> impl Iterator<Item = &Indexed> {
+        self.bases.iter().chain(&self.kept).chain(&self.retired)
+    }
+
+    /// Returns their names, relative to the timeline's directory.
+    pub(crate) fn root_names(&self) -> impl Iterator<Item = String> {
+        self.roots().map(|(_, root)| root.name[self.directory.len()..].into())
+    }
+
+    /// Adds the root with this relative `name`, unless it is there already. Its size and its time are 0.
+    pub(crate) fn add_name(&mut self, name: &str) {
+        self.add(ListedObject { name: format!("{}{name}", self.directory), ..ListedObject::default() });
+    }
+
+    /// Adds a root, unless it is there already. Ignores any other object.
+    pub(crate) fn add(&mut self, root: ListedObject) {
+        let Some((_, kind, index)) = parse(&root.name).filter(|(directory, ..)| *directory == self.directory) else {
+            return;
+        };
+        let roots = match kind {
+            "base" => &mut self.bases,
+            "kept" => &mut self.kept,
+            "retired" => &mut self.retired,
+            _ => return,
+        };
+        if let Err(at) = roots.binary_search_by(|(_, other)| other.name.cmp(&root.name)) {
+            roots.insert(at, (index, root));
+        }
+    }
+
+    /// Adds the base backups that the manifest has `recorded`, but a listing hasn't shown. A kept one is added even if it is missing,
+    /// so that its loss is reported: unlike the others, no log leads to its state.
+    pub(crate) async fn add_recorded(&mut self, bucket: &dyn Bucket, recorded: Self) -> Result<(), Error> {
+        self.known_segment = recorded.known_segment;
+        let is_listed = |index: &u64| self.bases.iter().chain(&self.kept).any(|(listed, _)| listed == index);
+        let unlisted = |roots: Vec<Indexed>| -> Vec<String> {
+            roots.into_iter().filter(|(index, _)| !is_listed(index)).map(|(_, root)| root.name).collect()
+        };
+        let (bases, kept) = (unlisted(recorded.bases), unlisted(recorded.kept));
+        for (name, found) in bases.iter().zip(bucket.head_all(&bases).await?) {
+            if let Some(found) = found {
+                self.add(ListedObject { name: name.clone(), size: found.size, ..ListedObject::default() });
+            }
+        }
+        kept.into_iter().for_each(|name| self.add(ListedObject { name, ..ListedObject::default() }));
+        Ok(())
     }
 
     /// Returns the base backups that are older than all of [`Timeline::bases`], each with its index and its time.
@@ -215,7 +289,8 @@ pub(crate) async fn list_kind(
     indexed(bucket.list_under(&format!("{directory}{kind}/"), "")).try_collect().await
 }
 
-fn indexed(listing: Listing) -> BoxStream<'static, Result<Indexed, objects::Error>> {
+/// Returns the objects in a listing whose names have an index.
+pub(crate) fn indexed(listing: Listing) -> BoxStream<'static, Result<Indexed, objects::Error>> {
     let indexed = |listed: ListedObject| {
         let index = parse(&listed.name).map(|(.., index)| index);
         ready(Ok(index.map(|index| (index, listed))))
@@ -236,8 +311,12 @@ pub(crate) fn segment_encoder(number: u64) -> GzEncoder<Vec<u8>> {
 
 /// Returns an encoder that puts `description` into the gzip header.
 pub(crate) fn encoder(description: &[u8]) -> GzEncoder<Vec<u8>> {
-    let field = [&GZIP_FIELD_ID[..], &(description.len() as u16).to_le_bytes(), description].concat();
-    GzBuilder::new().extra(field).write(Vec::new(), Compression::fast())
+    GzBuilder::new().extra(gzip_field(description)).write(Vec::new(), Compression::fast())
+}
+
+/// Returns the extra field of a gzip header that has this `description`.
+pub(crate) fn gzip_field(description: &[u8]) -> Vec<u8> {
+    [&GZIP_FIELD_ID[..], &(description.len() as u16).to_le_bytes(), description].concat()
 }
 
 /// Reads the description of a base backup.
@@ -260,7 +339,7 @@ pub(crate) async fn number(bucket: &dyn Bucket, name: &str) -> Result<Option<u64
 }
 
 /// Returns our data in the gzip header of an object, if it has any.
-async fn read_header(bucket: &dyn Bucket, name: &str) -> Result<Option<Vec<u8>>, Error> {
+pub(crate) async fn read_header(bucket: &dyn Bucket, name: &str) -> Result<Option<Vec<u8>>, Error> {
     let unread = |error| Error::from(error).naming(name);
     let (_, mut content) = bucket.read(name).await.map_err(unread)?;
     let mut bytes = Vec::new();

@@ -3,18 +3,45 @@
 use crate::catalogue::Catalogue;
 use crate::config::Restore;
 use crate::error::RestoreError;
-use crate::identity;
-use crate::publish::insist_on_head;
+use crate::manifest::{BackupRecord, Manifest};
+use crate::{embedded, identity};
 use rqlite_net::objects::{Bucket, Error, Labels, Location};
 use rqlite_store::backup::DatabaseState;
 
+#[derive(Clone)]
 pub(crate) struct FullBackup {
     pub name: String,
+    /// Size of the object.
+    size: u64,
     /// `None`: the account may not read the metadata, so the backup may or may not exist.
     pub labels: Option<Labels>,
 }
 
+impl From<&BackupRecord> for FullBackup {
+    fn from(record: &BackupRecord) -> Self {
+        Self { name: record.name.clone(), size: record.size, labels: Some(record.labels.clone()) }
+    }
+}
+
 impl FullBackup {
+    pub(crate) fn record(&self) -> BackupRecord {
+        let labels = self.labels.clone().unwrap_or_default();
+        BackupRecord { name: self.name.clone(), size: self.size, labels, ..BackupRecord::default() }
+    }
+
+    /// Takes the labels from the `manifest` if the object has lost them. Only a compressed backup has them in its body too.
+    pub(crate) fn with_recorded_labels(self, manifest: &Manifest) -> Self {
+        let record = manifest.backups.values().find(|record| record.name == self.name && record.size == self.size);
+        record.filter(|_| self.labels.as_ref().is_some_and(Labels::is_empty)).map_or(self, Self::from)
+    }
+
+    /// Whether the object isn't of any cluster, although the `manifest` has a backup with its name.
+    pub(crate) fn was_replaced(&self, manifest: &Manifest) -> bool {
+        self.labels.is_some()
+            && self.state().is_none()
+            && manifest.backups.values().any(|record| record.name == self.name)
+    }
+
     pub(crate) fn state(&self) -> Option<DatabaseState> {
         identity::state(self.labels.as_ref()?)
     }
@@ -40,6 +67,26 @@ pub(crate) async fn find(bucket: &dyn Bucket, settings: &Restore) -> Result<Opti
     let timed = timed(bucket, settings).await;
     // A backup without a time is from before `timestamp` was set.
     if !latest && *timestamp && matches!(timed, Ok(None)) { named(bucket, settings).await } else { timed }
+}
+
+/// Returns the newest full backup of `cluster`: the one that was `found` by its name, or the one in the `manifest`. If the cluster has
+/// none, returns the one that was found.
+pub(crate) async fn newest_of(
+    bucket: &dyn Bucket,
+    manifest: &Manifest,
+    cluster: &str,
+    found: Option<FullBackup>,
+) -> Result<Option<FullBackup>, RestoreError> {
+    let changed =
+        |backup: &FullBackup| backup.state().filter(|state| state.cluster_id == cluster).map(|state| state.changed);
+    let is_better = |record: &&BackupRecord| {
+        found
+            .as_ref()
+            .is_none_or(|found| found.name != record.name && changed(found) < changed(&FullBackup::from(*record)))
+    };
+    let Some(record) = manifest.backups.get(cluster).filter(is_better) else { return Ok(found) };
+    let recorded = head(bucket, &record.name).await?.map(|recorded| recorded.with_recorded_labels(manifest));
+    Ok(recorded.filter(|recorded| recorded.labels.is_none() || changed(recorded).is_some()).or(found))
 }
 
 async fn named(
@@ -69,16 +116,18 @@ async fn timed(
     let newest = if cluster.is_empty() { catalogue.newest()? } else { catalogue.newest_of(cluster) };
     // If the account may not read a backup, only its name shows whether it is older.
     if let Some(name) = unreadable.filter(|name| Some(name.as_str()) > newest) {
-        return Ok(Some(FullBackup { name, labels: None }));
+        return Ok(Some(FullBackup { name, size: 0, labels: None }));
     }
     let Some(newest) = newest else { return Ok(None) };
     head(bucket, newest).await
 }
 
 async fn head(bucket: &dyn Bucket, name: &str) -> Result<Option<FullBackup>, RestoreError> {
-    match insist_on_head(bucket, name).await {
-        Ok(found) => Ok(found.map(|found| FullBackup { name: name.into(), labels: Some(found.labels) })),
-        Err(Error::Forbidden(_)) => Ok(Some(FullBackup { name: name.into(), labels: None })),
+    match embedded::head(bucket, name).await {
+        Ok(found) => {
+            Ok(found.map(|found| FullBackup { name: name.into(), size: found.size, labels: Some(found.labels) }))
+        }
+        Err(Error::Forbidden(_)) => Ok(Some(FullBackup { name: name.into(), size: 0, labels: None })),
         Err(error) => Err(error.into()),
     }
 }

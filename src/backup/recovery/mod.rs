@@ -1,17 +1,17 @@
 //! Recovers a database from an object store. `-auto-restore`, `-restore-from` and `-drill` all call [`recover`], so they can't disagree.
 //!
 //! ```text
-//! newest full backup ──► its cluster ─► that cluster's successor, if it has one ─► newest timeline
-//!          └───────────────────────► whichever has the later log entry ◄─────────────────┘
+//! manifest ─► its current line ─┬─► the end of its timeline ─┬─► whichever has the later log entry
+//!                               └─► its newest full backup ──┘
 //! ```
 //!
 //! A recovery never falls back to an older state by itself: a cluster that has accepted writes on top of it can't get the newer state
 //! back. It fails, names the object that it needs, and lists the [`alternatives`].
 
-mod clusters;
-mod full_backup;
-mod newest;
-mod tail;
+mod choice;
+pub(crate) mod full_backup;
+pub(crate) mod newest;
+pub(crate) mod tail;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -19,14 +19,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::TryFutureExt;
+use futures::TryStreamExt;
 use futures::future::BoxFuture;
 
 use super::archive::restorable::Restorable;
 use super::archive::restore::{Access, OnProgress, RecoveryPoint, Replaying, Restored};
+use super::archive::timelines;
 use super::config::Restore;
 use super::error::RestoreError;
 use super::fetch::{self, fetch};
 use super::identity::{self, Origin};
+use super::manifest::{self, Line, manifest_name};
+use super::prefix::heartbeat_name;
 use super::store_errors;
 pub use super::target::{RecoverySource, Target};
 use full_backup::FullBackup;
@@ -94,7 +98,11 @@ fn recover_with<'a>(
         let bucket: Arc<dyn Bucket> = settings.location.open(http)?.into();
         let mut recovery = Replaying { world, bucket: &bucket, directory, access: &access, received, on_progress };
         let only = match &settings.at {
-            Target::Point(point) => return recovery.restore(&settings.location, point).await.map(from_archive),
+            Target::Point(point) => {
+                let restored = recovery.restore(&settings.location, point).await?;
+                let origin = Origin { sha256: String::new(), end: Some((restored.timeline.clone(), restored.index)) };
+                return Ok(Recovered { origin: Some(origin), ..from_archive(restored) });
+            }
             Target::Only(RecoverySource::Backup) => {
                 let backup = full_backup::find(&*bucket, settings).await?;
                 return from_backup(&mut recovery, settings, backup.as_ref()).await;
@@ -139,6 +147,22 @@ pub async fn has_archive(http: &Http, settings: &Restore) -> Result<bool, Restor
     Ok(Newest::find(&*bucket, settings, &mut |_| ()).await?.tail.is_some())
 }
 
+/// Whether the store is known to have nothing of the database that `settings` name. Fails if the store doesn't answer, or may be hiding
+/// objects from the account.
+pub async fn is_empty(world: &World, http: &Http, settings: &Restore) -> Result<bool, RestoreError> {
+    let (bucket, name) = (settings.location.open(http)?, settings.location.name());
+    let looking = async {
+        // Unlike a request for one object, a listing fails if the bucket doesn't exist.
+        let names = bucket.names(objects::split(name).0).await?;
+        let mut is_empty = !names.iter().any(|found| found == name || objects::has_time(name, found));
+        for name in [name.to_string(), manifest_name(name), heartbeat_name(name)] {
+            is_empty &= bucket.head(&name).await?.is_none();
+        }
+        Ok(is_empty && bucket.list_under(&timelines::root_of(name), "").try_next().await?.is_none())
+    };
+    looking.await.map_err(|error| store_errors::explain(world, &settings.location, error))
+}
+
 /// An older state that may be recovered if the newest one can't.
 pub struct Alternative {
     pub(crate) target: Target,
@@ -169,10 +193,15 @@ pub fn alternatives<'a>(world: &'a World, http: &'a Http, settings: &'a Restore)
             let target = Target::Only(RecoverySource::Backup);
             found.push((index, Alternative { target, at: "backup".into(), state }));
         }
-        if let Some(Newest { tail: Some(tail), source, .. }) = &newest
+        // If the newest objects are missing, the rest of their timeline may still be there.
+        let (tail, is_end_wanted) = match &newest {
+            Some(newest) => (newest.tail.clone(), newest.source == RecoverySource::Backup),
+            None => (current_end(&*bucket, settings).await, true),
+        };
+        if let Some(tail) = &tail
             && let Ok(restorable) = Restorable::find(world, &bucket, &tail.timeline).await
             && let Some((index, time)) = restorable.stretches.last().map(|stretch| stretch.last)
-            && (*source == RecoverySource::Backup || index < tail.highest)
+            && (is_end_wanted || index < tail.highest)
         {
             let timeline = tail.timeline.name.clone();
             let at = format!("{timeline}/{index}");
@@ -183,6 +212,14 @@ pub fn alternatives<'a>(world: &'a World, http: &'a Http, settings: &'a Restore)
         found.sort_by_key(|(index, _)| std::cmp::Reverse(*index));
         found.into_iter().map(|(_, alternative)| alternative).collect()
     })
+}
+
+/// Returns what is left of the manifest's current timeline, unless another line may have replaced it.
+async fn current_end(bucket: &dyn Bucket, settings: &Restore) -> Option<TimelineEnd> {
+    let manifest = manifest::read(bucket, settings.location.name()).await.ok()??.manifest;
+    let line = manifest.current().filter(|line| settings.cluster.is_empty() || settings.cluster == line.cluster)?;
+    let is_contested = manifest.lines.iter().any(Line::is_claiming);
+    TimelineEnd::of_line(bucket, &timelines::root(&settings.location), line).await.ok()?.filter(|_| !is_contested)
 }
 
 /// Adds to an error what the operator can do instead.
@@ -224,6 +261,9 @@ async fn from_backup(
         }
         (None, _, error) => RestoreError::context(no_backup, error),
     })?;
+    // The object may have lost its metadata.
+    let known = backup.and_then(|backup| backup.labels.clone()).filter(|_| identity::state(&labels).is_none());
+    let labels = known.unwrap_or(labels);
     let state = format!("{name}, {}", identity::describe(location, &labels));
     let until = identity::time(&labels);
     Ok(Recovered {

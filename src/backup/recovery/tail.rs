@@ -1,16 +1,19 @@
-//! Finds the newest timeline of one cluster. Names rule out most of the others, so their objects may be cold or damaged.
+//! Finds the end of a timeline. For a store without a manifest, also finds the newest timeline of a cluster.
 
 use std::time::Duration;
 
+use futures::TryStreamExt;
+
 use crate::archive::timelines::{self, Indexed, LastEntry, SegmentReader, Timeline};
-use crate::error::RestoreError;
 use crate::fetch::Error;
+use crate::manifest::Line;
 use rqlite_base::go::time::rfc3339;
-use rqlite_net::objects::Bucket;
+use rqlite_net::objects::{Bucket, ListedObject};
 use rqlite_store::archive::BaseBackup;
 use rqlite_store::backup::DatabaseState;
 
 /// A timeline, and where it ends.
+#[derive(Clone)]
 pub(crate) struct TimelineEnd {
     pub cluster: String,
     pub timeline: Timeline,
@@ -22,29 +25,29 @@ pub(crate) struct TimelineEnd {
     pub last: Result<LastEntry, Error>,
     /// The state of its last base backup, if no segment follows that.
     pub state: Option<DatabaseState>,
-    last_segment: Option<Indexed>,
+    pub(crate) last_segment: Option<Indexed>,
 }
 
-/// Returns the newest one of the `timelines` of `cluster`. `announced` is the timeline that the cluster's leader has named last in its
-/// heartbeat.
+/// Returns those of the `timelines` of `cluster` that may be the newest one. `announced` is the timeline that the cluster's leader has
+/// named last in its heartbeat. Names rule out most of the others, so their objects may be cold or damaged.
 pub(crate) async fn newest(
     bucket: &dyn Bucket,
     cluster: &str,
     timelines: &[Timeline],
     announced: Option<&str>,
-) -> Result<Option<TimelineEnd>, RestoreError> {
+) -> Result<Vec<TimelineEnd>, Error> {
     let mut all = Vec::new();
     for timeline in timelines {
-        all.extend(TimelineEnd::list(bucket, cluster, timeline).await?);
+        all.extend(TimelineEnd::listed(cluster, timeline, timeline.newest_segments(bucket).await?.pop()));
     }
-    let Some(top) = all.iter().max_by_key(|tail| tail.highest) else { return Ok(None) };
+    let Some(top) = all.iter().max_by_key(|tail| tail.highest) else { return Ok(all) };
     let first = top.first().unwrap_or(top.highest);
     let written = top.written;
     let is_announced = |tail: &TimelineEnd| Some(tail.timeline.name.as_str()) == announced;
     // Indexes go back only if a node runs from an old disk. What such a node wrote is newer by the store's clock.
     all.retain(|tail| tail.highest >= first || tail.written > written || is_announced(tail));
     for tail in &mut all {
-        tail.last = tail.read_end(bucket).await;
+        tail.complete(bucket).await?;
     }
     if all.len() > 1 {
         let mut beginnings = Vec::new();
@@ -64,36 +67,98 @@ pub(crate) async fn newest(
     if all.iter().any(is_announced) {
         all.retain(is_announced);
     }
-    if all.len() > 1 {
-        let ends: String = all.iter().map(|tail| format!("\n  {}", tail.describe())).collect();
-        return Err(RestoreError::Ambiguous(format!(
-            "cluster {cluster} has several timelines that may be the newest; choose one with \"at\":{ends}"
-        )));
-    }
-    Ok(all.pop())
+    Ok(all)
 }
 
 impl TimelineEnd {
-    /// Returns what the listing shows, or `None` if the timeline has neither a base backup nor a segment. [`Self::read_end`] completes
-    /// it.
-    async fn list(bucket: &dyn Bucket, cluster: &str, timeline: &Timeline) -> Result<Option<Self>, Error> {
+    /// Returns the end of the timeline of `line`, if the store has anything of one. Only what follows its newest base backups is listed.
+    pub(crate) async fn of_line(bucket: &dyn Bucket, archive: &str, line: &Line) -> Result<Option<Self>, Error> {
+        if line.timeline.is_empty() {
+            return Ok(None);
+        }
+        let mut timeline = line.recorded(archive);
+        let newest = match timeline.bases.last() {
+            Some((_, newest)) if bucket.head(&newest.name).await?.is_some() => newest.name.clone(),
+            // The store has other base backups than the manifest says.
+            _ => {
+                timeline.bases.clear();
+                String::new()
+            }
+        };
+        // A leader may have ended before it had recorded its last base backup.
+        let later = timelines::indexed(bucket.list_under(&format!("{}base/", timeline.directory), &newest));
+        timeline.bases.extend(later.try_collect::<Vec<_>>().await?);
         let last_segment = timeline.newest_segments(bucket).await?.pop();
+        Self::after(bucket, &line.cluster, &timeline, last_segment).await
+    }
+
+    /// Returns the end of a `timeline` whose listing ends with `last_segment`.
+    pub(crate) async fn after(
+        bucket: &dyn Bucket,
+        cluster: &str,
+        timeline: &Timeline,
+        last_segment: Option<Indexed>,
+    ) -> Result<Option<Self>, Error> {
+        let Some(mut end) = Self::listed(cluster, timeline, last_segment) else { return Ok(None) };
+        end.complete(bucket).await?;
+        Ok(Some(end))
+    }
+
+    /// Returns what the listing shows, or `None` if the timeline has neither a base backup nor a segment. [`Self::complete`] completes
+    /// it.
+    fn listed(cluster: &str, timeline: &Timeline, last_segment: Option<Indexed>) -> Option<Self> {
         let newest = || timeline.bases.last().into_iter().chain(&last_segment);
-        let Some(highest) = newest().map(|(index, _)| *index).max() else { return Ok(None) };
+        let highest = newest().map(|(index, _)| *index).max()?;
         let written = newest().map(|(_, object)| object.written).max().unwrap_or_default();
         let last = Ok(LastEntry { term: 0, index: highest, time: Duration::ZERO });
         let timeline = timeline.clone();
-        Ok(Some(Self { cluster: cluster.into(), timeline, highest, written, last, state: None, last_segment }))
+        Some(Self { cluster: cluster.into(), timeline, highest, written, last, state: None, last_segment })
     }
 
+    /// Reads the last entry. Fails only if the store does: an object that can't be read is noted in [`TimelineEnd::last`].
+    async fn complete(&mut self, bucket: &dyn Bucket) -> Result<(), Error> {
+        self.last = match self.read_end(bucket).await {
+            Err(error) if !error.affects_one_object() => return Err(error),
+            last => last,
+        };
+        Ok(())
+    }
+
+    /// Makes the segment that begins at `first` the last one, if it exists. Returns whether it does.
+    async fn extend(&mut self, bucket: &dyn Bucket, first: u64) -> Result<bool, Error> {
+        let name = timelines::segment_name(&self.timeline.directory, first);
+        let Some(found) = bucket.head(&name).await.map_err(|error| Error::from(error).naming(&name))? else {
+            return Ok(false);
+        };
+        self.last_segment = Some((first, ListedObject { name, size: found.size, ..ListedObject::default() }));
+        self.highest = self.highest.max(first);
+        Ok(true)
+    }
+
+    /// A listing may lag. But each segment is named after the entry that follows the one before. So the end is proved by looking for the
+    /// next name.
     async fn read_end(&mut self, bucket: &dyn Bucket) -> Result<LastEntry, Error> {
-        let newest_base = self.timeline.bases.last();
-        if let Some((_, segment)) = &self.last_segment {
-            let last = SegmentReader::open(bucket, &segment.name).await?.last(None).await?;
-            if newest_base.is_none_or(|(base, _)| last.index >= *base) {
-                return Ok(last);
+        let listed = self.last_segment.as_ref().map(|(first, _)| *first);
+        if let Some(known) = self.timeline.known_segment.filter(|known| Some(*known) > listed) {
+            self.extend(bucket, known).await?;
+        }
+        let base = self.timeline.bases.last().map(|(index, _)| *index);
+        loop {
+            if let Some((_, segment)) = &self.last_segment {
+                let last = SegmentReader::open(bucket, &segment.name).await?.last(None).await?;
+                if self.extend(bucket, last.index + 1).await? {
+                    continue;
+                }
+                if Some(last.index) >= base {
+                    return Ok(last);
+                }
+            }
+            match base {
+                Some(base) if self.extend(bucket, base + 1).await? => {}
+                _ => break,
             }
         }
+        let newest_base = self.timeline.bases.last();
         let (_, object) = newest_base.ok_or_else(|| Error::Damaged(timelines::no_base(&self.timeline.directory)))?;
         let base = timelines::describe(bucket, &object.name).await?;
         self.state = base.state();
@@ -129,7 +194,7 @@ impl TimelineEnd {
         }
     }
 
-    fn describe(&self) -> String {
+    pub(crate) fn describe(&self) -> String {
         match &self.last {
             Ok(last) => format!("{}/{} is of {}", self.timeline.name, last.index, rfc3339(Some(last.time))),
             Err(why) => format!("{} can't be read: {why}", self.timeline.name),

@@ -50,6 +50,7 @@ fn main() -> ExitCode {
     let config = match config::parse(&arguments, &cwd) {
         Outcome::Run(config) => *config,
         Outcome::TestBackup(path) => return test_backup(&path),
+        Outcome::Prune { config, is_dry_run } => return recovery::prune(&config, is_dry_run),
         Outcome::ShowHistory { config, prove, extensions } => return recovery::show(&config, prove, &extensions),
         Outcome::Restore { config, at, file, extensions } => {
             return recovery::restore(&config, &at, &file, &extensions);

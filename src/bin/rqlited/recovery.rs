@@ -1,4 +1,4 @@
-//! `-history` and `-restore-from`: list the recovery points of a database, and restore one to a file.
+//! `-history`, `-prune` and `-restore-from`: list the recovery points of a database, remove old ones, and restore one to a file.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -11,9 +11,9 @@ use std::time::Duration;
 use futures::future;
 use rqlite::backup::archive::prove::prove;
 use rqlite::backup::archive::restorable::Restorable;
-use rqlite::backup::archive::timelines;
+use rqlite::backup::manifest::{self, Described};
 use rqlite::backup::recovery::{self, RecoverySource};
-use rqlite::backup::{Cause, RestoreError, config, store_errors};
+use rqlite::backup::{Cause, RestoreError, archive, config, store_errors};
 use rqlite::db::check::{CheckError, check, destroyed_in_file};
 use rqlite::db::setup;
 use rqlite::objects::{Bucket, Http, Location};
@@ -114,12 +114,20 @@ pub fn show(path: &Path, proves: bool, extensions: &[PathBuf]) -> ExitCode {
     })
 }
 
+pub fn prune(path: &Path, is_dry_run: bool) -> ExitCode {
+    run(async |world| {
+        let settings = config::backup(world, path)?;
+        let pruned = archive::prune::prune(world, &settings, is_dry_run, &mut print).await;
+        Ok(pruned.map_err(|error| store_errors::explain(world, &settings.location, error))?)
+    })
+}
+
 /// Prints the recovery points that can be restored, the oldest first.
 async fn show_restorable(world: &World, location: &Location) -> Result<(), RestoreError> {
     let bucket: Arc<dyn Bucket> = location.open(&Http::new(world)?)?.into();
-    let timelines = timelines::list(&*bucket, &timelines::root(location)).await?;
+    let timelines = manifest::all_timelines(&*bucket, location.name()).await?;
     let mut found = Vec::new();
-    for timeline in &timelines {
+    for Described { timeline, notes } in &timelines {
         let restorable = Restorable::find(world, &bucket, timeline).await?;
         for why in &restorable.unreadable {
             report(&format!("timeline {} can't be read: {why}", timeline.name));
@@ -127,12 +135,20 @@ async fn show_restorable(world: &World, location: &Location) -> Result<(), Resto
         for why in &restorable.passed_over {
             report(&format!("warning: {why}; restores begin with an older base backup instead"));
         }
-        found.extend(restorable.stretches.first().map(|first| first.began()).map(|began| (began, restorable)));
+        let first_kept =
+            timeline.kept_points().next().filter(|_| !restorable.kept.is_empty()).map(|(_, (_, time))| time);
+        match restorable.stretches.first().map(|first| first.began()).or(first_kept) {
+            Some(began) => found.push((began, restorable, notes)),
+            // They may name the key that is missing.
+            None if !restorable.unreadable.is_empty() => notes.iter().for_each(|note| report(&format!("  {note}"))),
+            None => {}
+        }
     }
-    found.sort_by_key(|(began, _)| *began);
-    for (_, Restorable { stretches, kept, content, is_read, .. }) in &found {
+    found.sort_by_key(|(began, ..)| *began);
+    for (_, Restorable { stretches, kept, content, is_read, .. }, notes) in &found {
         stretches.iter().for_each(|stretch| print(&stretch.to_string()));
         kept.iter().for_each(|base| print(base));
+        notes.iter().for_each(|note| print(&format!("  {note}")));
         println!("  {}", escape::screen(content));
         if !is_read {
             println!(

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use super::memory::{ELECTION_WINDOW, Memory};
 use super::problem::{self as kind, Problem};
 use crate::state::Api;
-use rqlite_backup::backups::Backups;
+use rqlite_backup::backups::{Backups, Duty};
 use rqlite_base::go;
 use rqlite_base::go::bytes::friendly;
 use rqlite_base::go::time::rfc3339;
@@ -296,6 +296,29 @@ fn backups(backups: Option<&Backups>) -> Vec<Problem> {
         let text = format!("the next backup is overdue by {}", seconds(delay));
         found.push(Problem::new(&kind::BACKUPS_BEHIND, text).about("backup"));
     }
+    // While uploads fail, the other duties mostly fail for the same reason. The removal is the exception that may help.
+    let has_failed = backups.failure().or(backups.archiver().and_then(|archiver| archiver.failure())).is_some();
+    let of_archive = |duty| backups.archiver().and_then(|archiver| archiver.duty_error(duty));
+    let check = backups
+        .duty_error(Duty::Check)
+        .filter(|_| damaged.is_none())
+        .or(of_archive(Duty::Check))
+        .or(backups.manifest_error());
+    found.extend(check.filter(|_| !has_failed).map(|text| Problem::new(&kind::CHECKS_FAIL, text).logged()));
+    let removal = backups.duty_error(Duty::Removal).or(of_archive(Duty::Removal));
+    found.extend(removal.map(|text| Problem::new(&kind::CLEANUP_FAILS, text).logged()));
+    found.extend(backups.outlived_cluster().map(|other| {
+        let text = format!(
+            "the store still calls cluster {other} current, which has stopped, so a recovery would refuse to choose"
+        );
+        Problem::new(&kind::NOT_CURRENT, text)
+    }));
+    found.extend(backups.contesting_cluster().map(|other| {
+        let text = format!(
+            "cluster {other} was started from the store while this one was down, so a recovery would refuse to choose"
+        );
+        Problem::new(&kind::NOT_CURRENT, text)
+    }));
     found.extend(
         damaged.map(|why| {
             Problem::new(&kind::BACKUP_DAMAGED, format!("a backup failed its verification: {why}")).logged()

@@ -63,6 +63,9 @@ kinds! {
     BACKUP_DAMAGED = "backup_damaged", Error, "a-backup-is-damaged", Some("the newest backup was verified");
     ARCHIVE_FAILS = "archive_fails", Error, "backups-fail", Some("the log archive is written again");
     ARCHIVE_GAP = "archive_gap", Warning, "the-log-archive-has-a-gap", Some("the log archive has no gap any more");
+    CHECKS_FAIL = "backup_checks_fail", Warning, "backups-cant-be-checked", Some("backups are checked again");
+    CLEANUP_FAILS = "cleanup_fails", Warning, "old-backups-arent-removed", Some("old backups are removed again");
+    NOT_CURRENT = "backups_not_current", Warning, "a-recovery-wouldnt-take-this-cluster", Some("a recovery would no longer refuse to choose");
     CHANGES_FAIL = "changes_fail", Error, "changes-arent-delivered", None;
     VACUUM = "vacuum_unfinished", Warning, "a-vacuum-is-unfinished", Some("a VACUUM has run to its end");
     NO_BACKUPS = "no_backups", Advice, "there-are-no-backups", None;
@@ -76,8 +79,17 @@ impl Kind {
 
     /// Whether only a leader knows of it.
     fn is_leaders(&self) -> bool {
-        [LINK_SLOW, NODE_LAGS, BACKUPS_FAIL, BACKUPS_BEHIND, BACKUP_DAMAGED, ARCHIVE_FAILS, ARCHIVE_GAP, VACUUM]
-            .contains(self)
+        let of_backups = [
+            BACKUPS_FAIL,
+            BACKUPS_BEHIND,
+            BACKUP_DAMAGED,
+            ARCHIVE_FAILS,
+            ARCHIVE_GAP,
+            CHECKS_FAIL,
+            CLEANUP_FAILS,
+            NOT_CURRENT,
+        ];
+        of_backups.contains(self) || [LINK_SLOW, NODE_LAGS, VACUUM].contains(self)
     }
 }
 

@@ -141,7 +141,7 @@ impl Connection {
                     self.backoff.reset();
                     return Ok(bytes);
                 }
-                Err(failed) if failed.is_transient() => self.backoff.wait(failed).await?,
+                Err(failed) if failed.may_pass() => self.backoff.wait(failed).await?,
                 Err(failed) => return Err(failed),
             }
         }

@@ -95,16 +95,11 @@ impl Encrypted {
         if identities.iter().any(|identity| recipients.contains(&identity.to_public())) {
             return Ok(());
         }
-        Err(self.failed("encrypt_to lacks the public key of this file, so no backup could be read back"))
+        Err(self.keys.failed("encrypt_to lacks the public key of this file, so no backup could be read back"))
     }
 
-    /// Returns the secret keys. They are read each time, so a node needs them only when it reads something.
     fn identities(&self) -> Result<Vec<Identity>, Error> {
-        let text = read_small(&*self.disk, &self.keys.decrypt_with).map_err(|error| self.failed(&error.to_string()))?;
-        let text = String::from_utf8(text.ok_or_else(|| self.failed("no such file"))?).unwrap_or_default();
-        let secret = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
-        let identities = secret.map(str::parse).collect::<Result<Vec<Identity>, _>>();
-        identities.map_err(|_| self.failed("this is no secret key of age, as age-keygen makes it"))
+        self.keys.identities(&*self.disk)
     }
 
     fn recipients(&self) -> Result<Vec<Recipient>, Error> {
@@ -115,9 +110,26 @@ impl Encrypted {
         };
         self.keys.encrypt_to.iter().enumerate().map(parse).collect()
     }
+}
+
+impl Keys {
+    /// Returns the secret keys. They are read each time, so a node needs them only when it reads something.
+    fn identities(&self, disk: &dyn Disk) -> Result<Vec<Identity>, Error> {
+        let text = read_small(disk, &self.decrypt_with).map_err(|error| self.failed(&error.to_string()))?;
+        let text = String::from_utf8(text.ok_or_else(|| self.failed("no such file"))?).unwrap_or_default();
+        let secret = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
+        let identities = secret.map(str::parse).collect::<Result<Vec<Identity>, _>>();
+        identities.map_err(|_| self.failed("this is no secret key of age, as age-keygen makes it"))
+    }
+
+    /// Whether one of the secret keys belongs to one of these `public` ones.
+    pub(super) fn open_one_of(&self, disk: &dyn Disk, public: &[String]) -> bool {
+        let identities = self.identities(disk).unwrap_or_default();
+        identities.iter().any(|identity| public.contains(&identity.to_public().to_string()))
+    }
 
     fn failed(&self, why: &str) -> Error {
-        Error::Failed(format!("decrypt_with, {}: {why}", self.keys.decrypt_with.display()))
+        Error::Failed(format!("decrypt_with, {}: {why}", self.decrypt_with.display()))
     }
 }
 
@@ -258,6 +270,10 @@ impl Upload for EncryptedUpload {
             self.send().await?;
         }
         self.upload.finish().await
+    }
+
+    fn version(&self) -> Option<String> {
+        self.upload.version()
     }
 
     async fn wait_for_retry(&mut self) -> bool {

@@ -165,7 +165,11 @@ fn remove_empty(disk: &dyn Disk, created_dirs: &[PathBuf]) {
 }
 
 fn failed(path: &Path, error: &io::Error) -> Error {
-    Error::Failed(format!("{}: {error}", path.display()))
+    let text = format!("{}: {error}", path.display());
+    match error.kind() {
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Error::Full(text),
+        _ => Error::Failed(text),
+    }
 }
 
 /// Returns the properties of several files in one directory.
@@ -358,7 +362,7 @@ fn list_some(
         };
         if !stat.is_dir {
             let written = Duration::from_nanos(u64::try_from(stat.mtime_ns).unwrap_or(0));
-            listed.push(ListedObject { name, size: stat.size, written });
+            listed.push(ListedObject { name, size: stat.size, written, is_cold: false });
             continue;
         }
         if !listed.is_empty() {

@@ -23,6 +23,7 @@ use tokio::time::sleep;
 
 use super::download::OpenRange;
 use super::http::{describe, read_body};
+use super::refusal::classify;
 use super::retry::{ATTEMPTS_MIN, AttemptError, BACKOFF_MIN, Transfer, is_transient};
 use super::rules::{self, Rules};
 use super::{
@@ -152,7 +153,7 @@ impl Gcs {
         Ok(self.http.retries.run(|| self.attempt(method.clone(), url, headers, body.clone())).await?)
     }
 
-    /// Sends a request once. Fails only for a transient error; the caller checks all other statuses.
+    /// Sends a request once. Fails only for an error that may pass; the caller checks all other statuses.
     async fn attempt(
         &self,
         method: Method,
@@ -173,8 +174,8 @@ impl Gcs {
         }
         let response = self.http.call(request).await.map_err(|error| AttemptError::no_response(describe(&error)))?;
         let status = response.status();
-        if is_transient(status.as_u16()) {
-            return Err(AttemptError { error: Error::Failed(status.to_string()), status: Some(status.as_u16()) });
+        if is_transient(status.as_u16()) || status == StatusCode::FORBIDDEN {
+            return check_status(response).await.map_err(|error| AttemptError { error, status: Some(status.as_u16()) });
         }
         Ok(response)
     }
@@ -226,6 +227,8 @@ impl Gcs {
             name: object.name,
             size: object.size.parse().unwrap_or(0),
             written: object.time_created.signed_duration_since(DateTime::UNIX_EPOCH).to_std().unwrap_or_default(),
+            // All of Google's storage classes can be read at once.
+            is_cold: false,
         });
         listed.boxed()
     }
@@ -271,7 +274,7 @@ async fn check_status(response: HttpResponse) -> Result<HttpResponse, Error> {
     let text: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
     let message = text["error"]["message"].as_str().map_or_else(String::new, |message| format!(": {message}"));
     let text = format!("{status}{message}");
-    Err(if status == StatusCode::FORBIDDEN { Error::Forbidden(text) } else { Error::Failed(text) })
+    Err(classify(Some(status.as_u16()), text))
 }
 
 #[async_trait]

@@ -80,14 +80,14 @@ impl Http {
 
     /// Returns a client that retries transfers as `policy` says.
     pub fn with_policy(&self, policy: Arc<dyn RetryPolicy>) -> Self {
-        Self { retries: Retries::new(policy), ..self.clone() }
+        Self { retries: self.retries.with_policy(policy), ..self.clone() }
     }
 
     /// Returns a client for one bucket. It shares the connections and what is known about the store, but not the condition and
     /// the transfers.
     pub(super) fn for_bucket(&self, restore_timeout: Option<Duration>) -> Self {
-        let retries =
-            restore_timeout.map_or_else(|| self.retries.separate(), |timeout| Retries::new(Arc::new(timeout)));
+        let retries = restore_timeout
+            .map_or_else(|| self.retries.separate(), |timeout| self.retries.with_policy(Arc::new(timeout)));
         Self { condition: Arc::default(), retries, restore: restore_timeout.map(|_| Arc::default()), ..self.clone() }
     }
 

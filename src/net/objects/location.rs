@@ -1,5 +1,6 @@
 //! Where backups are stored, as the `sub` section of a configuration file says.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,6 +10,7 @@ use super::folder::Folder;
 use super::gcs::{self, Gcs};
 use super::s3::{self, S3};
 use super::{Bucket, Error, Http};
+use rqlite_base::world::Disk;
 
 /// A location in an object store: the store, and the name of one object.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,6 +34,27 @@ impl Location {
             Self::Folder { name, .. } => name,
             Self::Encrypted(inner, _) => inner.name(),
         }
+    }
+
+    /// Returns the location of another object in the same store.
+    pub fn with_name(&self, name: &str) -> Self {
+        match self.clone() {
+            Self::S3(settings) => Self::S3(s3::Settings { path: name.into(), ..settings }),
+            Self::Gcs(settings) => Self::Gcs(gcs::Settings { name: name.into(), ..settings }),
+            Self::Folder { directory, .. } => Self::Folder { directory, name: name.into() },
+            Self::Encrypted(inner, keys) => Self::Encrypted(Box::new(inner.with_name(name)), keys),
+        }
+    }
+
+    /// Returns the public keys with which new objects are encrypted, sorted.
+    pub fn encrypt_to(&self) -> Vec<String> {
+        let Self::Encrypted(_, keys) = self else { return Vec::new() };
+        keys.encrypt_to.iter().cloned().collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
+    /// Whether objects that are encrypted to these public keys can be read.
+    pub fn can_decrypt(&self, disk: &dyn Disk, encrypt_to: &[String]) -> bool {
+        encrypt_to.is_empty() || matches!(self, Self::Encrypted(_, keys) if keys.open_one_of(disk, encrypt_to))
     }
 
     /// Returns the same location without encryption.

@@ -22,6 +22,7 @@ pub mod location;
 mod metadata;
 mod parts;
 mod profile;
+mod refusal;
 pub mod retry;
 pub mod rules;
 pub mod s3;
@@ -107,12 +108,14 @@ pub struct ObjectInfo {
 }
 
 /// An object in a list.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ListedObject {
     pub name: String,
     pub size: u64,
     /// When the object was written, by the store's clock, as time since 1970.
     pub written: Duration,
+    /// Whether its storage class is one that can't be read; see [`Error::Cold`].
+    pub is_cold: bool,
 }
 
 /// Condition for writing an object. Some stores ignore it, or don't support it.
@@ -139,9 +142,16 @@ pub enum Error {
     /// The condition of a write isn't met.
     #[error("another program has changed the object meanwhile")]
     Changed,
-    /// The store denies access. S3 also answers this if an object doesn't exist and the account may not list objects.
+    /// The store denies access, and has kept doing so when the request was repeated. S3 also answers this if an object doesn't exist and
+    /// the account may not list objects.
     #[error("{0}")]
     Forbidden(String),
+    /// The object is in cold storage, from where an operator has to restore it before it can be read.
+    #[error("{0}")]
+    Cold(String),
+    /// The store takes no more data, because of a quota or a full disk.
+    #[error("{0}")]
+    Full(String),
     /// The object that is to be read doesn't exist.
     #[error("{0}")]
     Missing(String),
@@ -238,6 +248,17 @@ pub async fn put(
     condition: Condition,
     content: Bytes,
 ) -> Result<(), Error> {
+    put_versioned(bucket, name, labels, condition, content).await.map(drop)
+}
+
+/// Does the same as [`put`], and returns the object's [`Upload::version`].
+pub async fn put_versioned(
+    bucket: &dyn Bucket,
+    name: &str,
+    labels: &Labels,
+    condition: Condition,
+    content: Bytes,
+) -> Result<Option<String>, Error> {
     let mut upload = bucket.write(name, labels, condition, content.len() as u64).await?;
     let written = match upload.push(content).await {
         Ok(()) => upload.finish().await,
@@ -246,7 +267,7 @@ pub async fn put(
     if written.is_err() {
         upload.abort().await;
     }
-    written
+    written.map(|()| upload.version())
 }
 
 /// An object that is being written. If this is dropped before [`Upload::finish`], the old object stays.
@@ -258,6 +279,11 @@ pub trait Upload: Send {
     /// Completes the object and makes it visible. After [`Error::Failed`], the object may or may not have been
     /// replaced.
     async fn finish(&mut self) -> Result<(), Error>;
+
+    /// Returns the [version](ObjectInfo::version) of the finished object, if the store has told it.
+    fn version(&self) -> Option<String> {
+        None
+    }
 
     /// Waits after [`Upload::finish`] has failed. Returns whether to call it again, because the store has an outage. The caller
     /// may check first that nobody else has written the object meanwhile.

@@ -9,7 +9,9 @@ use hyper::header::{HeaderValue, IF_MATCH, IF_NONE_MATCH};
 use object_store::aws::AmazonS3;
 use object_store::multipart::{MultipartStore, PartId};
 use object_store::path::Path;
-use object_store::{Attributes, ObjectStore, PutMode, PutMultipartOptions, PutOptions, PutPayload, UpdateVersion};
+use object_store::{
+    Attributes, ObjectStore, PutMode, PutMultipartOptions, PutOptions, PutPayload, PutResult, UpdateVersion,
+};
 use tokio::time::sleep;
 
 use super::dialect::{ConditionForm, WriteKind, unquoted};
@@ -46,6 +48,7 @@ pub(crate) struct S3Upload {
     /// Why the last call of `finish` has failed, if the store has an outage.
     outage: Option<AttemptError>,
     backoff: Backoff,
+    version: Option<String>,
 }
 
 /// A multipart upload that has been created.
@@ -92,6 +95,7 @@ impl S3Upload {
             is_multipart: false,
             multipart: None,
             outage: None,
+            version: None,
         }
     }
 
@@ -150,7 +154,7 @@ impl S3Upload {
     }
 
     /// Makes the object visible, with its condition in a form that the store takes.
-    async fn publish(&self) -> Result<(), AttemptError> {
+    async fn publish(&self) -> Result<PutResult, AttemptError> {
         if self.condition == Condition::None {
             return self.commit(ConditionForm::Omitted).await;
         }
@@ -158,9 +162,13 @@ impl S3Upload {
         let kind = WriteKind { replaces: self.condition != Condition::Absent, is_multipart: self.multipart.is_some() };
         loop {
             let form = dialect.form(kind);
-            let Err(failed) = self.commit(form).await else {
-                dialect.note_success(kind, form);
-                return Ok(());
+            let failed = match self.commit(form).await {
+                Ok(written) => {
+                    dialect.note_success(kind, form);
+                    return Ok(written);
+                }
+                Err(failed) if matches!(failed.error, Error::Full(_)) => return Err(failed),
+                Err(failed) => failed,
             };
             let is_proven = dialect.is_proven(kind);
             match failed.status {
@@ -200,7 +208,7 @@ impl S3Upload {
 
     /// Sends the request that makes the object visible. It doesn't wait for the end of an outage: a store that ignores the
     /// condition could get a newer object meanwhile.
-    async fn commit(&self, form: ConditionForm) -> Result<(), AttemptError> {
+    async fn commit(&self, form: ConditionForm) -> Result<PutResult, AttemptError> {
         let Self { http, store, .. } = self;
         let condition = match (&self.condition, form) {
             (_, ConditionForm::Omitted) => Condition::None,
@@ -235,15 +243,15 @@ impl S3Upload {
     }
 
     /// Makes a few attempts to commit. One that gets no answer leaves others half a minute to write the object.
-    async fn repeat<T, F>(&self, attempt: impl Fn() -> F) -> Result<(), AttemptError>
+    async fn repeat<T, F>(&self, attempt: impl Fn() -> F) -> Result<T, AttemptError>
     where
         F: Future<Output = Result<T, AttemptError>>,
     {
-        let mut backoff = self.http.retries.separate().backoff();
+        let mut backoff = self.http.retries.for_commit().backoff();
         loop {
             match attempt().await {
-                Err(failed) if failed.is_transient() => backoff.wait(failed).await?,
-                answered => return answered.map(drop),
+                Err(failed) if failed.may_pass() => backoff.wait(failed).await?,
+                answered => return answered,
             }
             if self.compares && self.condition != Condition::None {
                 match self.bucket.head(self.name.as_ref()).await {
@@ -288,7 +296,8 @@ impl Upload for S3Upload {
             self.send_rest().await.map_err(|failed| self.refused(failed))?;
         }
         match self.publish().await {
-            Ok(()) => {
+            Ok(written) => {
+                self.version = written.e_tag;
                 self.backoff.reset();
                 self.multipart = None;
                 Ok(())
@@ -296,6 +305,10 @@ impl Upload for S3Upload {
             Err(failed) if failed.is_transient() => Err(self.outage.insert(failed).error.clone()),
             Err(failed) => Err(self.refused(failed)),
         }
+    }
+
+    fn version(&self) -> Option<String> {
+        self.version.clone()
     }
 
     async fn wait_for_retry(&mut self) -> bool {

@@ -2,6 +2,8 @@
 //!
 //! A request is retried for a few seconds; after that it is cheaper for the caller to start again. But while a large
 //! transfer is in progress, every request to that bucket is retried for as long as the [`RetryPolicy`] says.
+//!
+//! A [refusal that may pass](super::refusal) is retried for about two seconds, also during a transfer.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
@@ -11,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use super::Error;
+use super::{Error, refusal};
 use rqlite_base::go;
 use rqlite_base::world::spawn;
 
@@ -19,6 +21,15 @@ use rqlite_base::world::spawn;
 pub(super) const ATTEMPTS_MIN: u32 = 5;
 pub(super) const BACKOFF_MIN: Duration = Duration::from_millis(200);
 const BACKOFF_MAX: Duration = Duration::from_secs(4);
+
+/// How often a refused request is repeated. The pause before that doubles from the minimum to the maximum.
+const REFUSAL_RETRIES: u32 = 8;
+const REFUSAL_PAUSE_MIN: Duration = Duration::from_millis(25);
+const REFUSAL_PAUSE_MAX: Duration = Duration::from_millis(500);
+
+/// After a refusal has outlasted its retries, the account evidently lacks a right. Such accounts are refused all the time, for example
+/// whenever they look for an object that doesn't exist. So for this long, a refused request is repeated only once.
+const REFUSALS_EXPECTED_FOR: Duration = Duration::from_secs(600);
 
 /// Failures that last this long are an outage.
 const OUTAGE_AFTER: Duration = Duration::from_secs(3);
@@ -69,11 +80,16 @@ impl AttemptError {
         Self { error, status: Some(200) }
     }
 
-    /// Whether the same request may succeed later.
+    /// Whether the request is worth repeating.
+    pub(crate) fn may_pass(&self) -> bool {
+        self.is_transient() || refusal::may_pass(&self.error)
+    }
+
+    /// Whether the failure is one of those that an outage consists of.
     pub(crate) fn is_transient(&self) -> bool {
         // S3 answers 400 if the body of a request stalls.
         let has_stalled = self.status == Some(400) && self.error.to_string().contains("RequestTimeout");
-        has_stalled || self.status.is_none_or(is_transient)
+        has_stalled || self.status.is_none_or(is_transient) && !matches!(self.error, Error::Full(_))
     }
 }
 
@@ -94,6 +110,8 @@ pub(super) struct Retries {
     transfers: Arc<AtomicUsize>,
     /// Lives as long as a request waits for the end of an outage.
     outage: Arc<Mutex<Weak<()>>>,
+    /// When a refusal has last outlasted all its retries.
+    refused_at: Arc<Mutex<Option<Instant>>>,
 }
 
 /// A transfer that would be lost if a request failed. It ends when this is dropped.
@@ -107,11 +125,21 @@ impl Drop for Transfer {
 
 impl Retries {
     pub(crate) fn new(policy: Arc<dyn RetryPolicy>) -> Self {
-        Self { policy, transfers: Arc::default(), outage: Arc::default() }
+        Self { policy, transfers: Arc::default(), outage: Arc::default(), refused_at: Arc::default() }
+    }
+
+    /// Returns retries for the same account that have this `policy`, and know of no transfer.
+    pub(crate) fn with_policy(&self, policy: Arc<dyn RetryPolicy>) -> Self {
+        Self { refused_at: self.refused_at.clone(), ..Self::new(policy) }
     }
 
     /// Returns retries with the same policy that know of no transfer.
     pub(crate) fn separate(&self) -> Self {
+        self.with_policy(self.policy.clone())
+    }
+
+    /// Does the same for the request that makes an object visible. Refused reads say nothing about the right to write.
+    pub(crate) fn for_commit(&self) -> Self {
         Self::new(self.policy.clone())
     }
 
@@ -121,7 +149,7 @@ impl Retries {
     }
 
     pub(crate) fn backoff(&self) -> Backoff {
-        Backoff { retries: self.clone(), tries: 0, since: None, outage: None }
+        Backoff { retries: self.clone(), tries: 0, refusals: 0, since: None, outage: None }
     }
 
     /// Makes an `attempt` until it succeeds, fails for good, or has failed for too long.
@@ -132,7 +160,7 @@ impl Retries {
         let mut backoff = self.backoff();
         loop {
             match attempt().await {
-                Err(failed) if failed.is_transient() => backoff.wait(failed).await?,
+                Err(failed) if failed.may_pass() => backoff.wait(failed).await?,
                 answered => {
                     backoff.reset();
                     return answered;
@@ -146,6 +174,7 @@ impl Retries {
 pub(super) struct Backoff {
     retries: Retries,
     tries: u32,
+    refusals: u32,
     /// When the first one failed.
     since: Option<Instant>,
     outage: Option<Arc<()>>,
@@ -154,6 +183,9 @@ pub(super) struct Backoff {
 impl Backoff {
     /// Waits until the next attempt is due. Returns the failure if there is none.
     pub(crate) async fn wait(&mut self, failed: AttemptError) -> Result<(), AttemptError> {
+        if !failed.is_transient() {
+            return self.wait_after_refusal(failed).await;
+        }
         let failing = self.since.get_or_insert_with(Instant::now).elapsed();
         let policy = &self.retries.policy;
         let has_transfer = self.retries.transfers.load(Ordering::Relaxed) > 0;
@@ -172,7 +204,22 @@ impl Backoff {
         if is_outage && !policy.is_wanted() { Err(failed) } else { Ok(()) }
     }
 
-    /// Does the same for a request that has had its first [`ATTEMPTS_MIN`] elsewhere.
+    async fn wait_after_refusal(&mut self, failed: AttemptError) -> Result<(), AttemptError> {
+        let refused_at = &self.retries.refused_at;
+        let is_expected = refused_at.lock().is_some_and(|at| at.elapsed() < REFUSALS_EXPECTED_FOR);
+        if is_expected && self.refusals > 0 {
+            return Err(failed);
+        }
+        if self.refusals == REFUSAL_RETRIES {
+            *refused_at.lock() = Some(Instant::now());
+            return Err(failed);
+        }
+        sleep(REFUSAL_PAUSE_MAX.min(REFUSAL_PAUSE_MIN * (1 << self.refusals))).await;
+        self.refusals += 1;
+        Ok(())
+    }
+
+    /// Does the same as [`Backoff::wait`] for a request that has had its first [`ATTEMPTS_MIN`] elsewhere.
     pub(crate) async fn wait_longer(&mut self, failed: AttemptError) -> Result<(), AttemptError> {
         self.tries = self.tries.max(ATTEMPTS_MIN);
         self.wait(failed).await
@@ -183,7 +230,7 @@ impl Backoff {
         if self.outage.take().and_then(Arc::into_inner).is_some() {
             self.retries.policy.recovered();
         }
-        (self.tries, self.since) = (0, None);
+        (self.tries, self.refusals, self.since) = (0, 0, None);
     }
 }
 
@@ -229,5 +276,20 @@ mod tests {
         }
         drop(transfer);
         assert_eq!(seconds(None).await, 3);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_burst_of_refusals_is_outlasted_unless_the_account_lacks_rights() {
+        let retries = Retries::new(Arc::new(Duration::from_secs(3600)));
+        let succeeds = async |refusals: u32| {
+            let mut left = 0..refusals;
+            let refused = |_| Err(AttemptError { error: Error::Forbidden("403".into()), status: Some(403) });
+            retries.run(|| std::future::ready(left.next().map_or(Ok(()), refused))).await.is_ok()
+        };
+        assert!(succeeds(8).await);
+        assert!(!succeeds(9).await);
+        assert!(succeeds(1).await && !succeeds(2).await);
+        sleep(REFUSALS_EXPECTED_FOR).await;
+        assert!(succeeds(8).await);
     }
 }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use chrono::{DateTime, Utc};
 use futures::future::ready;
 use futures::{FutureExt, StreamExt, TryFutureExt, TryStreamExt, stream};
-use hyper::{Method, StatusCode, Uri};
+use hyper::{Method, Uri};
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, AwsAuthorizer, Checksum};
 use object_store::client::{HttpRequest, HttpRequestBody, HttpService};
 use object_store::multipart::MultipartStore;
@@ -27,6 +27,7 @@ use super::dialect::unquoted;
 use super::download::OpenRange;
 use super::http::{describe, read_body, status};
 use super::parts::S3Upload;
+use super::refusal::{classify, is_cold};
 use super::retry::AttemptError;
 use super::rules::{Rules, S3Lifecycle, S3Versioning};
 use super::{
@@ -76,7 +77,42 @@ struct Unfinished {
 #[serde(default, rename_all = "PascalCase")]
 struct Page {
     contents: Vec<ListEntry>,
+    is_truncated: bool,
     next_continuation_token: Option<String>,
+    /// A store that knows only the first version of ListObjects may send this instead of the token.
+    next_marker: Option<String>,
+}
+
+/// Where the next page of a listing begins.
+#[derive(Debug, PartialEq, Eq)]
+enum Continuation {
+    Start,
+    Token(String),
+    /// After this name.
+    Marker(String),
+}
+
+impl Page {
+    /// Returns where the next page begins, if there is one. This page began at `asked`.
+    fn next(&self, asked: &Continuation) -> Result<Option<Continuation>, Error> {
+        // Some stores end with an empty token.
+        if let Some(token) = self.next_continuation_token.clone().filter(|token| !token.is_empty()) {
+            return Ok(Some(Continuation::Token(token)));
+        }
+        if !self.is_truncated {
+            return Ok(None);
+        }
+        let last = self.contents.last().map(|object| &object.key);
+        match (self.next_marker.as_ref().max(last), asked) {
+            (Some(marker), Continuation::Marker(before)) if marker > before => {
+                Ok(Some(Continuation::Marker(marker.clone())))
+            }
+            (Some(marker), Continuation::Start | Continuation::Token(_)) => {
+                Ok(Some(Continuation::Marker(marker.clone())))
+            }
+            _ => Err(Error::Failed("the store's list is cut off, and the store doesn't send the rest".into())),
+        }
+    }
 }
 
 #[derive(Debug, Deserialize)]
@@ -85,6 +121,8 @@ struct ListEntry {
     key: String,
     size: u64,
     last_modified: DateTime<Utc>,
+    #[serde(default)]
+    storage_class: String,
 }
 
 #[derive(Debug, Deserialize)]
@@ -150,8 +188,7 @@ impl S3 {
                 self.http.call(request).await.map_err(|error| AttemptError::no_response(describe(&error)))?;
             let error = match response.status() {
                 status if status.is_success() => return read_body(response.into_body()).await,
-                status @ StatusCode::FORBIDDEN => Error::Forbidden(status.to_string()),
-                status => Error::Failed(status.to_string()),
+                status => classify(Some(status.as_u16()), status.to_string()),
             };
             Err(AttemptError { error, status: Some(response.status().as_u16()) })
         });
@@ -187,26 +224,28 @@ impl S3 {
     /// parameters.
     fn objects(&self, prefix: &str, after: &str, options: &str) -> Listing {
         let encoded = |text: &str| utf8_percent_encode(text, NON_ALPHANUMERIC).to_string();
-        let mut parameters = format!("list-type=2&prefix={}{options}", encoded(prefix));
-        if !after.is_empty() {
-            parameters += &format!("&start-after={}", encoded(after));
-        }
-        let pages = stream::try_unfold((self.clone(), Some(String::new())), move |(s3, page)| {
-            let parameters = page.map(|page| format!("{parameters}{page}"));
+        let parameters = format!("list-type=2&prefix={}{options}", encoded(prefix));
+        let start = if after.is_empty() { String::new() } else { format!("&start-after={}", encoded(after)) };
+        let after = after.to_string();
+        let pages = stream::try_unfold((self.clone(), Some(Continuation::Start)), move |(s3, asked)| {
+            let position = match &asked {
+                None | Some(Continuation::Start) => start.clone(),
+                Some(Continuation::Token(token)) => format!("{start}&continuation-token={}", encoded(token)),
+                Some(Continuation::Marker(name)) => format!("&marker={0}&start-after={0}", encoded(name.max(&after))),
+            };
+            let parameters = format!("{parameters}{position}");
             async move {
-                let Some(parameters) = parameters else { return Ok::<_, Error>(None) };
-                let Page { contents, next_continuation_token } = s3.list(&parameters).await?;
-                // Some stores end with an empty token.
-                let next = next_continuation_token
-                    .filter(|next| !next.is_empty())
-                    .map(|next| format!("&continuation-token={}", utf8_percent_encode(&next, NON_ALPHANUMERIC)));
-                Ok(Some((stream::iter(contents.into_iter().map(Ok)), (s3, next))))
+                let Some(asked) = asked else { return Ok::<_, Error>(None) };
+                let page: Page = s3.list(&parameters).await?;
+                let next = page.next(&asked)?;
+                Ok(Some((stream::iter(page.contents.into_iter().map(Ok)), (s3, next))))
             }
         });
         let listed = pages.try_flatten().map_ok(|object: ListEntry| ListedObject {
             name: object.key,
             size: object.size,
             written: object.last_modified.signed_duration_since(DateTime::UNIX_EPOCH).to_std().unwrap_or_default(),
+            is_cold: is_cold(&object.storage_class),
         });
         listed.boxed()
     }
@@ -249,10 +288,7 @@ fn path(name: &str) -> Result<Path, Error> {
 }
 
 fn failed(error: &object_store::Error) -> Error {
-    match status(error) {
-        Some(403) => Error::Forbidden(describe(error)),
-        _ => Error::Failed(describe(error)),
-    }
+    classify(status(error), describe(error))
 }
 
 impl From<object_store::Error> for AttemptError {
@@ -390,7 +426,22 @@ impl Bucket for S3 {
 
 #[cfg(test)]
 mod tests {
-    use super::{address, with_scheme};
+    use super::*;
+
+    #[test]
+    fn a_list_that_is_cut_off_is_continued_or_fails() {
+        let next = |fields: &str, asked: Continuation| {
+            let object =
+                "<Contents><Key>b</Key><Size>1</Size><LastModified>2026-12-30T00:00:00Z</LastModified></Contents>";
+            let page: Page = quick_xml::de::from_str(&format!("<Page>{object}{fields}</Page>")).unwrap();
+            page.next(&asked).ok()
+        };
+        let (cut, marker) = ("<IsTruncated>true</IsTruncated>", |name: &str| Continuation::Marker(name.into()));
+        assert_eq!(next("<IsTruncated>false</IsTruncated>", Continuation::Start), Some(None));
+        assert_eq!(next(cut, Continuation::Start), Some(Some(marker("b"))));
+        assert_eq!(next(&format!("{cut}<NextMarker>c/</NextMarker>"), marker("a")), Some(Some(marker("c/"))));
+        assert_eq!(next(cut, marker("b")), None);
+    }
 
     #[test]
     fn the_bucket_is_in_the_host_where_it_can_be() {

@@ -6,9 +6,9 @@
 
 pub mod server;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use futures::StreamExt;
@@ -94,6 +94,33 @@ struct Contents {
     uploads: BTreeMap<String, Upload>,
     /// Number of uploads so far.
     begun: u64,
+    /// When each object was last removed.
+    removed_at: BTreeMap<Name, SystemTime>,
+    /// The keys of the objects that are in cold storage.
+    cold: BTreeSet<String>,
+    listings: Listings,
+    /// From this many bytes on, nothing more is stored.
+    quota: Option<u64>,
+    traffic: Traffic,
+}
+
+/// How listings fall short of S3's.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Listings {
+    /// They show a new object, and the removal of one, only after this time.
+    pub lag: Duration,
+    /// They are cut after this many names, without a token for the rest.
+    pub cut_after: Option<usize>,
+}
+
+/// What clients have asked of the store.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Traffic {
+    pub requests: u64,
+    /// Bytes of objects.
+    pub uploaded: u64,
+    pub downloaded: u64,
+    pub names_listed: u64,
 }
 
 struct Upload {
@@ -144,9 +171,40 @@ impl Objects {
 
     /// Removes an object, as another program would.
     pub fn remove(&self, bucket: &str, key: &str) {
-        if let Some(versions) = self.state().versions.get_mut(&(bucket.into(), key.into())) {
+        let (mut state, name) = (self.state(), (bucket.into(), key.into()));
+        if let Some(versions) = state.versions.get_mut(&name).filter(|versions| is_there(versions)) {
             versions.push(None);
+            state.removed_at.insert(name, SystemTime::now());
         }
+    }
+
+    /// Returns when an object was removed, if it is gone.
+    pub fn removed_at(&self, bucket: &str, key: &str) -> Option<SystemTime> {
+        self.state().removed_at.get(&(bucket.into(), key.into())).copied()
+    }
+
+    /// Moves an object to cold storage, as a lifecycle rule would. It can't be read until it is replaced.
+    pub fn make_cold(&self, key: &str) {
+        self.state().cold.insert(key.into());
+    }
+
+    pub fn set_listings(&self, listings: Listings) {
+        self.state().listings = listings;
+    }
+
+    /// Refuses all uploads while the objects have `bytes` or more.
+    pub fn set_quota(&self, bytes: Option<u64>) {
+        self.state().quota = bytes;
+    }
+
+    /// Returns the size of all objects whose keys contain `part`.
+    pub fn size(&self, part: &str) -> u64 {
+        self.state().size(part)
+    }
+
+    /// Returns the traffic since the last call.
+    pub fn take_traffic(&self) -> Traffic {
+        std::mem::take(&mut self.state().traffic)
     }
 
     /// Begins a multipart upload at this time, as another program would.
@@ -194,6 +252,7 @@ impl Objects {
     }
 
     async fn fate(&self, what: &'static str, key: &str) -> S3Result<Outcome> {
+        self.state().traffic.requests += 1;
         match self.faults.fate(what, key) {
             Outcome::Refused(status) => Err(refused(status)),
             Outcome::Never => std::future::pending().await,
@@ -218,6 +277,12 @@ impl Objects {
         fate: Outcome,
     ) -> S3Result<ETag> {
         let mut state = self.state();
+        if state.quota.is_some_and(|quota| state.size("") >= quota) {
+            let mut error = S3Error::new(S3ErrorCode::Custom("QuotaExceeded".into()));
+            error.set_status_code(hyper::StatusCode::FORBIDDEN);
+            return Err(error);
+        }
+        state.traffic.uploaded += body.len() as u64;
         if self.faults.supports_conditions() {
             let current = state.versions.get(&name).and_then(|versions| versions.last()?.as_ref());
             let is_met = |condition: &ETagCondition| match condition {
@@ -244,7 +309,21 @@ impl Contents {
         id
     }
 
+    fn size(&self, part: &str) -> u64 {
+        let wanted = self.versions.iter().filter(|((_, key), _)| key.contains(part));
+        wanted.filter_map(|(_, versions)| Some(versions.last()?.as_ref()?.body.len() as u64)).sum()
+    }
+
+    /// Whether a listing that lags shows the object with these `versions`.
+    fn is_listed(&self, name: &Name, versions: &[Option<Object>]) -> bool {
+        let is_recent = |time: SystemTime| time + self.listings.lag > SystemTime::now() && !self.listings.lag.is_zero();
+        let is_new = versions.iter().flatten().next().is_none_or(|first| is_recent(first.modified));
+        !is_new && (is_there(versions) || self.removed_at.get(name).is_some_and(|at| is_recent(*at)))
+    }
+
     fn publish(&mut self, name: Name, body: Bytes, metadata: BTreeMap<String, String>) -> String {
+        self.cold.remove(&name.1);
+        self.removed_at.remove(&name);
         let versions = self.versions.entry(name).or_default();
         let mut hash = Sha256::new();
         hash.update(&body);
@@ -301,7 +380,11 @@ impl S3 for Objects {
     async fn get_object(&self, request: S3Request<GetObjectInput>) -> S3Result<S3Response<GetObjectOutput>> {
         let input = request.input;
         let fate = self.fate("GetObject", &input.key).await?;
+        let is_cold = self.state().cold.contains(&input.key);
         let object = self.read(input.bucket, input.key, fate)?;
+        if is_cold {
+            return Err(s3_error!(InvalidObjectState));
+        }
         if input
             .if_match
             .is_some_and(|wanted| matches!(wanted, ETagCondition::ETag(etag) if etag.value() != object.etag))
@@ -314,6 +397,7 @@ impl S3 for Objects {
         let range = range.unwrap_or(0..size);
         let body = object.body.slice(range.start as usize..range.end as usize);
         let length = body.len();
+        self.state().traffic.downloaded += length as u64;
         let sent = if fate == Outcome::CutShort { body.slice(..length / 2) } else { body };
         let ending =
             (fate == Outcome::CutShort).then(|| Err(std::io::Error::from(std::io::ErrorKind::ConnectionReset)));
@@ -361,10 +445,12 @@ impl S3 for Objects {
         let fate = self.fate("ListObjectsV2", &prefix).await?;
         let after = input.continuation_token.or(input.start_after).unwrap_or_default();
         let most = usize::try_from(input.max_keys.unwrap_or(1000)).unwrap_or(0).min(1000);
-        let state = self.state();
-        let mut found = state.versions.iter().filter(|((bucket, key), versions)| {
+        let mut state = self.state();
+        let cut_after = state.listings.cut_after;
+        let most = most.min(cut_after.unwrap_or(most));
+        let mut found = state.versions.iter().filter(|(name @ (bucket, key), versions)| {
             let versions = if fate == Outcome::Stale { &versions[..versions.len() - 1] } else { &versions[..] };
-            *bucket == input.bucket && key.starts_with(&prefix) && *key > after && is_there(versions)
+            *bucket == input.bucket && key.starts_with(&prefix) && *key > after && state.is_listed(name, versions)
         });
         let object = |((_, key), versions): (&Name, &Vec<Option<Object>>)| {
             let object = versions.iter().rev().flatten().next().expect("a listed object has a version");
@@ -373,18 +459,23 @@ impl S3 for Objects {
                 size: Some(object.body.len() as i64),
                 last_modified: Some(object.modified.into()),
                 e_tag: Some(ETag::Strong(object.etag.clone())),
+                storage_class: state
+                    .cold
+                    .contains(key)
+                    .then(|| ObjectStorageClass::from_static(ObjectStorageClass::GLACIER)),
                 ..Default::default()
             }
         };
         let contents: Vec<_> = found.by_ref().take(most).map(object).collect();
         let next = found.next().and_then(|_| contents.last()?.key.clone());
+        state.traffic.names_listed += contents.len() as u64;
         Ok(S3Response::new(ListObjectsV2Output {
             name: Some(input.bucket.clone()),
             prefix: Some(prefix),
             max_keys: Some(most as i32),
             key_count: Some(contents.len() as i32),
             is_truncated: Some(next.is_some()),
-            next_continuation_token: next,
+            next_continuation_token: next.filter(|_| cut_after.is_none()),
             contents: Some(contents),
             ..Default::default()
         }))

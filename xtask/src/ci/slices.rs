@@ -120,11 +120,14 @@ pub const SLICES: &[Slice] = &[
     Slice {
         name: "history",
         about: "any recovery point is restored correctly while leaders are killed",
-        steps: &[Step {
-            name: "in S3 and in a directory",
-            minutes: 18,
-            work: Work::Tests(&["recovery_points_are_right_after_many_kills"], Release, TIMED),
-        }],
+        steps: &[
+            Step {
+                name: "in S3 and in a directory",
+                minutes: 18,
+                work: Work::Tests(&["recovery_points_are_right_after_many_kills"], Release, TIMED),
+            },
+            tests("requests to the store in a day", &["sim::it::store_traffic::"], Development),
+        ],
     },
     Slice {
         name: "unequal-machines",
@@ -207,7 +210,10 @@ pub const SLICES: &[Slice] = &[
                 ],
                 Development,
             ),
-            xtask("install the proxies and object stores", &["servers", "proxies", "ceph", "seaweedfs"]),
+            xtask(
+                "install the proxies and object stores",
+                &["servers", "proxies", "ceph", "seaweedfs", "minio", "rclone"],
+            ),
             tests("object stores", &["rqlite::it::real_stores::"], Release),
             tests("proxies", &["rqlite::it::proxies::"], Release),
         ],

@@ -13,19 +13,28 @@ pub struct Object {
     pub index: u64,
     /// When it was written, by the store's clock.
     pub written: Duration,
-    pub exists: bool,
+    /// When it was removed, if it was.
+    pub removed: Option<Duration>,
 }
 
-/// Checks all objects that were ever written. A base backup must lie between each removed object and the oldest
-/// recovery point that is retained.
+/// Checks all objects that were ever written. When an object is removed, a base backup must lie between it and the oldest recovery point
+/// that is retained, unless its whole timeline is older than that.
 pub fn check(objects: &[Object], keep: Duration) -> Result<(), String> {
-    for removed in objects.iter().filter(|object| !object.exists) {
+    for removed in objects {
+        let Some(now) = removed.removed else { continue };
         let timeline = || objects.iter().filter(|object| object.timeline == removed.timeline);
-        let now = timeline().map(|object| object.written).max().unwrap_or_default();
+        let is_old = |object: &Object| object.written + keep <= now;
         let replaces = |object: &Object| {
-            object.is_base && object.exists && object.index >= removed.index && object.written + keep <= now
+            object.is_base
+                && object.removed.is_none_or(|later| later > now)
+                && object.index >= removed.index
+                && is_old(object)
         };
-        ensure!(timeline().any(replaces), "retention: {removed:?} was removed, but is needed within {keep:?}");
+        let has_ended = timeline().filter(|object| object.written <= now).all(is_old);
+        ensure!(
+            timeline().any(replaces) || has_ended,
+            "retention: {removed:?} was removed, but is needed within {keep:?}"
+        );
     }
     Ok(())
 }
@@ -36,17 +45,25 @@ mod tests {
 
     #[test]
     fn only_what_nobody_needs_is_removed() {
-        let object = |is_base, index, written, exists| Object {
+        let object = |is_base, index, written, removed: Option<u64>| Object {
             timeline: "a".into(),
             is_base,
             index,
             written: Duration::from_secs(written),
-            exists,
+            removed: removed.map(Duration::from_secs),
         };
-        let old = [object(true, 3, 10, false), object(false, 4, 11, false), object(true, 7, 20, true)];
-        let check_at = |now| check(&[&old[..], &[object(false, 8, now, true)]].concat(), Duration::from_secs(60));
-        assert_eq!(check_at(80), Ok(()));
-        assert!(check_at(79).unwrap_err().contains("is needed"));
-        assert!(check(&old[..2], Duration::ZERO).is_err());
+        let check_at = |now, last_base| {
+            let all = [
+                object(true, 3, 10, Some(now)),
+                object(false, 4, 11, Some(now)),
+                object(true, 7, 20, last_base),
+                object(false, 8, 30, last_base),
+            ];
+            check(&all, Duration::from_secs(60))
+        };
+        assert_eq!(check_at(80, None), Ok(()));
+        assert!(check_at(79, None).unwrap_err().contains("is needed"));
+        assert!(check_at(80, Some(89)).is_err());
+        assert_eq!(check_at(80, Some(90)), Ok(()));
     }
 }

@@ -8,21 +8,22 @@ use std::time::Duration;
 pub struct Object {
     /// When it was first written, by the store's clock.
     pub written: Duration,
-    pub exists: bool,
+    /// When it was removed, if it was.
+    pub removed: Option<Duration>,
     /// If it is a root: the names of its objects.
     pub needs: Vec<String>,
 }
 
 /// Checks all objects that were ever written. A retired root may be read for the time `grace`.
 pub fn check(objects: &BTreeMap<String, Object>, grace: Duration) -> Result<(), String> {
-    let now = objects.values().map(|object| object.written).max().unwrap_or_default();
     for (name, root) in objects {
-        let is_readable = if name.contains("/retired/") { root.written + grace > now } else { root.exists };
+        let readable_until = if name.contains("/retired/") { Some(root.written + grace) } else { root.removed };
         for needed in &root.needs {
             let found = objects.get(needed).filter(|object| object.written <= root.written);
             ensure!(found.is_some(), "roots: {name} was written before {needed}");
+            let is_too_early = |removed| readable_until.is_none_or(|until| removed < until);
             ensure!(
-                !is_readable || found.is_some_and(|object| object.exists),
+                !found.and_then(|object| object.removed).is_some_and(is_too_early),
                 "roots: {needed} was removed, but {name} needs it"
             );
         }
@@ -36,19 +37,19 @@ mod tests {
 
     #[test]
     fn a_root_has_its_objects_from_first_to_last() {
-        let check_with = |root: &str, (written, exists): (u64, bool)| {
-            let object = |seconds, exists, needs: &[&str]| Object {
+        let check_with = |root: &str, written: u64, removed: Option<u64>| {
+            let object = |seconds, removed: Option<u64>, needs: &[&str]| Object {
                 written: Duration::from_secs(seconds),
-                exists,
+                removed: removed.map(Duration::from_secs),
                 needs: needs.iter().map(ToString::to_string).collect(),
             };
-            let objects =
-                [(root, object(10, true, &["p"])), ("p", object(written, exists, &[])), ("log", object(20, true, &[]))];
+            let objects = [(root, object(10, None, &["p"])), ("p", object(written, removed, &[]))];
             check(&objects.map(|(name, object)| (name.to_string(), object)).into(), Duration::from_secs(10))
         };
-        assert_eq!(check_with("t/base/1", (10, true)), Ok(()));
-        assert!(check_with("t/base/1", (11, true)).unwrap_err().contains("was written before"));
-        assert!(check_with("t/kept/1", (9, false)).unwrap_err().contains("was removed"));
-        assert_eq!(check_with("t/retired/1", (9, false)), Ok(()));
+        assert_eq!(check_with("t/base/1", 10, None), Ok(()));
+        assert!(check_with("t/base/1", 11, None).unwrap_err().contains("was written before"));
+        assert!(check_with("t/kept/1", 9, Some(20)).unwrap_err().contains("was removed"));
+        assert!(check_with("t/retired/1", 9, Some(19)).is_err());
+        assert_eq!(check_with("t/retired/1", 9, Some(20)), Ok(()));
     }
 }

@@ -1,6 +1,7 @@
 //! Checks everything that a cluster has put into the object store.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bucket::{Name, Object};
@@ -120,9 +121,10 @@ impl Store {
             .filter(|name| !name.contains(NAME) || name == OTHER.0);
         history.record_check(uploads::check_others(&others.collect::<Vec<_>>(), OTHER.0));
         if let Some(keep) = self.storage.keep_ms {
-            history
-                .reached
-                .add("history: objects not kept", archive.iter().filter(|object| !object.exists).count() as u64);
+            history.reached.add(
+                "history: objects not kept",
+                archive.iter().filter(|object| object.removed.is_some()).count() as u64,
+            );
             history.record_check(retention::check(&archive, Duration::from_millis(keep)));
         }
         if self.objects.get(BUCKET, OTHER.0).is_none_or(|object| object.body != OTHER.1) {
@@ -141,30 +143,35 @@ impl Store {
 
     /// Checks that no root came before its pages, or has outlived them.
     fn check_roots(&self, shared: &Shared) -> Result<(), String> {
-        let names =
-            self.objects.names().into_iter().chain(self.objects.removed()).filter(|(_, name)| is_own(name, shared));
+        // A timeline may share pages with that of another cluster.
+        let names = self.objects.names().into_iter().chain(self.objects.removed());
         let read = |(_, name): Name| {
             let versions = self.objects.versions(BUCKET, &name);
             let first = versions.iter().flatten().next()?;
             let needs = name
                 .ends_with(".root.gz")
                 .then(|| needed_objects(&name, &plain(&first.body)).expect("nobody damages roots"));
-            let (written, exists) = (first.modified.duration_since(UNIX_EPOCH).ok()?, versions.last()?.is_some());
-            let exists = exists || self.lost.lock().contains(&name);
-            Some((name, roots::Object { written, exists, needs: needs.unwrap_or_default() }))
+            let written = first.modified.duration_since(UNIX_EPOCH).ok()?;
+            let removed = self.removed_at(&name).filter(|_| !self.lost.lock().contains(&name));
+            Some((name, roots::Object { written, removed, needs: needs.unwrap_or_default() }))
         };
         let objects: BTreeMap<String, roots::Object> = names.filter_map(read).collect();
-        let collected = objects.iter().filter(|(name, object)| name.contains("/retired/") && !object.exists).count();
+        let collected =
+            objects.iter().filter(|(name, object)| name.contains("/retired/") && object.removed.is_some()).count();
         shared.history().reached.add("history: pages collected", collected as u64);
-        roots::check(&objects, self.storage.keep_ms.map_or(Duration::ZERO, Duration::from_millis))
+        let grace = self.storage.keep_ms.filter(|_| !self.has_been_full.load(Ordering::Relaxed));
+        roots::check(&objects, grace.map_or(Duration::ZERO, Duration::from_millis))
+    }
+
+    fn removed_at(&self, name: &str) -> Option<Duration> {
+        self.objects.removed_at(BUCKET, name)?.duration_since(UNIX_EPOCH).ok()
     }
 
     /// Returns all objects that the log archive ever had.
     fn archive(&self) -> Vec<retention::Object> {
-        let (there, removed) = (self.objects.names(), self.objects.removed());
-        let all = there.into_iter().map(|name| (name, true)).chain(removed.into_iter().map(|name| (name, false)));
-        let all = all.filter(|((_, name), _)| !self.lost.lock().contains(name));
-        let read = |((_, name), exists): (Name, bool)| {
+        let all = self.objects.names().into_iter().chain(self.objects.removed());
+        let all = all.filter(|(_, name)| !self.lost.lock().contains(name));
+        let read = |(_, name): Name| {
             let (directory, file) = name.rsplit_once('/')?;
             let (timeline, kind) = directory.strip_prefix(NAME)?.rsplit_once('/')?;
             if matches!(kind, "kept" | "retired") {
@@ -176,7 +183,7 @@ impl Store {
                 is_base: kind == "base",
                 index: file.split('.').next()?.parse().ok()?,
                 written: last.modified.duration_since(UNIX_EPOCH).ok()?,
-                exists,
+                removed: self.removed_at(&name),
             })
         };
         all.filter_map(read).collect()

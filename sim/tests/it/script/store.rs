@@ -260,6 +260,11 @@ impl Node {
         self.machine.disk.slow_down(lane, time);
     }
 
+    /// Puts this node's clock forward, or back.
+    pub fn shift_clock(&self, ms: i64) {
+        self.machine.clock.jump(ms);
+    }
+
     /// Ends [`Cluster::slow_down`] for the jobs that haven't begun yet.
     pub fn speed_up(&self) {
         self.machine.disk.speed_up();

@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::mem;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::map::{Map, damaged};
@@ -40,6 +41,8 @@ pub(super) struct Plan {
     pub evacuated: BTreeSet<u32>,
     /// The new objects are numbered from this one on.
     pub id: ObjectId,
+    /// The directory of their timeline.
+    pub directory: Arc<str>,
     pub now: Duration,
     /// An object ends with the frame that reaches this size.
     pub object_bytes: usize,
@@ -242,9 +245,9 @@ impl Builder {
         let key = self.new.next_object;
         let id = ObjectId { random: self.plan.id.random.wrapping_add(key.into()), ..self.plan.id };
         let size = bytes.len() as u32;
-        self.new
-            .objects
-            .insert(key, Object { id, level: self.level, size, live: size, made: self.plan.now, hash: hash(&bytes) });
+        let (directory, made) = (self.plan.directory.clone(), self.plan.now);
+        let object = Object { id, directory, level: self.level, size, live: size, made, hash: hash(&bytes) };
+        self.new.objects.insert(key, object);
         self.new.next_object += 1;
         Some((id, bytes))
     }

@@ -19,12 +19,15 @@ use crate::fetch::Error;
 use rqlite_base::world::disk::FREE_MIN;
 use rqlite_base::world::{File, Lane, Open, World};
 use rqlite_net::objects::encrypted::{NO_KEY, is_encrypted};
-use rqlite_net::objects::{Bucket, ListedObject};
+use rqlite_net::objects::{self, Bucket, ListedObject};
 use rqlite_store::archive::BaseBackup;
 
 /// Most objects, and most bytes, that are downloaded or unpacked at the same time.
 const DOWNLOADS_MAX: usize = 32;
 const BYTES_MAX: u32 = 16 << 20;
+
+/// From this size on, a download first checks that all its objects exist.
+const LONG_DOWNLOAD_BYTES: u64 = 64 << 20;
 
 /// Most lanes that unpack.
 const UNPACKERS_MAX: usize = 4;
@@ -42,8 +45,6 @@ pub(super) const MISMATCH: &str = "its content doesn't match its checksum";
 pub(crate) struct PagedBase {
     pub(super) bucket: Arc<dyn Bucket>,
     pub(super) name: String,
-    /// The directory of its timeline.
-    pub(crate) directory: String,
     pub description: BaseBackup,
     pub(super) root: Arc<Root>,
     /// Receives the objects that turn out to be unreadable.
@@ -71,13 +72,12 @@ impl PagedBase {
     pub(crate) async fn open(bucket: &Arc<dyn Bucket>, name: &str) -> Result<Self, Error> {
         let bytes = read(&**bucket, name, ROOT_BYTES_MAX).await?;
         let why = if bytes.len() >= 3 && is_encrypted(&bytes) { NO_KEY } else { MISMATCH };
-        let (description, root) = Root::decode(&bytes).ok_or_else(|| damaged(name, &why))?;
+        let (description, root) =
+            Root::decode(&bytes, timelines::directory_of(name)).ok_or_else(|| damaged(name, &why))?;
         let description = BaseBackup::decode(&description).map_err(|why| damaged(name, &why))?;
-        let directory = timelines::directory_of(name).into();
         Ok(Self {
             bucket: bucket.clone(),
             name: name.into(),
-            directory,
             description,
             root: Arc::new(root),
             lost: LostObjects::default(),
@@ -95,13 +95,15 @@ impl PagedBase {
         self.objects().any(|object| lost.contains(&object.id))
     }
 
-    /// Fails if a listing shows that one of its objects can't be read.
+    /// Fails if the download would take long, and a listing shows that one of its objects can't be read. That may be the last one.
     pub(crate) async fn check_listed(&self) -> Result<(), Error> {
-        let oldest = self.objects().map(|object| object.id.index).min().unwrap_or(0);
-        let listed = list_objects(&*self.bucket, &self.directory, oldest).await?;
-        self.objects().try_for_each(|object| {
-            object.check_listed(&self.directory, listed.get(&object.id)).inspect_err(|_| self.lost.add(object.id))
-        })
+        if self.objects().map(|object| u64::from(object.size)).sum::<u64>() < LONG_DOWNLOAD_BYTES {
+            return Ok(());
+        }
+        let listed = list_needed(&*self.bucket, self.objects().collect()).await?;
+        // Somebody may have restored a cold object for this download, which a listing doesn't show.
+        let warm = self.objects().filter(|object| listed.get(&object.id).is_none_or(|listed| !listed.is_cold));
+        warm.into_iter().try_for_each(|object| object.check_listed(&listed).inspect_err(|_| self.lost.add(object.id)))
     }
 
     /// Downloads the nodes. Adds the number of bytes that came from the store to `received`.
@@ -165,19 +167,23 @@ impl PagedBase {
         loop {
             while running.len() < DOWNLOADS_MAX
                 && bytes < BYTES_MAX
-                && let Some(((&key, &object), lane)) = objects.next()
+                && let Some(((&key, object), lane)) = objects.next()
             {
                 let (base, lane, map, output) = (self.clone(), lane.clone(), map.clone(), output.clone());
                 bytes += object.size;
                 running.push_back((
                     object,
                     Task::start(async move {
-                        let content = read(&*base.bucket, &object.id.name(&base.directory), object.size.into()).await?;
+                        let object = &base.root.objects[&key];
+                        let content = match read(&*base.bucket, &object.name(), object.size.into()).await {
+                            Err(Error::Store(objects::Error::Missing(_))) => return Err(object.missing()),
+                            content => content?,
+                        };
                         lane.call(move |unpacker| base.unpack(key, &content, &map, unpacker, output)).await
                     }),
                 ));
             }
-            let Some((Object { id, size, .. }, task)) = running.pop_front() else { break };
+            let Some((&Object { id, size, .. }, task)) = running.pop_front() else { break };
             let outcome = task.outcome().await;
             if outcome.as_ref().is_err_and(Error::affects_one_object) {
                 self.lost.add(id);
@@ -203,7 +209,7 @@ impl PagedBase {
         output: Output,
     ) -> Result<u32, Error> {
         let (object, shape) = (&self.root.objects[&key], self.root.shape);
-        let damaged = || damaged(&object.id.name(&self.directory), &MISMATCH);
+        let damaged = || damaged(&object.name(), &MISMATCH);
         let (mut count, mut live) = (0, 0);
         let mut group = (u32::MAX, Vec::new());
         let (mut numbers, mut items) = (0..0, Vec::new());
@@ -232,21 +238,27 @@ impl PagedBase {
 }
 
 impl Object {
-    /// Fails if the listing of the timeline in `directory` shows that the object can't be read. Encryption makes it longer.
-    pub(crate) fn check_listed(&self, directory: &str, listed: Option<&ListedObject>) -> Result<(), Error> {
-        match listed {
-            None => {
-                Err(Error::Damaged(format!("{}, with pages of a base backup, is missing", self.id.name(directory))))
+    /// Fails if the result of [`list_needed`] shows that the object can't be read. Encryption makes it longer.
+    pub(crate) fn check_listed(&self, listed: &BTreeMap<ObjectId, ListedObject>) -> Result<(), Error> {
+        match listed.get(&self.id) {
+            None => Err(self.missing()),
+            Some(listed) if listed.is_cold => {
+                Err(objects::Error::Cold(format!("{}, with pages of a base backup, is in cold storage", listed.name))
+                    .into())
             }
             Some(listed) if listed.size < self.size.into() => Err(damaged(&listed.name, &"it is too short")),
             Some(_) => Ok(()),
         }
     }
+
+    fn missing(&self) -> Error {
+        Error::Damaged(format!("{}, with pages of a base backup, is missing", self.name()))
+    }
 }
 
-/// Reads an object of the timeline in `directory`, and fails unless it is what was uploaded.
-pub(crate) async fn verify(bucket: &dyn Bucket, directory: &str, object: &Object) -> Result<(), Error> {
-    let name = object.id.name(directory);
+/// Reads an object, and fails unless it is what was uploaded.
+pub(crate) async fn verify(bucket: &dyn Bucket, object: &Object) -> Result<(), Error> {
+    let name = object.name();
     let unread = |error| Error::from(error).naming(&name);
     let (_, mut content) = bucket.read(&name).await.map_err(unread)?;
     let mut hasher = blake3::Hasher::new();
@@ -267,6 +279,28 @@ async fn read(bucket: &dyn Bucket, name: &str, size: u64) -> Result<Vec<u8>, Err
         bytes.extend_from_slice(&more);
     }
     Ok(bytes)
+}
+
+/// Returns those of the `needed` objects that exist, and perhaps others. A listing may lag, so an object that it lacks is looked up.
+pub(crate) async fn list_needed(
+    bucket: &dyn Bucket,
+    needed: Vec<&Object>,
+) -> Result<BTreeMap<ObjectId, ListedObject>, Error> {
+    let mut found = BTreeMap::new();
+    let directories: BTreeSet<&str> = needed.iter().map(|object| &*object.directory).collect();
+    for directory in directories {
+        let ids: Vec<ObjectId> =
+            needed.iter().filter(|object| *object.directory == *directory).map(|object| object.id).collect();
+        let oldest = ids.iter().map(|id| id.index).min().unwrap_or(0);
+        found.extend(list_objects(bucket, directory, oldest).await?);
+        let unlisted: Vec<ObjectId> = ids.into_iter().filter(|id| !found.contains_key(id)).collect();
+        let names: Vec<String> = unlisted.iter().map(|id| id.name(directory)).collect();
+        let infos = bucket.head_all(&names).await?;
+        for ((id, name), info) in unlisted.into_iter().zip(names).zip(infos) {
+            found.extend(info.map(|info| (id, ListedObject { name, size: info.size, ..ListedObject::default() })));
+        }
+    }
+    Ok(found)
 }
 
 /// Lists the objects of pages in the timeline in `directory` that base backups from `index` on have added.

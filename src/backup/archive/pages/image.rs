@@ -242,9 +242,7 @@ impl StoredImage {
         let optional = optional.into_iter().filter_map(|number| Some((number, self.known_link(level, number)?)));
         let items = optional.filter(|(number, link)| level > 0 || !self.read_local(*number, link, &mut page));
         let parts = parts(items.chain(needed).collect());
-        let names = parts
-            .iter()
-            .map(|part| Some((root.objects.get(&part.object)?.id.name(&self.base.directory), part.range.clone())));
+        let names = parts.iter().map(|part| Some((root.objects.get(&part.object)?.name(), part.range.clone())));
         let Some(names) = names.collect() else { return Some(Err(damaged(&self.base.name, &"it lacks an object"))) };
         let mut found = None;
         for (part, content) in parts.iter().zip(self.request(names)) {
@@ -292,7 +290,7 @@ impl StoredImage {
         if Unpacker::new().unpack(frame, link, out) {
             return Ok(());
         }
-        let error = damaged(&self.base.root.objects[&link.object].id.name(&self.base.directory), &MISMATCH);
+        let error = damaged(&self.base.root.objects[&link.object].name(), &MISMATCH);
         self.note_failure(link, &error);
         Err(error)
     }

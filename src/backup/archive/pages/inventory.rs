@@ -55,7 +55,7 @@ impl Inventory {
     fn add(&mut self, index: u64, root: &ListedObject, base: &PagedBase) {
         self.roots.insert(root.name.clone(), root.clone());
         for object in base.objects() {
-            let (_, users) = self.objects.entry(object.id).or_insert((*object, index..=index));
+            let (_, users) = self.objects.entry(object.id).or_insert_with(|| (object.clone(), index..=index));
             *users = index.min(*users.start())..=index.max(*users.end());
         }
     }

@@ -5,6 +5,8 @@
 //! pages/INDEX-RANDOM             pages, or nodes of one level, that the base backup at INDEX has added
 //! ```
 //!
+//! The first base backup of a timeline may share pages with the timeline before it, also if another cluster has written that one.
+//!
 //! A link has the place and the hash of what it leads to, so everything is checked when it is read. The root is written last.
 //!
 //! - [`tree`] and [`root`] are the format, and [`map`] is a copy of the links on the local disk.
@@ -34,7 +36,7 @@ use rqlite_net::objects;
 
 pub(crate) use build::ReadPage;
 pub use download::LostObjects;
-pub(crate) use download::{PagedBase, list_objects, verify};
+pub(crate) use download::{PagedBase, list_needed, list_objects, verify};
 pub use image::LocalPages;
 pub(crate) use image::{Place, StoredImage};
 pub(crate) use inventory::Inventory;
@@ -43,8 +45,8 @@ pub(crate) use upload::{Predecessor, Request, Source, Upload};
 
 /// Returns the names of the objects that the root `name` with this `content` needs. `None`: it isn't a root, or is damaged.
 pub fn needed_objects(name: &str, content: &[u8]) -> Option<Vec<String>> {
-    let (_, root) = root::Root::decode(content)?;
-    Some(root.objects.values().map(|object| object.id.name(super::timelines::directory_of(name))).collect())
+    let (_, root) = root::Root::decode(content, super::timelines::directory_of(name))?;
+    Some(root.objects.values().map(root::Object::name).collect())
 }
 
 /// Returns the error for work that was given up, because its task is gone.

@@ -1,13 +1,9 @@
 //! The root of a base backup: a gzip file with the description in its header, as in a whole base backup. Its content is
-//!
-//! ```text
-//! hash of the description | hash of the keys | page size, page count, fan-out, key of the next object: u32 each | the links of the top level
-//! number of objects u32 | for each: key u32, index u64, random u64, level u32, size u32, bytes in use u32, time u64, hash
-//! the changed pages, each as the distance u32 from the one before                                           (little-endian)
-//! ```
+//! the links of the top level, and a table of the objects that the links lead to. `docs/reference/archive-format.md` has the layout.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut};
@@ -18,6 +14,10 @@ use crate::archive::timelines;
 
 /// Largest root that is read. That of a database of a terabyte has about 10 MB.
 pub(super) const ROOT_BYTES_MAX: u64 = 256 << 20;
+
+/// Stands in place of the page size if the root uses objects of other timelines. Older releases reject it, instead of looking for the
+/// objects in the wrong directory.
+const SHARES: u32 = 0;
 
 /// Names an object of pages within its timeline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,9 +42,11 @@ impl ObjectId {
 }
 
 /// An object that a root uses.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Object {
     pub id: ObjectId,
+    /// The directory of the timeline that has added it.
+    pub directory: Arc<str>,
     pub(super) level: usize,
     pub size: u32,
     /// Bytes of the frames that the root's links lead to.
@@ -52,6 +54,12 @@ pub(crate) struct Object {
     /// When it was made, as Unix time.
     pub(super) made: Duration,
     pub(super) hash: Hash,
+}
+
+impl Object {
+    pub(crate) fn name(&self) -> String {
+        self.id.name(&self.directory)
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -73,8 +81,19 @@ impl Root {
         Self { keys, shape, top: Vec::new(), objects: BTreeMap::new(), next_object: 0, changed: Vec::new() }
     }
 
-    pub(super) fn encode(&self, description: &[u8]) -> Vec<u8> {
+    /// Encodes it for the timeline in `directory`.
+    pub(super) fn encode(&self, description: &[u8], directory: &str) -> Vec<u8> {
         let mut body = [hash(description), self.keys].concat();
+        let others: BTreeSet<&str> = self.objects.values().map(|object| &*object.directory).collect();
+        let others: Vec<&str> = others.into_iter().filter(|other| *other != directory).collect();
+        if !others.is_empty() {
+            body.put_u32_le(SHARES);
+            body.put_u32_le(others.len() as u32);
+            for path in others.iter().map(|other| timelines::split_directory(other).1) {
+                body.put_u32_le(path.len() as u32);
+                body.put_slice(path.as_bytes());
+            }
+        }
         let Shape { page_size, page_count, fan_out } = self.shape;
         [page_size, page_count, fan_out, self.next_object].into_iter().for_each(|number| body.put_u32_le(number));
         body.put_slice(&Link::encode_all(&self.top));
@@ -86,6 +105,9 @@ impl Root {
             [object.level as u32, object.size, object.live].into_iter().for_each(|number| body.put_u32_le(number));
             body.put_u64_le(object.made.as_secs());
             body.put_slice(&object.hash);
+            if !others.is_empty() {
+                body.put_u32_le(others.binary_search(&&*object.directory).map_or(0, |at| at as u32 + 1));
+            }
         }
         let mut before = 0;
         self.changed.iter().for_each(|page| body.put_u32_le(page - std::mem::replace(&mut before, *page)));
@@ -93,13 +115,14 @@ impl Root {
         encoder.write_all(&body).and_then(|()| encoder.finish()).expect("writing to memory can't fail")
     }
 
-    /// Also returns the description. `None`: the bytes are damaged.
-    pub(super) fn decode(bytes: &[u8]) -> Option<(Vec<u8>, Self)> {
+    /// Decodes a root of the timeline in `directory`. Also returns the description. `None`: the bytes are damaged.
+    pub(super) fn decode(bytes: &[u8], directory: &str) -> Option<(Vec<u8>, Self)> {
         let decoder = GzDecoder::new(bytes);
         let description = timelines::description(decoder.header()?)?.to_vec();
         let mut body = Vec::new();
         decoder.take(ROOT_BYTES_MAX).read_to_end(&mut body).ok()?;
         let (&keys, mut body) = body.strip_prefix(&hash(&description))?.split_first_chunk()?;
+        let directories = decode_directories(&mut body, directory)?;
         let mut number = || body.try_get_u32_le().ok();
         let shape = Shape { page_size: number()?, page_count: number()?, fan_out: number()? };
         let next_object = number()?;
@@ -108,7 +131,8 @@ impl Root {
             return None;
         }
         let top = Link::decode_all(body.split_off(..shape.count(shape.top()) as usize * LINK_BYTES)?);
-        let objects = (0..body.try_get_u32_le().ok()?).map(|_| decode_object(&mut body)).collect::<Option<_>>()?;
+        let objects =
+            (0..body.try_get_u32_le().ok()?).map(|_| decode_object(&mut body, &directories)).collect::<Option<_>>()?;
         let mut page = 0_u32;
         let changed = std::iter::from_fn(|| {
             page = page.checked_add(body.try_get_u32_le().ok()?)?;
@@ -118,7 +142,26 @@ impl Root {
     }
 }
 
-fn decode_object(body: &mut &[u8]) -> Option<(u32, Object)> {
+/// Returns the directories of the timelines whose objects a root may use. The first is its `own`.
+fn decode_directories(body: &mut &[u8], own: &str) -> Option<Vec<Arc<str>>> {
+    let mut directories = vec![own.into()];
+    let Some(rest) = body.strip_prefix(&SHARES.to_le_bytes()) else { return Some(directories) };
+    *body = rest;
+    let (archive, _) = timelines::split_directory(own);
+    for _ in 0..body.try_get_u32_le().ok()? {
+        let length = body.try_get_u32_le().ok()? as usize;
+        let path = str::from_utf8(body.split_off(..length)?).ok()?;
+        let (cluster, timeline) = path.strip_suffix('/')?.split_once('/')?;
+        // Retention removes objects by these names, so they must not lead out of the archive.
+        if !timelines::is_id(cluster) || !timelines::is_id(timeline) {
+            return None;
+        }
+        directories.push(format!("{archive}{path}").into());
+    }
+    Some(directories)
+}
+
+fn decode_object(body: &mut &[u8], directories: &[Arc<str>]) -> Option<(u32, Object)> {
     let key = body.try_get_u32_le().ok()?;
     let id = ObjectId { index: body.try_get_u64_le().ok()?, random: body.try_get_u64_le().ok()? };
     let mut number = || body.try_get_u32_le().ok();
@@ -126,5 +169,7 @@ fn decode_object(body: &mut &[u8]) -> Option<(u32, Object)> {
     let made = Duration::from_secs(body.try_get_u64_le().ok()?);
     let mut hash = Hash::default();
     body.try_copy_to_slice(&mut hash).ok()?;
-    Some((key, Object { id, level, size, live, made, hash }))
+    let home = if directories.len() > 1 { body.try_get_u32_le().ok()? } else { 0 };
+    let directory = directories.get(home as usize)?.clone();
+    Some((key, Object { id, directory, level, size, live, made, hash }))
 }

@@ -13,9 +13,10 @@ use tempfile::TempDir;
 
 use super::map::NewPath;
 use super::*;
-use crate::archive::garbage::Collector;
+use crate::archive::garbage::{Collector, Scope};
 use crate::archive::tiers::Tiers;
 use crate::archive::timelines::{self, Timeline};
+use crate::manifest::{Line, Manifest, Standing};
 use rqlite_base::world::{Chaos, Lane, World, runtime};
 use rqlite_net::objects::folder::Folder;
 use rqlite_net::objects::{Bucket, Condition, Labels, put};
@@ -178,8 +179,15 @@ impl Site {
     }
 
     async fn collect(&self, keep: Duration, tiers: Tiers) -> Result<(), Error> {
-        let mut timeline = Timeline::open(&*self.bucket, TIMELINE).await.unwrap();
-        Collector::default().run(&self.bucket, &mut timeline, keep, tiers).await
+        let line =
+            Line { cluster: "cluster".into(), timeline: "line".into(), standing: Standing::Current, ..Line::default() };
+        let manifest = &Manifest { lines: vec![line], ..Manifest::default() };
+        let (bucket, now) = (&self.bucket, self.world.clock.unix_now());
+        let scope =
+            Scope { bucket, plain: &**bucket, archive: "h/", manifest, own: 0, tends_others: false, keep, tiers, now };
+        let mut collector = Collector::default();
+        let pass = collector.retire(&scope, false).await?;
+        collector.remove(&scope, &pass).await.map(drop)
     }
 
     async fn download(&self, name: &str) -> Result<Vec<u8>, String> {
@@ -391,8 +399,9 @@ fn objects_without_a_root_stay_while_their_upload_may_run() {
         let root = site.path(&site.bases[0].0);
         let sound = fs::read(&root).unwrap();
         fs::write(&root, "nonsense").unwrap();
-        assert!(site.collect(HOUR, Tiers::default()).await.is_err());
-        assert!(objects.iter().all(|(name, ..)| site.path(name).exists()));
+        site.collect(HOUR, Tiers::default()).await.unwrap();
+        // The root that can't be read may need any older object of its timeline.
+        assert!(objects.iter().all(|(name, ..)| site.path(name).exists() || !name.starts_with(TIMELINE)));
         fs::write(&root, sound).unwrap();
         site.collect(HOUR, Tiers::default()).await.unwrap();
         for (name, _, stays) in objects {

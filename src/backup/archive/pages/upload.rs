@@ -10,9 +10,9 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::build::{Batch, Builder, Filled, Plan, ReadPage};
-use super::download::{PagedBase, list_objects};
+use super::download::{PagedBase, list_needed};
 use super::map::{Map, NewPath};
-use super::root::{ObjectId, Root};
+use super::root::{Object, ObjectId, Root};
 use super::tree::{FAN_OUT, Packer, hash};
 use super::{Task, stopping};
 use crate::fetch::Error;
@@ -116,18 +116,13 @@ impl Upload {
                 root: Root::empty(keys, page_size, fan_out),
                 map: Map::new(world.disk.clone(), new_path),
             });
-        let mut evacuated = BTreeSet::new();
-        if let Some(oldest) = root.objects.values().map(|object| object.id.index).min() {
-            let listed = list_objects(&*bucket, directory, oldest).await?;
-            for (key, object) in &root.objects {
-                if object.check_listed(directory, listed.get(&object.id)).is_err() || unsound.contains(&object.id) {
-                    evacuated.insert(*key);
-                }
-            }
-        }
+        let listed = list_needed(&*bucket, root.objects.values().collect()).await?;
+        let is_unsound = |object: &Object| object.check_listed(&listed).is_err() || unsound.contains(&object.id);
+        let evacuated = root.objects.iter().filter(|(_, object)| is_unsound(object)).map(|(key, _)| *key).collect();
         let id = ObjectId { index, random: world.entropy.next_u64() };
+        let now = world.clock.unix_now();
         let mut plan =
-            Plan { page_count, changed, reads_all, evacuated, id, now: world.clock.unix_now(), object_bytes };
+            Plan { page_count, changed, reads_all, evacuated, id, directory: directory.into(), now, object_bytes };
         plan.compact(&root, renew_after);
         let builder = Lane::background(&*world.lanes, "backup", None);
         builder.call(move |builder| Builder::new(root, map, plan, read_page).map(|new| *builder = Some(new))).await?;
@@ -188,7 +183,11 @@ impl Upload {
     ) -> Result<(Vec<u8>, Predecessor, impl Send + use<>), Error> {
         let (root, map) =
             self.builder.call(|builder| builder.take().expect("it is there until the end").finish()).await?;
-        Ok((root.encode(&base.encode()), Predecessor { root, map }, self.sender.transfer.take()))
+        Ok((
+            root.encode(&base.encode(), &self.sender.directory),
+            Predecessor { root, map },
+            self.sender.transfer.take(),
+        ))
     }
 
     /// Gives up, and removes in the background what was sent. Garbage collection finds what is left after a failure.

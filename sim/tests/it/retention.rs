@@ -1,0 +1,103 @@
+//! Retention over several lives of a database, each of which starts from the store. Listings lag and are cut off, clocks are wrong by
+//! months, and the bucket reaches its quota.
+
+use std::time::Duration;
+
+use bucket::Listings;
+use serde_json::json;
+use tokio::time::sleep;
+
+use crate::script::{self, NAME, Node, Scene};
+
+const MONTH_MS: i64 = 31 * 24 * 3_600_000;
+const FLAGS: &[&str] = &["-auto-backup=/backup.json", "-auto-restore=/backup.json"];
+
+/// Bytes of a row that never changes, and can't be compressed.
+const BALLAST: u64 = 300_000;
+
+/// Writes rows for `seconds`.
+async fn work(node: &mut Node, seconds: u64) {
+    for _ in 0..seconds / 2 {
+        node.write().await;
+        sleep(Duration::from_secs(2)).await;
+    }
+}
+
+/// Returns the recovery points of the kept base backups.
+fn kept(scene: &Scene) -> Vec<String> {
+    let point = |key: &str| {
+        let (directory, file) = key.split_once("/kept/")?;
+        Some(format!("{}/{}", directory.rsplit('/').next()?, file.split('.').next()?.parse::<u64>().ok()?))
+    };
+    scene.objects.names().iter().filter_map(|(_, key)| point(key)).collect()
+}
+
+#[test]
+fn lives_share_their_pages_and_their_monthly_backups() {
+    script::with_store("0..2", async |scene: Scene| {
+        scene.objects.set_listings(Listings { lag: Duration::from_secs(2), cut_after: Some(20) });
+        let history = json!({"every": "1s", "base_every": "4s", "keep": "20s", "keep_monthly": 3});
+        let settings = json!({"history": history, "if_exists": true});
+        let mut rows = Vec::new();
+        // Each life runs in another month. The store's clock has the date of the last one.
+        for month in -2..=0 {
+            let mut node = scene
+                .start(&format!("life{}", month + 2), scene.settings(true, NAME, &settings), FLAGS, month * MONTH_MS)
+                .await;
+            node.rows = rows;
+            let ballast = format!("CREATE TABLE IF NOT EXISTS ballast AS SELECT randomblob({BALLAST})");
+            node.post("/db/execute", json!([ballast]), Duration::from_secs(5)).await;
+            work(&mut node, 20).await;
+            // The machine boots with a date of long ago, or of next year, until it is corrected.
+            for wrong_ms in [-30 * MONTH_MS, 12 * MONTH_MS, -40 * MONTH_MS] {
+                node.shift_clock(wrong_ms);
+                work(&mut node, 4).await;
+                node.shift_clock(-wrong_ms);
+                work(&mut node, 4).await;
+            }
+            work(&mut node, 70).await;
+            node.wait_for_archive().await;
+            rows = node.rows.clone();
+            node.lose().await;
+            scene.remove_heartbeat();
+        }
+        assert_eq!(scene.restored(NAME, &json!({})).await, rows);
+        for life in 0..2 {
+            let mut states = Vec::new();
+            for point in kept(&scene) {
+                states.push(scene.restored(NAME, &json!({"at": point})).await);
+            }
+            let last_row = rows.iter().rposition(|row| row.ends_with(&format!("life{life}"))).unwrap();
+            assert!(states.iter().all(|state| rows.starts_with(state)), "{states:?}");
+            assert!(
+                states.iter().any(|state| (last_row - 5..=last_row + 1).contains(&state.len())),
+                "no backup of life {life}: {:?}",
+                scene.objects.names().iter().filter(|(_, key)| key.contains("/kept/")).collect::<Vec<_>>()
+            );
+        }
+        assert!(scene.objects.size("/pages/") < 2 * BALLAST, "{} bytes", scene.objects.size("/pages/"));
+        let copies = scene.objects.names().into_iter().filter(|(_, key)| !key.contains('/') && key != NAME);
+        assert_eq!(copies.collect::<Vec<_>>(), []);
+    });
+}
+
+#[test]
+fn a_full_store_gets_room_without_an_upload() {
+    script::with_store("0..2", async |scene: Scene| {
+        let mut node = scene.start_first(&json!({"history": {"every": "1s", "base_every": "2s", "keep": "60s"}})).await;
+        let grow = json!([
+            "CREATE TABLE IF NOT EXISTS b(id INTEGER PRIMARY KEY, v)",
+            "REPLACE INTO b VALUES(1, randomblob(20000))"
+        ]);
+        for _ in 0..20 {
+            node.post("/db/execute", grow.clone(), Duration::from_secs(5)).await;
+            sleep(Duration::from_secs(2)).await;
+        }
+        node.wait_for_archive().await;
+        scene.objects.set_quota(Some(scene.objects.size("") / 2));
+        node.write().await;
+        node.wait_for_error("QuotaExceeded").await;
+        node.wait_for_archive().await;
+        assert_eq!(scene.restored(NAME, &json!({})).await, node.rows);
+    });
+}

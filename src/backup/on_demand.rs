@@ -1,0 +1,125 @@
+//! Backs up now, for `POST /auto-backup`.
+//!
+//! An upload that has succeeded doesn't show that the data is safe: somebody may have removed the objects that it builds on, or the
+//! manifest may name another cluster. So the leader also checks the store, and looks for the newest state as a recovery would.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::archive::archiver::Archiver;
+use super::backup_state::Backups;
+use super::duties::{Duty, QUORUM_TIMEOUT};
+use super::error::RestoreError;
+use super::fetch;
+use super::manifest::Standing;
+use super::recovery::full_backup::FullBackup;
+use super::recovery::newest::Newest;
+use rqlite_net::objects::Error;
+use rqlite_store::backup::DatabaseState;
+
+/// Pause before the store is looked at again. It doubles each time, up to [`PAUSE_MAX`].
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(10);
+
+/// Why a recovery wouldn't get the wanted state.
+enum Obstacle {
+    /// The store lacks something that this leader can upload again.
+    Lacking(String),
+    /// An operator has to decide between two clusters.
+    Contested(String),
+}
+
+impl Backups {
+    /// Uploads what the store lacks, and waits until a recovery would get every write that was acknowledged before the call. With a log
+    /// archive, a full backup is made only if it `is_full`. The error is for the client.
+    pub async fn back_up_now(&self, is_full: bool, deadline: Instant) -> Result<(), String> {
+        let mut lacking = None;
+        let done = tokio::select! {
+            biased;
+            () = self.until_deposed() => return Err("this node has lost the leadership; ask again".into()),
+            done = timeout_at(deadline, self.upload_until_safe(is_full || self.archiver().is_none(), &mut lacking)) => done,
+        };
+        done.unwrap_or_else(|_| {
+            let why = self.archiver().and_then(Archiver::failure).or(self.failure()).or(lacking);
+            let why = why
+                .unwrap_or("the upload is still running, or waits for another cluster that may own the prefix".into());
+            Err(format!("the store doesn't have everything yet: {why}"))
+        })
+    }
+
+    async fn until_deposed(&self) {
+        while self.store.is_leader() {
+            self.store.wait_for_role_change().await;
+        }
+    }
+
+    /// `lacking` gets what the last look at the store has found.
+    async fn upload_until_safe(&self, is_full: bool, lacking: &mut Option<String>) -> Result<(), String> {
+        self.job.reloads.ask().await;
+        let state = self.store.backups().state(QUORUM_TIMEOUT).await.map_err(|error| error.to_string())?;
+        let Some((wanted, _)) = state else { return Ok(()) };
+        let mut pause = PAUSE_MIN;
+        loop {
+            if let Some(archiver) = self.archiver() {
+                // A round may go on with a base backup long after it has uploaded the last write, so this doesn't wait for its end.
+                if is_full || lacking.is_some() || self.store.archive().flush(Duration::MAX).await.is_err() {
+                    archiver.rounds.ask().await;
+                }
+                archiver.job.checks.ask().await;
+            }
+            if is_full {
+                self.rounds.ask().await;
+            }
+            match Box::pin(self.check_recovery(&wanted, is_full)).await {
+                Ok(()) => return Ok(()),
+                Err(Obstacle::Contested(why)) => return Err(why),
+                Err(Obstacle::Lacking(why)) => *lacking = Some(why),
+            }
+            self.store_changed.notify_one();
+            self.archiver().inspect(|archiver| archiver.store_changed.notify_one());
+            sleep(pause).await;
+            pause = PAUSE_MAX.min(pause * 2);
+        }
+    }
+
+    /// Checks that a recovery would get the `wanted` state or a later one, and if it `is_full`, that the full backup has it too.
+    async fn check_recovery(&self, wanted: &DatabaseState, is_full: bool) -> Result<(), Obstacle> {
+        let of_archive = self.archiver().and_then(|archiver| archiver.open_gap().or(archiver.duty_error(Duty::Check)));
+        if let Some(why) = of_archive.or(self.duty_error(Duty::Check).filter(|_| is_full)) {
+            return Err(Obstacle::Lacking(why));
+        }
+        self.keeper.try_update().await;
+        let id = &wanted.cluster_id;
+        let is_rival = self.keeper.standing().is_some_and(|standing| standing != Standing::Current);
+        if is_rival || self.contesting_cluster().is_some() {
+            return Err(Obstacle::Contested(format!(
+                "the store has the writes, but another cluster uses the same settings, so a recovery takes them only with \
+                 \"cluster\": \"{id}\""
+            )));
+        }
+        let lacking = |why: &dyn ToString| Obstacle::Lacking(why.to_string());
+        let bucket = self.bucket().map_err(|why| lacking(&why))?;
+        let newest = match Newest::find(&*bucket, &self.job.settings.for_recovery(), &mut |_| ()).await {
+            // The account may only write full backups. Its upload is all the evidence there is.
+            _ if !self.capabilities().may_read && self.archiver().is_none() => return Ok(()),
+            Err(RestoreError::Read(fetch::Error::Store(Error::Forbidden(_)))) if self.archiver().is_none() => {
+                return Ok(());
+            }
+            newest => newest.map_err(|why| lacking(&why))?,
+        };
+        let backup = newest.backup.as_ref().and_then(FullBackup::state).filter(|state| state.cluster_id == *id);
+        let in_backup = backup.is_some_and(|state| state.changed >= wanted.changed);
+        let last = newest
+            .tail
+            .as_ref()
+            .filter(|tail| tail.cluster == *id && !tail.timeline.bases.is_empty())
+            .and_then(|tail| tail.last.as_ref().ok());
+        let in_archive = last.is_some_and(|last| (last.term, last.index) >= wanted.changed);
+        if (in_backup || !is_full) && (in_archive || self.archiver().is_none()) {
+            Ok(())
+        } else {
+            Err(lacking(&"a recovery doesn't find the newest objects"))
+        }
+    }
+}

@@ -1,0 +1,49 @@
+//! Slows periodic checks of the store down while nobody writes. Stores charge for each request, and most databases are idle most of
+//! the time.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use rqlite_store::Store;
+
+/// A check is due after half of the time for which the cluster has been idle, but after at most this many of its usual intervals.
+const SLOWDOWN_MAX: u32 = 30;
+
+/// The schedule of one check. Its owner asks [`Pace::is_due`] once in each usual interval.
+pub(crate) struct Pace {
+    store: Store,
+    interval_max: Duration,
+    /// How many bytes of commands the node had applied at `active_at`.
+    command_bytes: u64,
+    active_at: Instant,
+    checked_at: Instant,
+}
+
+impl Pace {
+    /// `interval` is the usual one, and `interval_max` a further limit.
+    pub(crate) fn new(store: &Store, interval: Duration, interval_max: Duration) -> Self {
+        let interval_max = interval_max.min(interval.saturating_mul(SLOWDOWN_MAX));
+        let now = Instant::now();
+        Self { store: store.clone(), interval_max, command_bytes: 0, active_at: now, checked_at: now }
+    }
+
+    /// Whether to check now.
+    pub(crate) fn is_due(&mut self) -> bool {
+        let command_bytes = self.store.archive().command_bytes();
+        if command_bytes != self.command_bytes || !self.store.is_leader() {
+            self.command_bytes = command_bytes;
+            self.active_at = Instant::now();
+        }
+        let is_due = self.checked_at.elapsed() >= self.interval_max.min(self.idle() / 2);
+        if is_due {
+            self.checked_at = Instant::now();
+        }
+        is_due
+    }
+
+    /// Returns for how long this node has led without a write, as far as [`Pace::is_due`] has seen.
+    pub(crate) fn idle(&self) -> Duration {
+        self.active_at.elapsed()
+    }
+}
