@@ -315,6 +315,9 @@ async fn run_with(
         serving.clone().await;
     }
     queue.close().await;
+    if let Some(backups) = api.backups() {
+        backups.record_stop().await;
+    }
     if restriction.is_some() {
         store.archive_before_hand_over().await;
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::archive::archiver::{Archiver, LogArchive};
 pub use super::backup_state::Backups;
@@ -35,6 +35,9 @@ use rqlite_store::{self as store, Store};
 /// Least time for which a large transfer waits for a store that is unavailable, however short the interval is.
 const RETRY_LIMIT_MIN: Duration = Duration::from_secs(60);
 
+/// Longest time for which a node that stops waits for the manifest.
+const STOP_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// Pause after an examination of the store has failed.
 const EXAMINATION_PAUSE: Duration = Duration::from_secs(600);
 
@@ -62,6 +65,11 @@ impl Backups {
             backup_status: Mutex::default(),
         };
         Self::with(own, &context, health)
+    }
+
+    /// Tells the store that this node stops, if that matters to a recovery.
+    pub async fn record_stop(&self) {
+        drop(timeout(STOP_TIMEOUT, self.keeper.record_stop()).await);
     }
 
     /// Makes backups and writes the log archive, forever. Dropping the future stops both.

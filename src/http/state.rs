@@ -78,7 +78,7 @@ impl Api {
     }
 
     /// Returns the automatic backups, if there are any.
-    pub(crate) fn backups(&self) -> Option<Arc<Backups>> {
+    pub fn backups(&self) -> Option<Arc<Backups>> {
         self.open.get()?.backups.borrow().clone()
     }
 }

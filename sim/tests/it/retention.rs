@@ -36,7 +36,9 @@ fn kept(scene: &Scene) -> Vec<String> {
 fn lives_share_their_pages_and_their_monthly_backups() {
     script::with_store("0..2", async |scene: Scene| {
         scene.objects.set_listings(Listings { lag: Duration::from_secs(2), cut_after: Some(20) });
-        let history = json!({"every": "1s", "base_every": "4s", "keep": "20s", "keep_monthly": 3});
+        // Otherwise all pages would seem old, and be uploaded again, whenever the clock jumps by years.
+        let history =
+            json!({"every": "1s", "base_every": "4s", "keep": "20s", "keep_monthly": 3, "renew_after": "5000d"});
         let settings = json!({"history": history, "if_exists": true});
         let mut rows = Vec::new();
         // Each life runs in another month. The store's clock has the date of the last one.

@@ -61,6 +61,7 @@ struct Facts {
     backup: Option<BackupRecord>,
     /// The term in which this process has last recorded itself as the writer of its timeline.
     recorded_in: Option<u64>,
+    is_stopping: bool,
     /// The result of the last update.
     known: Option<Known>,
     error: Option<String>,
@@ -171,6 +172,14 @@ impl Keeper {
 
     pub(crate) fn note_backup(&self, backup: BackupRecord) {
         self.facts.lock().backup = Some(backup);
+    }
+
+    /// Records that this leader stops. A rival that makes a claim after that has run last, which would otherwise take minutes to show.
+    pub(crate) async fn record_stop(&self) {
+        if self.store.is_leader() && self.known().is_some_and(|known| known.manifest.has_rival()) {
+            self.facts.lock().is_stopping = true;
+            self.try_update().await;
+        }
     }
 
     /// Returns the result of the last update.
@@ -426,6 +435,7 @@ impl Keeper {
         if let Some(backup) = &facts.backup {
             manifest.record_backup(cluster, backup);
         }
+        manifest.lines[own].has_stopped = facts.is_stopping;
         evidence.owns_prefix = self.owns_prefix();
         if timeline.is_none() && self.settings.history.is_some() && found.is_some() && !evidence.owns_prefix {
             // This node may run from an old disk, and hasn't compared its log with the timeline yet.

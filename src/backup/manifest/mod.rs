@@ -66,6 +66,8 @@ pub(crate) struct Line {
     pub heartbeat: String,
     /// Whether its predecessor has come back, and may have been down when this line began. Then nobody knows which one is production.
     pub may_be_successor: bool,
+    /// Whether its last leader was told to stop, and none has followed. It is recorded only while there is a rival.
+    pub has_stopped: bool,
     /// When another line has replaced it, or has last answered its claim, in milliseconds since 1970.
     pub ended_ms: u64,
     /// Whether it was recorded from its beginning. Otherwise only `-prune` removes it.
@@ -234,6 +236,10 @@ impl Manifest {
 
     pub(crate) fn position(&self, cluster: &str, timeline: &str) -> Option<usize> {
         self.lines.iter().position(|line| line.cluster == cluster && line.timeline == timeline)
+    }
+
+    pub(crate) fn has_rival(&self) -> bool {
+        self.lines.iter().any(|line| line.is_claiming() || line.standing == Standing::Answered)
     }
 
     /// Returns a line that isn't current, but [may be the successor](Line::may_be_successor) of the one that is.

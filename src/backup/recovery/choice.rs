@@ -88,7 +88,8 @@ impl Newest {
             manifest.lines.iter().filter(|other| *other != line && (!is_chosen || other.cluster == line.cluster))
         {
             // A copy for tests always has an open claim while it runs. It shows that it is one by having diverged from a running cluster.
-            let is_test_copy = other.ran_beside && line.has_owned && !self.is_origin(&other.origin);
+            let is_test_copy =
+                other.ran_beside && line.has_owned && !line.has_stopped && !self.is_origin(&other.origin);
             match other.standing {
                 _ if other.may_be_successor && !is_chosen => rivals.push(other),
                 Standing::Claiming if !is_test_copy => rivals.push(other),

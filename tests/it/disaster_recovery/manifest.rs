@@ -239,3 +239,18 @@ fn a_copy_that_lacks_the_newest_timeline_restores_the_one_before() {
     let (is_ok, said) = site.run("-drill", of_copy, &[]);
     assert!(!is_ok && said.contains("copy it again"), "{said}");
 }
+
+#[test]
+fn a_cluster_that_was_shut_down_is_not_taken_if_another_has_gone_on() {
+    let site = Site::new();
+    let mut old = site.production(&[2]);
+    let new = site.start(&["-auto-restore", "-auto-backup"]);
+    wait_for_archive(&new);
+    eventually("the old cluster has shown that it runs", || site.standing(&cluster_id(&old)) == "current");
+    // A cluster that goes on after another was copied from it looks like production beside a test copy.
+    insert(&old, &[3]);
+    old.stop();
+    insert(&new, &[4]);
+    let why = site.latest().unwrap_err();
+    assert!(why.contains("several clusters may have the newest state"), "{why}");
+}
