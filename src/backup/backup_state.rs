@@ -16,6 +16,10 @@ use rqlite_store::backup::DatabaseState;
 /// How often the leader checks whether a daily backup is due.
 pub(crate) const DAILY_POLL_INTERVAL: Duration = Duration::from_secs(600);
 
+/// A backup that takes at least this long is followed by a rest of at most [`REST_MAX`].
+const SLOW_BACKUP: Duration = Duration::from_secs(1);
+const REST_MAX: Duration = Duration::from_secs(10);
+
 /// The automatic backups of one node.
 pub type Backups = Publisher<FullBackups>;
 
@@ -52,6 +56,10 @@ pub struct BackupMemory {
     pub(crate) verified: Option<(Instant, String)>,
     /// Name of a backup that is due to be read back.
     pub(crate) unverified: Option<String>,
+    /// In how many rounds the store has forbidden to copy the backup of a predecessor.
+    pub(crate) forbidden_copies: u32,
+    /// The earliest time for the checkpoint of the next backup.
+    pub(crate) rested_at: Option<Instant>,
     /// Whether retention has run since the last upload.
     pub(crate) is_cleaned_up: bool,
     /// Whether the newest backup is damaged. Then it is uploaded once more.
@@ -59,6 +67,16 @@ pub struct BackupMemory {
     /// State that was uploaded once more. If this upload is damaged too, there is no third one: the store isn't the
     /// cause.
     pub(crate) replaced: Option<DatabaseState>,
+}
+
+impl BackupMemory {
+    /// Makes the next backup wait for as long as the one that `began` then has taken. Writes wait for the checkpoint of a backup, so with a
+    /// slow disk and a short interval, each of them would find one running.
+    pub(crate) fn rest_after(&mut self, began: Instant) {
+        if began.elapsed() >= SLOW_BACKUP {
+            self.rested_at = Some(Instant::now() + began.elapsed().min(REST_MAX));
+        }
+    }
 }
 
 /// Values for /status. Times are since 1970.

@@ -342,11 +342,15 @@ impl Job for Backups {
             // The last good backup must stay.
             return Err(Failure::Early);
         }
+        let began = Instant::now();
         let uploaded = match self.upload(memory).await {
             Err(_) if self.store.damage().is_damaged() => return Err(Failure::Early),
             uploaded => uploaded,
         };
         if let Ok(is_new) = uploaded {
+            if is_new {
+                memory.rest_after(began);
+            }
             self.check(is_new, memory).await;
         }
         // Other failures than those of the store mean that these may not be this node's backups.

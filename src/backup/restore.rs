@@ -140,7 +140,8 @@ impl Restore {
         }
     }
 
-    /// Waits until this node leads, or its leader changes. `restorer` is the id of the last leader that restores the backup itself.
+    /// Waits until this node leads, its leader changes, or the database has data. `restorer` is the id of the last leader that restores the
+    /// backup itself.
     async fn follow(&self, restorer: &mut Option<String>) {
         let asking = async {
             let is_to_ask = |leader: &Member| leader.id != self.node_id && restorer.as_ref() != Some(&leader.id);
@@ -150,9 +151,15 @@ impl Restore {
                 *restorer = Some(leader.id);
             }
         };
+        let written = async {
+            while !self.store.consistency().was_written() {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
         tokio::select! {
             biased;
             () = self.store.wait_for_leadership() => {}
+            () = written => {}
             // The wait starts first, so it also sees a change during the request.
             _ = join(self.store.wait_for_role_change(), asking) => {}
         }

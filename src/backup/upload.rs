@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{Stream, stream};
+use tokio::time::sleep_until;
 
 use super::backup_state::{BackupMemory, Backups};
 use super::catalogue::with_time;
@@ -24,6 +25,10 @@ use rqlite_store::backup::{Backup, DatabaseState, Options, SealedBackup};
 
 /// Label of a copy: the version of the object that was copied.
 pub(crate) const COPY_OF: &str = "rqlite-copy-of";
+
+/// In how many rounds the store must forbid a copy before the backup is replaced without one. That can't be undone, so one burst of
+/// refusals isn't enough.
+const COPY_ROUNDS: u32 = 3;
 
 /// A backup that holds the current state, or one that is recent enough.
 pub(crate) struct Current {
@@ -120,6 +125,9 @@ impl<'a> Upload<'a> {
 
         let format = if settings.vacuum { Format::Vacuumed } else { Format::Binary };
         let options = Options { format, compress: settings.compress, noleader: false, timeout: QUORUM_TIMEOUT };
+        if let Some(rested_at) = self.memory.rested_at.take().filter(|_| !self.backups.rounds.is_open()) {
+            sleep_until(rested_at).await;
+        }
         let Some(sealed) = store.backups().sealed_backup(options).await? else { return Ok(None) };
         if let (Some(found), Some(owner)) = (&found, &owner) {
             self.prepare_replacement(found, owner, &state, is_loaded).await?;
@@ -200,7 +208,7 @@ impl<'a> Upload<'a> {
     /// Fails if the old backup must not be replaced. Otherwise copies it, unless this cluster made it: the other cluster may only be
     /// down, and have no other backup.
     async fn prepare_replacement(
-        &self,
+        &mut self,
         found: &ObjectInfo,
         owner: &Owner,
         state: &DatabaseState,
@@ -213,6 +221,10 @@ impl<'a> Upload<'a> {
             Owner::Origin => match self.keep_copy(found, &cluster()).await {
                 // The account may only write the backup itself.
                 Err(Failure::Store(Error::Forbidden(why))) => {
+                    self.memory.forbidden_copies += 1;
+                    if self.memory.forbidden_copies < COPY_ROUNDS {
+                        return Err(Error::Forbidden(why).into());
+                    }
                     tracing::warn!(
                         "replacing the backup that this cluster was loaded from, without a copy of it: {why}"
                     );

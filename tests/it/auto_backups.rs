@@ -574,6 +574,24 @@ fn one_node_with_auto_restore_is_enough_whoever_leads_first() {
 }
 
 #[test]
+fn a_node_says_if_its_cluster_has_begun_without_the_backup() {
+    let (directory, store) = (tempdir().unwrap(), S3::start());
+    // Without `leader-ops`, the node with the flag can't make the leader hand over.
+    let users = json!([{"username": "*", "perms": ["join", "ready", "status", "query", "execute"]}]);
+    let users = write_config(directory.path(), "users.json", &users);
+    let config = write_config(directory.path(), "restore.json", &store.config(NAME, json!({})));
+    let [mut leader, mut restoring] = [1, 2].map(|number| cluster::node(directory.path(), number));
+    leader.add_flags(&["-auth", &users]);
+    leader.start();
+    let join = [leader.raft(), restoring.raft()].join(",");
+    restoring.add_flags(&["-auth", &users, "-auto-restore", &config, "-bootstrap-expect", "2", "-join", &join]);
+    restoring.spawn();
+    eventually("it has asked in vain", || restoring.log().contains("may begin without the backup"));
+    leader.execute("CREATE TABLE t(v)");
+    eventually("it warns", || restoring.log().contains("-auto-restore was not applied"));
+}
+
+#[test]
 fn a_directory_serves_as_a_store_also_when_it_is_copied() {
     let directory = tempdir().unwrap();
     let (store, copy) = (directory.path().join("store"), directory.path().join("copy"));

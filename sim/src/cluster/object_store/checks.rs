@@ -77,10 +77,15 @@ impl Store {
 
     /// Whether the store has a copy of another cluster's backup.
     fn has_copy(&self, shared: &Shared) -> bool {
-        let mut objects = self.objects.names().into_iter().filter_map(|(_, name)| self.objects.get(BUCKET, &name));
-        objects.any(|Object { metadata, .. }| {
-            metadata.contains_key("rqlite-copy-of") && !is_own(&metadata["rqlite-cluster"], shared)
-        })
+        let is_foreign = |object: &Object| object.metadata.get("rqlite-cluster").is_some_and(|id| !is_own(id, shared));
+        let versions = |name: &str| self.objects.versions(BUCKET, name).into_iter().flatten().filter(is_foreign);
+        // Retention removes the copy once the lost cluster's last backup is older than `keep`.
+        let last = versions(NAME).map(|object| object.modified).max();
+        let expires = last.zip(self.storage.keep_ms).map(|(last, keep)| last + Duration::from_millis(keep));
+        let has_expired = |name: &str| expires.is_some() && self.objects.removed_at(BUCKET, name) >= expires;
+        let expired = self.objects.removed().into_iter().filter(|(_, name)| has_expired(name));
+        let mut names = self.objects.names().into_iter().chain(expired);
+        names.any(|(_, name)| versions(&name).any(|object| object.metadata.contains_key("rqlite-copy-of")))
     }
 
     /// Removes the newest backup, `name`, and waits for the next one.
