@@ -15,6 +15,9 @@ use turmoil::Sim;
 
 use crate::world::clock;
 
+/// A script that hasn't ended after this many ticks hangs. With the shortest tick, that is an hour.
+const TICKS_MAX: u64 = 3_600_000;
+
 /// How the network behaves without faults.
 #[derive(Clone, Copy, Debug)]
 pub struct Network {
@@ -94,7 +97,7 @@ pub fn drive<F: Future<Output = ()> + 'static>(
 ) -> Result<(), String> {
     let mut builder = turmoil::Builder::new();
     builder
-        .simulation_duration(Duration::from_secs(3_600))
+        .simulation_duration(Duration::from_millis(TICKS_MAX * network.tick_ms))
         .tick_duration(Duration::from_millis(network.tick_ms))
         .min_message_latency(Duration::from_millis(network.latency_ms.0))
         .max_message_latency(Duration::from_millis(network.latency_ms.1))

@@ -34,9 +34,11 @@ pub fn in_child_process(seed: u64, run: impl FnOnce()) {
     let thread = std::thread::current();
     let test = thread.name().expect("a test's thread has the name of the test");
     let this = std::env::current_exe().expect("the path of this program is known");
-    let output = Command::new(this).args(["--exact", test]).env(SEED, seed.to_string()).output().unwrap();
+    let arguments = ["--exact", test, "--include-ignored", "--show-output"];
+    let output = Command::new(this).args(arguments).env(SEED, seed.to_string()).output().unwrap();
     let [stdout, stderr] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
     assert!(output.status.success() && stdout.contains("1 passed"), "seed {seed}: {stdout}\n{stderr}");
+    print!("{stdout}");
 }
 
 /// Calls `run` with each seed of `$SEEDS`, or else of `default`, each time in a child process.
