@@ -72,7 +72,8 @@ mod tests {
     /// What no run has, and why.
     const NOT_DRAWN: &[(&str, &str)] = &[
         (
-            "-at -auto-backup-test -check-takeover -drill -hash-password -history -prove -query -restore-from -undo-takeover -version",
+            "-at -auto-backup-test -check-takeover -drill -dry-run -hash-password -history -prove -prune -query -restore-from \
+             -undo-takeover -version",
             "commands that start no node; the final checks call the code of -history, -prove and -restore-from",
         ),
         (
@@ -103,6 +104,7 @@ mod tests {
             "history.keep_daily history.keep_weekly history.keep_monthly",
             "like keep_hourly, for periods that no run lasts",
         ),
+        ("if_exists", "it matters only if the store is empty, and a run recovers only from a store that has a backup"),
         ("cluster", "no disaster hits a cluster that has a neighbour"),
     ];
 
