@@ -139,6 +139,19 @@ when the upload has caught up.</p>
 <p>The leader has read a backup back, and it was wrong. It uploads the backup once more, and has the nodes compare their files if the damage may have come from
 its own. If it happens again, check the store and whatever else writes to it. A drill <small>(docs/guide/disaster-recovery.md#prove-that-a-recovery-works)</small> shows what can be
 recovered now. The alert also fires if the store failed while the backup was read.</p>
+<h3 id="help-backups-cant-be-checked" tabindex="-1">Backups can&#39;t be checked</h3>
+<p>Uploads work, but the leader can&#39;t read its backups back, look for gaps, or update the manifest. So damage would go unnoticed. The message has the store&#39;s
+error. Usually the account lacks the right to read or to list objects, which <code>rqlited -auto-backup-test FILE</code> shows. The leader keeps trying, and the
+problem ends with the first success.</p>
+<h3 id="help-old-backups-arent-removed" tabindex="-1">Old backups aren&#39;t removed</h3>
+<p>Retention has failed, so the store grows. The message has the store&#39;s error. Give the account the right to delete objects, or remove <code>keep</code> from the
+settings if something else cleans up. An object lock refuses deletions until it ends. The leader tries again every minute.</p>
+<h3 id="help-a-recovery-wouldnt-take-this-cluster" tabindex="-1">A recovery wouldn&#39;t take this cluster</h3>
+<p>This cluster has run beside another one with the same backup settings, and that one has stopped. This cluster&#39;s backups go on, but a recovery would ask
+which of the two to take. If this one is production now, make it the current one <small>(docs/guide/disaster-recovery.md#move-to-a-new-cluster)</small>. If it is a test copy, give it
+another <code>path</code>.</p>
+<p>The same problem appears if this cluster has come back after another one was started from the store to replace it. Stop the one that isn&#39;t production. If
+this one stays, the problem ends about two minutes later, once a client has written to it.</p>
 <h3 id="help-the-log-archive-has-a-gap" tabindex="-1">The log archive has a gap</h3>
 <p>Objects were removed or damaged <small>(docs/guide/point-in-time-recovery.md#if-objects-are-removed)</small>; <code>/status?key=auto_backups.history.gaps</code> names them. The leader has made a
 new base backup, so only the recovery points in the gap are lost. Check the lifecycle rules of the bucket.</p>
