@@ -30,9 +30,7 @@ fn django_migrates_nests_transactions_and_serves_its_admin() {
 #[ignore = "needs `cargo xtask frameworks`: `cargo xtask ci clients` runs it"]
 fn drizzle_migrates_while_others_write() {
     // Only with foreign keys could the rebuild of a table delete the rows that refer to it.
-    for flags in [&[][..], &["-fk"]] {
-        javascript(&Cluster::form_with(3, flags), "drizzle/migrate.mjs");
-    }
+    with_and_without_fk(|cluster| javascript(cluster, "drizzle/migrate.mjs"));
 }
 
 #[test]
@@ -46,6 +44,50 @@ fn gorm_migrates_saves_associations_and_nests_transactions() {
 #[ignore = "needs `cargo xtask frameworks`: `cargo xtask ci clients` runs it"]
 fn eight_workers_need_no_retries() {
     javascript(&Cluster::form(3), "counters.mjs");
+}
+
+#[test]
+#[ignore = "needs `cargo xtask frameworks`: `cargo xtask ci clients` runs it"]
+fn prisma_rebuilds_a_parent_table_then_restricts_and_cascades() {
+    with_and_without_fk(|cluster| javascript(cluster, "applications/prisma/main.mjs"));
+}
+
+#[test]
+#[ignore = "needs `cargo xtask frameworks`: `cargo xtask ci clients` runs it"]
+fn payload_migrates_and_a_new_user_inherits_no_role() {
+    with_and_without_fk(|cluster| javascript(cluster, "applications/payload/main.mjs"));
+}
+
+#[test]
+#[ignore = "needs `cargo xtask frameworks`: `cargo xtask ci clients` runs it"]
+fn better_auth_deletes_a_user_with_the_memberships() {
+    with_and_without_fk(|cluster| javascript(cluster, "applications/better_auth.mjs"));
+}
+
+#[test]
+#[ignore = "needs `cargo xtask frameworks`: `cargo xtask ci clients` runs it"]
+fn knex_alters_columns_and_keeps_all_rows() {
+    with_and_without_fk(|cluster| javascript(cluster, "applications/knex.mjs"));
+}
+
+#[test]
+#[ignore = "needs `cargo xtask frameworks`: `cargo xtask ci clients` runs it"]
+fn alembic_rebuilds_a_parent_table_and_keeps_its_children() {
+    with_and_without_fk(|cluster| python(cluster, "alembic_batch.py", cluster.follower().http()));
+}
+
+#[test]
+#[ignore = "needs `cargo xtask frameworks`: `cargo xtask ci clients` runs it"]
+fn golang_migrate_applies_pragmas_temporary_tables_and_a_rebuild() {
+    with_and_without_fk(|cluster| run(cluster, &[&installed("golang_migrate"), cluster.follower().http()]));
+}
+
+/// Runs a test on a new cluster with the default flags, and again on one with `-fk`.
+fn with_and_without_fk(test: impl Fn(&Cluster)) {
+    for flags in [&[][..], &["-fk"]] {
+        println!("with the flags {flags:?}");
+        test(&Cluster::form_with(3, flags));
+    }
 }
 
 #[track_caller]

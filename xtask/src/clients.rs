@@ -37,10 +37,11 @@ const FROM_NPM: [&str; 3] = ["rqlite-js@2.5.7", "@babel/runtime@8.1.8", "@libsql
 /// The folders in `fixtures/clients` that contain a program in Go.
 const GO_CLIENTS: [&str; 2] = ["gorqlite", "libsql"];
 
-const FRAMEWORKS_FROM_PYPI: [&str; 7] = [
+const FRAMEWORKS_FROM_PYPI: [&str; 8] = [
     "SQLAlchemy==2.0.59",
     "sqlalchemy-libsql==0.2.0",
     "libsql-experimental==0.0.55",
+    "alembic==1.20.1",
     "pytest==9.2.0",
     // django-libsql needs `index_together`, which Django 5.1 has removed.
     "Django==4.2.30",
@@ -48,7 +49,21 @@ const FRAMEWORKS_FROM_PYPI: [&str; 7] = [
     "libsql-client==0.3.1",
 ];
 
-const FRAMEWORKS_FROM_NPM: [&str; 3] = ["@libsql/client@0.18.0", "drizzle-orm@0.45.4", "drizzle-kit@0.31.11"];
+const FRAMEWORKS_FROM_NPM: [&str; 12] = [
+    "@libsql/client@0.18.0",
+    "drizzle-orm@0.45.4",
+    "drizzle-kit@0.31.11",
+    // Version 6 can run `db push` through a driver adapter.
+    "prisma@6.19.3",
+    "@prisma/client@6.19.3",
+    "@prisma/adapter-libsql@6.19.3",
+    "payload@3.90.2",
+    "@payloadcms/db-sqlite@3.90.2",
+    "better-auth@1.7.30",
+    "@libsql/kysely-libsql@0.4.1",
+    "knex@3.3.0",
+    "libsql@0.5.29",
+];
 
 pub fn run(names: &[String]) -> anyhow::Result<()> {
     run_installers(&INSTALLERS, names)
@@ -86,12 +101,16 @@ pub fn install_frameworks() -> anyhow::Result<()> {
     install_from_npm(&directory, &FRAMEWORKS_FROM_NPM)?;
     // The programs find their libraries only from there.
     let mut copy = Command::new("cp");
-    copy.args(["-R", "counters.mjs", "drizzle", &directory]).current_dir(format!("{SOURCE}/frameworks"));
+    copy.args(["-R", "counters.mjs", "drizzle", "applications", &directory])
+        .current_dir(format!("{SOURCE}/frameworks"));
     run_to("copy the programs", &mut copy)?;
 
     // GORM's dialector imports a driver for SQLite files, which the program doesn't use. With cgo, that would compile SQLite.
     let mut go = go_build("frameworks/gorm", &format!("{TARGET}/frameworks/gorm"))?;
-    run_to("build the program for GORM", go.env("CGO_ENABLED", "0"))
+    run_to("build the program for GORM", go.env("CGO_ENABLED", "0"))?;
+
+    let mut go = go_build("frameworks/golang_migrate", &format!("{TARGET}/frameworks/golang_migrate"))?;
+    run_to("build the program for golang-migrate", go.env("CGO_ENABLED", "0"))
 }
 
 /// Installs Go, and returns the command that builds `program` from a folder of `fixtures/clients`.
@@ -110,7 +129,9 @@ fn install_from_npm(directory: &str, packages: &[&str]) -> anyhow::Result<()> {
         return Ok(());
     }
     let mut npm = Command::new("npm");
-    npm.args(["install", "--silent", "--no-audit", "--no-fund", "--prefix", directory]).args(packages);
+    // No program needs the scripts of its packages, and Prisma's would download engines from outside the registry.
+    npm.args(["install", "--silent", "--no-audit", "--no-fund", "--ignore-scripts"]);
+    npm.args(["--prefix", directory]).args(packages);
     run_to(&format!("install {wanted}"), &mut npm)?;
     fs::write(installed, wanted).context("cannot note what is installed")
 }
