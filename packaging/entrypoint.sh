@@ -22,7 +22,7 @@ read_flags() {
                     check-takeover | compress-snap-transport | dry-run | fk | h | hash-password | help | http-verify-client | \
                         node-no-verify | node-verify-client | otlp-insecure | otlp-no-verify | prove | \
                         raft-cluster-remove-shutdown | raft-non-voter | raft-remove-shutdown | raft-shutdown-stepdown | \
-                        undo-takeover | version | write-queue-tx) ;;
+                        stream-fk | undo-takeover | version | write-queue-tx) ;;
                     *)
                         shift $(($# > 1))
                         value=$1

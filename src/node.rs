@@ -503,6 +503,7 @@ async fn open(
         },
         https: config.http_tls.is_some(),
         foreign_keys: config.foreign_keys,
+        stream_foreign_keys: config.stream_foreign_keys,
         archives: Arc::new(backups.as_ref().is_some_and(|settings| settings.get().1.history.is_some()).into()),
         delivers_changes: cdc.is_some(),
         changes_max: cdc.as_ref().map(|cdc| cdc.settings.disk_bytes),

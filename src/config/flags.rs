@@ -54,6 +54,7 @@ pub const FLAGS: &[Flag] = &[
     flag("disco-key", Text("rqlite"), "Key prefix for cluster discovery service"),
     flag("disco-config", Text(""), "Set discovery config, or path to cluster discovery config file"),
     flag("fk", Bool(false), "Enable SQLite foreign key constraints"),
+    flag("stream-fk", Bool(true), "Hrana streams enforce foreign keys by default, as in libSQL. With false, they follow -fk. If not set, a cluster that exists keeps what it has. Not in rqlite"),
     flag("db-max-ro-conns", Int(256), "Maximum number of concurrent read-only connections, 0 for no limit"),
     flag("auto-vacuum-int", Duration(secs(0)), "Period between automatic VACUUMs. If not set, not enabled"),
     flag("auto-optimize-int", Duration(secs(24 * 3600)), "Period between automatic 'PRAGMA optimize'"),

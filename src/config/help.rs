@@ -230,6 +230,8 @@ mod tests {
             	Point-in-time recovery: restore the database from the store that this automatic backup configuration file names to the file given in place of the data directory, and exit. Not in rqlite
           -skip-entry string
             	Comma-delimited list of indexes of log entries to skip without applying them. Set it on all nodes. Not in rqlite
+          -stream-fk
+            	Hrana streams enforce foreign keys by default, as in libSQL. With false, they follow -fk. If not set, a cluster that exists keeps what it has. Not in rqlite (default true)
           -trace-profile string
             	Path to file for trace profiling information
           -undo-takeover

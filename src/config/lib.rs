@@ -55,6 +55,8 @@ pub struct Config {
 
     /// The cluster's default for foreign key enforcement.
     pub foreign_keys: bool,
+    /// `None`: `-stream-fk` wasn't given.
+    pub stream_foreign_keys: Option<bool>,
     /// How many reads may run at the same time; `None`: no limit.
     pub readers_max: Option<usize>,
     /// Bytes of memory that the node may use; `None`: what the machine and its limits allow.
@@ -338,6 +340,7 @@ fn config(args: &Arguments, cwd: &Path) -> Result<Config, Error> {
         http_allow_origin: args.optional("http-allow-origin"),
         http_allow_hosts: hosts.filter_map(non_empty).map(String::from).collect(),
         foreign_keys: args.flag("fk"),
+        stream_foreign_keys: args.given_flag("stream-fk"),
         readers_max: usize::try_from(args.int("db-max-ro-conns")).ok().filter(|max| *max > 0),
         memory: check::memory(args)?,
         write_lock: write_lock::Timeouts {
@@ -467,6 +470,11 @@ impl Arguments {
         }
     }
 
+    /// Returns the value of a flag, unless it has its default because it wasn't given.
+    fn given_flag(&self, name: &str) -> Option<bool> {
+        self.0.given(name).map(|_| self.flag(name))
+    }
+
     fn int(&self, name: &str) -> i64 {
         match self.value(name) {
             Value::Int(int) => int,
@@ -533,6 +541,7 @@ mod tests {
             http_allow_origin: None,
             http_allow_hosts: Vec::new(),
             foreign_keys: false,
+            stream_foreign_keys: None,
             readers_max: Some(256),
             memory: None,
             write_lock: Default::default(),

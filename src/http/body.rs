@@ -243,7 +243,7 @@ fn has_surrogates(text: &[u8]) -> bool {
 }
 
 /// Replaces escapes of unpaired surrogates by `\ufffd`, as Go does. The JSON parser would refuse them.
-fn paired_surrogates(text: &str) -> Cow<'_, str> {
+pub(crate) fn paired_surrogates(text: &str) -> Cow<'_, str> {
     if !has_surrogates(text.as_bytes()) {
         return text.into();
     }

@@ -33,6 +33,7 @@ use super::api::{Body, Call, Checked, Request, Response, Route};
 use super::connections::Idle;
 use super::error::{Endpoint, Failure};
 use super::headers::CommonHeaders;
+use super::hrana::refusals;
 use super::origin::Guard;
 use super::params::{self, AnyNode, Options, Parameters, QueryString};
 use super::state::Api;
@@ -99,6 +100,9 @@ impl Service<Request> for Guarded {
             };
             if is_http_2 && !request.body().is_end_stream() {
                 Box::pin(client.idle.during(drain(mem::take(request.body_mut())))).await;
+            }
+            if route.is_some_and(|route| route.endpoint == Endpoint::Stream) {
+                refusals::make_readable(&mut response);
             }
             checks.headers.add(response.headers_mut(), checks.api.world.clock.unix_now());
             Ok(response)
@@ -230,6 +234,9 @@ async fn deny(call: &Call, client: Option<&Client>, denied: Denied) -> Response 
         // Password guessing on many connections must not lock out other clients.
         (Denied::Throttled(wait), Some(client)) => client.idle.during(sleep(wait)).await,
         (Denied::Throttled(wait), None) => sleep(wait).await,
+    }
+    if call.route.endpoint == Endpoint::Stream {
+        return response::plain(StatusCode::UNAUTHORIZED, refusals::BAD_TOKEN);
     }
     refuse(call.route, StatusCode::UNAUTHORIZED)
 }

@@ -106,6 +106,9 @@ pub(crate) enum Failure {
 
     #[error("disallowed pragma")]
     DisallowedPragma,
+    /// A request that rqlite would run was refused as a whole.
+    #[error("{0}")]
+    Refused(String),
     /// SQLite's message for a request that failed as a whole, for example because its COMMIT failed.
     #[error("{0}")]
     Sql(#[source] Cause),
@@ -184,6 +187,8 @@ impl From<Panicked> for Failure {
 pub(crate) enum Reply {
     /// 200 with `{"results":[],"error":text}`.
     Envelope(String),
+    /// 200 with `{"results":[{"error":text}],"error":text}`. Some clients look for errors only in the results, and crash without one.
+    EnvelopeWithResult(String),
     /// The status, with this text and a line break as text/plain.
     Plain { status: u16, text: String, retry_after_secs: Option<u32> },
     /// A 301 to this URL.
@@ -227,6 +232,7 @@ pub(crate) fn answer(endpoint: Endpoint, failure: &Failure) -> Reply {
         | F::NotOpen
         | F::NotReady
         | F::DisallowedPragma
+        | F::Refused(_)
         | F::Sql(_)
         | F::Transaction(_) => answer_request_error(endpoint, failure),
     }
@@ -236,6 +242,9 @@ pub(crate) fn answer(endpoint: Endpoint, failure: &Failure) -> Reply {
 fn answer_request_error(endpoint: Endpoint, failure: &Failure) -> Reply {
     use Endpoint as E;
     match (endpoint, failure) {
+        (E::Execute | E::Query | E::Request | E::Queue | E::Load, Failure::Refused(why)) => {
+            Reply::EnvelopeWithResult(why.clone())
+        }
         (E::Execute | E::Query | E::Request | E::Sql, _) => Reply::Envelope(failure.to_string()),
         (E::Queue | E::Load, Failure::DisallowedPragma) => Reply::Envelope(failure.to_string()),
         // Only a load of SQL text can fail with an SQL error.
@@ -329,6 +338,7 @@ mod tests {
             Failure::NotOpen,
             Failure::NotReady,
             Failure::DisallowedPragma,
+            Failure::Refused("why".into()),
             Failure::Sql(cause("cannot commit - no transaction is active")),
         ];
         insta::assert_snapshot!(failures.iter().map(print).collect::<String>(), @r"
@@ -385,6 +395,10 @@ mod tests {
         DisallowedPragma | Execute Queue Query Request Sql Load | 200 error: disallowed pragma
         DisallowedPragma | Stream Backup Snapshot Leader Remove Status | 500 disallowed pragma
         DisallowedPragma | Boot | 503 disallowed pragma
+        Refused | Execute Queue Query Request Load | 200 error, also in a result: why
+        Refused | Stream Backup Snapshot Leader Remove Status | 500 why
+        Refused | Sql | 200 error: why
+        Refused | Boot | 503 why
         Sql | Execute Query Request Sql Load | 200 error: cannot commit - no transaction is active
         Sql | Queue Stream Backup Snapshot Leader Remove Status | 500 cannot commit - no transaction is active
         Sql | Boot | 503 cannot commit - no transaction is active
@@ -423,6 +437,7 @@ mod tests {
     fn print_answer(answer: &Reply) -> String {
         match answer {
             Reply::Envelope(text) => format!("200 error: {text}"),
+            Reply::EnvelopeWithResult(text) => format!("200 error, also in a result: {text}"),
             Reply::Plain { status, text, retry_after_secs: None } => format!("{status} {text}"),
             Reply::Plain { status, text, retry_after_secs: Some(secs) } => {
                 format!("{status} {text} (Retry-After: {secs})")

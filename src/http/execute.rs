@@ -7,6 +7,7 @@ use super::slow::SlowLog;
 use super::{proxy, receive, results};
 use rqlite_base::sql::{self, Class, classify};
 use rqlite_storage::command::{Execute, Statements};
+use rqlite_store::precheck::Enclosure;
 
 pub(crate) async fn handle(call: Call, Params(params): Params<Execution>, body: Body) -> Result<Response, Failure> {
     let Received { statements, bytes, held } = receive::text_or_json(&call, body).await?;
@@ -15,7 +16,7 @@ pub(crate) async fn handle(call: Call, Params(params): Params<Execution>, body: 
     }
     call.api.metrics.http.execute_stmts_rx.add(statements.len());
     let transaction = is_transaction(&params, &statements);
-    call.store()?.check_foreign_keys(&statements, transaction)?;
+    call.store()?.precheck(&statements, enclosure(transaction))?;
     let slow = SlowLog::new(&call, &statements);
     let request = Execute { statements, transaction };
     let (executed, index) = call.writer()?.execute(request, params.time_limit()).await?;
@@ -26,6 +27,11 @@ pub(crate) async fn handle(call: Call, Params(params): Params<Execution>, body: 
 /// ask for one. So a lone pragma runs without.
 pub(crate) fn is_transaction(params: &Execution, statements: &Statements) -> bool {
     params.transaction && !is_pragma(statements)
+}
+
+/// Returns in which transaction the statements of a request run that isn't queued.
+pub(crate) fn enclosure(is_transaction: bool) -> Enclosure {
+    if is_transaction { Enclosure::Own } else { Enclosure::None }
 }
 
 /// Whether there is only one statement, and it is a pragma.

@@ -13,6 +13,7 @@ use rqlite_cluster::client;
 use rqlite_cluster::queue::{Error, REQUEST_BYTES_MAX, Request};
 use rqlite_storage::command::Statements;
 use rqlite_store::execute::check_pragmas;
+use rqlite_store::precheck::Enclosure;
 
 parameters! {
     pub(crate) struct Queued {
@@ -59,7 +60,7 @@ async fn push(call: &Call, params: &Queued, body: Body) -> Result<i64, Failure> 
     counters.queued_executions_num_stmts_rx.add(statements.len());
     let limit = params.timeout.or_default();
     let queue = &call.open()?.queue;
-    store.check_foreign_keys(&statements, queue.options.transaction)?;
+    store.precheck(&statements, if queue.options.transaction { Enclosure::Shared } else { Enclosure::None })?;
     let (waiter, written) = params.wait.then(oneshot::channel).unzip();
     let credentials = call.credentials.clone();
     let author = call.author(call.route.permissions);

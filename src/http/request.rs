@@ -1,7 +1,7 @@
 //! POST /db/request: reads and writes in one request.
 
 use super::api::{Body, Call, Failure, Params, Response};
-use super::execute::is_transaction;
+use super::execute::{enclosure, is_transaction};
 use super::params::{Consistency, Execution, parameters};
 use super::query::{LINEARIZABLE_TIMEOUT, is_stale, level, query, read};
 use super::receive::Received;
@@ -42,7 +42,7 @@ pub(crate) async fn handle(call: Call, Params(params): Params<Present>, body: Bo
         return Err(Failure::StaleRead);
     }
     if !reads_only {
-        call.store()?.check_foreign_keys(&statements, is_transaction(&execution, &statements))?;
+        call.store()?.precheck(&statements, enclosure(is_transaction(&execution, &statements)))?;
     }
     call.api.metrics.http.request_stmts_rx.add(statements.len());
     let slow = SlowLog::new(&call, &statements);

@@ -14,6 +14,8 @@ use super::error::{Cause, Endpoint, Failure, Reply, answer};
 use super::params::{Layout, Options};
 use super::render::{Broken, Render, Trailer};
 use rqlite_base::go::json_writer::Json;
+use rqlite_storage::db::SqlError;
+use rqlite_storage::db::value::StatementResult;
 use rqlite_store as store;
 
 /// Content-Type of JSON.
@@ -92,16 +94,23 @@ pub(crate) fn failed(endpoint: Endpoint, failure: &Failure, options: Options) ->
             }
             response
         }
-        Reply::Envelope(text) => {
-            let trailer = Trailer { error: Some(&text), ..Trailer::default() };
-            let mut response = finished(Render::new(options).finish(trailer))
-                .unwrap_or_else(|_| empty(StatusCode::INTERNAL_SERVER_ERROR));
-            if endpoint == Endpoint::Load {
-                response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(TEXT));
-            }
-            response
+        Reply::Envelope(text) => envelope(endpoint, Render::new(options), &text),
+        Reply::EnvelopeWithResult(text) => {
+            let mut render = Render::new(options);
+            render.result(&StatementResult::Error(SqlError::generic(&text)));
+            envelope(endpoint, render, &text)
         }
     }
+}
+
+/// Builds a 200 with the results in `render`, and an error of the whole request.
+fn envelope(endpoint: Endpoint, render: Render, error: &str) -> Response {
+    let trailer = Trailer { error: Some(error), keeps_results: true, ..Trailer::default() };
+    let mut response = finished(render.finish(trailer)).unwrap_or_else(|_| empty(StatusCode::INTERNAL_SERVER_ERROR));
+    if endpoint == Endpoint::Load {
+        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(TEXT));
+    }
+    response
 }
 
 /// Builds the response from a complete body, of which nothing was sent yet.
@@ -125,6 +134,7 @@ impl Failure {
             E::EnqueueTimeout => Failure::EnqueueTimeout,
             E::TooBusy => Failure::TooBusy,
             E::DisallowedPragma => Failure::DisallowedPragma,
+            E::Refused(why) => Failure::Refused(why.clone()),
             E::DiskLow => Failure::DiskLow,
             E::LoadInProgress => Failure::BackupBlockedByLoad,
             E::LoadAlreadyInProgress => Failure::LoadInProgress,

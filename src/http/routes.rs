@@ -69,6 +69,8 @@ fn table() -> Vec<Route> {
             .about("Runs requests of a Hrana stream. Writes need execute", Json("Pipeline"), Json("PipelineResults")),
         Route::new(POST, "/v3/cursor", E::Stream, &[Query], hrana::cursor).strict().count(|n| &n.http.requests)
             .about("Runs a batch in a Hrana stream, and returns a line of JSON for each row", Json("Cursor"), JsonLines),
+        Route::new(GET, "/info", E::Status, &[], hrana::refusals::replica_info),
+        Route::new(POST, "/wal_log.ReplicationLog/Hello", E::Status, &[], hrana::refusals::replica_hello),
 
         Route::new(GET, "/db/backup", E::Backup, &[P::Backup], backup::present).prefix().count(|n| &n.http.backups)
             .variant("at", past_backup.count(|n| &n.http.backups))

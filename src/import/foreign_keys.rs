@@ -87,7 +87,7 @@ pub fn switched_to(statement: &str) -> Option<bool> {
 /// Whether a flag is on after a pragma has set it to `value`.
 ///
 /// Source: SQLite's `sqlite3GetBoolean`.
-fn is_on(value: &str) -> bool {
+pub fn is_on(value: &str) -> bool {
     let (digits, radix) = match value.as_bytes() {
         [b'0', b'x' | b'X', ..] => (&value[2..], 16),
         [b'0'..=b'9', ..] => (value, 10),

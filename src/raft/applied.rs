@@ -17,6 +17,10 @@ pub struct Applied {
     pub foreign_keys: bool,
     /// Whether foreign keys are enforced after a load.
     pub foreign_keys_default: bool,
+    /// Whether streams enforce foreign keys by default. Otherwise they begin with the value of `foreign_keys`.
+    pub stream_foreign_keys: bool,
+    /// The mode that the last `PRAGMA auto_vacuum` has asked for. The next VACUUM gives it to the database.
+    pub next_auto_vacuum: Option<u32>,
     /// Fingerprint ([`rqlite_storage::db::fingerprint::fingerprint`]) of the SQLite that the cluster has agreed on.
     pub fingerprint: String,
     /// Index of the entry that required another SQLite, where the archive's timeline ends. If there were several since the last
@@ -85,6 +89,8 @@ impl From<&Applied> for proto::Applied {
             membership: Some((&applied.membership).into()),
             foreign_keys: applied.foreign_keys,
             foreign_keys_default: applied.foreign_keys_default,
+            stream_foreign_keys: applied.stream_foreign_keys,
+            next_auto_vacuum: applied.next_auto_vacuum,
             fingerprint: applied.fingerprint.clone(),
             engine_since: applied.fingerprint_since,
             cluster_id: applied.cluster_id.clone(),
@@ -119,6 +125,8 @@ impl TryFrom<proto::Applied> for Applied {
             membership: message.membership.unwrap_or_default().try_into()?,
             foreign_keys: message.foreign_keys,
             foreign_keys_default: message.foreign_keys_default,
+            stream_foreign_keys: message.stream_foreign_keys,
+            next_auto_vacuum: message.next_auto_vacuum,
             fingerprint: message.fingerprint,
             fingerprint_since: message.engine_since,
             cluster_id: message.cluster_id,
@@ -155,6 +163,8 @@ mod tests {
             membership: StoredMembership::new(Some(log_id(1, 1)), Default::default()),
             foreign_keys: true,
             foreign_keys_default: true,
+            stream_foreign_keys: true,
+            next_auto_vacuum: Some(0),
             fingerprint: "engine".into(),
             fingerprint_since: 2,
             cluster_id: "cluster".into(),

@@ -48,6 +48,7 @@ use rqlite_storage::db::database::{Database, Fault, OpenError, Paths, Replacemen
 use rqlite_storage::db::fingerprint;
 use rqlite_storage::db::past::RecentPast;
 use rqlite_storage::db::pin::{FilePin, Pins};
+use rqlite_storage::db::rules::Rules;
 use rqlite_storage::db::value::StatementResult;
 pub use steps::{Progress, Step};
 
@@ -164,6 +165,7 @@ impl Machine {
             .writer()
             .set_foreign_keys(applied.foreign_keys)
             .map_err(|fault| OpenError::Fault { path: paths.main(database.generation()), fault })?;
+        database.writer().set_next_auto_vacuum(applied.next_auto_vacuum);
         let current = Arc::new(CurrentDatabase::new(database.generation(), database.snapshots().clone()));
         current.set_foreign_keys(applied.foreign_keys);
         current.doubt(database.generation(), database.take_sign());
@@ -565,6 +567,7 @@ impl Machine {
         observed.last_change = self.applied.last_change;
         observed.foreign_keys = self.applied.foreign_keys;
         observed.foreign_keys_default = self.applied.foreign_keys_default;
+        observed.stream_foreign_keys = self.applied.stream_foreign_keys;
         observed.cluster_id.clone_from(&self.applied.cluster_id);
         observed.fingerprint.clone_from(&self.applied.fingerprint);
         let over = self.passed_over.as_ref();
@@ -676,7 +679,7 @@ impl Machine {
 
     /// Makes the writer follow the rules that the next entries were written under.
     fn follow_rules(&mut self) -> Result<(), Fault> {
-        let rules = fingerprint::Rules::of(self.log_fingerprint());
+        let rules = Rules::of(self.log_fingerprint());
         self.database.writer().follow(rules)
     }
 
@@ -696,6 +699,7 @@ impl Machine {
         self.wal_bytes = 0;
         self.cluster.set(self.applied.cluster_info());
         self.set_foreign_keys(self.applied.foreign_keys)?;
+        self.database.writer().set_next_auto_vacuum(self.applied.next_auto_vacuum);
         self.follow_rules()?;
         self.set_capture()?;
         self.current.set_generation(self.database.generation());

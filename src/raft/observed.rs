@@ -24,6 +24,8 @@ pub struct Observed {
     pub foreign_keys: bool,
     /// Whether the cluster enforces foreign keys by default (`-fk`).
     pub foreign_keys_default: bool,
+    /// Whether streams enforce foreign keys by default (`-stream-fk`).
+    pub stream_foreign_keys: bool,
     pub cluster_id: String,
     /// Fingerprint of the SQLite that the cluster has agreed on.
     pub fingerprint: String,

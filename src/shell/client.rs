@@ -64,6 +64,8 @@ pub(crate) struct Request {
     pub method: Method,
     pub path: String,
     pub content_type: Option<&'static str>,
+    /// Name and value of a further header.
+    pub header: Option<(&'static str, &'static str)>,
     pub body: RequestBody,
     pub timeout: ResponseTimeout,
 }
@@ -80,7 +82,14 @@ pub(crate) enum ResponseTimeout {
 impl Request {
     pub(crate) fn new(method: Method, path: impl Into<String>) -> Request {
         let body = RequestBody::Bytes(Bytes::new());
-        Request { method, path: path.into(), content_type: None, body, timeout: ResponseTimeout::Configured }
+        Request {
+            method,
+            path: path.into(),
+            content_type: None,
+            header: None,
+            body,
+            timeout: ResponseTimeout::Configured,
+        }
     }
 
     pub(crate) fn get(path: impl Into<String>) -> Request {
@@ -282,6 +291,9 @@ impl Client {
             .header(USER_AGENT, format!("rqlite/{RQLITE_VERSION}"));
         if let Some(content_type) = request.content_type {
             message = message.header(CONTENT_TYPE, content_type);
+        }
+        if let Some((name, value)) = request.header {
+            message = message.header(name, value);
         }
         // If the server redirects to another machine, that machine doesn't get the password. Nor is it sent in plain
         // text after a redirect from https to http.

@@ -128,7 +128,10 @@ impl Stream {
         let cursor = Cursor { baton: self.baton.as_deref(), batch: Batch { steps } };
         let body = serde_json::to_vec(&cursor).expect("statements can be written as JSON");
 
-        let response = client.send(Request::post("v3/cursor").body(body)).await?;
+        // Streams have a default of their own, but a statement is to do the same inside and outside of the shell's transactions. Older
+        // nodes ignore the header, and their streams follow the cluster anyway.
+        let header = Some(("x-rqlite-foreign-keys", "cluster"));
+        let response = client.send(Request { header, ..Request::post("v3/cursor").body(body) }).await?;
         if matches!(response.status.as_u16(), 401 | 403..=405) && self.baton.is_none() {
             // The connection can be used again once the text was read.
             response.error_text().await;

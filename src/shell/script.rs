@@ -151,8 +151,12 @@ pub(crate) fn is_read(statement: &str) -> bool {
 /// Fails if only another database understands it.
 pub(crate) fn affects_cluster(statement: &str) -> Result<bool, Error> {
     match dump::action_for(statement, None) {
-        // Without a value, a pragma is a query.
-        Action::Skip => Ok(!matches!(classify(statement), Class::Pragma(Pragma { value: Some(_), .. }))),
+        Action::Skip => Ok(match classify(statement) {
+            // A load skips these too, because it can't run the VACUUM that they belong to. A script can.
+            Class::Pragma(Pragma { name, value: Some(_) }) => name == "auto_vacuum" || name == "incremental_vacuum",
+            // Without a value, a pragma is a query.
+            _ => true,
+        }),
         Action::Foreign(origin) => Err(Error::Usage(origin.message().into())),
         _ => Ok(true),
     }

@@ -35,7 +35,7 @@ const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(1);
 const NOTHING_WRITTEN: &str = "nothing of the transaction was written";
 const OUTCOME_UNKNOWN: &str = "the transaction was written as a whole, or not at all";
 
-/// A node's error for a transaction that is too large.
+/// The error of releases up to 0.3.0 for a transaction that changes more than 64 MiB. They still run it as a single request.
 const TOO_LARGE: &str = "the transaction changes too much at once";
 
 /// Runs what was typed in a transaction. From now on, errors don't end it.

@@ -75,6 +75,21 @@ const CHANGES: &[(&str, &str)] = &[
     ),
     // A connection that reads a snapshot has no WAL of its own. `PRAGMA journal_mode` names the mode of the database behind it.
     ("sqlite3JournalModename(eNew);", "sqlite3JournalModename(shownJournalMode(pPager, eNew));"),
+    // The VFS may ask that journals in memory move to temporary files when they grow: see `journalMemory` in `pages.c`.
+    (
+        "        sqlite3MemJournalOpen(pPager->jfd);",
+        "        rc = sqlite3JournalOpen(pVfs, 0, pPager->jfd, RQLITE_OPEN_JOURNAL, journalMemory(pPager));",
+    ),
+    ("      nStmtSpill = -1;", "      nStmtSpill = journalMemory(pPager);"),
+    // Such a journal is moved in the pieces in which it was allocated, and the VFS for Unix can't write 128 KiB at once.
+    ("    p->nChunkSize = nSpill;", "    p->nChunkSize = MIN(nSpill, 64*1024);"),
+    // A connection may ask that DROP TABLE leaves the rows of other tables alone, although foreign keys are enforced.
+    ("      sqlite3FkDropTable(pParse, pName, pTab);", "      deleteRowsBeforeDrop(pParse, pName, pTab);"),
+    // A table that is renamed under `legacy_alter_table` then doesn't take the references of other tables along either.
+    (
+        "(isLegacy==0 || (db->flags & SQLITE_ForeignKeys))",
+        "(isLegacy==0 || ((db->flags & SQLITE_ForeignKeys) && !sparesChildren(db)))",
+    ),
 ];
 
 /// Returns SQLite's source with all changes.

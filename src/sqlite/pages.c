@@ -5,8 +5,9 @@
 ** must run no statement afterwards. `src/pages.rs` makes sure of both.
 */
 
-/* Must match `FCNTL_HAS_WAL` in `src/pages.rs`. */
+/* Must match the constants in `src/pages.rs`. */
 #define RQLITE_FCNTL_HAS_WAL 0x72710001
+#define RQLITE_FCNTL_JOURNAL_MEMORY 0x72710002
 
 /* Must match `State` in `src/pages.rs`. */
 typedef struct RqliteState {
@@ -79,4 +80,14 @@ static int shownJournalMode(Pager *pPager, int eMode){
   int hasWal = 0;
   sqlite3OsFileControl(pPager->fd, RQLITE_FCNTL_HAS_WAL, &hasWal);
   return hasWal ? PAGER_JOURNALMODE_WAL : eMode;
+}
+
+/*
+** Returns the size from which a journal that SQLite keeps in memory moves to a temporary file, or -1 if it never does. Unlike a journal
+** of the other modes, such a file has no name, and small transactions need none.
+*/
+static int journalMemory(Pager *pPager){
+  int nByte = -1;
+  sqlite3OsFileControl(pPager->fd, RQLITE_FCNTL_JOURNAL_MEMORY, &nByte);
+  return nByte;
 }

@@ -104,9 +104,18 @@ double rqlite_trunc(double);
 #undef __VERSION__
 #undef __clang_major__
 
-/* In `pages.c`. The changed source calls it. */
+/* The changed source uses these. The functions are in `pages.c` and further down in this file. */
 struct Pager;
+struct Parse;
+struct SrcList;
+struct Table;
+struct sqlite3;
 static int shownJournalMode(struct Pager*, int);
+static int journalMemory(struct Pager*);
+static int sparesChildren(struct sqlite3*);
+static void deleteRowsBeforeDrop(struct Parse*, struct SrcList*, struct Table*);
+#define RQLITE_OPEN_JOURNAL (SQLITE_OPEN_TEMP_JOURNAL | SQLITE_OPEN_READWRITE | SQLITE_OPEN_CREATE | SQLITE_OPEN_EXCLUSIVE \
+                             | SQLITE_OPEN_DELETEONCLOSE)
 
 /* The source with the changes in `changes.rs`. */
 #include "depth.h"
@@ -140,10 +149,40 @@ unsigned char *rqlite_result_blob_to_fill(sqlite3_context *pCtx, int n){
   return (unsigned char*)pOut->z;
 }
 
-/* Returns how many bytes the journals of the open transaction have: its own, and that of its savepoints. */
-sqlite3_int64 rqlite_journal_bytes(sqlite3 *db){
-  Pager *pPager = sqlite3BtreePager(db->aDb[0].pBt);
-  return pPager->journalOff + (sqlite3_int64)pPager->nSubRec*pPager->pageSize;
+/* The name of a connection's client data that is set while DROP TABLE leaves the rows of other tables alone. */
+#define RQLITE_SPARES_CHILDREN "rqlite: DROP TABLE spares children"
+
+/* Decides for the statements that are prepared from now on whether DROP TABLE leaves the rows of other tables alone. */
+int rqlite_set_drop_spares_children(sqlite3 *db, int spares){
+  return sqlite3_set_clientdata(db, RQLITE_SPARES_CHILDREN, spares ? db : 0, 0);
+}
+
+static int sparesChildren(sqlite3 *db){
+  return sqlite3_get_clientdata(db, RQLITE_SPARES_CHILDREN)!=0;
+}
+
+/*
+** While foreign keys are enforced, SQLite deletes all rows of a table before it drops it. That has two effects. Rows of other tables that
+** refer to these rows are deleted or changed, or the statement fails because of them. And deferred violations by the table's own rows are
+** resolved. To leave out only the first effect, the index of the foreign keys by their parent table is hidden meanwhile.
+*/
+static void deleteRowsBeforeDrop(Parse *pParse, SrcList *pName, Table *pTab){
+  Hash *pByParent = &pTab->pSchema->fkeyHash;
+  Hash hidden = *pByParent;
+  int spares = sparesChildren(pParse->db);
+  if( spares ) sqlite3HashInit(pByParent);
+  sqlite3FkDropTable(pParse, pName, pTab);
+  if( spares ) *pByParent = hidden;
+}
+
+/* Returns the value of the last `PRAGMA auto_vacuum`, which the next VACUUM gives the database, or -1 if there was none. */
+int rqlite_next_auto_vacuum(sqlite3 *db){
+  return db->nextAutovac;
+}
+
+/* Sets that value without changing the database, as the pragma may do. */
+void rqlite_set_next_auto_vacuum(sqlite3 *db, int mode){
+  db->nextAutovac = (signed char)mode;
 }
 
 /*

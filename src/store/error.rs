@@ -33,6 +33,9 @@ pub enum Error {
     TooBusy,
     #[error("disallowed pragma")]
     DisallowedPragma,
+    /// A request that rqlite would run was refused as a whole. Nothing of it has happened.
+    #[error("{0}")]
+    Refused(String),
     /// What a transaction has read was changed by others before its commit. Nothing of it has happened.
     #[error("conflict: another write has changed what this transaction has read; nothing was written, so run it again")]
     Conflict,

@@ -22,6 +22,7 @@ use rqlite_raft::machine::{Machine, Response};
 use rqlite_raft::observed::Observed;
 use rqlite_storage::command::{Execute, Kind, Statements};
 use rqlite_storage::db::execute::Executed;
+use rqlite_storage::db::pragmas::sets_what_always_holds;
 use rqlite_storage::db::value::StatementResult;
 
 impl Store {
@@ -106,9 +107,13 @@ impl Executor {
     }
 }
 
-/// Refuses a request with a pragma that would break the node, before anything runs.
+/// Refuses a request with a pragma that would break the node, before anything runs. Migrations often begin with
+/// `journal_mode=WAL`, which changes nothing here.
 pub fn check_pragmas(statements: &Statements) -> Result<(), Error> {
-    statements.texts().try_for_each(check_pragma)
+    let holds = |sql: &&str| {
+        Pragma::assigned(sql, "journal_mode").is_some_and(|mode| sets_what_always_holds("journal_mode", &mode))
+    };
+    statements.texts().filter(|sql| !holds(sql)).try_for_each(check_pragma)
 }
 
 /// Refuses a text that begins with such a pragma, as rqlite does. Later in a text, SQLite's authorizer refuses it.
@@ -116,10 +121,15 @@ pub fn check_pragmas(statements: &Statements) -> Result<(), Error> {
 /// Source: rqlite `db/db_common.go` `BreakingPragmas`; `docs/reference/http.md`.
 pub(crate) fn check_pragma(sql: &str) -> Result<(), Error> {
     let Some((name, has_argument)) = Pragma::named(sql) else { return Ok(()) };
-    match (name.as_str(), has_argument) {
-        ("journal_mode" | "wal_autocheckpoint" | "synchronous" | "query_only", true) | ("wal_checkpoint", _) => {
-            Err(Error::DisallowedPragma)
-        }
-        _ => Ok(()),
+    let is_disallowed = match name.as_str() {
+        "journal_mode" | "wal_autocheckpoint" | "synchronous" | "query_only" => has_argument,
+        "wal_checkpoint" => true,
+        _ => false,
+    };
+    if !is_disallowed {
+        return Ok(());
     }
+    // rqlite doesn't see a pragma behind a comment, as in the file of a migration. Its clients don't expect a response without a result then.
+    let is_seen_by_rqlite = sql.trim_start().get(..6).is_some_and(|word| word.eq_ignore_ascii_case("PRAGMA"));
+    Err(if is_seen_by_rqlite { Error::DisallowedPragma } else { Error::Refused(Error::DisallowedPragma.to_string()) })
 }

@@ -50,10 +50,10 @@ pub mod writes;
 mod close;
 mod error;
 mod fatal;
-mod foreign_keys;
 mod format_version;
 mod open;
 mod parts;
+pub mod precheck;
 mod proposer;
 mod shared_answer;
 mod suspect;
@@ -87,6 +87,8 @@ pub struct Options {
     /// Whether this node's API uses HTTPS.
     pub https: bool,
     pub foreign_keys: bool,
+    /// The value of `-stream-fk`, if the flag was given.
+    pub stream_foreign_keys: Option<bool>,
     /// Whether this node delivers changes of rows when it leads (`-cdc-config`).
     pub delivers_changes: bool,
     /// Whether this node writes the archive when it leads. See [`archive::Archive::set_archives`].

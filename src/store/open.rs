@@ -138,6 +138,7 @@ fn client(world: &World, options: &Options, machine: &Machine) -> peer::Client {
         cdc: options.delivers_changes,
         format_version: world.chaos.level(format_version::LATEST),
         foreign_keys: Some(options.foreign_keys),
+        stream_foreign_keys: options.stream_foreign_keys,
         lease_ms: Some(options.timing.leader_lease_timeout.as_millis() as u64),
         statement_bytes: Some(memory::for_statement(options.memory)),
         run: draw_id(world),

@@ -179,7 +179,7 @@ impl Parts {
             damage
         });
         let recorded_changes = part!(RecordedChanges { paths, options, machine, observed, members, proposer });
-        let settings = part!(ClusterSettings { options, observed, leadership, members, format_version, proposer });
+        let settings = part!(ClusterSettings { options, observed, leadership, members, format_version, proposer, readers; schema: Mutex::default() });
         let sqlite_upgrade = part!(SqliteUpgrade {
             world,
             options,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::execute::check_pragmas;
+use super::execute::check_pragma;
 use super::{Error, Store};
 use rqlite_storage::command::{Statements, StreamState};
 use rqlite_storage::db::query::QueryOptions;
@@ -42,13 +42,14 @@ impl Reads {
 
 impl Store {
     /// Starts a read. Its rows may only be sent after [`Store::confirm_lease`] has succeeded.
-    pub fn query(&self, query: Query) -> impl Future<Output = Result<Reads, Error>> {
-        self.query_for(None, query)
+    pub async fn query(&self, query: Query) -> Result<Reads, Error> {
+        query.statements.texts().try_for_each(check_pragma)?;
+        self.query_for(None, query).await
     }
 
-    /// Does the same for a Hrana stream, if there is one.
+    /// Does the same for a client that could also write, and for its Hrana stream if it has one. These have checked their
+    /// pragmas already.
     pub async fn query_for(&self, stream: Option<StreamState>, query: Query) -> Result<Reads, Error> {
-        check_pragmas(&query.statements)?;
         let deadline = query.db_timeout.map(|timeout| Instant::now() + timeout);
         let basis = self.parts.consistency.wait_until_readable(query.level, query.linearizable_timeout).await?;
         let options =

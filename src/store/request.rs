@@ -46,7 +46,7 @@ impl Store {
         if reads_only {
             // Quirk: as in rqlite, `auto` reads this node's own state here, even if the node doesn't lead.
             let level = if query.level == ConsistencyLevel::Auto { ConsistencyLevel::None } else { query.level };
-            return Ok(Requested::Reads(self.query(Query { level, ..query }).await?));
+            return Ok(Requested::Reads(self.query_for(None, Query { level, ..query }).await?));
         }
         let request = Execute { statements: query.statements, transaction: query.transaction };
         let (executed, index) =

@@ -1,5 +1,5 @@
 //! What the cluster agrees on because of what its members say about themselves: its format version, whether it
-//! enforces foreign keys (`-fk`), and how much memory a statement may need (`memory`). All of it is replicated state, so it
+//! enforces foreign keys (`-fk`, `-stream-fk`), and how much memory a statement may need (`memory`). All of it is replicated state, so it
 //! never depends on which node leads, and changes when the nodes are restarted one by one.
 //!
 //! A node that differs says so. Of the other flags that change what clients see, `-raft-leader-lease-timeout` is compared too.
@@ -20,6 +20,7 @@ use super::{Error, Store, memory};
 use rqlite_base::{format_version, go};
 use rqlite_raft::observed::Observed;
 use rqlite_storage::command::{Kind, Settings};
+use rqlite_storage::db::readers::Readers;
 
 /// How often a node compares itself with the others.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -32,6 +33,15 @@ fn decide(agreed: Option<bool>, ours: bool, others: &[Option<bool>]) -> bool {
         count * 2 > others.len() + 1
     };
     [true, false].into_iter().find(has_most).unwrap_or(agreed.unwrap_or(ours))
+}
+
+/// Returns whether streams enforce foreign keys by default. `given` has the value of `-stream-fk` for each voter, if it has the flag.
+///
+/// Unlike with `-fk`, a voter without the flag asks for nothing. So an upgrade changes nothing in a cluster that has `agreed` on a value.
+/// A new cluster may not have heard from all voters yet, and so follows its leader, which has `ours`, unless most voters disagree.
+fn decide_for_streams(agreed: Option<bool>, ours: Option<bool>, given: &[Option<bool>]) -> bool {
+    let has_most = |value: &bool| given.iter().filter(|given| **given == Some(*value)).count() * 2 > given.len();
+    [true, false].into_iter().find(has_most).or(agreed).or(ours).unwrap_or(true)
 }
 
 /// Logs how this node's flags differ from those of the cluster. On the leader, also changes what the cluster has agreed on.
@@ -48,6 +58,7 @@ pub async fn watch(store: Store) {
         if store.leader().is_none() || !store.is_ready() {
             continue;
         }
+        settings.look_for_foreign_keys().await;
         let differences = settings.differences();
         for difference in differences.iter().filter(|difference| !logged.contains(*difference)) {
             tracing::warn!("{difference}");
@@ -64,6 +75,16 @@ pub(crate) struct ClusterSettings {
     pub(crate) members: Arc<Members>,
     pub(crate) format_version: Arc<FormatVersion>,
     pub(crate) proposer: Arc<Proposer>,
+    pub(crate) readers: Readers,
+    pub(crate) schema: Mutex<Option<SeenSchema>>,
+}
+
+/// Whether a version of the schema has foreign keys.
+#[derive(Clone, Copy)]
+pub(crate) struct SeenSchema {
+    generation: u64,
+    changes: u64,
+    has_foreign_keys: bool,
 }
 
 impl ClusterSettings {
@@ -77,6 +98,7 @@ impl ClusterSettings {
         let settings = Settings {
             format_version: level,
             foreign_keys_default: (foreign_keys != agreed.unwrap_or(false)).then_some(foreign_keys),
+            stream_foreign_keys: self.next_stream_foreign_keys(),
             statement_bytes: self.next_statement_bytes(level.unwrap_or(self.format_version.current())),
             ..Settings::default()
         };
@@ -87,6 +109,62 @@ impl ClusterSettings {
         let voters = self.members.others().filter(|member| member.is_voter);
         let others: Vec<_> = voters.map(|voter| self.members.hello(&voter.id)?.foreign_keys).collect();
         decide(agreed, self.options.foreign_keys, &others)
+    }
+
+    /// Returns whether streams should enforce foreign keys by default, if the cluster hasn't agreed on that yet.
+    fn next_stream_foreign_keys(&self) -> Option<bool> {
+        let voters = self.members.list().into_iter().filter(|member| member.is_voter);
+        let given: Vec<_> = voters.map(|voter| self.members.introduction(&voter.id)?.stream_foreign_keys).collect();
+        let agreed = self.agreed_stream_foreign_keys();
+        let wanted = decide_for_streams(agreed, self.options.stream_foreign_keys, &given);
+        (wanted != agreed.unwrap_or(false)).then_some(wanted)
+    }
+
+    /// Whether streams enforce foreign keys by default. A new cluster may answer requests a moment before it has agreed on that.
+    pub(crate) fn stream_foreign_keys(&self) -> bool {
+        self.agreed_stream_foreign_keys().unwrap_or_else(|| self.next_stream_foreign_keys().unwrap_or(false))
+    }
+
+    /// `None`: the cluster is new. So is one that has just been taken over from rqlite, which has no streams.
+    fn agreed_stream_foreign_keys(&self) -> Option<bool> {
+        let observed = self.observed.lock();
+        (!observed.fingerprint.is_empty()).then_some(observed.stream_foreign_keys)
+    }
+
+    /// Whether streams ignore foreign keys, although this node's operator hasn't asked for that.
+    fn do_streams_ignore_foreign_keys_unasked(&self) -> bool {
+        self.options.stream_foreign_keys.is_none()
+            && self.agreed_stream_foreign_keys() == Some(false)
+            && !self.observed.lock().foreign_keys
+    }
+
+    /// Finds out whether the schema has foreign keys, if that matters and the schema has changed.
+    async fn look_for_foreign_keys(&self) {
+        let (generation, changes) = (self.readers.generation(), self.readers.current().schema_changes());
+        let is_known = self.schema.lock().is_some_and(|seen| (seen.generation, seen.changes) == (generation, changes));
+        if !is_known
+            && self.do_streams_ignore_foreign_keys_unasked()
+            && let Some(has_foreign_keys) = self.readers.schema_has_foreign_keys().await
+        {
+            *self.schema.lock() = Some(SeenSchema { generation, changes, has_foreign_keys });
+        }
+    }
+
+    fn stream_difference(&self) -> Option<String> {
+        let agreed = self.agreed_stream_foreign_keys()?;
+        if let Some(ours) = self.options.stream_foreign_keys.filter(|ours| *ours != agreed) {
+            return Some(format!(
+                "this node was started with -stream-fk={ours}, but the cluster has {agreed}, and that counts; restart most voters \
+                 with -stream-fk={ours} to change the cluster"
+            ));
+        }
+        let has_foreign_keys = self.schema.lock().is_some_and(|seen| seen.has_foreign_keys);
+        (has_foreign_keys && self.do_streams_ignore_foreign_keys_unasked()).then(|| {
+            "the schema has foreign keys, but Hrana streams don't enforce them in this cluster, although libSQL's applications expect \
+             that; look for violations with PRAGMA foreign_key_check, and restart the voters with -stream-fk to enforce them, or with \
+             -stream-fk=false to keep it so"
+                .into()
+        })
     }
 
     /// Whether the cluster enforces foreign keys, unless a client has switched them off; `None` if the cluster hasn't agreed
@@ -106,7 +184,7 @@ impl ClusterSettings {
                  {theirs} -fk, or restart most voters {ours} it to change the cluster"
             )
         });
-        foreign_keys.into_iter().chain(self.lease_difference()).collect()
+        foreign_keys.into_iter().chain(self.stream_difference()).chain(self.lease_difference()).collect()
     }
 
     fn lease_difference(&self) -> Option<String> {
@@ -132,7 +210,7 @@ impl ClusterSettings {
         if settings == Settings::default() {
             return Ok(());
         }
-        let Settings { format_version: level, foreign_keys_default, .. } = settings.clone();
+        let Settings { format_version: level, foreign_keys_default, stream_foreign_keys, .. } = settings.clone();
         self.proposer.propose(Kind::Settings(settings)).await?;
         if let Some(level) = level {
             tracing::info!(
@@ -151,6 +229,10 @@ impl ClusterSettings {
             }
             None => {}
         }
+        if let Some(on) = stream_foreign_keys {
+            let what = if on { "enforce foreign keys by default" } else { "follow -fk" };
+            tracing::warn!("new Hrana streams now {what}, because most voters were started with -stream-fk={on}");
+        }
         Ok(())
     }
 
@@ -167,6 +249,22 @@ impl ClusterSettings {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_flag_changes_whether_streams_enforce_foreign_keys() {
+        let (on, off) = (Some(true), Some(false));
+        // A new cluster.
+        assert!(decide_for_streams(None, None, &[None, None, None]));
+        assert!(!decide_for_streams(None, off, &[off, None, None]));
+        assert!(!decide_for_streams(None, None, &[None, off, off]));
+        // An upgrade, and then a rolling restart with the flag.
+        assert!(!decide_for_streams(off, None, &[None, None, None]));
+        assert!(!decide_for_streams(off, on, &[on, None, None]));
+        assert!(decide_for_streams(off, None, &[None, on, on]));
+        // The flag is removed again.
+        assert!(decide_for_streams(on, None, &[None, None, None]));
+        assert!(!decide_for_streams(on, off, &[off]));
+    }
 
     #[test]
     fn most_voters_decide_whether_foreign_keys_are_enforced() {

@@ -67,7 +67,10 @@ impl Parts {
             "dir_size": dir_size,
             "dir_size_friendly": friendly(dir_size),
             "db_applied_index": index(observed.last_change),
-            "db_conf": {"fk_constraints": observed.foreign_keys},
+            "db_conf": {
+                "fk_constraints": observed.foreign_keys,
+                "stream_fk_constraints": observed.stream_foreign_keys || observed.foreign_keys,
+            },
             "fsm_index": index(observed.last_command),
             "fsm_term": term(observed.last_command),
             "fsm_update_time": rfc3339(observed.applied_at),

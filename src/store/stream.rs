@@ -30,10 +30,15 @@ impl Store {
         version.is_at_least(FORMAT_VERSION_MIN).await
     }
 
-    /// Whether the cluster enforces foreign keys.
+    /// Whether the cluster enforces foreign keys in requests that come from no stream.
     pub async fn has_foreign_keys(&self) -> Result<bool, Error> {
         self.parts.consistency.wait_until_readable(ConsistencyLevel::None, READ_TIMEOUT).await?;
         Ok(self.parts.observed.lock().foreign_keys)
+    }
+
+    /// Whether a new stream enforces foreign keys, provided that [entries have its state](Store::logs_streams).
+    pub async fn streams_have_foreign_keys(&self) -> Result<bool, Error> {
+        Ok(self.has_foreign_keys().await? || self.parts.settings.stream_foreign_keys())
     }
 
     /// Returns a share of the memory for reads, which holds nothing yet.

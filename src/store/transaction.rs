@@ -349,9 +349,9 @@ impl Transaction {
         Ok(Ok(()))
     }
 
-    /// Describes a statement without running it.
-    pub async fn describe(&self, sql: String) -> Result<Description, Error> {
-        Ok(self.reading(async |session, last_change| session.describe(sql, last_change).await).await??)
+    /// Describes a statement without running it. `is_read`: it is a query that would run outside of a transaction.
+    pub async fn describe(&self, sql: String, is_read: bool) -> Result<Description, Error> {
+        Ok(self.reading(async |session, last_change| session.describe(sql, is_read, last_change).await).await??)
     }
 
     /// Runs `work` on the session. If that may decide which state the transaction sees, it must be as current as for a weak read.

@@ -33,7 +33,7 @@ impl Client {
         let start = Start { foreign_keys: stream.map_or(applied.foreign_keys, |stream| stream.foreign_keys), stream };
         let memory = ReadMemory::new(read_memory::Limits::NONE, &node.world().host).share();
         let (path, snapshots) = (node.main_path(), node.machine().current().snapshots().clone());
-        let overlay = Overlay::open(&snapshots, &path, node.world().disk.sqlite_vfs(), start, &memory).unwrap();
+        let overlay = Overlay::open(&snapshots, &path, &node.scratch(), start, &memory).unwrap();
         overlay.allow_writes();
         Self { overlay, steps: Vec::new(), unchanged_since, start }
     }

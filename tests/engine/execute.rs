@@ -139,7 +139,7 @@ fn parameters() {
     check(insert, vec![integer(4), integer(5)], "[4,5]");
     check(insert, vec![integer(4), integer(5), integer(6)], "[4,5]");
     check(insert, vec![integer(4)], "not enough args to execute query: want 2 got 1");
-    check(insert, vec![], "[1,NULL]");
+    check(insert, vec![], "not enough args to execute query: want 2 got 0");
     check("INSERT INTO t VALUES (:a, $b + @a) RETURNING *", vec![named("b", 3), named("a", 2), integer(9)], "[2,12]");
     check("INSERT INTO t VALUES (:a, :a) RETURNING *", vec![named("a", 2)], "[2,2]");
     check("INSERT INTO t VALUES (:a, :c) RETURNING *", vec![named("a", 2), named("b", 3)], "[2,NULL]");

@@ -59,6 +59,8 @@ fn the_main_file_is_immutable_between_checkpoints() {
 fn no_client_can_checkpoint() {
     let mut node = node();
     let before = main_file(&mut node);
+    // These are accepted, and do nothing.
+    node.run("PRAGMA wal_autocheckpoint(1); PRAGMA locking_mode=normal; PRAGMA journal_mode=wal");
     node.run("INSERT INTO t VALUES (2)");
     for sql in [
         "PRAGMA wal_checkpoint",
@@ -72,8 +74,7 @@ fn no_client_can_checkpoint() {
         "SELECT * FROM pragma_wal_checkpoint('truncate')",
         "PRAGMA journal_mode=delete",
         "PRAGMA journal_mode(memory)",
-        "PRAGMA wal_autocheckpoint(1)",
-        "PRAGMA locking_mode=normal",
+        "PRAGMA locking_mode=exclusive",
     ] {
         let answer = show(&node.apply(command(&[sql], false)));
         assert!(

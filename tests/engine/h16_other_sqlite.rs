@@ -105,6 +105,36 @@ fn a_default_with_an_unknown_function_fails_in_entries_of_old_rules() {
     assert_eq!(node.value("SELECT count(*) FROM sqlite_schema"), "2");
 }
 
+/// The clients of these entries were told what version 0.3.0 did with them.
+#[test]
+fn migrations_and_missing_arguments_keep_their_results_in_entries_of_old_rules() {
+    let ours = fingerprint::sqlite_fingerprint();
+    let instance = "this node";
+    let run = |version: &str| {
+        let mut node = Node::new();
+        node.machine().set_instance(instance);
+        node.apply(settings(&format!("{} rules {version}", ours.split_once(" rules ").unwrap().0)));
+        node.apply(request(&[
+            "CREATE TABLE log(what); CREATE TABLE p(id INTEGER PRIMARY KEY); CREATE TABLE c(p REFERENCES p ON DELETE CASCADE)",
+            "PRAGMA foreign_keys=ON; INSERT INTO p VALUES (1); INSERT INTO c VALUES (1)",
+            "CREATE TEMP TABLE t(a); DROP TABLE t; INSERT INTO log VALUES ('temporary')",
+            "PRAGMA page_count; INSERT INTO log VALUES ('question')",
+            "PRAGMA journal_mode=WAL; INSERT INTO log VALUES ('holds')",
+            "PRAGMA incremental_vacuum; INSERT INTO log VALUES ('vacuum')",
+            "INSERT INTO log VALUES (coalesce(?, 'null'))",
+            "BEGIN; PRAGMA foreign_keys=OFF; DROP TABLE p; INSERT INTO log SELECT 'child' FROM c; COMMIT",
+        ]));
+        if node.machine().observed().lock().is_waiting {
+            let recompute = Recompute { fingerprint: ours.clone(), instance: instance.into(), format_version: LATEST };
+            node.apply(Command { kind: Some(Kind::Recompute(recompute)), ..request(&[]) });
+            node.apply_missing();
+        }
+        node.value("SELECT group_concat(what) FROM log")
+    };
+    assert_eq!(run("9"), "null");
+    assert_eq!(run("11"), "temporary,question,holds,vacuum,child");
+}
+
 /// A dump of a virtual table writes to its shadow tables. It says so first, and is checked at the end.
 #[test]
 fn only_a_dump_may_write_to_shadow_tables() {

@@ -12,6 +12,7 @@ use rqlite::db::authorizer::Role;
 use rqlite::db::connection::Connection;
 use rqlite::db::database::{Fault, Paths};
 use rqlite::db::execute::Executed;
+use rqlite::db::scratch::Scratch;
 use rqlite::db::setup;
 use rqlite::db::value::{StatementResult, Value};
 use rqlite::format_version::LATEST;
@@ -85,6 +86,11 @@ impl Node {
 
     pub fn machine(&mut self) -> &mut Machine {
         self.machine.as_mut().expect("the node runs")
+    }
+
+    /// Returns the space for the files of overlays.
+    pub fn scratch(&self) -> Arc<Scratch> {
+        Scratch::new(self.world.disk.clone(), self.paths().temporary())
     }
 
     pub fn world(&self) -> &World {

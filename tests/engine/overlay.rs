@@ -75,14 +75,19 @@ fn everything_works_in_it() {
 }
 
 #[test]
-fn its_memory_is_limited() {
+fn its_changed_pages_go_to_a_file_that_ends_with_it() {
     let mut node = node();
     let mut client = Client::begin(&mut node);
     let fill = "INSERT INTO t(v) WITH RECURSIVE n(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM n WHERE n < 1000) \
                 SELECT hex(randomblob(2000)) || n FROM n";
-    let results: Vec<_> = (0..40).map(|_| client.run(fill)).take_while(|result| result == "1000").collect();
+    let directory = node.paths().temporary();
+    let files = || std::fs::read_dir(&directory).unwrap().count();
+    assert_eq!((client.run("INSERT INTO t(v) VALUES ('small')").as_str(), files()), ("1", 0));
     // Each statement takes about 8 MB.
-    assert!((4..20).contains(&results.len()), "{}", results.len());
+    (0..10).for_each(|_| assert_eq!(client.run(fill), "1000"));
+    assert_eq!((client.run("PRAGMA integrity_check").as_str(), files()), ("[ok]", 1));
+    drop(client);
+    assert_eq!(files(), 0);
     assert_eq!(node.value("SELECT count(*) FROM t"), "2");
 }
 

@@ -28,6 +28,8 @@ const ROWS: &[Row] = &[
     ("/v1/execute", "POST", "/v1/execute", r#"{"stmt": {"sql": "SELECT 1"}}"#, &["query"]),
     ("/v1/batch", "POST", "/v1/batch", r#"{"batch": {"steps": []}}"#, &["query"]),
     ("/v3", "GET", "/v3", "", &[]),
+    ("/info", "GET", "/info", "", &[]),
+    ("/wal_log.ReplicationLog/Hello", "POST", "/wal_log.ReplicationLog/Hello", "", &[]),
     ("/v3/pipeline", "POST", "/v3/pipeline", r#"{"requests": []}"#, &["query"]),
     ("/v3/cursor", "POST", "/v3/cursor", r#"{"batch": {"steps": []}}"#, &["query"]),
     ("/db/sql", "GET", "/db/sql?q=SELECT+1", "", &["query"]),
@@ -98,7 +100,8 @@ fn status(node: &Node, (_, method, path, body, _): &Row, credentials: Option<(&s
     let authorization = credentials.map(|(username, password)| basic(username, password));
     let headers: Vec<_> = authorization.iter().map(|value| ("Authorization", value.as_str())).collect();
     let answer = node.request(method, path, &headers, body.as_bytes().to_vec());
-    assert!(answer.status() != 401 || answer.body().is_empty(), "{method} {path}: a 401 has no body");
+    // As in rqlite, a 401 has no body. Only those of Hrana say what a token must be.
+    assert!(answer.status() != 401 || answer.body().is_empty() != path.starts_with("/v"), "{method} {path}");
     answer.status().as_u16()
 }
 

@@ -19,6 +19,7 @@ const OURS: &[&str] = &[
     "store.attestation",
     "store.checkpoints",
     "store.cluster_id",
+    "store.db_conf.stream_fk_constraints",
     "store.differences",
     "store.followers",
     "store.recent_past",

@@ -12,6 +12,8 @@ use ureq::http::Response;
 /// relies on what rqlite answers.
 const DIFFERENT: &[(&str, &str)] = &[
     ("pragma-disallowed-hidden-by-comment-passes-check", "a pragma is refused in any spelling"),
+    ("exec-placeholder-with-no-params-at-all-binds-null", "missing arguments are an error"),
+    ("request-too-few-params", "missing arguments are an error"),
     ("returning-execute-newline-not-detected", "RETURNING is known from the prepared statement"),
     // This one isn't `free` in the file. `noparse` switches off rqlite's rewriting of SQL, which we don't have.
     ("returning-execute-noparse", "RETURNING is known from the prepared statement"),
@@ -71,7 +73,9 @@ fn a_disallowed_pragma_fails_the_request_in_any_spelling() {
         "\u{feff}PRAGMA [wal_checkpoint]",
     ] {
         let answer = node.post("/db/execute", json!([pragma, "CREATE TABLE t(a)"]).to_string());
-        assert_eq!(answer.text(), r#"{"results":[],"error":"disallowed pragma"}"#, "{pragma}");
+        // Where rqlite wouldn't refuse the request, its clients need a result.
+        let results = if pragma.starts_with("PRAGMA") { json!([]) } else { json!([{"error": "disallowed pragma"}]) };
+        assert_eq!(answer.json(), json!({"results": results, "error": "disallowed pragma"}), "{pragma}");
     }
 }
 

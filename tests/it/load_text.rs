@@ -122,8 +122,9 @@ fn a_rebuild_never_deletes_rows_of_other_tables() {
         |node: &Node| (node.query("SELECT count(*) FROM posts")[0].to_string(), node.query(has_names)[0].to_string());
     for path in ["/db/execute?transaction", "/db/request?transaction"] {
         let answer = node.post(path, serde_json::to_string(&rebuild).unwrap()).text();
-        assert!(answer.contains("PRAGMA foreign_keys=OFF has no effect in a transaction"), "{answer}");
-        assert_eq!(state(&node), ("[2]".into(), "[0]".into()));
+        assert!(!answer.contains("error"), "{answer}");
+        assert_eq!(state(&node), ("[2]".into(), "[1]".into()));
+        node.execute("ALTER TABLE users DROP COLUMN name");
     }
     let answer = node.post("/db/load", rebuild.join(";\n")).text();
     assert!(!answer.contains("error"), "{answer}");

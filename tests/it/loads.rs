@@ -363,10 +363,11 @@ mod s48_good_loads {
         let mut node = Node::new(directory.path(), &[]);
         node.start();
         let answer = node.post("/db/load", fs::read(&path).unwrap());
-        assert_eq!((answer.status, answer.text()), (200, r#"{"results":[]}"#.to_string()));
+        assert_eq!((answer.status, &answer.json()["results"]), (200, &json!([])));
         assert_eq!(node.query("SELECT count(*) FROM t"), [json!([500])]);
         assert_eq!(node.query("SELECT sum(b) FROM c"), [json!([3])]);
         for lacking in ["their_module", "THEIRS"] {
+            assert!(answer.json()["warnings"].to_string().contains(lacking), "{}", answer.text());
             assert!(node.log().contains(lacking), "the log doesn't name {lacking}:\n{}", node.log());
         }
         node.kill();

@@ -45,9 +45,15 @@ fn older(sql: &str) -> Vec<u8> {
 #[track_caller]
 fn warning(answer: &Answer) -> String {
     assert_eq!(answer.status, 200, "{}", answer.text());
-    let warnings: Vec<String> = serde_json::from_value(answer.json()["warnings"].clone()).unwrap_or_default();
+    let warnings = warnings(answer);
     assert_eq!(warnings.len(), 1, "{}", answer.text());
     warnings[0].clone()
+}
+
+/// Returns the warnings of a load, without that about the function `own`, which no load can mend.
+fn warnings(answer: &Answer) -> Vec<String> {
+    let warnings: Vec<String> = serde_json::from_value(answer.json()["warnings"].clone()).unwrap_or_default();
+    warnings.into_iter().filter(|warning| !warning.ends_with("will fail: own")).collect()
 }
 
 #[test]
@@ -93,7 +99,8 @@ fn what_differs_by_version_is_rebuilt() {
         assert_eq!(answer.json()["results"], json!([]));
         assert_eq!(node.query(&format!("SELECT count(*) FROM {query}")), [json!([want])], "{sql}");
         node.execute("UPDATE item SET price = price + 1");
-        assert_eq!(node.post("/db/load", get(&node, "/db/backup").body).text(), r#"{"results":[]}"#, "{sql}");
+        let again = node.post("/db/load", get(&node, "/db/backup").body);
+        assert!(again.is_success() && warnings(&again).is_empty(), "{sql}: {}", again.text());
     }
     assert!(node.log().contains(index));
 

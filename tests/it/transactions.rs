@@ -2,6 +2,8 @@
 
 mod connection;
 mod locks;
+mod migrations;
+mod ordinary_sql;
 mod shop;
 
 use std::io::Write;

@@ -66,7 +66,11 @@ fn a_gigabyte_is_uploaded_in_little_memory() {
     let idle = latency(&node, || false);
     node.forget_peak_memory();
     let before = node.peak_memory();
-    node.wait_until(|_| store.objects.unfinished() > 0);
+    // The node first checks the whole file. On a busy machine that takes minutes, so each wait is for another part of that work.
+    while store.objects.unfinished() == 0 {
+        let later = node.processor_time() + Duration::from_secs(2);
+        node.wait_until(|node| store.objects.unfinished() > 0 || node.processor_time() > later);
+    }
     let busy = latency(&node, || uploader(&node, "num_uploads_ok") == 0);
     let more = node.peak_memory().saturating_sub(before) >> 20;
     println!("{more} MiB more than before; 99 of 100 writes within {busy:?}, without a backup within {idle:?}");

@@ -6,7 +6,9 @@ use harness::node::{Node, try_get, try_post};
 use harness::programs;
 use serde_json::json;
 
+use crate::large_transactions::run_step_by_step;
 use harness::small_disk::{Quota, SmallDisk};
+use harness::wait::eventually;
 
 /// Size of the disk, and of the database on it, in megabytes.
 const DISK: u64 = 180;
@@ -50,6 +52,18 @@ fn all_rows_can_be_written_again_and_again() {
     // The log has all these updates. The restart applies them again, on the same small disk.
     node.start();
     assert_eq!(count(&node), DATABASE * 1024);
+}
+
+#[test]
+fn a_transaction_that_outgrows_the_disk_ends_and_frees_its_space() {
+    let Some(disk) = SmallDisk::mount(DISK) else { return };
+    let node = start(&disk);
+    for growing in [insert(DISK), "CREATE TEMP TABLE u AS SELECT a.b FROM t a, t".into()] {
+        let error = run_step_by_step(&node, &["BEGIN", &growing]).unwrap_err();
+        assert!(error.contains("disk has too little space"), "{error}");
+        eventually("a smaller one fits", || run_step_by_step(&node, &["BEGIN", &insert(4), "COMMIT"]).is_ok());
+    }
+    assert_eq!(count(&node), (DATABASE + 8) * 1024);
 }
 
 #[test]

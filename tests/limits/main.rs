@@ -11,6 +11,7 @@ mod clients;
 mod configuration;
 mod disk;
 mod fatal_entries;
+mod large_transactions;
 mod many_tables;
 mod memory;
 mod random_statements;

@@ -109,7 +109,8 @@ fn inputs(path: &str) -> Option<Vec<Input>> {
         "/db/backup/past" | "/db/compare" | "/db/log" => vec![Get("")],
         "/db/restore" => vec![list_of_numbers, Post("", |_| Vec::new())],
         "/auto-backup" | "/snapshot" | "/reap" | "/attest" | "/remove" | "/leader" => vec![list_of_numbers],
-        "/" | "/console" | "/console/" | "/debug/pprof" | "/debug/vars" | "/licenses" | "/metrics"
+        "/wal_log.ReplicationLog/Hello" => vec![list_of_numbers],
+        "/" | "/console" | "/console/" | "/debug/pprof" | "/debug/vars" | "/info" | "/licenses" | "/metrics"
         | "/metrics/hour" | "/nodes" | "/openapi.json" | "/readyz" | "/status" | "/v3" => vec![Get("")],
         _ => return None,
     })

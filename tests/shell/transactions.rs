@@ -200,7 +200,6 @@ fn a_node_without_interactive_transactions() {
     assert!(requests.lines().all(|line| line.contains("AUTH=Basic YTpi")), "{requests}");
 }
 
-/// A node keeps only 64 MiB of changes in an open transaction. A larger one is buffered until COMMIT.
 #[test]
 fn a_large_transaction_with_a_read() {
     let node = Node::start();
@@ -208,8 +207,32 @@ fn a_large_transaction_with_a_read() {
     let script = "CREATE TABLE t(a);\nBEGIN;\nINSERT INTO t SELECT zeroblob(10000000) FROM json_each('[1,2,3,4,5,6,7,8,9,10]');\n\
         SELECT count(*) FROM t;\nCOMMIT;\nSELECT count(*) FROM t;";
     let ran = run(node.address, directory.path(), &[], script);
-    assert_eq!(ran.stdout, "0 row affected\n0\n10 rows affected\n10\n");
-    assert_eq!(ran.stderr, "This doesn't show the changes of the transaction: they happen at COMMIT.\n");
+    assert_eq!((ran.stdout.as_str(), ran.stderr.as_str()), ("0 row affected\n10 rows affected\n10\n10\n", ""));
+}
+
+/// Other streams enforce foreign keys by default. Here the `SELECT` alone would then decide what the `DELETE` does.
+#[test]
+fn a_transaction_on_the_node_treats_foreign_keys_like_other_statements() {
+    let node = Node::start();
+    let directory = tempfile::tempdir().unwrap();
+    let children_after = |first: &str, inside: &str| {
+        let script = format!(
+            "{first}; CREATE TABLE IF NOT EXISTS p(id INTEGER PRIMARY KEY); CREATE TABLE IF NOT EXISTS c(p REFERENCES p ON DELETE CASCADE);
+             BEGIN; {inside}; INSERT INTO p VALUES (1); INSERT INTO c VALUES (1); DELETE FROM p; SELECT count(*) FROM c; ROLLBACK;"
+        );
+        run(node.address, directory.path(), &[], &script).stdout.lines().last().map(String::from)
+    };
+    assert_eq!(children_after("SELECT 1", "SELECT 1").as_deref(), Some("1"));
+    assert_eq!(children_after("PRAGMA foreign_keys=ON", "SELECT 1").as_deref(), Some("0"));
+    assert_eq!(children_after("PRAGMA foreign_keys=ON", "PRAGMA foreign_keys=OFF").as_deref(), Some("1"));
+}
+
+#[test]
+fn a_script_can_switch_auto_vacuum_on() {
+    let node = Node::start();
+    let directory = tempfile::tempdir().unwrap();
+    let ran = run(node.address, directory.path(), &[], "PRAGMA auto_vacuum=INCREMENTAL;\nVACUUM;\nPRAGMA auto_vacuum;");
+    assert_eq!(ran.stdout.lines().last(), Some("2"));
 }
 
 /// If the answer to a COMMIT is lost, the same request is sent once more, which the node answers as before.

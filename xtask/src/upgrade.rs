@@ -73,6 +73,7 @@ fn upgrade_and_roll_back(old: &Older, current: &Path, stop: Stop) {
     }
     cluster.step("node 5 joins", |cluster| cluster.join(current));
     cluster.check();
+    cluster.expect_streams_without_foreign_keys();
 }
 
 /// No node is left that could apply the end of the log with the old version.
@@ -81,4 +82,5 @@ fn all_at_once(old: &Older, current: &Path) {
     cluster.step("restart all nodes", |cluster| cluster.restart_all(&old.program));
     cluster.step("upgrade all nodes", |cluster| cluster.restart_all(current));
     cluster.check();
+    cluster.expect_streams_without_foreign_keys();
 }

@@ -22,6 +22,7 @@ pub const FLAGS: &[(&str, &[&str])] = &[
     ("-raft-remove-shutdown", &["true"]),
     ("-raft-shutdown-stepdown", &["false"]),
     ("-recent-past", &["0s", "3s"]),
+    ("-stream-fk", &["false"]),
     ("-write-lock-idle-timeout", &["100ms", "3s"]),
     ("-write-lock-timeout", &["1s"]),
     ("-write-queue-batch-size", &["1", "3"]),

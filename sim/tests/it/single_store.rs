@@ -82,6 +82,7 @@ impl SingleStore {
             node: Default::default(),
             https: false,
             foreign_keys: false,
+            stream_foreign_keys: None,
             archives: Arc::default(),
             delivers_changes: false,
             compresses_snapshots: false,

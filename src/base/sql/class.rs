@@ -1,8 +1,11 @@
 //! Says what kind of statement a text is, however it is spelled. Whether its syntax is right is left to SQLite.
 
+mod temporary;
+
 use std::iter::Peekable;
 
 use super::token::{Token, TokenKind, words};
+pub use temporary::TemporaryObjects;
 
 /// The kind of a statement. SQLite ignores the case of ASCII letters in names, so those of savepoints and pragmas are in lower
 /// case.

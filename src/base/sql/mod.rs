@@ -12,7 +12,7 @@ mod token;
 mod virtual_table;
 
 pub use alter_column::{AlterColumn, ColumnDefinition, TableDefinition};
-pub use class::{BeginMode, Class, Pragma, Verb, classify, is_plain_control, surplus_word};
+pub use class::{BeginMode, Class, Pragma, TemporaryObjects, Verb, classify, is_plain_control, surplus_word};
 pub use cost::{TOKEN_BYTES, bytes_to_prepare, hash_shape};
 pub use quote::{identifier, identifier_bytes, literal, write_quoted};
 pub use split::{Splitter, statements};

@@ -4,6 +4,7 @@
 //! ```text
 //! POST /v3/pipeline … ─► baton, streams ─► task ─► runner ─┬─ BEGIN … COMMIT in one request ─► whole ───────► a log entry
 //!                                                          ├─ BEGIN … COMMIT step by step ───► transaction ─► an overlay
+//!                                                          ├─ CREATE TEMP … DROP ────────────► temporary ───► an overlay
 //!                                                          ├─ a pragma of the stream ────────► pragmas
 //!                                                          └─ anything else ─────────────────► autocommit ──► a reader, an entry
 //! ```
@@ -13,17 +14,20 @@
 mod autocommit;
 mod baton;
 mod cursor;
+mod describe;
 mod errors;
 mod messages;
 mod params;
 mod parse;
 mod pragmas;
+pub(crate) mod refusals;
 mod responses;
 mod rows;
 mod runner;
 mod state;
 pub(crate) mod streams;
 mod task;
+mod temporary;
 mod transaction;
 pub(crate) mod websocket;
 mod whole;
@@ -39,7 +43,7 @@ use serde::de::DeserializeOwned;
 use super::api::{Body, Call, Failure, Params, Response};
 use super::memory::Reservation;
 use super::params::NoParameters;
-use super::{proxy, receive, response, results};
+use super::{body, proxy, receive, response, results};
 use baton::Baton;
 use messages::{Cursor, CursorHead, Error, Execute, Pipeline, PipelineResponse, Request, Single, StreamResult};
 use params::StreamParams;
@@ -124,7 +128,7 @@ async fn answer<T: DeserializeOwned>(
 ) -> Result<Response, Failure> {
     let (bytes, held) = receive::collect(&call, body).await?;
     let parse = |mut held| {
-        call.api.memory.grow(&mut held, MEMORY_FACTOR * bytes.len())?;
+        call.api.memory.grow(&mut held, MEMORY_FACTOR * bytes.len() + body::copied_bytes(&bytes))?;
         let (parsed, mut held) = parse::parse(&bytes, held)?;
         let (baton, requests) = split(parsed);
         let largest = requests.iter().map(Request::largest_statement).max().unwrap_or(0);

@@ -11,6 +11,7 @@ use std::marker::PhantomData;
 use serde::de::{DeserializeOwned, Error as _, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
+use crate::body::paired_surrogates;
 use crate::error::{Failure, cause};
 use crate::memory::Reservation;
 use rqlite_base::panics::contain;
@@ -33,7 +34,11 @@ pub(crate) struct List<T>(pub Vec<T>);
 /// Parses `json`, and adds the memory for its lists to `held`.
 pub(super) fn parse<T: DeserializeOwned>(json: &[u8], held: Reservation) -> Result<(T, Reservation), Failure> {
     MEMORY.set(Some(Ok(held)));
-    let parsed = contain(|| serde_json::from_slice(json));
+    let parsed = contain(|| match std::str::from_utf8(json) {
+        // JavaScript cuts texts between the two halves of an emoji.
+        Ok(text) => serde_json::from_str(&paired_surrogates(text)),
+        Err(_) => serde_json::from_slice(json),
+    });
     let held = MEMORY.take().expect("it was set above")?;
     Ok((parsed?.map_err(|error| Failure::InvalidJson(cause(error)))?, held))
 }

@@ -3,15 +3,14 @@
 use super::messages::{Error, Rows};
 use super::rows;
 use super::runner::{Outcome, Runner};
-use super::state::TransactionState;
 use super::task::Step;
 use rqlite_base::sql::Pragma;
-use rqlite_import::foreign_keys::switched_to;
-use rqlite_storage::db::stream_settings::{LOGGED, StreamSettings, sets_default};
+use rqlite_import::foreign_keys::is_on;
+use rqlite_storage::db::pragmas::sets_what_always_holds;
+use rqlite_storage::db::stream_settings::{LOGGED, StreamSettings};
 
 /// Pragmas that describe the file or the program. A transaction doesn't change them, so a reader answers them.
-const CONSTANT: [&str; 11] = [
-    "auto_vacuum",
+const CONSTANT: [&str; 10] = [
     "collation_list",
     "compile_options",
     "database_list",
@@ -27,26 +26,71 @@ const CONSTANT: [&str; 11] = [
 /// Limits of the whole node. SQLite answers a request for another limit with the one that holds, and so does a stream.
 const LIMITS: [&str; 4] = ["hard_heap_limit", "mmap_size", "soft_heap_limit", "threads"];
 
+/// Pragmas that would change the results of later statements, and that a stream can't change. Many applications set them to SQLite's
+/// default when they connect.
+const FIXED: [&str; 8] = [
+    "case_sensitive_like",
+    "count_changes",
+    "empty_result_callbacks",
+    "full_column_names",
+    "ignore_check_constraints",
+    "reverse_unordered_selects",
+    "short_column_names",
+    "writable_schema",
+];
+
+/// How a stream runs a pragma. Describing one follows the same decision.
+pub(super) enum Handling {
+    /// The stream keeps its value.
+    Setting(&'static str),
+    /// It sets what holds anyway, and has no answer.
+    Nothing,
+    /// A reader runs this text instead, even while a transaction is open.
+    Read(String),
+    /// It runs like any other statement.
+    Statement,
+}
+
+impl Handling {
+    pub(super) fn of(sql: &str, Pragma { name, value }: &Pragma) -> Outcome<Self> {
+        if let Some(name) = StreamSettings::known(name) {
+            return Ok(Self::Setting(name));
+        }
+        let question = || Ok(Self::Read(format!("PRAGMA {name}")));
+        let fixed = || Err(Error::refused(&format!("PRAGMA {name} can't be changed on a stream")));
+        match (name.as_str(), value) {
+            ("wal_checkpoint", _) => Err(Error::text("disallowed pragma: each node makes its checkpoints itself")),
+            (name, _) if LIMITS.contains(&name) => question(),
+            (name, None) if CONSTANT.contains(&name) => Ok(Self::Read(sql.into())),
+            (_, None) => Ok(Self::Statement),
+            ("journal_mode" | "locking_mode" | "max_page_count", Some(value))
+                if sets_what_always_holds(name, value) =>
+            {
+                question()
+            }
+            ("journal_mode", Some(_)) => Err(Error::text("disallowed pragma: the journal mode is always WAL")),
+            ("trusted_schema", Some(value)) if is_on(value) => Ok(Self::Nothing),
+            ("trusted_schema", Some(_)) => fixed(),
+            (name, Some(value)) if sets_what_always_holds(name, value) => Ok(Self::Nothing),
+            (name, Some(_)) if FIXED.contains(&name) => fixed(),
+            // Only the database knows whether the value holds.
+            ("encoding" | "page_size", Some(_)) => Ok(Self::Read(sql.into())),
+            _ => Ok(Self::Statement),
+        }
+    }
+}
+
 impl Runner<'_> {
     pub(super) async fn pragma(&mut self, step: &Step, sql: &str, pragma: &Pragma) -> Outcome<Rows> {
-        let name = pragma.name.as_str();
-        if let Some(name) = StreamSettings::known(name) {
-            return self.setting(step, sql, name, pragma.value.is_some()).await;
-        }
-        let is = |wanted: &str| pragma.value.as_ref().is_some_and(|value| value.eq_ignore_ascii_case(wanted));
-        let is_default = if pragma.value.is_some() { sets_default(name, sql)? } else { None };
-        match (name, &pragma.value) {
-            _ if is_default == Some(true) => Ok(Rows::default()),
-            _ if is_default == Some(false) => {
-                Err(Error::refused(&format!("PRAGMA {name} can't be changed on a stream")))
+        match Handling::of(sql, pragma)? {
+            Handling::Setting(name) => self.setting(step, sql, name, pragma.value.as_deref()).await,
+            Handling::Nothing => Ok(Rows::default()),
+            Handling::Read(sql) => self.read(step, &sql).await,
+            // A client that may not write can still ask for the mode that the database has.
+            Handling::Statement if pragma.name == "auto_vacuum" && self.write_refusal().await.is_some() => {
+                self.read(step, sql).await
             }
-            _ if LIMITS.contains(&name) => self.read(step, &format!("PRAGMA {name}")).await,
-            ("locking_mode", _) if is("normal") => self.read(step, "PRAGMA locking_mode").await,
-            (_, None) if CONSTANT.contains(&name) => self.read(step, sql).await,
-            ("journal_mode", _) if is("wal") => self.read(step, "PRAGMA journal_mode").await,
-            ("journal_mode", _) => Err(Error::text("disallowed pragma: the journal mode is always WAL")),
-            ("wal_checkpoint", _) => Err(Error::text("disallowed pragma: each node makes its checkpoints itself")),
-            _ => self.statement(step, sql).await,
+            Handling::Statement => self.statement(step, sql).await,
         }
     }
 
@@ -59,7 +103,7 @@ impl Runner<'_> {
     }
 
     /// Runs a pragma that belongs to the stream.
-    async fn setting(&mut self, step: &Step, sql: &str, name: &'static str, has_value: bool) -> Outcome<Rows> {
+    async fn setting(&mut self, step: &Step, sql: &str, name: &'static str, wanted: Option<&str>) -> Outcome<Rows> {
         if !step.arguments.is_empty() {
             return Err(Error::arguments("a pragma has no parameters, but got arguments"));
         }
@@ -67,18 +111,21 @@ impl Runner<'_> {
         let mut settings = self.stream.baton.settings.clone();
         settings.set("foreign_keys", self.has_foreign_keys().await?.into());
         let (result, value) = settings.run(name, sql, is_in_transaction)?;
-        let changes = has_value && value != settings.get(name).unwrap_or(0);
-        if has_value && is_in_transaction && LOGGED.contains(&name) && name != "foreign_keys" {
-            // Later steps depend on it.
+        let Some(wanted) = wanted else {
+            return rows::result(step, result, self.stream.baton.counts, false, &mut self.results);
+        };
+        let changes = value != settings.get(name).unwrap_or(0);
+        if is_in_transaction && LOGGED.contains(&name) {
+            // Later steps depend on it. Even `foreign_keys`, which SQLite ignores here, decides what a DROP TABLE does.
             self.in_transaction(step, sql).await?;
         } else if changes && !self.is_logged && (LOGGED.contains(&name) || name == "query_only") {
             return Err(Error::needs_upgrade(&format!("PRAGMA {name} on a stream")));
         }
-        if let (TransactionState::Open(open), Some(is_on)) = (&mut self.stream.state, switched_to(sql)) {
-            open.expects_no_foreign_keys = !is_on && value != 0;
-        }
-        if has_value && (self.is_logged || !LOGGED.contains(&name)) {
-            self.stream.baton.settings.set(name, value);
+        let settings = &mut self.stream.baton.settings;
+        match name {
+            _ if !self.is_logged && LOGGED.contains(&name) => {}
+            "foreign_keys" => settings.switch_foreign_keys(is_on(wanted), is_in_transaction),
+            _ => settings.set(name, value),
         }
         rows::result(step, result, self.stream.baton.counts, false, &mut self.results)
     }

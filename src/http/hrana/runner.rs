@@ -1,14 +1,13 @@
 //! Runs one request of a stream: decides which of its statements run, and where.
 
 use super::baton::{Baton, Ending};
-use super::messages::{BatchResult, Condition, Description, Error, Response, Rows};
+use super::messages::{BatchResult, Condition, Error, Response, Rows};
 use super::responses::RequestKey;
-use super::rows;
 use super::state::{Open, Stream, TransactionState};
 use super::task::{Step, Task};
 use crate::api::Call;
 use crate::error::Failure;
-use rqlite_base::sql::{self, BeginMode, Class, Pragma, classify};
+use rqlite_base::sql::{self, BeginMode, Class, Pragma, TemporaryObjects};
 use rqlite_net::auth::Permission;
 use rqlite_storage::command::{Author, Parameter, StreamState};
 use rqlite_storage::db::SqlError;
@@ -16,7 +15,7 @@ use rqlite_storage::db::ledger::Ledger;
 use rqlite_store::Store;
 use rqlite_store::gate::Pass;
 use rqlite_store::stream::RequestWrites;
-use rqlite_store::transaction::{Locking, TransactionOutcome};
+use rqlite_store::transaction::TransactionOutcome;
 
 /// The result of a statement or of a request. Further ones run even after an error.
 pub(super) type Outcome<T> = Result<T, Error>;
@@ -26,6 +25,9 @@ pub(super) type Done = Vec<Option<Outcome<Rows>>>;
 
 /// Memory that a statement and its result take, beside texts and rows.
 pub(super) const STEP_BYTES: usize = 512;
+
+/// With the value `cluster`, a new stream treats foreign keys as rqlite's endpoints do. The shell sends it, because it uses both.
+const FOREIGN_KEYS_HEADER: &str = "x-rqlite-foreign-keys";
 
 /// A request while it runs.
 pub(super) struct Runner<'a> {
@@ -52,6 +54,8 @@ pub(super) struct Runner<'a> {
     /// Keeps a transfer of leadership from coming between two writes of this request.
     pub pass: Option<Pass>,
     pub writes: &'a RequestWrites,
+    /// Why the remaining statements of this request don't run.
+    pub abandoned: Option<Error>,
 }
 
 /// Whether the log has an entry of an earlier attempt of a request.
@@ -74,7 +78,11 @@ impl<'a> Runner<'a> {
         let store = call.store()?;
         let is_logged = store.logs_streams().await?;
         if is_logged && stream.baton.settings.get("foreign_keys").is_none() {
-            stream.baton.settings.set("foreign_keys", store.has_foreign_keys().await?.into());
+            if call.headers.get(FOREIGN_KEYS_HEADER).is_some_and(|value| value == "cluster") {
+                stream.baton.settings.follow_cluster(store.has_foreign_keys().await?);
+            } else {
+                stream.baton.settings.set("foreign_keys", store.streams_have_foreign_keys().await?.into());
+            }
         }
         let results = Ledger::new(&stream.memory);
         let mark = if is_logged { mark } else { 0 };
@@ -93,6 +101,7 @@ impl<'a> Runner<'a> {
             may_have_written: false,
             pass: None,
             writes,
+            abandoned: None,
         })
     }
 
@@ -198,35 +207,40 @@ impl<'a> Runner<'a> {
             return done.push(None);
         }
         let begins = matches!(step.class, Class::Begin | Class::Savepoint(_)) && self.stream.is_autocommit();
-        if begins && let Some(whole) = self.whole(steps, done).await {
+        if begins
+            && self.abandoned.is_none()
+            && let Some(whole) = self.whole(steps, done).await
+        {
             done.extend(whole);
+        } else if self.begins_temporary_objects(step) {
+            Box::pin(self.with_temporary_objects(steps, done)).await;
         } else {
             let following = steps[first + 1..].iter().map(|step| step.class.clone());
             let is_whole =
                 begins && writes_and_commits(&step.class, following.chain(later.iter().flat_map(Task::classes)));
-            let result = self.step(step, is_whole).await;
-            if let Err(error) = &result {
-                self.results.add_allocated(2 * error.message.len());
-            }
-            done.push(Some(result));
+            done.push(Some(self.step(step, is_whole).await));
         }
         self.lacks_leader |=
             done[first..].iter().any(|result| matches!(result, Some(Err(error)) if error.lacks_leader));
     }
 
-    /// Runs the statements of a text up to the first error. Those of a transaction run together.
+    /// Runs the statements of a text up to the first error. Those of a transaction run together, and so do those that share a
+    /// temporary table.
     async fn sequence(&mut self, text: &str, later: &[Task]) -> Outcome<()> {
         let mut statements = sql::statements(text).peekable();
         while statements.peek().is_some() {
             let mut steps: Vec<Step> = Vec::new();
             let mut ledger = Ledger::new(&self.stream.memory);
+            let mut temporary = TemporaryObjects::default();
             for sql in statements.by_ref() {
+                temporary.follow(sql);
                 ledger.add(sql.len() + STEP_BYTES)?;
                 let mut step = Step::new(Ok(sql.into()));
                 step.condition = steps.len().checked_sub(1).map(|step| Condition::Ok { step });
                 let ends = matches!(step.class, Class::Commit | Class::Rollback);
                 steps.push(step);
-                if ends || !matches!(steps[0].class, Class::Begin | Class::Savepoint(_)) {
+                let is_transaction = matches!(steps[0].class, Class::Begin | Class::Savepoint(_));
+                if ends || (!is_transaction && temporary.is_empty()) {
                     break;
                 }
             }
@@ -236,7 +250,15 @@ impl<'a> Runner<'a> {
     }
 
     /// Runs one statement. `is_whole`: it begins a transaction that writes, and that this request commits.
-    async fn step(&mut self, step: &Step, is_whole: bool) -> Outcome<Rows> {
+    pub(super) async fn step(&mut self, step: &Step, is_whole: bool) -> Outcome<Rows> {
+        let result = self.run_step(step, is_whole).await;
+        result.inspect_err(|error| self.results.add_allocated(2 * error.message.len()))
+    }
+
+    async fn run_step(&mut self, step: &Step, is_whole: bool) -> Outcome<Rows> {
+        if let Some(error) = &self.abandoned {
+            return Err(error.clone());
+        }
         let sql = step.sql().map_err(|error| self.state_error().unwrap_or(error))?;
         if let Some(done) = self.control(step, sql, is_whole).await {
             return done.map(|()| Rows::default());
@@ -270,21 +292,6 @@ impl<'a> Runner<'a> {
             TransactionState::Skipping(error) | TransactionState::Lost(error) => Some(error.clone()),
             TransactionState::InDoubt => Some(Error::unknown()),
         }
-    }
-
-    async fn describe(&mut self, sql: &str) -> Outcome<Description> {
-        let described = match &self.stream.state {
-            // Many pragmas take effect when they are prepared.
-            TransactionState::Open(Open { transaction, .. }) if Pragma::named(sql).is_none() => {
-                transaction.describe(sql.into()).await?
-            }
-            _ => {
-                // SQLite doesn't know libSQL's kinds of BEGIN.
-                let sql = if classify(sql) == Class::Begin { "BEGIN" } else { sql };
-                self.new_transaction(Locking::Never).await?.describe(sql.into()).await?
-            }
-        };
-        Ok(rows::description(described, &mut self.results)?)
     }
 
     /// Returns what statements find on their connection.

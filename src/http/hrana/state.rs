@@ -45,8 +45,6 @@ pub(crate) struct Open {
     pub is_readonly: bool,
     /// The names of its savepoints, oldest first.
     pub savepoints: Vec<String>,
-    /// The client has tried to switch off foreign keys, which has no effect in a transaction.
-    pub expects_no_foreign_keys: bool,
 }
 
 impl Stream {
@@ -92,10 +90,10 @@ impl Stream {
     pub(crate) fn pause(&mut self, is_forwarded: bool) {
         self.baton.untouched_term = None;
         match &self.state {
-            TransactionState::Open(Open { transaction, is_readonly, savepoints, expects_no_foreign_keys }) => {
+            TransactionState::Open(Open { transaction, is_readonly, savepoints }) => {
                 transaction.pause(is_forwarded);
                 self.baton.transaction = Some(transaction.name());
-                let is_plain = !is_readonly && savepoints.is_empty() && !expects_no_foreign_keys;
+                let is_plain = !is_readonly && savepoints.is_empty();
                 self.baton.untouched_term = transaction.untouched_term().filter(|_| is_plain);
             }
             TransactionState::Skipping(_) => drop(self.end_transaction(self.baton.ending)),

@@ -6,7 +6,7 @@ use super::rows;
 use super::runner::{Outcome, Runner};
 use super::state::{Open, TransactionState};
 use super::task::{Step, Wanted};
-use rqlite_base::sql::{BeginMode, Class, Verb, is_plain_control};
+use rqlite_base::sql::{BeginMode, Class, TemporaryObjects, is_plain_control};
 use rqlite_storage::command;
 use rqlite_storage::db::SqlError;
 use rqlite_storage::db::stream_settings::check_syntax;
@@ -15,9 +15,6 @@ use rqlite_store::transaction::{Begin, Locking, Transaction};
 
 const ROLLED_BACK: &str =
     "an earlier statement of this request has rolled back the transaction, so its other statements don't run";
-
-const DROP_REFUSED: &str = "PRAGMA foreign_keys=OFF has no effect in a transaction, and DROP TABLE could delete rows of other tables. \
-                            Nothing was written. Send the pragma before BEGIN";
 
 impl Runner<'_> {
     /// Runs a statement that begins or ends a transaction. `None`: it is another one.
@@ -93,7 +90,7 @@ impl Runner<'_> {
         let baton = &mut self.stream.baton;
         (baton.transaction, baton.savepoint, baton.ending) = (Some(transaction.name()), None, Ending::Usual);
         let transaction = Box::new(transaction);
-        let open = Open { transaction, is_readonly, savepoints: Vec::new(), expects_no_foreign_keys: false };
+        let open = Open { transaction, is_readonly, savepoints: Vec::new() };
         self.stream.state = TransactionState::Open(open);
         Ok(())
     }
@@ -108,7 +105,7 @@ impl Runner<'_> {
         self.in_transaction(step, sql).await.map(drop)
     }
 
-    async fn commit(&mut self) -> Outcome<()> {
+    pub(super) async fn commit(&mut self) -> Outcome<()> {
         let before = self.stream.baton.clone();
         let open = match self.end(Ending::Failed) {
             (TransactionState::Open(open), _) => open,
@@ -190,9 +187,8 @@ impl Runner<'_> {
             unreachable!("the caller checked that a transaction is open")
         };
         let ran = match (&step.class, refusal) {
-            (Class::Write(Verb::Drop, Some(_)), _) if open.expects_no_foreign_keys => {
-                Err(SqlError::misuse(DROP_REFUSED).into())
-            }
+            // SQLite doesn't ask before it writes to its temporary database.
+            (_, Some(refusal)) if TemporaryObjects::are_created_by(sql) => return Err(refusal.into()),
             // After the first write, SQLite doesn't ask again.
             (Class::Write(..), Some(refusal)) if open.transaction.has_written() => return Err(refusal.into()),
             (_, refusal) => open.transaction.run(logged, refusal, busy_timeout).await,

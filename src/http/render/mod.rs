@@ -33,6 +33,8 @@ const TRAILER_BYTES_MAX: usize = 4096;
 pub(crate) struct Trailer<'a> {
     /// Why the request failed as a whole. The results rendered before are removed.
     pub error: Option<&'a str>,
+    /// The results stay in spite of an `error`.
+    pub keeps_results: bool,
     /// Warnings about a loaded file. rqlite has no such field.
     pub warnings: &'a [String],
     /// Shown if the client asked for timings.
@@ -205,7 +207,7 @@ impl Writer {
         assert!(self.statement.is_none(), "the last result was not ended");
 
         let error = trailer.error.unwrap_or("");
-        if !error.is_empty() && !self.json.rewind(self.start) {
+        if !error.is_empty() && !trailer.keeps_results && !self.json.rewind(self.start) {
             return Err(Broken::Sent);
         }
         self.json.close(b']');

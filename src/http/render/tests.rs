@@ -265,6 +265,7 @@ fn a_failed_request_has_no_results() {
     let mut render = Render::new(Options { timings: true, ..plain() });
     render.result(&write(1, 1));
     let trailer = Trailer {
+        keeps_results: false,
         error: Some("stale read"),
         warnings: &[],
         elapsed: Duration::from_millis(20),

@@ -94,6 +94,9 @@ impl Machine {
             }
             None => Err(Fault("this version of rqlited doesn't know its command; start a newer version".into())),
         };
+        if matches!(response, Ok(Response::Executed(_) | Response::Conflict)) {
+            self.follow_pragmas();
+        }
         if let Ok(Response::Executed(executed)) = &response {
             self.current.doubt(self.database.generation(), executed.sign());
         }
@@ -101,13 +104,10 @@ impl Machine {
     }
 
     fn execute(&mut self, log_id: LogId, request: &Execute, options: &Options<'_>) -> Result<Option<Executed>, Fault> {
-        let writer = self.database.writer();
-        let Some(executed) = writer.execute(request, options)? else {
+        let Some(executed) = self.database.writer().execute(request, options)? else {
             return Ok(None);
         };
-        // The request may have set `PRAGMA foreign_keys`, which is replicated state.
-        self.applied.foreign_keys = writer.foreign_keys()?;
-        self.current.set_foreign_keys(self.applied.foreign_keys);
+        self.follow_pragmas();
         if executed.changed {
             self.applied.last_change = Some(log_id);
         }
@@ -120,6 +120,14 @@ impl Machine {
             self.count(request, options.reads, &executed);
         }
         Ok(Some(executed))
+    }
+
+    /// Called after SQL has run, which may have set the pragmas that are replicated state.
+    fn follow_pragmas(&mut self) {
+        let writer = self.database.writer();
+        self.applied.foreign_keys = writer.foreign_keys();
+        self.applied.next_auto_vacuum = writer.next_auto_vacuum();
+        self.current.set_foreign_keys(self.applied.foreign_keys);
     }
 
     fn count(&self, request: &Execute, reads: Reads, executed: &Executed) {
@@ -168,6 +176,9 @@ impl Machine {
         if let Some(on) = settings.foreign_keys_default {
             self.applied.foreign_keys_default = on;
             self.set_foreign_keys(on)?;
+        }
+        if let Some(on) = settings.stream_foreign_keys {
+            self.applied.stream_foreign_keys = on;
         }
         if let Some(delivered) = settings.delivered {
             self.applied.delivered = self.applied.delivered.max(delivered);
@@ -353,6 +364,14 @@ impl Machine {
         let last_change = Some(log_id);
         let after = |digest| attestation::after_entry(&digest, log_id.index, &Response::Done, &loaded_sha256);
         let digest = self.applied.digest.map(after);
-        Applied { last_applied, last_change, foreign_keys, digest, loaded_sha256, ..self.applied.clone() }
+        Applied {
+            last_applied,
+            last_change,
+            foreign_keys,
+            next_auto_vacuum: None,
+            digest,
+            loaded_sha256,
+            ..self.applied.clone()
+        }
     }
 }

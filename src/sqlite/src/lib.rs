@@ -18,7 +18,9 @@ unsafe extern "C" {
     /// In `sqlite.c`.
     fn rqlite_set_changes(db: *mut ffi::sqlite3, changes: i64, total: i64);
     fn rqlite_result_blob_to_fill(context: *mut ffi::sqlite3_context, length: c_int) -> *mut u8;
-    fn rqlite_journal_bytes(db: *mut ffi::sqlite3) -> i64;
+    fn rqlite_set_drop_spares_children(db: *mut ffi::sqlite3, spares: c_int) -> c_int;
+    fn rqlite_next_auto_vacuum(db: *mut ffi::sqlite3) -> c_int;
+    fn rqlite_set_next_auto_vacuum(db: *mut ffi::sqlite3, mode: c_int);
     fn rqlite_changed_column(db: *mut ffi::sqlite3, n: c_int, is_virtual: *mut c_int) -> *const c_char;
     fn rqlite_read_page(db: *mut ffi::sqlite3, n: c_uint, out: *mut u8, size: *mut c_int) -> c_int;
     fn rqlite_locked_page(db: *mut ffi::sqlite3) -> c_uint;
@@ -57,10 +59,24 @@ pub unsafe fn result_blob_with(
     }
 }
 
-/// Returns how many bytes the journals of the open transaction have: its own, and that of its savepoints.
-pub fn journal_bytes(connection: &Connection) -> usize {
+/// Decides for the statements that are prepared from now on whether `DROP TABLE` leaves the rows of other tables alone, although foreign
+/// keys are enforced. A rename under `legacy_alter_table` then leaves their definitions alone too.
+pub fn set_drop_spares_children(connection: &Connection, spares: bool) -> Result<()> {
     // SAFETY: the connection is open.
-    unsafe { rqlite_journal_bytes(connection.handle()) as usize }
+    let code = unsafe { rqlite_set_drop_spares_children(connection.handle(), spares.into()) };
+    if code == ffi::SQLITE_OK { Ok(()) } else { Err(Error::SqliteFailure(ffi::Error::new(code), None)) }
+}
+
+/// Returns the value of the connection's last `PRAGMA auto_vacuum`, which the next `VACUUM` gives the database.
+pub fn next_auto_vacuum(connection: &Connection) -> Option<u32> {
+    // SAFETY: the connection is open.
+    unsafe { rqlite_next_auto_vacuum(connection.handle()) }.try_into().ok()
+}
+
+/// Sets what [`next_auto_vacuum`] returns. Unlike the pragma, this never changes the database.
+pub fn set_next_auto_vacuum(connection: &Connection, mode: Option<u32>) {
+    // SAFETY: the connection is open.
+    unsafe { rqlite_set_next_auto_vacuum(connection.handle(), mode.map_or(-1, |mode| mode as c_int)) }
 }
 
 /// Whether a virtual table is being connected, which happens at its first use on a connection. The statements that are prepared

@@ -8,6 +8,10 @@ use rusqlite::{Connection, Error, Result, ffi};
 /// to an `int`.
 pub const FCNTL_HAS_WAL: c_int = 0x7271_0001;
 
+/// The operation of `xFileControl` that asks a VFS from which size on a journal in memory moves to a temporary file. Its argument points
+/// to a `c_int` for the number of bytes. Without an answer, the journal stays in memory.
+pub const FCNTL_JOURNAL_MEMORY: c_int = 0x7271_0002;
+
 unsafe extern "C" {
     fn rqlite_pages_begin(db: *mut ffi::sqlite3, state: *mut State, changed: *mut c_int) -> c_int;
     fn rqlite_pages_end(db: *mut ffi::sqlite3);

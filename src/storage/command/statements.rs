@@ -68,6 +68,11 @@ impl Statements {
         std::iter::from_fn(next_size).max().unwrap_or(0)
     }
 
+    /// Whether the statement with this number is the first of a request that was [appended](Statements::append).
+    pub fn begins_request(&self, number: usize) -> bool {
+        self.borders.binary_search(&(number as u32)).is_ok()
+    }
+
     /// Adds the statements of another request.
     pub fn append(&mut self, others: Self) {
         if self.count == 0 {

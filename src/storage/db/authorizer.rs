@@ -3,20 +3,26 @@
 //!
 //! Functions and built-in tables are refused with `not authorized` if their value differs from node to node, and
 //! pragmas if their effect would last longer than the request (`docs/design/hazards.md#h3` and `#h11`). Tools send
-//! pragmas that tune their connection. Here no connection belongs to a client, so these have no effect.
+//! pragmas that tune their connection. Here no connection belongs to a client, so these have no effect. [`super::pragmas`] has the lists.
 //!
 //! While a statement runs, SQLite itself prepares others: VACUUM attaches a database, and FTS5 reads its shadow tables.
 //! Of these, only what a client can choose is checked: pragmas, because a pragma's table function prepares the pragma
 //! itself; the file of a VACUUM; and the table from which an FTS5 table takes its content.
 
 use std::ffi::{CStr, c_char, c_int, c_void};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicU32, Ordering};
-use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use rusqlite::{Connection, ffi};
 
 use super::extensions;
+use super::pragmas::{
+    LATER_TUNING_PRAGMAS, PRAGMAS, READER_PRAGMAS, READER_SETTINGS, TUNING_PRAGMAS, VACUUM_PRAGMAS, WRITER_PRAGMAS,
+    is_in, is_local_question, is_pragma, lists,
+};
+use super::rules::Rules;
+use rqlite_base::sql::Pragma;
 
 /// What a connection is used for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,9 +76,18 @@ pub(crate) mod seen {
     /// The statement creates `sqlite_sequence`, for the first table with AUTOINCREMENT.
     pub(crate) const CREATE_SEQUENCE: u32 = 1 << 17;
     pub(crate) const CREATE_VIRTUAL: u32 = 1 << 18;
+    /// The statement changes the connection's temporary database.
+    pub(crate) const TEMPORARY: u32 = 1 << 19;
+    /// A pragma that only asks, and whose answer may differ between nodes.
+    pub(crate) const LOCAL_QUESTION: u32 = 1 << 20;
+    /// `PRAGMA incremental_vacuum`, which frees only one page with each step.
+    pub(crate) const INCREMENTAL_VACUUM: u32 = 1 << 21;
+    /// `PRAGMA auto_vacuum` with a value.
+    pub(crate) const AUTO_VACUUM: u32 = 1 << 22;
 }
 
-const TEMPORARY: &str = "not authorized: nothing temporary outlasts its request; use an ordinary table";
+const NO_TEMPORARY: &str =
+    "not authorized: a read can't create anything temporary; send it to /db/request or /db/execute";
 
 /// State that a connection shares with its authorizer callback.
 pub(super) struct Authorizer {
@@ -85,13 +100,16 @@ pub(super) struct Authorizer {
     loading: AtomicBool,
     /// The running statement is an ALTER TABLE.
     altering: AtomicBool,
-    /// See [`Rules::allows_unknown_functions`](super::fingerprint::Rules::allows_unknown_functions).
-    allows_unknown_functions: AtomicBool,
+    /// A pragma that would be refused does nothing instead.
+    ignoring: AtomicBool,
+    rules: Mutex<Rules>,
     seen: AtomicU32,
     /// Like `seen`, but since the request began.
     seen_in_request: AtomicU32,
     /// Why something was refused while the last statement was prepared.
     refusal: Mutex<Option<String>>,
+    /// The pragma that was refused then, unless the rules are older than [`Rules::allows_harmless_pragmas`].
+    refused_pragma: Mutex<Option<Pragma>>,
     /// What the last statement with [`seen::SAVEPOINT`] does.
     savepoint: Mutex<Option<Savepoint>>,
     /// The value that the last `PRAGMA foreign_keys` sets.
@@ -128,10 +146,12 @@ impl Authorizer {
             stepping: AtomicBool::new(false),
             loading: AtomicBool::new(false),
             altering: AtomicBool::new(false),
-            allows_unknown_functions: AtomicBool::new(true),
+            ignoring: AtomicBool::new(false),
+            rules: Mutex::new(Rules::CURRENT),
             seen: AtomicU32::new(0),
             seen_in_request: AtomicU32::new(0),
             refusal: Mutex::default(),
+            refused_pragma: Mutex::default(),
             savepoint: Mutex::default(),
             foreign_keys: Mutex::default(),
             indexes: Mutex::default(),
@@ -175,9 +195,21 @@ impl Authorizer {
         self.loading.store(loading, Ordering::Relaxed);
     }
 
-    /// Sets whether SQL may name functions that don't exist. Returns whether it could before.
-    pub(crate) fn allow_unknown_functions(&self, allows: bool) -> bool {
-        self.allows_unknown_functions.swap(allows, Ordering::Relaxed)
+    /// Runs `work`, in which a pragma that would be refused does nothing.
+    pub(crate) fn ignoring_pragmas<R>(&self, work: impl FnOnce() -> R) -> R {
+        self.ignoring.store(true, Ordering::Relaxed);
+        let result = work();
+        self.ignoring.store(false, Ordering::Relaxed);
+        result
+    }
+
+    /// Sets the rules for the statements that are prepared from now on.
+    pub(crate) fn follow(&self, rules: Rules) {
+        *self.rules.lock() = rules;
+    }
+
+    fn rules(&self) -> Rules {
+        *self.rules.lock()
     }
 
     /// Returns and clears what was seen since the last call, as bits of [`seen`].
@@ -188,6 +220,11 @@ impl Authorizer {
     /// Returns why something was refused since the last call, if SQLite's own message doesn't say enough.
     pub(crate) fn take_refusal(&self) -> Option<String> {
         self.refusal.lock().take()
+    }
+
+    /// Returns the pragma that was refused since the last call.
+    pub(crate) fn take_refused_pragma(&self) -> Option<Pragma> {
+        self.refused_pragma.lock().take()
     }
 
     /// Returns what the last statement with [`seen::SAVEPOINT`] does.
@@ -230,29 +267,35 @@ impl Authorizer {
         if self.allows(action) {
             return Verdict::Allow;
         }
-        if is_statement { self.decide_pragma(action.first, action.second.is_some()) } else { Verdict::Deny }
+        if is_statement { self.decide_pragma(action.first, action.second) } else { Verdict::Deny }
     }
 
     /// Decides about a pragma whose value must not get into the data, but which may be a statement of its own.
-    fn decide_pragma(&self, name: &str, has_value: bool) -> Verdict {
-        let is_in = |list: &[&str]| list.iter().any(|known| known.eq_ignore_ascii_case(name));
-        let is_reader = self.role == Role::Reader;
-        if !is_pragma(name) || (is_in(TUNING_PRAGMAS) && (has_value || !is_reader)) {
+    fn decide_pragma(&self, name: &str, value: Option<&str>) -> Verdict {
+        let (is_reader, has_value) = (self.role == Role::Reader, value.is_some());
+        let allows_harmless = self.rules().allows_harmless_pragmas;
+        if !is_pragma(name) {
             return Verdict::Ignore;
         }
-        if is_reader && has_value && is_in(READER_SETTINGS) {
+        if allows_harmless && is_local_question(name, has_value) {
+            return Verdict::Allow;
+        }
+        let is_tuning = is_in(TUNING_PRAGMAS, name) || (allows_harmless && is_in(LATER_TUNING_PRAGMAS, name));
+        if is_tuning || self.ignoring.load(Ordering::Relaxed) {
+            return Verdict::Ignore;
+        }
+        if is_reader && is_in(READER_SETTINGS, name) {
             self.see(seen::READER_SETTING);
             return Verdict::Allow;
         }
-        if is_reader && !has_value && !is_in(ACTING_PRAGMAS) {
+        if allows_harmless && !is_reader && is_in(VACUUM_PRAGMAS, name) {
             return Verdict::Allow;
         }
-        if self.role == Role::Overlay && lists(READER_PRAGMAS, name, has_value) {
-            self.refuse(format!("PRAGMA {name} is refused in a transaction: its result may differ between nodes"));
-            return Verdict::Deny;
-        }
-        let instead = if name.eq_ignore_ascii_case("optimize") { "; send it to /db/execute" } else { "" };
-        self.refuse(format!("PRAGMA {} is refused: it would change a single node{instead}", name.to_ascii_lowercase()));
+        let name = name.to_ascii_lowercase();
+        let needs_writer = is_reader && (name == "optimize" || is_in(VACUUM_PRAGMAS, &name));
+        let instead = if needs_writer { "; send it to /db/execute" } else { "" };
+        self.refuse(format!("PRAGMA {name} is refused: it would change a single node{instead}"));
+        *self.refused_pragma.lock() = allows_harmless.then(|| Pragma { name, value: value.map(str::to_owned) });
         Verdict::Deny
     }
 
@@ -269,7 +312,7 @@ impl Authorizer {
         match code {
             ffi::SQLITE_PRAGMA => {
                 if !stepping {
-                    self.see_pragma(first, second);
+                    self.see_pragma(first, second, database);
                 }
                 self.allows_pragma(first, second.is_some())
             }
@@ -282,10 +325,6 @@ impl Authorizer {
             }
             _ if stepping => true,
             ffi::SQLITE_ATTACH | ffi::SQLITE_DETACH => self.refuse("not authorized: a cluster has one database"),
-            ffi::SQLITE_CREATE_TEMP_INDEX
-            | ffi::SQLITE_CREATE_TEMP_TABLE
-            | ffi::SQLITE_CREATE_TEMP_TRIGGER
-            | ffi::SQLITE_CREATE_TEMP_VIEW => self.refuse(TEMPORARY),
             ffi::SQLITE_FUNCTION => self.allows_function(second.unwrap_or_default()),
             ffi::SQLITE_TRANSACTION => {
                 self.see(match first {
@@ -306,8 +345,8 @@ impl Authorizer {
             // ALTER TABLE also updates the temporary schema's table. Clients can't do that: SQLite refuses their writes
             // to the tables of a schema.
             ffi::SQLITE_UPDATE if first.starts_with("sqlite_temp_") => true,
-            // SQLite reports `CREATE TABLE temp.x` as CREATE_TABLE in the database `temp`, not as CREATE_TEMP_TABLE.
-            _ if database == Some("temp") => self.refuse(TEMPORARY),
+            // This only sorts out what is refused. What is allowed goes on to the arm for its action.
+            _ if database == Some("temp") && !self.allows_temporary() => self.refuse(NO_TEMPORARY),
             ffi::SQLITE_INSERT => {
                 self.see(seen::INSERT | seen::WRITE | written(first));
                 true
@@ -355,7 +394,7 @@ impl Authorizer {
                 self.see(seen::SCHEMA);
                 true
             }
-            // ANALYZE, the end of a virtual table, and anything that a later SQLite adds.
+            // ANALYZE, temporary objects, the end of a virtual table, and anything that a later SQLite adds.
             _ => {
                 self.see(seen::SCHEMA | seen::UNUSUAL_SCHEMA);
                 true
@@ -367,16 +406,30 @@ impl Authorizer {
     /// another program can have such defaults. SQLite itself fails any statement that would really call such a function.
     fn allows_function(&self, name: &str) -> bool {
         let is_refused = || REFUSED_FUNCTIONS.iter().any(|refused| refused.eq_ignore_ascii_case(name));
-        is_function_allowed(name) || (self.allows_unknown_functions.load(Ordering::Relaxed) && !is_refused())
+        is_function_allowed(name) || (self.rules().allows_unknown_functions && !is_refused())
     }
 
-    fn see_pragma(&self, name: &str, value: Option<&str>) {
+    /// Whether a statement may change the temporary database. If so, notes that it does.
+    fn allows_temporary(&self) -> bool {
+        let is_allowed = self.role.runs_entries() && self.rules().allows_temporary_tables;
+        self.see(if is_allowed { seen::TEMPORARY } else { 0 });
+        is_allowed
+    }
+
+    fn see_pragma(&self, name: &str, value: Option<&str>, database: Option<&str>) {
         if name.eq_ignore_ascii_case("foreign_keys") {
             *self.foreign_keys.lock() = value.map(str::to_owned);
         }
+        if database == Some("temp") {
+            self.allows_temporary();
+        }
+        let allows_harmless = self.rules().allows_harmless_pragmas;
         let more = match name.to_ascii_lowercase().as_str() {
+            name if allows_harmless && is_local_question(name, value.is_some()) => seen::LOCAL_QUESTION,
             "optimize" => seen::OPTIMIZE,
             "writable_schema" => seen::WRITABLE_SCHEMA,
+            "auto_vacuum" => seen::AUTO_VACUUM,
+            "incremental_vacuum" => seen::INCREMENTAL_VACUUM,
             _ => 0,
         };
         self.see(seen::PRAGMA | more);
@@ -461,127 +514,6 @@ unsafe extern "C" fn authorize(
 
 fn written(table: &str) -> u32 {
     if table.get(..11).is_some_and(|prefix| prefix.eq_ignore_ascii_case("sqlite_stat")) { seen::STATISTICS } else { 0 }
-}
-
-/// Whether a pragma may be used with a value or argument, or only without.
-#[derive(Clone, Copy, PartialEq)]
-enum Value {
-    Any,
-    No,
-}
-
-/// Whether `list` allows the pragma `name` in this form.
-fn lists(list: &[(&str, Value)], name: &str, has_value: bool) -> bool {
-    list.iter().any(|(known, value)| known.eq_ignore_ascii_case(name) && (*value == Value::Any || !has_value))
-}
-
-/// Pragmas that are allowed on writers and readers.
-const PRAGMAS: &[(&str, Value)] = &[
-    ("application_id", Value::Any),
-    // FTS3 and FTS5 use some of these themselves.
-    ("data_version", Value::No),
-    ("foreign_key_check", Value::Any),
-    ("foreign_key_list", Value::Any),
-    ("foreign_keys", Value::No),
-    ("index_info", Value::Any),
-    ("index_list", Value::Any),
-    ("index_xinfo", Value::Any),
-    ("page_size", Value::No),
-    ("recursive_triggers", Value::No),
-    ("table_info", Value::Any),
-    ("table_list", Value::Any),
-    ("table_xinfo", Value::Any),
-    ("user_version", Value::Any),
-];
-
-const WRITER_PRAGMAS: &[(&str, Value)] = &[
-    ("defer_foreign_keys", Value::Any),
-    ("foreign_keys", Value::Any),
-    ("legacy_alter_table", Value::Any),
-    ("optimize", Value::Any),
-    ("recursive_triggers", Value::Any),
-];
-
-const READER_PRAGMAS: &[(&str, Value)] = &[
-    ("auto_vacuum", Value::No),
-    ("cache_size", Value::No),
-    ("collation_list", Value::No),
-    ("compile_options", Value::No),
-    ("database_list", Value::No),
-    ("encoding", Value::No),
-    ("freelist_count", Value::No),
-    ("function_list", Value::No),
-    ("integrity_check", Value::Any),
-    ("journal_mode", Value::No),
-    ("max_page_count", Value::No),
-    ("module_list", Value::No),
-    ("page_count", Value::No),
-    ("pragma_list", Value::No),
-    ("query_only", Value::No),
-    ("quick_check", Value::Any),
-    ("schema_version", Value::No),
-    ("secure_delete", Value::No),
-    ("synchronous", Value::No),
-    ("wal_autocheckpoint", Value::No),
-];
-
-/// Pragmas that make a connection faster or smaller, or that guard it. They have no effect here. Readers answer them if
-/// they only ask for the value.
-const TUNING_PRAGMAS: &[&str] = &[
-    "analysis_limit",
-    "automatic_index",
-    "busy_timeout",
-    "cache_size",
-    "cache_spill",
-    "cell_size_check",
-    "checkpoint_fullfsync",
-    "default_cache_size",
-    "fullfsync",
-    "hard_heap_limit",
-    "journal_size_limit",
-    "mmap_size",
-    "read_uncommitted",
-    "shrink_memory",
-    "soft_heap_limit",
-    "temp_store",
-    "temp_store_directory",
-    "threads",
-    "trusted_schema",
-];
-
-/// Pragmas that change later statements. On a reader they hold for the request: its connection is closed afterwards.
-const READER_SETTINGS: &[&str] = &[
-    "case_sensitive_like",
-    "count_changes",
-    "defer_foreign_keys",
-    "empty_result_callbacks",
-    "foreign_keys",
-    "full_column_names",
-    "ignore_check_constraints",
-    "legacy_alter_table",
-    "recursive_triggers",
-    "reverse_unordered_selects",
-    "short_column_names",
-];
-
-/// Pragmas that do something even without a value.
-const ACTING_PRAGMAS: &[&str] = &["incremental_vacuum", "optimize", "wal_checkpoint"];
-
-/// Whether this version of SQLite has a pragma `name`. If not, the name `pragma_...` belongs to an ordinary table.
-fn is_pragma(name: &str) -> bool {
-    pragma_names().iter().any(|known| known.eq_ignore_ascii_case(name))
-}
-
-fn pragma_names() -> &'static [String] {
-    static NAMES: OnceLock<Vec<String>> = OnceLock::new();
-    NAMES.get_or_init(|| {
-        let list = || -> rusqlite::Result<Vec<String>> {
-            let connection = Connection::open_in_memory()?;
-            let mut statement = connection.prepare("PRAGMA pragma_list")?;
-            statement.query_map([], |row| row.get(0))?.collect()
-        };
-        list().expect("SQLite can list its pragmas")
-    })
 }
 
 fn is_function_allowed(name: &str) -> bool {

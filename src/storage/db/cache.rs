@@ -2,6 +2,7 @@
 
 use hashlink::LruCache;
 
+use super::authorizer::seen;
 use super::statement::Statement;
 
 /// Length in bytes of the longest SQL text that is cached. Longer texts usually contain their values, so the same text
@@ -12,6 +13,13 @@ pub(super) const TEXT_MAX: usize = 4 << 10;
 pub(super) struct Cached {
     pub statement: Statement,
     pub seen: u32,
+}
+
+impl Cached {
+    /// Whether /db/request treats the statement as a read. SQLite takes the question `PRAGMA journal_mode` for a write.
+    pub(super) fn is_read(&self) -> bool {
+        self.statement.is_read() || self.seen & seen::LOCAL_QUESTION != 0
+    }
 }
 
 /// The cached statements of one connection. Those that are running are not in it. The least recently used statement is

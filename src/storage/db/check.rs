@@ -7,11 +7,11 @@
 //! The file may be malicious: the check only reads it, with `trusted_schema=OFF` and in defensive mode.
 
 mod derived;
+mod missing;
 mod parts;
 mod rebuild;
 mod structure;
 
-use std::collections::BTreeSet;
 use std::ffi::CStr;
 use std::path::Path;
 use std::sync::Arc;
@@ -75,15 +75,10 @@ impl From<Defect> for SqlError {
 /// What a check has found in a file that isn't damaged.
 #[derive(Debug, Default)]
 pub struct Findings {
-    /// Sentences about constraints that don't hold in this SQLite.
+    /// Sentences about constraints that don't hold in this SQLite, and about what the schema needs, but this program doesn't have.
     pub warnings: Vec<String>,
     /// Indexes and columns for which this SQLite computes other values.
     stale: Vec<Item>,
-    /// What the schema uses, but this program doesn't have.
-    collations: BTreeSet<String>,
-    functions: BTreeSet<String>,
-    /// Virtual tables, each with the reason.
-    unusable: Vec<String>,
 }
 
 /// Checks the whole file at `path`, on this thread. The file is never changed, so it passes if a load would have to [`rebuild`]
@@ -125,7 +120,6 @@ pub fn adapt(disk: &dyn Disk, path: &Path, is_intact: bool) -> Result<Vec<String
         findings = find()?;
         findings.refuse_stale()?;
     }
-    warnings.extend(findings.missing());
     warnings.append(&mut findings.warnings);
     Ok(warnings)
 }
@@ -146,37 +140,9 @@ impl Findings {
         )))
     }
 
-    /// Logs what the schema needs, but this program doesn't have.
-    pub fn log_missing(&self) {
-        self.missing().iter().for_each(|missing| tracing::warn!("{missing}"));
-    }
-
-    fn missing(&self) -> Vec<String> {
-        let list = |names: &BTreeSet<String>, what: &str| {
-            let list = Vec::from_iter(names.iter().cloned()).join(", ");
-            (!names.is_empty()).then(|| format!("the database uses {what}: {list}"))
-        };
-        let collations = list(&self.collations, "collations that rqlited doesn't have; queries may fail");
-        let functions = list(&self.functions, "functions that rqlited doesn't have; writes to their tables will fail");
-        let tables = self.unusable.iter().map(|table| format!("the database contains {table}"));
-        collations.into_iter().chain(functions).chain(tables).collect()
-    }
-
-    /// Notes the function or collation that SQLite's message `why` says is missing. Returns false for any other message.
-    fn note_missing(&mut self, why: &str) -> bool {
-        let function = structure::missing_function(why);
-        let collation = why.strip_prefix("no such collation sequence: ");
-        self.functions.extend(function.map(String::from));
-        self.collations.extend(collation.map(String::from));
-        function.or(collation).is_some()
-    }
-
     fn and(mut self, other: Self) -> Self {
         self.warnings.extend(other.warnings);
         self.stale.extend(other.stale);
-        self.collations.extend(other.collations);
-        self.functions.extend(other.functions);
-        self.unusable.extend(other.unusable);
         self
     }
 }

@@ -15,17 +15,10 @@ use super::authorizer::{Authorizer, Role, seen};
 use super::budget::Budget;
 use super::cache::StatementCache;
 use super::statement::{Prepared, Statement};
-use super::{SqlError, determinism, entry, text_functions};
+use super::{SqlError, determinism, entry, pragmas, text_functions};
 use crate::command::RowCounts;
+use rqlite_base::sql::Pragma;
 use rqlite_import::own_dump::TextEncoding;
-
-/// Version of our own rules; a part of the SQLite fingerprint. To be raised with every change that lets an entry
-/// compute something else (functions, authorizer, the limits and pragmas below, and `depth.c` and `changes.rs` in
-/// `sqlite/`, which SQLite's own version doesn't cover, and `vacuum`). The text of an error doesn't count.
-///
-/// An entry of older rules must still have its result, since a node may have to apply it again with this program: see
-/// [`fingerprint::Rules`](super::fingerprint::Rules).
-pub(crate) const RULES_VERSION: u32 = 10;
 
 /// Size in bytes of a connection's page cache.
 pub(super) const CACHE_BYTES: i64 = 8 << 20;
@@ -132,7 +125,7 @@ impl Connection {
             set("secure_delete=ON")?;
         }
         if role == Role::Overlay {
-            // The journal only undoes statements that fail.
+            // The journal only undoes statements that fail. If it grows large, the overlay's VFS moves it to a temporary file.
             set("journal_mode=memory")?;
             set("synchronous=OFF")?;
         }
@@ -221,6 +214,22 @@ impl Connection {
     /// Does the same as [`Connection::prepare`] for text that may not be UTF-8: the literals in a dump contain whatever
     /// the database contained.
     pub(super) fn prepare_bytes(&self, sql: &[u8], flags: u32) -> Result<(Prepared, u32), SqlError> {
+        let prepared = self.prepare_as_written(sql, flags);
+        let Some(pragma) = self.authorizer.take_refused_pragma() else { return prepared };
+        if !self.holds_already(&pragma)? {
+            return prepared;
+        }
+        let (mut prepared, mut seen) = self.authorizer.ignoring_pragmas(|| self.prepare_as_written(sql, flags))?;
+        let is_explain = prepared.statement.as_ref().is_some_and(Statement::is_explain);
+        if pragmas::is_in(pragmas::ECHOING_PRAGMAS, &pragma.name) && !is_explain {
+            let question;
+            (question, seen) = self.prepare_as_written(format!("PRAGMA {}", pragma.name).as_bytes(), flags)?;
+            prepared.statement = question.statement;
+        }
+        Ok((prepared, seen))
+    }
+
+    fn prepare_as_written(&self, sql: &[u8], flags: u32) -> Result<(Prepared, u32), SqlError> {
         self.authorizer.take_seen();
         // SAFETY: the connection is open. Statements are dropped before it: those in the cache because of the order of
         // the fields, others by their owners (see `Cursor`).
@@ -230,6 +239,21 @@ impl Connection {
             None => error,
         });
         Ok((prepared?, self.authorizer.take_seen()))
+    }
+
+    /// Whether a pragma sets the value that it has anyway. Applications and migrations do that to be sure, so it must not be refused.
+    fn holds_already(&self, Pragma { name, value }: &Pragma) -> Result<bool, SqlError> {
+        let Some(value) = value else { return Ok(false) };
+        Ok(match name.as_str() {
+            "auto_vacuum" => self.pragma(name)? == Some(pragmas::auto_vacuum_mode(value)),
+            "encoding" => TextEncoding::named(value) == Some(self.encoding()?),
+            "page_size" => {
+                // SQLite knows it only after it has read the file.
+                self.run("SELECT 1 FROM sqlite_schema WHERE 0")?;
+                self.pragma(name)? == value.parse().ok()
+            }
+            _ => pragmas::sets_what_always_holds(name, value),
+        })
     }
 
     /// Whether a read has changed how this connection runs later statements.

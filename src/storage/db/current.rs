@@ -48,7 +48,7 @@ impl CurrentDatabase {
         self.schema_changes.store(count, Ordering::Release);
     }
 
-    pub(super) fn schema_changes(&self) -> u64 {
+    pub fn schema_changes(&self) -> u64 {
         self.schema_changes.load(Ordering::Acquire)
     }
 

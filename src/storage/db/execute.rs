@@ -30,6 +30,10 @@ const ROWS_BYTES_MAX: usize = 64 << 20;
 /// Bytes that a value takes in memory, without its text or blob.
 const VALUE_BYTES: usize = size_of::<Value>();
 
+/// What the answer to a pragma counts for the limit on rows, if it may differ between nodes. The longest usual one is that of
+/// `function_list`.
+const LOCAL_ANSWER_BYTES: usize = 64 << 10;
+
 /// Result of a request.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Executed {
@@ -145,7 +149,11 @@ impl<'a> Run<'a> {
         if is_transaction {
             self.writer.internal("BEGIN")?;
         }
-        for statement in self.request.statements.iter() {
+        let separates = !is_transaction && self.writer.rules.separates_queued_requests;
+        for (number, statement) in self.request.statements.iter().enumerate() {
+            if separates && self.request.statements.begins_request(number) {
+                self.writer.end_queued_request()?;
+            }
             let statement = statement.map_err(|error| Fault(format!("a statement can't be decoded: {error}")))?;
             if statement.sql.is_empty() {
                 continue;
@@ -165,6 +173,15 @@ impl<'a> Run<'a> {
                 }
                 Err(failure) => return Err(failure),
             }
+        }
+        if let Some(error) = self.writer.temporary_leftover()? {
+            // A transaction fails as if by its first statement, because some clients look for errors only in the results.
+            if is_transaction {
+                self.executed.results = vec![StatementResult::Error(error)];
+            } else {
+                self.executed.error = Some(error);
+            }
+            return Ok(self.writer.roll_back()?);
         }
         if is_transaction {
             self.commit()?;
@@ -229,7 +246,7 @@ impl<'a> Run<'a> {
             self.is_last = rest.is_empty();
             self.is_only = is_first && self.is_last;
             if is_first && self.options.reads == Reads::Rows {
-                self.is_read = cached.as_ref().is_none_or(|cached| cached.statement.is_read());
+                self.is_read = cached.as_ref().is_none_or(Cached::is_read);
             }
             let result = match cached {
                 Some(mut cached) => {
@@ -279,11 +296,12 @@ impl<'a> Run<'a> {
             return Ok(wanted);
         }
         let left = parameters.len().saturating_sub(start);
-        // Quirk: if a write has no arguments at all, rqlite doesn't check their number and binds NULLs, unless there is
-        // a `db_timeout`. In its error text, rqlite counts all arguments for a write, but only the remaining ones for a
-        // read.
-        let is_unchecked = !self.is_read && parameters.is_empty() && self.options.limits.request_steps == 0;
+        // Under older rules, a write without any arguments bound NULLs, as in rqlite, unless there was a `db_timeout`.
+        let is_exempt = statement.is_explain() || !self.writer.rules.requires_all_arguments;
+        let is_unchecked =
+            is_exempt && !self.is_read && parameters.is_empty() && self.options.limits.request_steps == 0;
         if left < wanted && !is_unchecked {
+            // Quirk: in its error text, rqlite counts all arguments for a write, but only the remaining ones for a read.
             let got = if self.is_read { left } else { parameters.len() };
             return Err(Failure::Result(too_few_arguments(wanted, got)));
         }
@@ -335,14 +353,16 @@ impl<'a> Run<'a> {
         };
         // A VACUUM commits before its last write, so it can't be undone and run again after that write was refused.
         let is_vacuum = cached.seen == 0 && !cached.statement.is_readonly();
-        self.writer.count_growth(max, if is_vacuum { Count::Exact } else { Count::Loose })?;
+        // Nor can the growth of a temporary database be undone: a second run would count less than on a node that needs only one.
+        let runs_once = is_vacuum || self.writer.has_used_temporary_database();
+        self.writer.count_growth(max, if runs_once { Count::Exact } else { Count::Loose })?;
         let is_whole_request = self.request.statements.len() == 1 && self.is_only;
-        if !(is_vacuum || is_whole_request) {
+        if !(runs_once || is_whole_request) {
             // The request has other statements, and all are counted together, so each count must be exact.
             growth::require_exact();
         }
         let mut result = self.run(cached);
-        if growth::is_over() && !is_vacuum {
+        if growth::is_over() && !runs_once {
             // The statement was stopped, and SQLite has rolled it back. Undo its other effects, and run it again with
             // an exact count.
             if let Some(position) = position {
@@ -402,18 +422,25 @@ impl<'a> Run<'a> {
         let steps = budget::statement_steps(self.options.limits);
         let held = budget::statement_bytes(self.options.limits);
         let wants_rows = self.options.wants_rows;
-        let (bytes, bytes_max) = (&mut self.executed.rows_bytes, rows_bytes_max(self.options.limits));
+        let (mut bytes, mut bytes_max) = (&mut self.executed.rows_bytes, rows_bytes_max(self.options.limits));
+        let is_local_question = cached.seen & seen::LOCAL_QUESTION != 0;
+        let mut local_bytes = 0;
+        if is_local_question {
+            // The request must reach its limit on all nodes or on none, so the real size of this answer doesn't count for it.
+            *bytes += LOCAL_ANSWER_BYTES;
+            bytes_max = if *bytes > bytes_max { 0 } else { bytes_max };
+            bytes = &mut local_bytes;
+        }
         let is_returning = statement.column_count() > 0 && !statement.is_read() && cached.seen & seen::PRAGMA == 0;
         let returns_rows = is_returning || (self.is_read && self.is_last);
         // Set before the statement runs, because a statement that fails may leave changes behind (`INSERT OR FAIL`).
-        self.executed.changed |= !statement.is_readonly();
+        self.executed.changed |= !statement.is_readonly() && !is_local_question;
         let (rows, is_too_large) = connection.authorizer.stepping(cached.seen, || {
             connection.budget.charge_entry(steps, held, || {
                 if returns_rows {
                     return collect(statement, wants_rows, bytes, bytes_max, connection.handle()).map(Some);
                 }
-                // As in rqlite, the statement makes one step: a SELECT runs to its first row, which is dropped.
-                statement.step().map(|_| None)
+                statement.step_without_rows(cached.seen).map(|()| None)
             })
         });
         let written = self.writer.written(cached.seen, cached.statement.is_explain());

@@ -9,6 +9,7 @@ use std::ffi::CStr;
 use rusqlite::ffi;
 
 use super::extensions;
+use super::rules::{RULES, RULES_VERSION};
 
 /// Returns this program's SQLite fingerprint: SQLite's source and options, the version of our own rules, and the extensions. The
 /// cluster's fingerprint is replicated state.
@@ -16,38 +17,8 @@ pub fn sqlite_fingerprint() -> String {
     // SAFETY: a static string.
     let source = unsafe { CStr::from_ptr(ffi::sqlite3_sourceid()) }.to_string_lossy();
     let options = crc32c::crc32c(compile_options().join(" ").as_bytes());
-    let rules = super::connection::RULES_VERSION;
     let extensions = extensions::checksum().map_or(String::new(), |sum| format!(" extensions {sum:08x}"));
-    format!("{source} options {options:08x}{RULES}{rules}{extensions}")
-}
-
-/// What comes before the version of our own rules in a fingerprint.
-const RULES: &str = " rules ";
-
-/// The first rules under which SQLite refuses statements that could damage the database.
-const DEFENSIVE: u32 = 8;
-
-/// The first rules under which the DEFAULT of a column may name a function that doesn't exist.
-const UNKNOWN_FUNCTIONS: u32 = 10;
-
-/// What has changed between versions of our own rules. An entry must have the same result whenever it is applied, so the writer follows the
-/// rules that the entry was written under.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Rules {
-    /// Whether SQLite refuses statements that could damage the database. Before, clients could write to the tables behind virtual tables.
-    pub is_defensive: bool,
-    /// Whether a function that doesn't exist fails only the statements that would call it. Before, a DEFAULT with such a function failed
-    /// every statement that used its column.
-    pub allows_unknown_functions: bool,
-}
-
-impl Rules {
-    /// Returns the rules for entries that belong to `fingerprint`. If it names none, they are this program's.
-    pub fn of(fingerprint: &str) -> Self {
-        let version = fingerprint.split_once(RULES).map(|(_, version)| version.split(' ').next().unwrap_or_default());
-        let version = version.and_then(|version| version.parse().ok()).unwrap_or(super::connection::RULES_VERSION);
-        Self { is_defensive: version >= DEFENSIVE, allows_unknown_functions: version >= UNKNOWN_FUNCTIONS }
-    }
+    format!("{source} options {options:08x}{RULES}{RULES_VERSION}{extensions}")
 }
 
 /// Returns SQLite's compile-time options, sorted.
@@ -69,20 +40,21 @@ pub fn compile_options() -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::db::rules::Rules;
 
     /// If this fails after a change of SQLite or its options, the test needs the new fingerprint. After any other change,
     /// the nodes of two builds would take each other for different versions.
     #[test]
     fn every_build_on_every_machine_has_this_fingerprint() {
         let source = "2026-10-16 14:45:20 555e07ef33f69a0957d24d8e555b702464a131d6f1607f4c3c1e4551e8e6ca76";
-        let want = format!("{source} options 75f17c54 rules {}", crate::db::connection::RULES_VERSION);
+        let want = format!("{source} options 75f17c54 rules {RULES_VERSION}");
         assert_eq!(sqlite_fingerprint(), want);
     }
 
     #[test]
     fn entries_of_older_rules_may_do_more() {
         let is_defensive = |fingerprint: &str| Rules::of(fingerprint).is_defensive;
-        let now = format!(" rules {}", crate::db::connection::RULES_VERSION);
+        let now = format!(" rules {RULES_VERSION}");
         assert!(is_defensive(&sqlite_fingerprint()) && is_defensive(""));
         assert!(!is_defensive(&sqlite_fingerprint().replace(&now, " rules 7")));
         assert!(!is_defensive(&format!("{} extensions 01234567", sqlite_fingerprint().replace(&now, " rules 6"))));

@@ -12,8 +12,10 @@
 //! The VFS reports each write. SQLite calls it on the thread that runs the statement, so the counters are thread-local.
 
 use std::cell::RefCell;
+use std::sync::Arc;
 
 use super::connection::CACHE_BYTES;
+use super::scratch::Scratch;
 use crate::command::Limits;
 
 /// Size in bytes of the header before each page in the WAL.
@@ -61,6 +63,8 @@ struct Growth {
     temporary: Vec<(usize, i64)>,
     /// Bytes written to the WAL since the last call of [`end`].
     written: u64,
+    /// Set while this thread runs a statement of an overlay.
+    scratch: Option<Arc<Scratch>>,
 }
 
 thread_local! {
@@ -129,12 +133,21 @@ pub fn end() -> u64 {
     })
 }
 
+/// Runs `work` of an overlay. That isn't an entry, so its temporary files aren't counted, and may grow as long as `scratch` has room.
+pub(super) fn within<R>(scratch: &Arc<Scratch>, work: impl FnOnce() -> R) -> R {
+    with(|growth| growth.scratch = Some(scratch.clone()));
+    let result = work();
+    with(|growth| growth.scratch = None);
+    result
+}
+
 /// Decides whether SQLite may write `bytes` at `offset`. `file` is the address of SQLite's file handle. After a refused
 /// write all others are refused too until the next [`begin`], so that a transaction over its limit can't be committed.
 pub fn admit(kind: Kind, file: usize, bytes: &[u8], offset: i64) -> bool {
-    with(|growth| match kind {
-        Kind::Wal => growth.admit_frame(bytes, offset),
-        Kind::Temporary => growth.admit_extension(file, offset + bytes.len() as i64),
+    with(|growth| match (kind, &growth.scratch) {
+        (Kind::Wal, _) => growth.admit_frame(bytes, offset),
+        (Kind::Temporary, Some(scratch)) => scratch.admits(bytes.len(), 0),
+        (Kind::Temporary, None) => growth.admit_extension(file, offset + bytes.len() as i64),
     })
 }
 

@@ -22,7 +22,7 @@ use super::budget;
 use super::check::run_check;
 use super::connection::Connection;
 use super::entry;
-use super::execute::Executed;
+use super::execute::{Executed, too_few_arguments};
 use super::fault::{Failure, Fault};
 use super::growth::{self, Count};
 use super::value::StatementResult;
@@ -69,7 +69,7 @@ impl Writer {
     pub fn load_text(&mut self, text: &dyn File, size: u64, limits: &Limits) -> Result<Executed, Fault> {
         let began = Instant::now();
         self.begin(limits, Count::Exact)?;
-        let foreign_keys = self.foreign_keys()?;
+        let foreign_keys = self.foreign_keys();
         let is_defensive = self.connection.is_defensive().map_err(Fault::of)?;
         self.connection.authorizer.set_loading(true);
         // A value from an earlier request is gone after a restart, so it must not count here.
@@ -170,6 +170,9 @@ impl Script<'_> {
         if self.has_begun {
             return Err(Failure::Result("the SQL text ends inside a transaction: nothing was loaded".into()));
         }
+        if let Some(error) = self.writer.temporary_leftover()? {
+            return Err(Failure::Result(error));
+        }
         if !self.writer.connection.is_autocommit() {
             self.commit()?;
         }
@@ -201,6 +204,9 @@ impl Script<'_> {
         let Some(mut statement) = prepared.statement else {
             return Ok(());
         };
+        if self.writer.rules.requires_all_arguments && statement.parameter_count() > 0 && !statement.is_explain() {
+            return Err(Failure::Result(too_few_arguments(statement.parameter_count(), 0)));
+        }
         let refuse = |text: &str| Err(Failure::Result(text.into()));
         match seen & (seen::BEGIN | seen::COMMIT | seen::ROLLBACK) {
             seen::BEGIN if self.has_begun => return refuse("cannot start a transaction within a transaction"),
@@ -222,10 +228,9 @@ impl Script<'_> {
         self.writer.begin_recording();
         let connection = &self.writer.connection;
         let deletion = connection.begin_deletion(seen);
-        // As in rqlite, each statement makes one step.
-        let (stepped, is_too_large) = connection
-            .authorizer
-            .stepping(seen, || connection.budget.charge_entry(self.steps, self.held, || statement.step()));
+        let (stepped, is_too_large) = connection.authorizer.stepping(seen, || {
+            connection.budget.charge_entry(self.steps, self.held, || statement.step_without_rows(seen))
+        });
         let stepped = stepped.map_err(|error| budget::explain(error, is_too_large, self.held));
         let ended = stepped.and_then(|_| statement.reset());
         self.writer.end_recording(if statement.is_explain() { 0 } else { seen }, ended.is_err());

@@ -10,22 +10,23 @@ use parking_lot::Mutex;
 use rusqlite::{TransactionState, ffi};
 
 use super::SqlError;
-use super::authorizer::Role;
+use super::authorizer::{Role, seen};
 use super::execute::step::{self, Replay, StepResult};
 use super::fault::{self, Fault};
+use super::growth;
 use super::image::private_file::PrivateFile;
 use super::image::vfs;
-use super::ledger::Ledger;
 use super::outcome::Precision;
 use super::read_memory::{Account, Held, Refusal, Share};
 use super::read_snapshot::{ReadSnapshots, SnapshotSource};
-use super::statement::Statement;
+use super::scratch::Scratch;
+use super::statement::{Prepared, Statement};
 use super::value::{Columns, StatementResult};
 use super::writer::{MAKES_CACHE_STALE, Writer};
 use crate::command::{Limits, Step, StreamState};
 use rqlite_base::sql::AlterColumn;
 
-/// Size of an overlay's page cache, in KiB. The pages that don't fit are counted as memory for reads.
+/// Size of an overlay's page cache, in KiB. The pages that don't fit go to its private file.
 const CACHE_KIB: usize = 1024;
 
 /// An overlay. A transaction is open in it all the time, and is never committed.
@@ -36,8 +37,7 @@ pub struct Overlay {
     /// Everything that the overlay holds is charged to this.
     share: Arc<Share>,
     memory: Option<Account>,
-    /// Memory for SQLite's journals.
-    journals: Ledger,
+    scratch: Arc<Scratch>,
 }
 
 /// What an overlay's statements find on their connection.
@@ -72,14 +72,15 @@ pub struct Description {
 }
 
 impl Overlay {
-    /// Opens an overlay of the database at `path`. Its memory is charged to `memory`.
+    /// Opens an overlay of the database at `path`. Its memory is charged to `memory`, and its files take space from `scratch`.
     pub fn open(
         snapshots: &ReadSnapshots,
         path: &Path,
-        vfs: &str,
+        scratch: &Arc<Scratch>,
         start: Start,
         memory: &Arc<Share>,
     ) -> Result<Self, SqlError> {
+        let vfs = scratch.disk().sqlite_vfs();
         let source = snapshots.open(path, vfs)?;
         let mut file = PrivateFile::default();
         file.take_snapshot(&source)?;
@@ -87,7 +88,7 @@ impl Overlay {
         let connection = vfs::open_private(file.clone(), path, vfs, Role::Overlay)?;
         connection.run(&format!("PRAGMA cache_size=-{CACHE_KIB}"))?;
         let writer = Writer::new(connection);
-        Self { writer, source, file, share: memory.clone(), memory: None, journals: Ledger::new(memory) }
+        Self { writer, source, file, share: memory.clone(), memory: None, scratch: scratch.clone() }
             .begin(start, memory)
     }
 
@@ -102,10 +103,10 @@ impl Overlay {
         let failed = |fault: Fault| SqlError::generic(fault.0);
         self.share = memory.clone();
         self.memory = Some(Account::new(memory.clone()));
-        self.journals = Ledger::new(memory);
         self.writer.stream = start.stream;
         self.writer.set_foreign_keys(start.foreign_keys).map_err(failed)?;
         self.writer.connection.begin_request();
+        self.writer.reset_foreign_keys().map_err(failed)?;
         self.writer.resume_stream().map_err(failed)?;
         self.writer.connection.budget.begin_request(0);
         self.writer.connection.run("BEGIN")?;
@@ -113,20 +114,19 @@ impl Overlay {
     }
 
     /// Ends the overlay. Returns it if it may be [opened again](Overlay::reopen).
-    pub(super) fn close(mut self) -> Option<Self> {
+    pub(super) fn close(self) -> Option<Self> {
         let is_plain = self.writer.connection.authorizer.seen_in_request() & MAKES_CACHE_STALE == 0;
         let is_small = !self.file.lock().has_written();
         if !is_plain || !is_small || !self.has_snapshot() || self.writer.roll_back().is_err() {
             return None;
         }
         self.file.lock().release();
-        self.journals.remove(self.journals.used());
         Some(self)
     }
 
     /// Lets the following steps write.
     pub fn allow_writes(&self) {
-        self.file.lock().allow_writes(&self.share);
+        self.file.lock().allow_writes(&self.share, &self.scratch);
     }
 
     /// Runs step number `number`, within an entry's time and randomness. Also returns the memory of its rows.
@@ -151,9 +151,9 @@ impl Overlay {
         Ok(replayed?.is_ok())
     }
 
-    /// Whether a step has read the database, and whether one has written to it.
+    /// Whether a step has read the database, and whether one has written to it. Temporary tables don't count.
     pub(super) fn access(&self) -> (bool, bool) {
-        let state = self.writer.connection.raw.transaction_state(None::<&str>).unwrap_or(TransactionState::Write);
+        let state = self.writer.connection.raw.transaction_state(Some("main")).unwrap_or(TransactionState::Write);
         (state != TransactionState::None, state == TransactionState::Write)
     }
 
@@ -162,20 +162,24 @@ impl Overlay {
         self.source.has_snapshot()
     }
 
-    /// Describes a statement without running it.
-    pub(crate) fn describe(&self, sql: &str) -> Result<Description, SqlError> {
+    /// Describes a statement without running it. `is_read`: it is a query that would run on a reader, which may use tables that an
+    /// overlay must not.
+    pub(crate) fn describe(&self, sql: &str, is_read: bool) -> Result<Description, SqlError> {
         // SQLite can't prepare it.
         if let Some(AlterColumn { definition, .. }) = AlterColumn::of(sql) {
             definition.map_err(SqlError::generic)?;
             let (parameters, columns) = Default::default();
             return Ok(Description { parameters, columns, is_explain: false, is_readonly: false });
         }
-        let statement = self.writer.connection.prepare(sql, 0)?.0.statement;
+        let connection = &self.writer.connection;
+        let prepare = || connection.prepare(sql, 0);
+        let (Prepared { statement, .. }, seen) =
+            if is_read { connection.authorizer.internally(prepare) } else { prepare() }?;
         Ok(Description {
             parameters: statement.as_ref().map_or_else(Vec::new, Statement::parameter_names),
             columns: statement.as_ref().map_or_else(Columns::default, Statement::columns),
             is_explain: statement.as_ref().is_some_and(Statement::is_explain),
-            is_readonly: statement.as_ref().is_none_or(Statement::is_readonly),
+            is_readonly: statement.as_ref().is_none_or(Statement::is_readonly) || seen & seen::LOCAL_QUESTION != 0,
         })
     }
 
@@ -194,6 +198,14 @@ impl Overlay {
         self.writer.connection.has_deferred_violations()
     }
 
+    /// Returns the error that a COMMIT would get now. The client can still remove its cause.
+    pub(super) fn obstacle_to_commit(&self) -> Result<Option<SqlError>, Stop> {
+        if self.has_deferred_violations() {
+            return Ok(Some(SqlError::foreign_key()));
+        }
+        self.writer.temporary_leftover().map_err(Stop::Fault)
+    }
+
     /// Returns a handle with which another thread can interrupt the running step.
     pub(crate) fn interrupt_handle(&self) -> rusqlite::InterruptHandle {
         self.writer.connection.interrupt_handle()
@@ -201,7 +213,8 @@ impl Overlay {
 
     fn charged<R>(&mut self, work: impl FnOnce(&mut Writer) -> Result<R, Fault>) -> Result<R, Stop> {
         fault::clear();
-        let (result, refusal) = Account::charge(&mut self.memory, || work(&mut self.writer));
+        let work = || growth::within(&self.scratch, || work(&mut self.writer));
+        let (result, refusal) = Account::charge(&mut self.memory, work);
         // SQLite ignores some failures.
         let result = fault::take().map_or(result, |recorded| Err(Fault(recorded)));
         let mut file = self.file.lock();
@@ -211,11 +224,17 @@ impl Overlay {
         if std::mem::take(&mut file.wants_to_write) {
             return Err(Stop::WantsToWrite);
         }
-        if let Some(refusal) = refusal.or(file.refusal) {
+        if let Some(refusal) = refusal {
             return Err(Stop::Memory(refusal));
         }
-        self.journals.raise_to(rusqlite::journal_bytes(&self.writer.connection.raw)).map_err(Stop::Memory)?;
         result.map_err(Stop::Fault)
+    }
+}
+
+impl Drop for Overlay {
+    fn drop(&mut self) {
+        // SQLite rolls back when its connection closes. For a large transaction that would take long, and nobody reads the result.
+        self.file.lock().forbid_writes();
     }
 }
 
@@ -223,7 +242,9 @@ impl Overlay {
 fn exceeded_limit(ran: &StepResult) -> Option<SqlError> {
     let StatementResult::Error(error) = &ran.result else { return None };
     match error.primary() {
-        ffi::SQLITE_FULL => Some(SqlError::new(ffi::SQLITE_FULL, "the transaction changes too much at once")),
+        ffi::SQLITE_FULL => {
+            Some(SqlError::new(ffi::SQLITE_FULL, "the leader's disk has too little space for its changes"))
+        }
         ffi::SQLITE_NOMEM | ffi::SQLITE_INTERRUPT | ffi::SQLITE_IOERR => Some(error.clone()),
         _ => None,
     }

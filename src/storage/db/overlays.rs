@@ -11,13 +11,14 @@ use super::current::CurrentDatabase;
 use super::database::Paths;
 use super::overlay::{Overlay, Start};
 use super::read_memory::Share;
+use super::scratch::Scratch;
 use rqlite_base::world::World;
 
 /// Number of closed overlays that are kept. At least as many open ones are.
 const SPARE_MAX: usize = 8;
 
 pub(super) struct Overlays {
-    world: World,
+    scratch: Arc<Scratch>,
     paths: Paths,
     current: Arc<CurrentDatabase>,
     parked_max: usize,
@@ -45,7 +46,8 @@ pub(super) struct Ticket(u64);
 impl Overlays {
     pub(super) fn new(world: &World, paths: &Paths, current: Arc<CurrentDatabase>, readers: usize) -> Self {
         let parked_max = (readers / 2).max(SPARE_MAX);
-        Self { world: world.clone(), paths: paths.clone(), current, parked_max, idle: Mutex::default() }
+        let scratch = Scratch::new(world.disk.clone(), paths.temporary());
+        Self { scratch, paths: paths.clone(), current, parked_max, idle: Mutex::default() }
     }
 
     /// Opens an overlay of the current state.
@@ -57,9 +59,7 @@ impl Overlays {
             let opened = match spare {
                 Some(spare) if (spare.generation, spare.schema_changes) != (generation, schema_changes) => continue,
                 Some(spare) => spare.overlay.reopen(start, memory),
-                None => {
-                    Overlay::open(snapshots, &self.paths.main(generation), self.world.disk.sqlite_vfs(), start, memory)
-                }
+                None => Overlay::open(snapshots, &self.paths.main(generation), &self.scratch, start, memory),
             };
             // A load may have replaced the file after `generation` was read.
             if self.current.generation() == generation {

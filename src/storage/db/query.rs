@@ -324,8 +324,10 @@ pub(crate) fn classify(connection: &Connection, sql: &str) -> Result<Class, SqlE
     let mut rest = sql;
     while !rest.is_empty() && !is_cancelled() {
         let (prepared, seen) = connection.prepare(rest, 0)?;
-        // SQLite takes a pragma like `foreign_keys=ON` for a read.
-        if seen & seen::READER_SETTING != 0 || prepared.statement.is_some_and(|statement| !statement.is_read()) {
+        // SQLite takes a pragma like `foreign_keys=ON` for a read, and the question `journal_mode` for a write. Even an `auto_vacuum` that
+        // holds already is for the writer, because it cancels an earlier one that waits for a VACUUM.
+        let is_setting = seen & (seen::READER_SETTING | seen::AUTO_VACUUM) != 0;
+        if is_setting || prepared.statement.is_some_and(|statement| !Cached { statement, seen }.is_read()) {
             return Ok(Class::Write);
         }
         rest = rest[prepared.tail..].trim_start();

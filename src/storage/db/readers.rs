@@ -195,6 +195,14 @@ impl Readers {
         PoolStatus { max_readers: self.max_readers, in_use, idle, pages }
     }
 
+    /// Whether any table has a foreign key. `None`: the schema can't be read just now.
+    pub async fn schema_has_foreign_keys(&self) -> Option<bool> {
+        let reading = self.reading(Some(self.permit().await?), self.memory.share());
+        let found = reading.claim.lane.call(Reader::schema_has_foreign_keys).await;
+        reading.is_finished.store(true, Ordering::Relaxed);
+        found
+    }
+
     /// Takes a reader from the pool. It goes back when the result is dropped, also if the caller gives up in the middle of a job.
     fn reading(&self, permit: Option<OwnedSemaphorePermit>, memory: Arc<Share>) -> Reading {
         Reading {
@@ -326,6 +334,15 @@ impl Reader {
         let pages = PAGES.into_iter().filter_map(value).collect();
         self.connection = Some((generation, connection));
         pages
+    }
+
+    fn schema_has_foreign_keys(&mut self) -> Option<bool> {
+        const SQL: &str =
+            "SELECT EXISTS(SELECT 1 FROM sqlite_schema t, pragma_foreign_key_list(t.name) WHERE t.type = 'table')";
+        let (generation, connection) = self.connect().ok()?;
+        let found = connection.value(SQL).ok();
+        self.connection = Some((generation, connection));
+        found
     }
 
     fn close_if_stale(&mut self) {

@@ -21,7 +21,7 @@ const DISORDERS: u32 = seen::DROP_TABLE | seen::CREATE_SEQUENCE | seen::CREATE_V
 
 /// The schema needn't be read again after a request with only these kinds of statements.
 const NORMALISABLE: u32 = (seen::SCHEMA | seen::ALTER | DISORDERS)
-    | (seen::INSERT | seen::DELETE | seen::WRITE | seen::PRAGMA)
+    | (seen::INSERT | seen::DELETE | seen::WRITE | seen::PRAGMA | seen::LOCAL_QUESTION)
     | (seen::BEGIN | seen::COMMIT | seen::ROLLBACK | seen::SAVEPOINT);
 
 /// The tables from which SQLite reads statistics.

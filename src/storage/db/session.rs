@@ -23,6 +23,7 @@ use super::ledger::Ledger;
 use super::overlay::Stop;
 pub use super::overlay::{Description, Start};
 use super::overlays::{Opened, Overlays, Ticket};
+use super::pragmas::{is_local_question, only_asks};
 use super::read_memory::{Held, Refusal, Share};
 use super::readers::Readers;
 use crate::command::{Limits, Step, Transaction};
@@ -108,7 +109,8 @@ struct SessionState {
     may_write: bool,
     has_read: bool,
     has_written: bool,
-    has_deferred_violations: bool,
+    /// Why the transaction can't be committed as it is now.
+    obstacle: Option<SqlError>,
     /// What all steps take together, in milliseconds (see [`super::overlay::Overlay::cost_ms`]).
     cost_ms: u64,
     /// See [`Transaction::unchanged_since`].
@@ -130,7 +132,7 @@ impl Readers {
             may_write: false,
             has_read: false,
             has_written: false,
-            has_deferred_violations: false,
+            obstacle: None,
             cost_ms: 0,
             unchanged_since: 0,
             parked: None,
@@ -163,11 +165,16 @@ impl Session {
         self.lane.call_quick_cancellable(move |state| state.finish(last_change)).await
     }
 
-    /// Describes a statement.
-    pub async fn describe(&self, sql: String, last_change: u64) -> Result<Result<Description, SqlError>, AbortReason> {
+    /// Describes a statement. `is_read`: it would run on a reader, which allows more than a transaction does.
+    pub async fn describe(
+        &self,
+        sql: String,
+        is_read: bool,
+        last_change: u64,
+    ) -> Result<Result<Description, SqlError>, AbortReason> {
         self.call(move |state| {
             let opened = state.overlay(last_change)?;
-            let described = opened.overlay.describe(&sql);
+            let described = opened.overlay.describe(&sql, is_read);
             state.park(opened);
             Ok(described)
         })
@@ -280,7 +287,8 @@ impl SessionState {
             Err(stop) => return Err(stop.into()),
         };
         let (is_rolled_back, (has_read, has_written)) = (overlay.is_rolled_back(), overlay.access());
-        (self.cost_ms, self.has_deferred_violations) = (overlay.cost_ms(), overlay.has_deferred_violations());
+        self.cost_ms = overlay.cost_ms();
+        self.obstacle = overlay.obstacle_to_commit()?;
         self.has_read |= has_read;
         self.has_written |= has_written;
         self.park(opened);
@@ -297,8 +305,8 @@ impl SessionState {
     }
 
     fn finish(&mut self, last_change: u64) -> Result<Result<Option<Transaction>, SqlError>, AbortReason> {
-        if self.has_deferred_violations {
-            return Ok(Err(SqlError::foreign_key()));
+        if let Some(obstacle) = &self.obstacle {
+            return Ok(Err(obstacle.clone()));
         }
         self.close();
         if !self.has_written {
@@ -361,27 +369,16 @@ enum Effect {
 impl Effect {
     /// `is_write`: SQLite says that the statement can change the database. That isn't known if it couldn't be prepared.
     fn of(sql: &str, is_write: bool) -> Self {
-        /// Pragmas that only read, even with an argument.
-        const READING: [&str; 8] = [
-            "foreign_key_check",
-            "foreign_key_list",
-            "index_info",
-            "index_list",
-            "index_xinfo",
-            "table_info",
-            "table_list",
-            "table_xinfo",
-        ];
         match classify(sql) {
             Class::Empty | Class::Explain => Effect::Nothing,
             _ if is_write => Effect::Acts,
             Class::Select => Effect::Reads,
-            Class::Pragma(Pragma { name, value }) => match name.as_str() {
-                "data_version" => Effect::Nothing,
-                "optimize" => Effect::Acts,
-                name if READING.contains(&name) || value.is_none() => Effect::Reads,
-                _ => Effect::Acts,
-            },
+            Class::Pragma(Pragma { name, value })
+                if name == "data_version" || is_local_question(&name, value.is_some()) =>
+            {
+                Effect::Nothing
+            }
+            Class::Pragma(pragma) if only_asks(&pragma) => Effect::Reads,
             _ => Effect::Acts,
         }
     }
@@ -402,6 +399,9 @@ mod tests {
         check("-- nothing", Effect::Nothing);
         check("PRAGMA data_version", Effect::Nothing);
         check("PRAGMA 'main'.\"Data_Version\";", Effect::Nothing);
+        check("PRAGMA integrity_check(t)", Effect::Nothing);
+        check("PRAGMA page_count", Effect::Nothing);
+        check("PRAGMA incremental_vacuum", Effect::Acts);
         check("PRAGMA table_info(t)", Effect::Reads);
         check("PRAGMA main.index_list = 't'", Effect::Reads);
         check("PRAGMA user_version;", Effect::Reads);

@@ -43,6 +43,15 @@ impl SqlError {
         Self::new(ffi::SQLITE_MISUSE, message)
     }
 
+    /// Returns the error for a temporary table, view or trigger that its request or transaction doesn't drop.
+    pub fn outlasting(kind: &str, name: &str) -> Self {
+        let message = format!(
+            "not authorized: the temporary {kind} {name} would outlast its request or transaction, which a cluster can't \
+             offer; drop it before the end of the same request or transaction, or use an ordinary {kind}"
+        );
+        Self::new(ffi::SQLITE_AUTH, message)
+    }
+
     /// Returns SQLite's own error for a transaction that exceeds its limit on disk space.
     pub(super) fn full() -> Self {
         Self::new(ffi::SQLITE_FULL, "database or disk is full")

@@ -12,6 +12,7 @@ use std::ptr::NonNull;
 use rusqlite::ffi;
 
 use super::SqlError;
+use super::authorizer::seen;
 use super::value::{Columns, ValueRef};
 use crate::command::{self, Parameter};
 
@@ -257,6 +258,13 @@ impl Statement {
             // SAFETY: the connection outlives the statement.
             code => Err(unsafe { SqlError::of(self.db(), code) }),
         }
+    }
+
+    /// Runs a statement whose rows nobody wants. As in rqlite, it makes one step: a SELECT runs to its first row. `seen` is what the
+    /// authorizer saw in it.
+    pub(crate) fn step_without_rows(&mut self, seen: u32) -> Result<(), SqlError> {
+        while self.step()? && seen & seen::INCREMENTAL_VACUUM != 0 {}
+        Ok(())
     }
 
     /// Ends the run. An error of the last step was already returned by that step. This function returns errors of the

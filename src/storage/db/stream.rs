@@ -8,34 +8,25 @@ use crate::command::StreamState;
 
 impl StreamState {
     /// Whether a pragma is on that is off at the start of other requests.
-    fn has_pragmas(&self) -> bool {
+    pub(super) fn has_pragmas(&self) -> bool {
         self.defer_foreign_keys || self.recursive_triggers || self.legacy_alter_table
     }
 }
 
 impl Writer {
-    /// Whether the pragmas of `stream` differ from those of other requests.
-    pub(super) fn differs_for(&self, stream: &StreamState) -> Result<bool, Fault> {
-        Ok(stream.has_pragmas() || stream.foreign_keys != self.foreign_keys()?)
-    }
-
     /// Runs the request in `work` for `stream`, if there is one.
     pub(super) fn for_stream<R>(
         &mut self,
         stream: Option<StreamState>,
         work: impl FnOnce(&mut Self) -> Result<R, Fault>,
     ) -> Result<R, Fault> {
-        let Some(StreamState { foreign_keys, .. }) = stream else { return work(self) };
-        let before = self.foreign_keys()?;
-        self.set_foreign_keys(foreign_keys)?;
         self.stream = stream;
         let done = work(self);
         self.stream = None;
-        self.set_foreign_keys(before)?;
         done
     }
 
-    /// Gives the connection the rest of the stream's state, at the start of a request.
+    /// Gives the connection the stream's state at the start of a request, except for its foreign keys.
     pub(super) fn resume_stream(&mut self) -> Result<(), Fault> {
         let Some(stream) = self.stream else { return Ok(()) };
         let counts = stream.counts.unwrap_or_default();

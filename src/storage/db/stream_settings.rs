@@ -30,18 +30,11 @@ const TUNING: [&str; 11] = [
     "wal_autocheckpoint",
 ];
 
-/// Pragmas that a stream can't change. Many applications set them to SQLite's default when they connect.
-const FIXED: [&str; 9] = [
-    "auto_vacuum",
-    "case_sensitive_like",
-    "count_changes",
-    "encoding",
-    "ignore_check_constraints",
-    "page_size",
-    "reverse_unordered_selects",
-    "trusted_schema",
-    "writable_schema",
-];
+/// The value of `foreign_keys` if the stream has switched them on itself. With 1, they are on because they are by default.
+const SWITCHED_ON: i64 = 2;
+
+/// The value of `foreign_keys` if they are on, and behave as in requests that come from no stream.
+const AS_IN_CLUSTER: i64 = 3;
 
 /// How long a transaction waits for the write lock, unless its stream has set `busy_timeout`.
 pub const BUSY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -81,6 +74,21 @@ impl StreamSettings {
         self.0.remove(name);
     }
 
+    /// Lets a new stream treat foreign keys as other requests do, in which they are `on` or off.
+    pub fn follow_cluster(&mut self, on: bool) {
+        self.set("foreign_keys", if on { AS_IN_CLUSTER } else { 0 });
+    }
+
+    /// Follows a `PRAGMA foreign_keys` that asks for this value. In a transaction it doesn't change whether they are enforced.
+    pub fn switch_foreign_keys(&mut self, on: bool, is_in_transaction: bool) {
+        match (on, is_in_transaction) {
+            (true, false) => self.set("foreign_keys", SWITCHED_ON),
+            (false, false) => self.set("foreign_keys", 0),
+            (false, true) if self.get("foreign_keys") == Some(SWITCHED_ON) => self.set("foreign_keys", 1),
+            (_, true) => {}
+        }
+    }
+
     /// Returns `busy_timeout`, if the stream has set it.
     pub fn busy_timeout(&self) -> Option<Duration> {
         self.get("busy_timeout").map(|ms| Duration::from_millis(ms.clamp(0, i32::MAX.into()) as u64))
@@ -90,8 +98,16 @@ impl StreamSettings {
     pub fn state(&self, counts: RowCounts) -> StreamState {
         let [defer_foreign_keys, foreign_keys, legacy_alter_table, recursive_triggers] =
             LOGGED.map(|name| self.is_on(name));
-        let counts = Some(counts);
-        StreamState { foreign_keys, defer_foreign_keys, recursive_triggers, legacy_alter_table, counts, request: 0 }
+        StreamState {
+            foreign_keys,
+            drop_spares_children: !matches!(self.get("foreign_keys"), Some(SWITCHED_ON | AS_IN_CLUSTER)),
+            obeys_late_foreign_keys_off: self.get("foreign_keys") == Some(AS_IN_CLUSTER),
+            defer_foreign_keys,
+            recursive_triggers,
+            legacy_alter_table,
+            counts: Some(counts),
+            request: 0,
+        }
     }
 
     /// Runs `sql`, which is the pragma `name`. Returns its result, and the pragma's value after it.
@@ -120,19 +136,6 @@ impl fmt::Display for StreamSettings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.iter().try_for_each(|(name, value)| write!(f, "{name}={value},"))
     }
-}
-
-/// Whether `sql`, which sets the pragma `name`, leaves it at SQLite's default. `None`: the pragma isn't one of [`FIXED`].
-pub fn sets_default(name: &str, sql: &str) -> Result<Option<bool>, SqlError> {
-    if !FIXED.contains(&name) {
-        return Ok(None);
-    }
-    let connection = scratch()?;
-    let probe = if name == "case_sensitive_like" { "SELECT 'a' LIKE 'A'".into() } else { format!("PRAGMA {name}") };
-    let read = || connection.query_row(&probe, [], |row| row.get::<_, rusqlite::types::Value>(0));
-    let before = read()?;
-    prepare(&connection, sql)?.ok_or("the text has no statement")?.step()?;
-    Ok(Some(read()? == before))
 }
 
 /// Returns SQLite's error for a statement that begins or ends a transaction, if it has one.

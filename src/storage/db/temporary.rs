@@ -10,7 +10,7 @@ use rqlite_base::world::disk::remove_all;
 const RANDOM: &[&str] = &["backup", "boot", "build", "changes", "restore", "snapshot", "upload"];
 
 /// First parts of the names that end with a decimal number. Only releases up to 0.3.0 create `result`.
-const NUMBERED: &[&str] = &["kept", "lease", "load", "result", "space", "sqlite"];
+const NUMBERED: &[&str] = &["kept", "lease", "load", "overlay", "result", "space", "sqlite"];
 
 /// Whether a node creates files with this name in `tmp/`. If so, the file may be removed. The simulated disk accepts no
 /// other names there.

@@ -52,6 +52,12 @@ impl Writer {
     /// Does a part of a VACUUM. `None`: only SQLite itself can vacuum this database.
     pub fn vacuum(&mut self, part: &Vacuum) -> Result<Option<Vacuumed>, Fault> {
         fault::clear();
+        if let Some(mode) = self.next_auto_vacuum()
+            && self.connection.pragma("auto_vacuum").map_err(Fault::of)? != Some(mode.into())
+        {
+            // The file has to be built anew, with or without pointer maps.
+            return Ok(None);
+        }
         self.count_growth(u64::MAX, Count::Loose)?;
         self.internal("BEGIN IMMEDIATE")?;
         let (vacuumed, moved_root) = match self.vacuum_part(part) {

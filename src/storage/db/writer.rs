@@ -12,15 +12,13 @@ use super::capture::Capture;
 use super::connection::Connection;
 use super::determinism::NO_ROWID;
 use super::fault::{self, Failure, Fault};
-use super::fingerprint::Rules;
 use super::growth::{self, Count};
 use super::main_file::COUNTERS;
+use super::pragmas::PAGES_MAX;
+use super::rules::Rules;
 use super::value::StatementResult;
 use super::{budget, extensions};
 use crate::command::{Limits, StreamState};
-
-/// SQLite's largest database, in pages.
-const PAGES_MAX: u32 = 4_294_967_294;
 
 /// Runs instead of a client's `PRAGMA optimize`. In this form, the choice of tables doesn't depend on what the
 /// connection has planned before (`docs/design/hazards.md#h10`).
@@ -35,6 +33,8 @@ pub struct Writer {
     pub(super) connection: Connection,
     pub(super) counters: Counters,
     pub(super) shared: Shared,
+    pub(super) foreign_keys: ForeignKeys,
+    pub(super) rules: Rules,
     /// `None`: changes of rows aren't recorded.
     pub(super) capture: Option<Capture>,
     /// Whether each row of the planner's statistics is known to belong to a table or an index (`schema`).
@@ -58,6 +58,17 @@ pub struct Writer {
 pub(super) struct Counters {
     last_insert_id: i64,
     rows_affected: i64,
+}
+
+/// What the writer knows about foreign keys beside SQLite's own flag ([`super::foreign_keys`]).
+#[derive(Default)]
+pub(super) struct ForeignKeys {
+    /// Whether they are enforced in requests that come from no stream.
+    pub(super) are_on_in_cluster: bool,
+    /// Whether the open transaction has tried to switch them off.
+    pub(super) are_off_in_transaction: bool,
+    /// What SQLite was last told about `DROP TABLE`.
+    pub(super) drop_spares_children: bool,
 }
 
 /// State of the shared transaction ([`super::shared`]).
@@ -92,6 +103,8 @@ impl Writer {
             connection,
             counters: Counters::default(),
             shared: Shared::default(),
+            foreign_keys: ForeignKeys::default(),
+            rules: Rules::CURRENT,
             capture: None,
             are_statistics_owned: false,
             stream: None,
@@ -112,25 +125,21 @@ impl Writer {
         self.schema_changes
     }
 
-    /// Whether foreign keys are enforced.
-    pub fn foreign_keys(&self) -> Result<bool, Fault> {
-        self.connection.foreign_keys().map_err(Fault::of)
+    /// Returns the mode that a `PRAGMA auto_vacuum` has asked for. SQLite gives it to the database at the next VACUUM, so it is replicated
+    /// state.
+    pub fn next_auto_vacuum(&self) -> Option<u32> {
+        rusqlite::next_auto_vacuum(&self.connection.raw)
     }
 
-    /// Sets whether foreign keys are enforced.
-    pub fn set_foreign_keys(&mut self, on: bool) -> Result<(), Fault> {
-        if self.foreign_keys()? != on {
-            // SQLite would prepare the cached statements again while they run.
-            self.connection.statements.clear();
-        }
-        self.connection.set_foreign_keys(on).map_err(Fault::of)
+    /// Sets what [`Writer::next_auto_vacuum`] returns.
+    pub fn set_next_auto_vacuum(&mut self, mode: Option<u32>) {
+        rusqlite::set_next_auto_vacuum(&self.connection.raw, mode);
     }
 
     /// Sets the rules for the entries that follow.
     pub fn follow(&mut self, rules: Rules) -> Result<(), Fault> {
-        if self.connection.authorizer.allow_unknown_functions(rules.allows_unknown_functions)
-            != rules.allows_unknown_functions
-        {
+        if std::mem::replace(&mut self.rules, rules) != rules {
+            self.connection.authorizer.follow(rules);
             // The authorizer is asked only when a statement is prepared.
             self.connection.statements.clear();
         }
@@ -203,6 +212,7 @@ impl Writer {
         fault::clear();
         self.limit_size(limits.max_bytes)?;
         self.connection.begin_request();
+        self.reset_foreign_keys()?;
         self.resume_stream()?;
         self.connection.budget.begin_request(limits.request_steps);
         if is_open {
@@ -220,7 +230,27 @@ impl Writer {
             return Err(Fault(recorded));
         }
         self.note_pages();
-        let seen = self.connection.authorizer.take_seen_in_request();
+        self.clean_up()
+    }
+
+    /// Ends one of the queued requests that share an entry. They come from different clients, so the next one must find neither its
+    /// open transaction, nor its temporary tables, nor its pragmas.
+    pub(super) fn end_queued_request(&mut self) -> Result<(), Fault> {
+        // Only plain writes share a transaction, and they leave nothing behind.
+        if self.is_sharing() {
+            return Ok(());
+        }
+        self.roll_back()?;
+        self.clean_up()
+    }
+
+    /// Undoes what the statements since the last call have done to the connection.
+    fn clean_up(&mut self) -> Result<(), Fault> {
+        let mut seen = self.connection.authorizer.take_seen_in_request();
+        if seen & seen::TEMPORARY != 0 {
+            self.close_temporary_database()?;
+            seen |= seen::SCHEMA;
+        }
         if seen & seen::PRAGMA != 0 {
             // These pragmas take effect while they are prepared, even if the statement then fails or is an EXPLAIN.
             self.internal(
@@ -281,10 +311,14 @@ impl Writer {
     /// Takes the statement for `sql` from the cache, or prepares the first statement of `sql`. Also returns the offset
     /// at which the rest of the text begins.
     pub(super) fn prepare(&mut self, sql: &str) -> Result<(Option<Cached>, usize), Failure> {
+        self.reset_foreign_keys_after_transaction()?;
         if let Some(cached) = self.connection.statements.take(sql) {
             return Ok((Some(cached), sql.len()));
         }
+        // A value from an earlier statement must not count for this one.
+        self.connection.authorizer.take_foreign_keys();
         let prepared = self.connection.prepare(sql, ffi::SQLITE_PREPARE_PERSISTENT);
+        self.follow_foreign_keys_pragma()?;
         if prepared.is_err() && self.connection.authorizer.seen_in_request() & MAKES_CACHE_STALE != 0 {
             // A pragma takes effect even if an error follows in its text. The cached statements don't know that.
             self.connection.statements.clear();

@@ -13,7 +13,7 @@ use rqlite_storage::db::check::{self, CheckError, Findings};
 
 /// A file that has passed the check.
 pub(crate) struct Checked {
-    /// What was rebuilt, and which constraints don't hold in this SQLite. Each is a sentence for the client.
+    /// What was rebuilt, which constraints don't hold in this SQLite, and what the schema lacks here. Each is a sentence for the client.
     pub warnings: Vec<String>,
     was_changed: bool,
 }
@@ -58,7 +58,6 @@ impl Uploads {
             findings = self.find(path, permit).await?;
             findings.refuse_stale().map_err(refusal)?;
         }
-        findings.log_missing();
         warnings.append(&mut findings.warnings);
         for warning in &warnings {
             tracing::warn!("check of a database file: {warning}");

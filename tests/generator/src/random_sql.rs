@@ -75,7 +75,7 @@ impl Random {
 
     pub fn statement(&mut self) -> String {
         let (a, b, small) = (self.expression(3), self.expression(2), self.below(9) + 1);
-        match self.below(34) {
+        match self.below(38) {
             0..=5 => format!("INSERT INTO n(x, y) SELECT {a}, {b} FROM n ORDER BY i LIMIT {small}"),
             6..=8 => format!("UPDATE n SET x = {a} WHERE i % 9 = {small}"),
             9 => format!("UPDATE n SET y = {a}, x = {b} WHERE i = {small} RETURNING *"),
@@ -105,6 +105,31 @@ impl Random {
             30 => "INSERT INTO log VALUES (total_changes(), last_insert_rowid())".into(),
             31 => self.one(&["INSERT INTO nowhere VALUES (1)", "SELECT abs(-9223372036854775808)", "nonsense"]).into(),
             32 => "DELETE FROM log WHERE rowid % 2".into(),
+            33 => {
+                let drop = self.one(&["DROP TABLE t", "DROP TABLE t", "SELECT nonsense", "SELECT 1"]);
+                format!(
+                    "CREATE TEMP TABLE t AS SELECT {a} AS x FROM n; INSERT INTO log SELECT 'temp', x FROM t LIMIT 3; {drop}"
+                )
+            }
+            34 => self
+                .one(&[
+                    "CREATE TEMP TABLE log(what, x)",
+                    "CREATE TEMP TRIGGER tt AFTER INSERT ON p BEGIN INSERT INTO log VALUES ('temp', new.id); END",
+                    "PRAGMA temp.user_version=5",
+                    "INSERT INTO log SELECT 'left', count(*) FROM sqlite_temp_schema",
+                ])
+                .into(),
+            35 => self
+                .one(&["PRAGMA auto_vacuum=INCREMENTAL", "PRAGMA auto_vacuum=NONE", "PRAGMA incremental_vacuum(3)"])
+                .into(),
+            36 => self
+                .one(&[
+                    "PRAGMA page_count",
+                    "PRAGMA journal_mode=WAL",
+                    "PRAGMA foreign_keys=0",
+                    "PRAGMA foreign_keys=1",
+                ])
+                .into(),
             _ => format!("SELECT i, {a} FROM n ORDER BY i LIMIT 3"),
         }
     }

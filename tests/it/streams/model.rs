@@ -5,8 +5,8 @@
 //!    same request are refused. A ROLLBACK after a failed BEGIN succeeds.
 //! 3. A deferred transaction that writes and commits in one request asks for the lock when it begins.
 //! 4. Arguments that don't match are refused ([`Connection::run`]).
-//! 5. DROP TABLE ends a transaction in which `PRAGMA foreign_keys=OFF` was ignored.
-//! 6. There are no attached databases and no temporary tables, so the workload has none.
+//! 5. DROP TABLE may spare the rows that refer to its table, so the workload drops no table that has such rows.
+//! 6. There are no attached databases, and no temporary tables that outlast a transaction, so the workload has none.
 //! 7. A write that fails with `SQLITE_BUSY` or `SQLITE_READONLY` leaves `changes()` as it was. SQLite sets it to 0.
 
 use std::path::{Path, PathBuf};
@@ -18,7 +18,8 @@ pub(super) struct Model {
     file: PathBuf,
     connection: Connection,
     transaction: Transaction,
-    refusal: Option<Refusal>,
+    /// The error for the remaining statements in this request of a transaction that has ended.
+    refusal: Option<Codes>,
     /// Whether the last statement was a BEGIN that has failed, or one that was refused after it.
     has_begin_failed: bool,
 }
@@ -32,13 +33,6 @@ struct Transaction {
     steps: Vec<(Statement, Counts, Answer)>,
     /// The statement that commits it, if it began with a savepoint.
     release: Option<String>,
-    has_ignored_pragma: bool,
-}
-
-/// The error for the remaining statements of a transaction that has ended.
-enum Refusal {
-    InThisRequest(Codes),
-    UntilTheClientEndsIt(Codes),
 }
 
 impl Model {
@@ -52,7 +46,7 @@ impl Model {
     }
 
     pub(super) fn is_autocommit(&self) -> bool {
-        self.connection.is_autocommit() && !matches!(self.refusal, Some(Refusal::UntilTheClientEndsIt(_)))
+        self.connection.is_autocommit()
     }
 
     /// Whether a statement of the open transaction couldn't be prepared, and none has read the database.
@@ -74,7 +68,7 @@ impl Model {
         if request.form == Form::Sequence {
             answers = vec![answers.pop().flatten().filter(Result::is_err)];
         }
-        self.refusal.take_if(|refusal| matches!(refusal, Refusal::InThisRequest(_)));
+        self.refusal = None;
         let response = Response { answers, is_autocommit: self.is_autocommit() };
         if request.closes {
             *self = Self::new(&self.file);
@@ -96,15 +90,15 @@ impl Model {
     /// Answers a statement. The `following` ones are in the same request.
     fn statement(&mut self, statement: &Statement, following: &[Statement]) -> Answer {
         if statement.sql == "ROLLBACK" {
-            let is_lost = matches!(self.refusal.take(), Some(Refusal::UntilTheClientEndsIt(_)));
-            if std::mem::take(&mut self.has_begin_failed) || is_lost {
+            self.refusal = None;
+            if std::mem::take(&mut self.has_begin_failed) {
                 return Ok(Rows::default());
             }
         }
         if statement.starts_with(&["BEGIN"]) {
             self.refusal = None;
         }
-        if let Some(Refusal::InThisRequest(codes) | Refusal::UntilTheClientEndsIt(codes)) = &self.refusal {
+        if let Some(codes) = &self.refusal {
             let codes = codes.clone();
             if statement.commits() || self.transaction.release.as_ref() == Some(&statement.sql) {
                 self.has_begin_failed |= !self.is_autocommit();
@@ -152,20 +146,12 @@ impl Model {
         }
         match &answer {
             Ok(_) => self.transaction.steps.push((statement.clone(), self.connection.counts(), answer.clone())),
-            Err(codes) => (self.refusal, self.has_begin_failed) = (Some(Refusal::InThisRequest(codes.clone())), true),
+            Err(codes) => (self.refusal, self.has_begin_failed) = (Some(codes.clone()), true),
         }
         answer
     }
 
     fn in_transaction(&mut self, statement: &Statement) -> Answer {
-        if self.transaction.has_ignored_pragma && statement.starts_with(&["DROP TABLE"]) {
-            self.roll_back();
-            self.refusal = Some(Refusal::UntilTheClientEndsIt(Codes::primary("SQLITE_MISUSE")));
-            return Err(Codes::primary("SQLITE_MISUSE"));
-        }
-        if let Some(value) = statement.sql.strip_prefix("PRAGMA foreign_keys=") {
-            self.transaction.has_ignored_pragma = value == "OFF" && self.connection.pragma("foreign_keys");
-        }
         let counts = self.connection.counts();
         if !self.connection.has_snapshot() {
             // The schema may have changed since the transaction began.
@@ -180,7 +166,7 @@ impl Model {
             self.transaction.steps.push((statement.clone(), counts, answer.clone()));
         }
         if answer.is_err() && self.connection.is_autocommit() {
-            self.refusal = Some(Refusal::InThisRequest(Codes::primary("SQLITE_ABORT")));
+            self.refusal = Some(Codes::primary("SQLITE_ABORT"));
         }
         answer
     }

@@ -41,7 +41,7 @@ fn a_pragma_has_its_effect_or_is_refused() {
         for (sql, why) in [
             ("PRAGMA trusted_schema=OFF", "can't be changed"),
             ("PRAGMA case_sensitive_like=1", "can't be changed"),
-            ("PRAGMA page_size=8192", "can't be changed"),
+            ("PRAGMA page_size=8192", "is refused"),
             ("PRAGMA \"Temp\".user_version=3", "no temporary database"),
             ("SELECT * FROM Pragma_Query_Only", "use PRAGMA query_only"),
             ("PRAGMA data_version", "own writes"),
@@ -52,7 +52,6 @@ fn a_pragma_has_its_effect_or_is_refused() {
         }
         assert_eq!(stream.number("PRAGMA trusted_schema"), Ok(1));
     }
-    assert!(stream.run("PRAGMA quick_check").unwrap_err().contains("is refused in a transaction"));
 }
 
 #[test]
@@ -179,13 +178,23 @@ fn results_count_against_the_memory_of_the_node() {
 }
 
 #[test]
-fn savepoints_count_against_the_memory_of_the_node() {
+fn pages_and_savepoints_beyond_the_memory_go_to_files() {
     let node = Node::started(&["-mem-limit", "268435456"]);
     let mut stream = Stream::new(&node);
-    stream.script("CREATE TABLE t AS SELECT randomblob(1000000) AS v FROM (VALUES (1), (2), (3), (4), (5)); BEGIN");
-    let mut change = || stream.run("SAVEPOINT s").and_then(|_| stream.run("UPDATE t SET v = randomblob(1000000)"));
-    let error = (0..30).find_map(|_| change().err());
-    assert!(error.as_ref().is_some_and(|error| error.starts_with("SQLITE_NOMEM")), "{error:?}");
+    stream
+        .script("CREATE TABLE t AS SELECT 0 AS n, zeroblob(1000000) AS v FROM (VALUES (1), (2), (3), (4), (5)); BEGIN");
+    for n in 1..=30 {
+        stream.script(&format!("SAVEPOINT s{n}; UPDATE t SET n = {n}, v = unhex(format('%.2000000c', '{}'))", n % 10));
+    }
+    stream.script("ROLLBACK TO s8");
+    // The last row fails, so the others are undone from the journal of the statement.
+    let failing = "UPDATE t SET v = iif(rowid < 5, randomblob(1000000), abs(-9223372036854775808))";
+    assert_eq!(stream.code(failing), "SQLITE_ERROR");
+    let sevens = "SELECT count(*) FROM t WHERE n = 7 AND v = unhex(format('%.2000000c', '7'))";
+    assert_eq!(stream.number(sevens), Ok(5));
+    assert_eq!(stream.run("PRAGMA integrity_check").unwrap(), [["ok"]]);
+    stream.script("COMMIT");
+    assert_eq!(node.query(sevens), [json!([5])]);
 }
 
 #[test]

@@ -187,10 +187,17 @@ impl Cluster {
         self.start(at, current);
     }
 
+    /// Checks that the upgrade hasn't switched on foreign keys for streams. It could make the cluster's applications delete rows.
+    pub fn expect_streams_without_foreign_keys(&self) {
+        for node in &self.members.nodes {
+            assert_eq!(get(node, "/status?key=store.db_conf.stream_fk_constraints").text().trim(), "false");
+        }
+    }
+
     /// Starts a new node with the old version, which the cluster must refuse.
     pub fn expect_join_to_fail(&mut self, old: &Path) {
         // The release that has introduced the highest format version, which needn't be the current one.
-        const RELEASE_NEEDED: &str = "0.3.0";
+        const RELEASE_NEEDED: &str = "0.4.0";
         let mut node = self.newcomer(old);
         node.spawn();
         let refusal = |node: &Node| {

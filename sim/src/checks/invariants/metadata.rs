@@ -25,6 +25,8 @@ impl Metadata {
         let Applied {
             foreign_keys,
             foreign_keys_default,
+            stream_foreign_keys,
+            next_auto_vacuum,
             fingerprint,
             cluster_id,
             last_change,
@@ -36,7 +38,8 @@ impl Metadata {
             incarnation: applied.incarnation.clone(),
             members: applied.recovered.is_none().then(|| format!("{:?}", applied.membership)),
             others: format!(
-                "foreign keys {foreign_keys} (default {foreign_keys_default}), SQLite {fingerprint}, cluster {cluster_id}, last \
+                "foreign keys {foreign_keys} (default {foreign_keys_default}, streams {stream_foreign_keys}), next \
+                 auto-vacuum {next_auto_vacuum:?}, SQLite {fingerprint}, cluster {cluster_id}, last \
                  change {last_change:?}, loaded {loaded_sha256}, load {open_load:?}, digest {digest:02x?}"
             ),
         }

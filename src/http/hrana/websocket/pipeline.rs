@@ -163,7 +163,7 @@ async fn collect(api: &Api, mut body: Body) -> Result<Held<Bytes>, String> {
 }
 
 pub(super) fn unauthorized() -> Error {
-    Error::new("SQLITE_AUTH", "not authorized: the token must be the base64 of user:password, of a user who may query")
+    Error::new("SQLITE_AUTH", crate::hrana::refusals::BAD_TOKEN)
 }
 
 pub(super) fn busy(why: &str) -> Error {

@@ -19,6 +19,7 @@ use super::socket::{self, End, Reader, Writer};
 use super::stream::{Action, Job, Prepared, Stream};
 use super::{Accepted, Endpoints};
 use crate::api::{Call, Permission};
+use crate::body::{copied_bytes, paired_surrogates};
 use crate::checks::credentials;
 use crate::connections::{Busy, Idle, MonitoredStream};
 use crate::hrana::messages::Error;
@@ -127,9 +128,11 @@ impl Session {
             };
             let Some(text) = reader.next().await? else { continue };
             let busy = self.idle.busy().ok_or(End::Gone)?;
-            let parsed_bytes = if text.len() > SMALL_BYTES { parsed_bytes(&text) } else { 0 };
+            let parsed_bytes =
+                if text.len() > SMALL_BYTES { parsed_bytes(&text) + copied_bytes(text.as_bytes()) } else { 0 };
             let memory = self.call.api.memory.reserve(parsed_bytes);
             let _memory = memory.map_err(|why| End::Close(CloseCode::Again, why.to_string()))?;
+            let text = paired_surrogates(&text);
             let message = contain(|| serde_json::from_str::<ClientMessage>(&text))
                 .map_err(|_| End::Close(CloseCode::Error, "internal error".into()))?
                 .map_err(|error| End::violation(format!("invalid message: {error}")))?;

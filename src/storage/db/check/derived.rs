@@ -10,7 +10,7 @@ use rusqlite::types::ValueRef;
 use rusqlite::{Connection, ffi};
 
 use super::structure::{each_complaint, fail};
-use super::{Defect, Findings, describe, display_name, is_expression_error};
+use super::{Defect, Findings, describe, display_name, is_expression_error, missing};
 use crate::db::setup::sqlite_version;
 use rqlite_base::sql::identifier;
 
@@ -35,7 +35,7 @@ pub(super) fn check(connection: &Connection, item: &Item) -> Result<Findings, De
         Err(error) if is_expression_error(&error) => {
             let why = describe(error);
             // A stored column whose expression fails keeps its values, because an update of the row fails too.
-            if !findings.note_missing(&why) && item.kind != Kind::StoredColumn {
+            if !missing::is_cause_of(&why) && item.kind != Kind::StoredColumn {
                 return Err(Defect::Found(format!(
                     "SQLite {} can't compute index {} ({why}), so REINDEX is impossible; drop the index or correct the rows with \
                      the program that wrote the file",

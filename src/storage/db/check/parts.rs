@@ -16,11 +16,9 @@ use parking_lot::Mutex;
 use rusqlite::Connection;
 use rusqlite::scans::{self, Item};
 
-use super::{
-    CheckError, Defect, Findings, check_header, derived, describe, open_untrusted, structure, unreadable, watch_faults,
-};
+use super::missing::{self, Missing};
+use super::{CheckError, Defect, Findings, check_header, derived, open_untrusted, structure, unreadable, watch_faults};
 use crate::db::auto_vacuum;
-use rqlite_base::sql::identifier;
 use rqlite_base::world::lanes::is_cancelled;
 use rqlite_base::world::{Disk, File, Lane, Open, World};
 
@@ -56,8 +54,8 @@ pub(super) fn check_computed(disk: &dyn Disk, path: &Path) -> Result<Findings, C
     let mut parts = Parts::new(disk, path)?;
     parts.items.retain(|item| item.is_computed);
     parts.next = AtomicUsize::new(1);
-    let unusable = unusable_tables(&parts.first.lock().0).map_err(|error| CheckError::Invalid(describe(error)))?;
-    Ok(Findings { unusable, ..combine(parts.work())? })
+    let findings = combine(parts.work())?;
+    Ok(findings.and(parts.find_missing()?))
 }
 
 /// Checks the file at `path` on background lanes. `permit` is held until they have ended, even if the caller gives up before that.
@@ -117,13 +115,20 @@ impl Parts {
 
     fn check_structure(&self) -> Result<Findings, CheckError> {
         let (connection, file) = &*self.first.lock();
-        let mut findings = watch_faults(|| structure::check(connection))?;
+        let findings = watch_faults(|| structure::check(connection)).map_err(|error| match error {
+            CheckError::Invalid(_) => missing::refusal_of_vector_index(connection).unwrap_or(error),
+            CheckError::Unreadable(_) => error,
+        })?;
         if !auto_vacuum::is_sound(&**file, connection).map_err(unreadable)? {
             let why = "auto-vacuum data is damaged; load a copy that was made with VACUUM INTO";
             return Err(CheckError::Invalid(why.into()));
         }
-        findings.unusable = unusable_tables(connection).map_err(|error| CheckError::Invalid(describe(error)))?;
-        Ok(findings)
+        Ok(findings.and(self.find_missing()?))
+    }
+
+    fn find_missing(&self) -> Result<Findings, CheckError> {
+        let missing = watch_faults(|| Ok(Missing::find(&open_untrusted(&self.path, &self.vfs)?)?))?;
+        Ok(Findings { warnings: missing.warnings(), ..Findings::default() })
     }
 
     /// Returns the lane's own connection, which is opened for its first item.
@@ -141,18 +146,4 @@ impl Parts {
 fn combine(mut outcomes: Vec<Outcome>) -> Result<Findings, CheckError> {
     outcomes.sort_by_key(|(number, _)| *number);
     outcomes.into_iter().try_fold(Findings::default(), |all, (_, findings)| Ok(all.and(findings?)))
-}
-
-/// Returns which virtual tables can't be used, and why. Usually this program doesn't have their module.
-fn unusable_tables(connection: &Connection) -> rusqlite::Result<Vec<String>> {
-    let mut statement = connection.prepare("SELECT name FROM sqlite_schema WHERE type = 'table' AND rootpage = 0")?;
-    let mut names = statement.query([])?;
-    let mut unusable = Vec::new();
-    while let Some(row) = names.next()? {
-        let name: String = row.get(0)?;
-        if let Err(error) = connection.prepare(&format!("SELECT 1 FROM {}", identifier(&name))) {
-            unusable.push(format!("table {name}, which can't be used: {error}"));
-        }
-    }
-    Ok(unusable)
 }

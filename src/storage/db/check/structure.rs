@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 use std::ffi::{c_char, c_int, c_void};
 
-use rusqlite::functions::FunctionFlags;
 use rusqlite::scans::{self, Item, Kind};
 use rusqlite::{Connection, PrepFlags, ffi};
 
+use super::missing::{self, add_placeholder_function, missing_function};
 use super::{Defect, Findings, display_name, one_line};
 use crate::db::setup::sqlite_version;
 use rqlite_base::sql::identifier;
@@ -89,8 +89,7 @@ fn check_without_constraints(connection: &Connection, items: &[Item], findings: 
         let why = defect.to_string();
         let name = missing_function(&why).filter(|name| !placeholders.iter().any(|known| known == name));
         let Some(name) = name else { return Err(defect) };
-        let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_DETERMINISTIC | FunctionFlags::SQLITE_INNOCUOUS;
-        connection.create_scalar_function(name, -1, flags, |_| Ok(None::<i64>))?;
+        add_placeholder_function(connection, name)?;
         placeholders.push(name.into());
     };
     let version = sqlite_version();
@@ -107,7 +106,6 @@ fn check_without_constraints(connection: &Connection, items: &[Item], findings: 
     }
     for name in placeholders {
         connection.remove_function(name.as_str(), -1)?;
-        findings.functions.insert(name);
     }
     Ok(())
 }
@@ -169,7 +167,7 @@ fn check_constraint(connection: &Connection, constraint: &Item, findings: &mut F
             let is_expression_error = super::is_expression_error(&error);
             let defect = Defect::from(error);
             let why = defect.to_string();
-            if findings.note_missing(&why) {
+            if missing::is_cause_of(&why) {
                 return Ok(());
             } else if !is_expression_error {
                 return Err(defect);
@@ -183,12 +181,6 @@ fn check_constraint(connection: &Connection, constraint: &Item, findings: &mut F
         sqlite_version()
     ));
     Ok(())
-}
-
-/// Returns the name of the function that a statement lacks, from SQLite's message. There is no code for that.
-pub(super) fn missing_function(why: &str) -> Option<&str> {
-    let name = why.strip_prefix("unknown function: ").or_else(|| why.strip_prefix("no such function: "))?;
-    Some(name.strip_suffix("()").unwrap_or(name))
 }
 
 /// Registers a replacement for a missing collation. Without one, SQLite can't read an index at all.

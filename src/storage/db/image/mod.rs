@@ -5,10 +5,10 @@
 //!
 //! ```text
 //!                       ┌─► private file ─┬─► read snapshot   queries and transactions (`db/read_snapshot`)
-//!                       │   (in memory)   └─► pin             SQL dumps, and the check before a backup (`db/pin`)
+//!                       │   (not shared)  └─► pin             SQL dumps, and the check before a backup (`db/pin`)
 //!   SQLite ─► the VFS ──┤
 //!                       └─► layer ────────┬─► recent past     time travel and undo (`db/past`)
-//!                           (on the disk) └─► base backup     the same, from an object store (`backup/archive/pages`)
+//!                           (shared)      └─► base backup     the same, from an object store (`backup/archive/pages`)
 //! ```
 //!
 //! SQLite never has the main file open in these cases, so a checkpoint doesn't have to wait for it. Each image is responsible for
@@ -18,6 +18,7 @@ pub(super) mod layer;
 pub(super) mod pinned;
 pub(super) mod private_file;
 pub(super) mod vfs;
+mod written_pages;
 
 use std::io;
 

@@ -1,4 +1,4 @@
-//! A private file: an [`Image`] as a database file that only one connection has open. Pages that SQLite writes stay in memory.
+//! A private file: an [`Image`] as a database file that only one connection has open. Pages that SQLite writes are kept beside it.
 //!
 //! To SQLite it looks like a database without a WAL. SQLite therefore never waits for a lock, and nobody waits for it. It still asks
 //! for locks, and the file uses these calls:
@@ -6,7 +6,6 @@
 //! - The lock for reading marks the beginning and the end of a transaction. The file of a reader takes a new snapshot for each.
 //! - The lock for writing shows exactly which statements of an overlay need the leader's write lock.
 
-use std::collections::BTreeMap;
 use std::ffi::c_int;
 use std::io;
 use std::ops::Range;
@@ -14,16 +13,14 @@ use std::sync::Arc;
 
 use rusqlite::ffi;
 
+use super::written_pages::WrittenPages;
 use super::{Image, read_bytes};
 use crate::db::SqlError;
-use crate::db::ledger::Ledger;
 use crate::db::main_file::{COUNTERS, FORMAT_VERSIONS};
-use crate::db::read_memory::{Refusal, Share};
+use crate::db::read_memory::Share;
 use crate::db::read_snapshot::SnapshotSource;
+use crate::db::scratch::Scratch;
 use crate::db::sql_error::explain_read_error;
-
-/// Limit on the bytes of pages that an overlay writes.
-const WRITTEN_MAX: usize = 64 << 20;
 
 /// Where the header of a database has its number of pages.
 const PAGE_COUNT: Range<usize> = 28..32;
@@ -48,11 +45,8 @@ pub(in crate::db) struct PrivateFile {
     /// Number of pages of the file, and how many of them may still come from the image.
     page_count: u32,
     image_count: u32,
-    written: BTreeMap<u32, Box<[u8]>>,
-    /// Memory for `written`. `None`: SQLite may not write.
-    ledger: Option<Ledger>,
-    /// Why there was no memory for a page.
-    pub refusal: Option<Refusal>,
+    /// `None`: SQLite may not write.
+    written: Option<WrittenPages>,
     /// SQLite wanted to write, but wasn't allowed to.
     pub wants_to_write: bool,
 }
@@ -75,7 +69,7 @@ impl PrivateFile {
         self.release();
         let snapshot = source.take()?;
         // SQLite counts the changes of a file by itself when it writes. So its cache is only known to be right if it couldn't write.
-        let has_changed = snapshot.has_changed || self.ledger.is_some();
+        let has_changed = snapshot.has_changed || self.written.is_some();
         self.show(Arc::new(snapshot), has_changed);
         Ok(())
     }
@@ -89,9 +83,7 @@ impl PrivateFile {
         self.page_count = image.page_count();
         self.image_count = image.page_count();
         self.image = Some(image);
-        self.written.clear();
-        self.ledger = None;
-        self.refusal = None;
+        self.written = None;
         self.wants_to_write = false;
     }
 
@@ -100,13 +92,18 @@ impl PrivateFile {
         self.image = None;
     }
 
-    /// Lets SQLite write until the next snapshot is taken. The written pages are charged to `memory`.
-    pub(in crate::db) fn allow_writes(&mut self, memory: &Arc<Share>) {
-        self.ledger.get_or_insert_with(|| Ledger::new(memory));
+    /// Lets SQLite write until the next snapshot is taken. The written pages take space from `memory` and from `scratch`.
+    pub(in crate::db) fn allow_writes(&mut self, memory: &Arc<Share>, scratch: &Arc<Scratch>) {
+        self.written.get_or_insert_with(|| WrittenPages::new(memory, scratch));
+    }
+
+    /// Forgets what was written, and lets further writes fail. The file is of no use afterwards.
+    pub(in crate::db) fn forbid_writes(&mut self) {
+        self.written = None;
     }
 
     pub(in crate::db) fn has_written(&self) -> bool {
-        !self.written.is_empty()
+        self.written.as_ref().is_some_and(|written| !written.is_empty())
     }
 
     /// Whether the image is that of a database in WAL mode.
@@ -128,7 +125,7 @@ impl PrivateFile {
     }
 
     pub(super) fn begin_write(&mut self) -> c_int {
-        if self.ledger.is_some() {
+        if self.written.is_some() {
             return ffi::SQLITE_OK;
         }
         self.wants_to_write = true;
@@ -155,9 +152,12 @@ impl PrivateFile {
     }
 
     fn read_page(&mut self, number: u32, page: &mut [u8]) -> io::Result<()> {
-        if let Some(written) = self.written.get(&number) {
-            page.copy_from_slice(written);
-        } else if number > self.image_count {
+        if let Some(written) = &self.written
+            && written.read(number, page)?
+        {
+            return Ok(());
+        }
+        if number > self.image_count {
             page.fill(0);
         } else {
             self.image.as_ref().ok_or_else(|| io::Error::other("the snapshot was released"))?.read(number, page)?;
@@ -186,34 +186,28 @@ impl PrivateFile {
     }
 
     pub(super) fn write(&mut self, page: &[u8], offset: u64) -> c_int {
-        let Some(ledger) = &mut self.ledger else { return ffi::SQLITE_READONLY };
+        let Some(written) = &mut self.written else { return ffi::SQLITE_READONLY };
         assert!(
             page.len() == self.page_size && offset.is_multiple_of(self.page_size as u64),
             "SQLite writes whole pages to a database"
         );
         let number = (offset / self.page_size as u64) as u32 + 1;
-        if let Some(written) = self.written.get_mut(&number) {
-            written.copy_from_slice(page);
-            return ffi::SQLITE_OK;
+        match written.write(number, page) {
+            Ok(()) => {
+                self.page_count = self.page_count.max(number);
+                ffi::SQLITE_OK
+            }
+            Err(error) if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => {
+                ffi::SQLITE_FULL
+            }
+            Err(_) => ffi::SQLITE_IOERR_WRITE,
         }
-        let bytes = (self.written.len() + 1) * self.page_size;
-        if bytes > WRITTEN_MAX {
-            return ffi::SQLITE_FULL;
-        }
-        // Within a statement, the journal grows by as much.
-        if let Err(refusal) = ledger.raise_to(2 * bytes) {
-            self.refusal = Some(refusal);
-            return ffi::SQLITE_FULL;
-        }
-        self.written.insert(number, page.into());
-        self.page_count = self.page_count.max(number);
-        ffi::SQLITE_OK
     }
 
     pub(super) fn truncate(&mut self, size: u64) -> c_int {
         self.page_count = (size / self.page_size as u64) as u32;
         self.image_count = self.image_count.min(self.page_count);
-        self.written.split_off(&(self.page_count + 1));
+        self.written.iter_mut().for_each(|written| written.truncate(self.page_count));
         ffi::SQLITE_OK
     }
 }

@@ -17,13 +17,17 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::{Mutex, MutexGuard};
 use rusqlite::ffi;
-use rusqlite::pages::FCNTL_HAS_WAL;
+use rusqlite::pages::{FCNTL_HAS_WAL, FCNTL_JOURNAL_MEMORY};
 
 use super::layer::Layer;
 use super::private_file::PrivateFile;
 use crate::db::SqlError;
 use crate::db::authorizer::Role;
 use crate::db::connection::Connection;
+
+/// Size in bytes from which a journal of a private file moves from memory to a temporary file. A connection has two journals: one for its
+/// transaction, and one for statements and savepoints.
+const JOURNAL_MEMORY: c_int = 256 << 10;
 
 /// The layers, by the name of their base VFS and their path. SQLite only passes on a name when it opens a file.
 type Layers = BTreeMap<(Vec<u8>, Vec<u8>), Weak<Layer>>;
@@ -147,7 +151,8 @@ unsafe extern "C" fn delete(vfs: *mut ffi::sqlite3_vfs, name: *const c_char, syn
     // SAFETY: this calls the base's method with SQLite's own arguments. The same is true below.
     unsafe {
         if registration(vfs).form == Form::PrivateFiles {
-            return ffi::SQLITE_READONLY;
+            // SQLite deletes a journal by name if that has moved to a file. The file has no name, and is gone already.
+            return ffi::SQLITE_OK;
         }
         let base = base_of(vfs);
         (*base).xDelete.expect("every VFS has it")(base, name, syncs)
@@ -401,6 +406,7 @@ unsafe extern "C" fn file_control(file: *mut ffi::sqlite3_file, operation: c_int
     unsafe {
         match operation {
             FCNTL_HAS_WAL => *argument.cast::<c_int>() = private(file).hides_wal().into(),
+            FCNTL_JOURNAL_MEMORY => *argument.cast::<c_int>() = JOURNAL_MEMORY,
             // Without an answer, `PRAGMA mmap_size` would return no row.
             ffi::SQLITE_FCNTL_MMAP_SIZE => *argument.cast::<i64>() = 0,
             _ => return ffi::SQLITE_NOTFOUND,

@@ -109,7 +109,7 @@ impl Writer {
     ) -> Result<Option<Executed>, Fault> {
         self.disable_sharing();
         self.begin(limits, Count::Exact)?;
-        let (foreign_keys, is_defensive) = (self.foreign_keys()?, self.set_defensive(false)?);
+        let (foreign_keys, is_defensive) = (self.foreign_keys(), self.set_defensive(false)?);
         self.set_foreign_keys(false)?;
         self.set_triggers(false)?;
         let ran = match self.attach(plan) {

@@ -1,0 +1,41 @@
+//! Temporary tables, views and triggers, which last for one request or transaction.
+//!
+//! They belong to a connection. The writer's connection serves all clients, and a node that restarts or joins has a new one. So nothing of
+//! them may be left when an entry ends, or later entries would have different results on different nodes.
+//!
+//! A client that leaves one behind probably expects to find it again, perhaps as the only copy of a table that it has dropped. Removing it
+//! silently could cost these rows, so such a transaction is refused.
+
+use super::SqlError;
+use super::authorizer::seen;
+use super::fault::Fault;
+use super::writer::Writer;
+use rusqlite::OptionalExtension;
+
+impl Writer {
+    /// Whether the running request has used the temporary database.
+    pub(super) fn has_used_temporary_database(&self) -> bool {
+        self.connection.authorizer.seen_in_request() & seen::TEMPORARY != 0
+    }
+
+    /// Returns the error for a temporary object that still exists, if there is one.
+    pub(super) fn temporary_leftover(&self) -> Result<Option<SqlError>, Fault> {
+        if !self.has_used_temporary_database() {
+            return Ok(None);
+        }
+        // SQLite's own tables can't be dropped.
+        const SQL: &str = "SELECT type, name FROM sqlite_temp_schema WHERE name NOT LIKE 'sqlite!_%' ESCAPE '!'";
+        let error = |row: &rusqlite::Row| {
+            let text =
+                |column| row.get_ref(column).map(|value| String::from_utf8_lossy(value.as_bytes().unwrap_or_default()));
+            Ok(SqlError::outlasting(&text(0)?, &text(1)?))
+        };
+        self.connection.inspect(|raw| raw.query_row(SQL, [], error)).optional().map_err(Fault::of)
+    }
+
+    /// Removes the temporary database with its file. SQLite forgets the schema too. No transaction may be open.
+    pub(super) fn close_temporary_database(&self) -> Result<(), Fault> {
+        // SQLite does this whenever the value of the pragma changes.
+        self.internal("PRAGMA temp_store=FILE; PRAGMA temp_store=DEFAULT")
+    }
+}

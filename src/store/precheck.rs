@@ -1,0 +1,118 @@
+//! Refuses a request as a whole, before it gets into the log, if its text shows that running a part of it could cost data.
+//!
+//! The writer refuses single statements, and goes on with the next one. That isn't enough here: the statement that does the damage, such
+//! as the `DROP TABLE` of a migration, is a sound one, and may even belong to a later request.
+
+use super::{Error, Store};
+use rqlite_base::sql::{Class, TemporaryObjects, classify, statements};
+use rqlite_import::foreign_keys::switched_to;
+use rqlite_storage::command::Statements;
+use rqlite_storage::db::SqlError;
+
+const PRAGMA: &str = "foreign_keys";
+
+const PRAGMA_IS_LOST: &str = "PRAGMA foreign_keys=OFF would end with this transaction, and a later DROP TABLE would delete rows of \
+                              other tables. Nothing was run. Send it in one request with the statements that need it, or by itself";
+
+const PRAGMA_IS_QUEUED: &str = "PRAGMA foreign_keys=OFF can't be queued, because the queue's transactions contain the writes of other \
+                                requests too. Nothing was run. Send the statements without queue";
+
+/// In which transaction the statements of a request run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Enclosure {
+    /// In none, unless they begin one.
+    None,
+    Own,
+    /// In one with the statements of other queued requests.
+    Shared,
+}
+
+impl Store {
+    /// Fails with [`Error::Refused`] if the request must not run.
+    pub fn precheck(&self, statements: &Statements, enclosure: Enclosure) -> Result<(), Error> {
+        // In a transaction of its own, the writer knows for certain, and can undo everything.
+        if enclosure != Enclosure::Own {
+            check_temporary_objects(statements)?;
+        }
+        // Few requests name the pragma.
+        if !statements.texts().any(names_pragma) {
+            return Ok(());
+        }
+        let are_enforced = self.parts.observed.lock().foreign_keys;
+        match (is_lost(statements.texts(), enclosure, are_enforced), enclosure) {
+            (false, _) => Ok(()),
+            (true, Enclosure::Shared) => Err(Error::Refused(PRAGMA_IS_QUEUED.into())),
+            (true, _) => Err(Error::Refused(PRAGMA_IS_LOST.into())),
+        }
+    }
+}
+
+/// Fails if the statements would leave a temporary table behind. It may be the only copy of a table that they drop.
+fn check_temporary_objects(request: &Statements) -> Result<(), Error> {
+    if !request.texts().any(TemporaryObjects::may_be_created_by) {
+        return Ok(());
+    }
+    let mut objects = TemporaryObjects::default();
+    request.texts().flat_map(statements).for_each(|statement| objects.follow(statement));
+    objects.first().map_or(Ok(()), |(kind, name)| Err(Error::Refused(SqlError::outlasting(kind, name).message)))
+}
+
+fn names_pragma(sql: &str) -> bool {
+    let sql = sql.as_bytes();
+    let is_there = |at: usize| {
+        let start = at.checked_sub("foreign".len());
+        start
+            .and_then(|start| sql.get(start..start + PRAGMA.len()))
+            .is_some_and(|name| name.eq_ignore_ascii_case(PRAGMA.as_bytes()))
+    };
+    memchr::memchr_iter(b'_', sql).any(is_there)
+}
+
+/// Whether a transaction switches off foreign keys, and ends before any write could use that. Its client must expect the pragma to last.
+/// `are_enforced`: foreign keys are on before the request.
+fn is_lost<'a>(texts: impl Iterator<Item = &'a str>, enclosure: Enclosure, mut are_enforced: bool) -> bool {
+    let is_enclosed = enclosure != Enclosure::None;
+    let mut has_begun = is_enclosed;
+    let mut is_unused = false;
+    for statement in texts.flat_map(statements) {
+        match (switched_to(statement), classify(statement)) {
+            (Some(false), _) if are_enforced && enclosure == Enclosure::Shared => return true,
+            (Some(is_on), _) if has_begun => is_unused = are_enforced && !is_on,
+            (Some(is_on), _) => are_enforced = is_on,
+            (_, Class::Write(..)) => is_unused = false,
+            (_, Class::Begin | Class::Savepoint(_)) => has_begun = true,
+            (_, Class::Commit | Class::Rollback) if is_unused => return true,
+            (_, Class::Commit | Class::Rollback) => has_begun = is_enclosed,
+            _ => {}
+        }
+    }
+    is_unused
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pragmas_that_end_before_they_are_used() {
+        let rebuild = ["PRAGMA foreign_keys=OFF", "DROP TABLE users", "PRAGMA foreign_keys=ON"];
+        check(&rebuild, Enclosure::None, false);
+        check(&rebuild, Enclosure::Own, false);
+        check(&rebuild, Enclosure::Shared, true);
+        check(&["PRAGMA main.Foreign_Keys('no');\nPRAGMA defer_foreign_keys=1;"], Enclosure::Own, true);
+        check(&["DROP TABLE a", "\u{feff}PRAGMA [foreign_keys] == `off`"], Enclosure::Own, true);
+        check(&["PRAGMA foreign_keys=OFF", "PRAGMA foreign_keys=ON"], Enclosure::Own, false);
+        check(&["PRAGMA foreign_keys", "SELECT 'PRAGMA foreign_keys=OFF;'"], Enclosure::Shared, false);
+        check(&["BEGIN; PRAGMA foreign_keys=0; COMMIT; DROP TABLE users"], Enclosure::None, true);
+        check(&["PRAGMA foreign_keys=0; BEGIN; PRAGMA foreign_keys=0; COMMIT"], Enclosure::None, false);
+        check(&["BEGIN", "COMMIT", "PRAGMA foreign_keys=OFF"], Enclosure::None, false);
+
+        #[track_caller]
+        fn check(texts: &[&str], enclosure: Enclosure, want: bool) {
+            assert_eq!(is_lost(texts.iter().copied(), enclosure, true), want, "{texts:?}");
+            // If they are off already, nothing is lost.
+            assert!(!is_lost(texts.iter().copied(), enclosure, false), "{texts:?}");
+            assert_eq!(texts.iter().any(|text| names_pragma(text)), texts.concat().to_lowercase().contains(PRAGMA));
+        }
+    }
+}
