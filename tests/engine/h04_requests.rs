@@ -1,7 +1,7 @@
 //! Requests may share a transaction, but they never notice it, and each leaves nothing open
 //! (`docs/design/hazards.md#h4`).
 
-use rqlite::command::Command;
+use rqlite::command::{Command, StreamState};
 
 use crate::node::{Node, assert_equal, command, request, show, transaction};
 
@@ -140,4 +140,16 @@ proptest::proptest! {
         };
         proptest::prop_assert_eq!(run(false), run(true));
     }
+}
+
+/// The second entry needs another setting for foreign keys, so the first one is committed. The third undoes the shared transaction.
+#[test]
+fn a_switch_of_foreign_keys_lets_no_entry_run_twice() {
+    let mut node = Node::new();
+    node.run("CREATE TABLE once(v)");
+    let stream = Some(StreamState { foreign_keys: true, ..Default::default() });
+    let of_stream = |sql| Command { stream, ..request(&[sql]) };
+    let first = request(&["INSERT INTO once VALUES (1)"]);
+    node.apply_together(vec![first, of_stream("INSERT INTO once VALUES (2)"), of_stream("nonsense")]);
+    assert_eq!(node.value("SELECT group_concat(v) FROM once"), "1,2");
 }

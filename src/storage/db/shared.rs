@@ -29,11 +29,11 @@ impl Writer {
     /// Runs a request. `None`: its shared transaction was undone. All requests since the last commit must then run again,
     /// each by itself.
     pub fn execute(&mut self, request: &Execute, options: &Options<'_>) -> Result<Option<Executed>, Fault> {
-        if self.is_sharing() && self.must_switch_foreign_keys_for(options.stream)? && !self.commit_shared()? {
-            return Ok(None);
-        }
-        let has_pragmas = options.stream.is_some_and(|stream| stream.has_pragmas());
-        let may_share = options.shares && !request.transaction && !has_pragmas;
+        // A request that has to end the shared transaction doesn't begin the next one. If that were undone, the caller would also run
+        // the requests again that are committed by then.
+        let differs = options.stream.is_some_and(|stream| stream.has_pragmas())
+            || (self.is_sharing() && self.must_switch_foreign_keys_for(options.stream)?);
+        let may_share = options.shares && !request.transaction && !differs;
         self.for_stream(options.stream, |writer| writer.run_request(request, options, may_share))
     }
 

@@ -15,7 +15,7 @@ impl Caller<'_> {
     pub(super) async fn habit(&mut self) -> Option<()> {
         self.run("SELECT last_insert_rowid()").await?.ok()?;
         let op = self.shared.history().next_id();
-        let wrong = match self.random.below(6) {
+        let wrong = match self.random.below(7) {
             0 => return self.never("BEGIN TRANSACTION READONLY", append(op), "COMMIT").await,
             1 => return self.never("SAVEPOINT s", append(op), "ROLLBACK TO s").await,
             2 => {
@@ -32,6 +32,7 @@ impl Caller<'_> {
                 let next = self.run("SELECT 1").await?.err();
                 next.filter(|next| next.message.contains("UNIQUE")).map(|_| format!("the stream repeats {failed:?}"))
             }
+            5 => return self.migrate(op).await,
             _ => self.insert_and_ask(op).await?,
         };
         wrong.into_iter().for_each(|wrong| self.shared.history().record_violation(format!("answers: {wrong}")));
@@ -49,6 +50,26 @@ impl Caller<'_> {
         let _ = self.stream.execute(&write).await?;
         self.run(after).await?.ok()?;
         self.run("COMMIT").await.map(drop)
+    }
+
+    /// Writes in a transaction that also has a temporary table, and more changed pages than stay in memory. Neither may leave a trace.
+    async fn migrate(&mut self, op: OpId) -> Option<()> {
+        self.shared.history().call(Work::Stream { statements: vec![append(op)], foreign_keys: None });
+        for sql in [
+            "BEGIN IMMEDIATE",
+            "CREATE TEMP TABLE saved AS SELECT * FROM counter",
+            "SAVEPOINT s",
+            "CREATE TABLE large AS SELECT zeroblob(4000000)",
+            "ROLLBACK TO s",
+            "DROP TABLE saved",
+        ] {
+            self.run(sql).await?.ok()?;
+            self.pause().await;
+        }
+        let result = self.stream.execute(&append(op)).await?.ok()?;
+        self.run("COMMIT").await?.ok()?;
+        self.committed(op, vec![result], "transactions: committed");
+        Some(())
     }
 
     /// Inserts a row without a transaction, and asks for its id. Returns what is wrong with the answer.
