@@ -201,8 +201,11 @@ impl<H> Batch<H> {
         self._held.push(request.held);
     }
 
-    fn is_full(&self, options: &Options) -> bool {
-        self.requests >= options.batch_size || self.statements.size() >= BATCH_BYTES
+    /// `is_stopping`: the node has only seconds left, and small batches may be too many for a slow cluster. So their size doesn't count,
+    /// unless it decides which requests share a transaction.
+    fn is_full(&self, options: &Options, is_stopping: bool) -> bool {
+        let may_be_larger = is_stopping && !options.transaction;
+        (self.requests >= options.batch_size && !may_be_larger) || self.statements.size() >= BATCH_BYTES
     }
 }
 
@@ -239,7 +242,7 @@ impl Runner {
             assert!(follows, "a batch of queued writes was lost or overtaken");
             let deadline = Instant::now() + self.options.timeout;
             let mut batch = Batch::new(first);
-            while !batch.is_full(&self.options) {
+            while !batch.is_full(&self.options, queue.is_closed()) {
                 // If the next request is there already, take it without starting a timer.
                 let next = match queue.recv().now_or_never() {
                     Some(next) => Ok(next),
