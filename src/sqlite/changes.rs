@@ -75,6 +75,11 @@ const CHANGES: &[(&str, &str)] = &[
     ),
     // A connection that reads a snapshot has no WAL of its own. `PRAGMA journal_mode` names the mode of the database behind it.
     ("sqlite3JournalModename(eNew);", "sqlite3JournalModename(shownJournalMode(pPager, eNew));"),
+    // A free page that is used again may have to be saved first: see `restoresFreePages` in `sqlite.c`.
+    (
+        "noContent = !btreeGetHasContent(pBt, *pPgno)? PAGER",
+        "noContent = !btreeGetHasContent(pBt, *pPgno) && !restoresFreePages(pBt) ? PAGER",
+    ),
     // The VFS may ask that journals in memory move to temporary files when they grow: see `journalMemory` in `pages.c`.
     (
         "        sqlite3MemJournalOpen(pPager->jfd);",

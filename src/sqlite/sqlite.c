@@ -105,6 +105,7 @@ double rqlite_trunc(double);
 #undef __clang_major__
 
 /* The changed source uses these. The functions are in `pages.c` and further down in this file. */
+struct BtShared;
 struct Pager;
 struct Parse;
 struct SrcList;
@@ -112,6 +113,7 @@ struct Table;
 struct sqlite3;
 static int shownJournalMode(struct Pager*, int);
 static int journalMemory(struct Pager*);
+static int restoresFreePages(struct BtShared*);
 static int sparesChildren(struct sqlite3*);
 static void deleteRowsBeforeDrop(struct Parse*, struct SrcList*, struct Table*);
 #define RQLITE_OPEN_JOURNAL (SQLITE_OPEN_TEMP_JOURNAL | SQLITE_OPEN_READWRITE | SQLITE_OPEN_CREATE | SQLITE_OPEN_EXCLUSIVE \
@@ -173,6 +175,26 @@ static void deleteRowsBeforeDrop(Parse *pParse, SrcList *pName, Table *pTab){
   if( spares ) sqlite3HashInit(pByParent);
   sqlite3FkDropTable(pParse, pName, pTab);
   if( spares ) *pByParent = hidden;
+}
+
+/* The name of a connection's client data that is set while it doesn't restore free pages, like an unchanged SQLite. */
+#define RQLITE_LEAVES_FREE_PAGES "rqlite: a rollback leaves free pages"
+
+/* Decides whether restoresFreePages() may be true. At first it may. */
+int rqlite_set_restores_free_pages(sqlite3 *db, int restores){
+  return sqlite3_set_clientdata(db, RQLITE_LEAVES_FREE_PAGES, restores ? 0 : db, 0);
+}
+
+/*
+** Whether a free page must be saved in the journal before it is used again.
+**
+** SQLite doesn't save it, because the content of a free page doesn't matter to it. After the rollback of a savepoint or a statement, such
+** a page has its old content if it had left the cache meanwhile, and otherwise the new one. Nodes compare all bytes of their files, and
+** their caches differ. Only connections with secure_delete write files that are compared.
+*/
+static int restoresFreePages(BtShared *pBt){
+  return (pBt->btsFlags & BTS_SECURE_DELETE) && pBt->pPager->nSavepoint>0
+      && sqlite3_get_clientdata(pBt->db, RQLITE_LEAVES_FREE_PAGES)==0;
 }
 
 /* Returns the value of the last `PRAGMA auto_vacuum`, which the next VACUUM gives the database, or -1 if there was none. */

@@ -153,3 +153,20 @@ fn a_switch_of_foreign_keys_lets_no_entry_run_twice() {
     node.apply_together(vec![first, of_stream("INSERT INTO once VALUES (2)"), of_stream("nonsense")]);
     assert_eq!(node.value("SELECT group_concat(v) FROM once"), "1,2");
 }
+
+/// SQLite takes a free page without saving it, so a rollback to a savepoint leaves in it whatever hasn't left the cache yet.
+#[test]
+fn a_partial_rollback_leaves_the_same_file_with_any_cache() {
+    let [mut small, mut large] = [Node::with_cache(10), Node::new()];
+    for node in [&mut small, &mut large] {
+        node.run("CREATE TABLE t(v)");
+        node.run("INSERT INTO t VALUES (zeroblob(400000)); DELETE FROM t");
+        node.apply(transaction(&[
+            "SAVEPOINT s",
+            "INSERT INTO t VALUES (randomblob(300000))",
+            "ROLLBACK TO s",
+            "INSERT INTO t VALUES (1)",
+        ]));
+    }
+    assert_equal(&mut small, &mut large);
+}

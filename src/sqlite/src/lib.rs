@@ -19,6 +19,7 @@ unsafe extern "C" {
     fn rqlite_set_changes(db: *mut ffi::sqlite3, changes: i64, total: i64);
     fn rqlite_result_blob_to_fill(context: *mut ffi::sqlite3_context, length: c_int) -> *mut u8;
     fn rqlite_set_drop_spares_children(db: *mut ffi::sqlite3, spares: c_int) -> c_int;
+    fn rqlite_set_restores_free_pages(db: *mut ffi::sqlite3, restores: c_int) -> c_int;
     fn rqlite_next_auto_vacuum(db: *mut ffi::sqlite3) -> c_int;
     fn rqlite_set_next_auto_vacuum(db: *mut ffi::sqlite3, mode: c_int);
     fn rqlite_changed_column(db: *mut ffi::sqlite3, n: c_int, is_virtual: *mut c_int) -> *const c_char;
@@ -64,6 +65,14 @@ pub unsafe fn result_blob_with(
 pub fn set_drop_spares_children(connection: &Connection, spares: bool) -> Result<()> {
     // SAFETY: the connection is open.
     let code = unsafe { rqlite_set_drop_spares_children(connection.handle(), spares.into()) };
+    if code == ffi::SQLITE_OK { Ok(()) } else { Err(Error::SqliteFailure(ffi::Error::new(code), None)) }
+}
+
+/// Decides whether the rollback of a savepoint or a statement also restores the content of free pages, under `secure_delete`. At first it
+/// does.
+pub fn set_restores_free_pages(connection: &Connection, restores: bool) -> Result<()> {
+    // SAFETY: the connection is open.
+    let code = unsafe { rqlite_set_restores_free_pages(connection.handle(), restores.into()) };
     if code == ffi::SQLITE_OK { Ok(()) } else { Err(Error::SqliteFailure(ffi::Error::new(code), None)) }
 }
 

@@ -41,6 +41,9 @@ pub struct Rules {
     /// Whether each of the queued requests in an entry ends like a request of its own. Before, it could leave a transaction open, and the
     /// writes of the following ones were rolled back with it.
     pub separates_queued_requests: bool,
+    /// Whether a partial rollback restores the free pages that were used meanwhile. Before, their content depended on the node's cache.
+    /// Restoring them takes temporary space, which an older entry may not have.
+    pub restores_free_pages: bool,
 }
 
 impl Rules {
@@ -62,6 +65,7 @@ impl Rules {
             obeys_late_foreign_keys_off: version >= MIGRATIONS,
             requires_all_arguments: version >= MIGRATIONS,
             separates_queued_requests: version >= MIGRATIONS,
+            restores_free_pages: version >= MIGRATIONS,
         }
     }
 }

@@ -140,6 +140,7 @@ impl Writer {
     pub fn follow(&mut self, rules: Rules) -> Result<(), Fault> {
         if std::mem::replace(&mut self.rules, rules) != rules {
             self.connection.authorizer.follow(rules);
+            rusqlite::set_restores_free_pages(&self.connection.raw, rules.restores_free_pages).map_err(Fault::of)?;
             // The authorizer is asked only when a statement is prepared.
             self.connection.statements.clear();
         }
