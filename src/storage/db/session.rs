@@ -26,6 +26,7 @@ use super::overlays::{Opened, Overlays, Ticket};
 use super::pragmas::{is_local_question, only_asks};
 use super::read_memory::{Held, Refusal, Share};
 use super::readers::Readers;
+use super::value::StatementResult;
 use crate::command::{Limits, Step, Transaction};
 use rqlite_base::sql::{Class, Pragma, classify};
 use rqlite_base::world::Lane;
@@ -290,7 +291,9 @@ impl SessionState {
         self.cost_ms = overlay.cost_ms();
         self.obstacle = overlay.obstacle_to_commit()?;
         self.has_read |= has_read;
-        self.has_written |= has_written;
+        // SQLite writes nothing for a mode of auto-vacuum that waits for the next VACUUM, but only an entry brings it to the nodes.
+        let has_succeeded = !matches!(ran.result, StatementResult::Error(_));
+        self.has_written |= has_written || (has_succeeded && Pragma::assigned(&step.sql, "auto_vacuum").is_some());
         self.park(opened);
         let effect = Effect::of(&step.sql, ran.is_write);
         // SQLite says of an EXPLAIN what holds for the statement that it explains.

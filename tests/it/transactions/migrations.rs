@@ -229,6 +229,16 @@ fn a_queued_request_leaves_nothing_to_the_others_in_its_batch() {
 }
 
 #[test]
+fn auto_vacuum_is_not_lost_in_a_transaction_that_writes_nothing_else() {
+    let node = Node::started(&[]);
+    node.execute("CREATE TABLE t(v)");
+    for (mode, end, want) in [("FULL", "ROLLBACK", 0), ("INCREMENTAL", "COMMIT", 2), ("NONE", "COMMIT", 0)] {
+        Stream::new(&node).script(&format!("BEGIN; PRAGMA auto_vacuum={mode}; {end}; VACUUM"));
+        assert_eq!(node.query("PRAGMA auto_vacuum"), [json!([want])], "{mode}");
+    }
+}
+
+#[test]
 fn auto_vacuum_takes_effect_at_the_next_vacuum_even_after_a_restart() {
     let mut node = Node::started(&[]);
     node.execute("CREATE TABLE t(v); PRAGMA auto_vacuum=INCREMENTAL");
