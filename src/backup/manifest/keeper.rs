@@ -175,8 +175,10 @@ impl Keeper {
     }
 
     /// Records that this leader stops. A rival that makes a claim after that has run last, which would otherwise take minutes to show.
+    ///
+    /// The manifest is read anew, because a rival may have appeared since this leader has last looked.
     pub(crate) async fn record_stop(&self) {
-        if self.store.is_leader() && self.known().is_some_and(|known| known.manifest.has_rival()) {
+        if self.store.is_leader() && self.standing().is_some() {
             self.facts.lock().is_stopping = true;
             self.try_update().await;
         }
@@ -192,7 +194,9 @@ impl Keeper {
         let facts = self.facts.lock().clone();
         // After a failure, the attempts would delay each upload. They are left to `watch`.
         let is_recorded = facts.recorded_in == Some(self.store.leadership().term()) || facts.error.is_some();
-        !is_recorded || has_writes && self.standing().is_some_and(|standing| standing != Standing::Current)
+        // Until a line has owned the prefix, its predecessor can become current again at any time, and this leader wouldn't know.
+        let is_settled = |line: &Line| line.standing == Standing::Current && line.has_owned;
+        !is_recorded || has_writes && facts.known.as_ref().and_then(Known::line).is_some_and(|line| !is_settled(line))
     }
 
     pub(crate) fn standing(&self) -> Option<Standing> {
@@ -435,7 +439,10 @@ impl Keeper {
         if let Some(backup) = &facts.backup {
             manifest.record_backup(cluster, backup);
         }
-        manifest.lines[own].has_stopped = facts.is_stopping;
+        // Without a rival this would mean nothing, and would cost two more writes of the manifest for each restart.
+        let has_stopped =
+            facts.is_stopping && (manifest.has_rival() || manifest.lines[own].standing != Standing::Current);
+        manifest.lines[own].has_stopped = has_stopped;
         evidence.owns_prefix = self.owns_prefix();
         if timeline.is_none() && self.settings.history.is_some() && found.is_some() && !evidence.owns_prefix {
             // This node may run from an old disk, and hasn't compared its log with the timeline yet.
