@@ -107,6 +107,9 @@ pub enum Error {
     /// The disk took no more data. The node can start again.
     #[error("{0}")]
     DiskFull(String),
+    /// The database is damaged in a way that the next start mends.
+    #[error("{0}")]
+    Restart(String),
 }
 
 /// Returns a function that puts the text of an error into `variant`. [`Error`] is a stable interface, so its variants hold
@@ -344,6 +347,9 @@ async fn only_read(
     stop_requested: impl Future<Output = ()>,
     why: String,
 ) -> Result<(), Error> {
+    if store.damage().needs_restart() {
+        return Err(Error::Restart(why));
+    }
     let Some(shortage) = store.free_space().disk_shortage() else { return Err(Error::Fatal(why)) };
     let text =
         format!("disk full: {} takes no more data ({shortage}), and {why}; free some space", config.data_dir.display());

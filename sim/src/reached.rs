@@ -52,6 +52,8 @@ pub const ALL: &[&str] = &[
     "log purged past a follower",
     "torn tail cut",
     "checkpoint resumed",
+    "checksums: damage found",
+    "checksums: database given up",
     "snapshots: begun",
     "snapshots: installed",
     "snapshots: installed after an attempt that was interrupted",

@@ -29,7 +29,6 @@ use rqlite_base::metrics::Metrics;
 use rqlite_base::world::World;
 use rqlite_net::objects::{Bucket, Error, Http};
 use rqlite_storage::db::temporary::TemporaryFile;
-use rqlite_store::damage::{Sign, Weight};
 use rqlite_store::{self as store, Store};
 
 /// Least time for which a large transfer waits for a store that is unavailable, however short the interval is.
@@ -266,11 +265,7 @@ impl Backups {
         fetch::fetch(&self.world, &*bucket, name, file.as_ref().map(TemporaryFile::path), &mut 0).await?;
         let Some(file) = file else { return Ok(()) };
         self.store.uploads().check(file.path(), ()).await.map_err(|error| match error {
-            store::Error::InvalidData(why) => {
-                // The checksum was right, so the damage may have come from this node.
-                self.store.damage().note(Sign::new(Weight::Hint, "the database in the last backup is damaged"));
-                fetch::Error::Damaged(why).into()
-            }
+            store::Error::InvalidData(why) => fetch::Error::Damaged(why).into(),
             other => other.into(),
         })
     }

@@ -53,10 +53,14 @@ pub(crate) async fn handle(call: Call, Params(params): Params<Present>, body: Bo
 }
 
 /// Returns the consistency level of a read. A node that forwards one wants the leader's data, and a node that was just
-/// elected or deposed may be behind what the client has already seen.
+/// elected or deposed may be behind what the client has already seen. A node that was removed gets no more writes, so it
+/// serves its own data only to a client that asks for just that.
 pub(crate) fn level(call: &Call, asked: ConsistencyLevel) -> ConsistencyLevel {
     match asked {
         ConsistencyLevel::None | ConsistencyLevel::Auto if call.is_forwarded => ConsistencyLevel::Weak,
+        ConsistencyLevel::Auto if call.store().is_ok_and(|store| !store.leadership().is_member()) => {
+            ConsistencyLevel::Weak
+        }
         _ => asked,
     }
 }

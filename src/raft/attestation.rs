@@ -16,7 +16,7 @@ use super::response::Response;
 use super::types::proto;
 use rqlite_storage::db::value::StatementResult;
 
-pub use proto::{Doubt, Findings};
+pub use proto::Findings;
 
 /// SHA-256 of everything that a node has computed.
 pub type Digest = [u8; 32];
@@ -47,7 +47,8 @@ struct Digests {
     /// The digest that the leader asks for.
     wanted: Option<IndexedDigest>,
     findings: Findings,
-    doubt: Option<Doubt>,
+    /// Whether this node has given up its damaged database.
+    needs_database: bool,
 }
 
 impl Attestation {
@@ -84,13 +85,14 @@ impl Attestation {
         self.state().findings.clone()
     }
 
-    /// Returns what this node tells its leader about its own file.
-    pub fn doubt(&self) -> Option<Doubt> {
-        self.state().doubt
+    /// Returns what this node tells its followers, if it leads.
+    pub(crate) fn findings_to_send(&self) -> Findings {
+        let state = self.state();
+        Findings { needs_database: state.needs_database, ..state.findings.clone() }
     }
 
-    pub fn set_doubt(&self, doubt: Option<Doubt>) {
-        self.state().doubt = doubt;
+    pub(crate) fn set_needs_database(&self, needs_database: bool) {
+        self.state().needs_database = needs_database;
     }
 
     /// Stores the findings from a message of the leader. A leader that was restarted has compared nothing yet.

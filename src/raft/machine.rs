@@ -7,8 +7,9 @@
 //! ```
 //!
 //! `last_applied` moves only after an entry's effect is complete. After a fault it stays where it is, and the node
-//! stops.
+//! stops. Damage in the database is no such fault: see [`abandoned`].
 
+mod abandoned;
 mod attempt;
 mod batch;
 mod check;
@@ -34,6 +35,7 @@ use super::observed::Observed;
 use super::outcomes::Outcomes;
 pub use super::response::{Refusal, Response};
 use super::types::LogId;
+use abandoned::Abandoned;
 pub use attempt::{Attempt, Suspect};
 use passed_over::PassedOver;
 use rqlite_base::metrics::Metrics;
@@ -44,7 +46,7 @@ use rqlite_storage::changes::{self, Queue};
 use rqlite_storage::db::capture::Capture;
 use rqlite_storage::db::checkpoint::{Background, Outcome};
 use rqlite_storage::db::current::CurrentDatabase;
-use rqlite_storage::db::database::{Database, Fault, OpenError, Paths, Replacement};
+use rqlite_storage::db::database::{Condition, Database, Fault, OpenError, Paths, Replacement};
 use rqlite_storage::db::fingerprint;
 use rqlite_storage::db::past::RecentPast;
 use rqlite_storage::db::pin::{FilePin, Pins};
@@ -65,6 +67,8 @@ pub enum Checkpoint {
     Running,
     /// A load is in progress, and no checkpoint may pass its first entry (docs/design/hazards.md#h13).
     LoadOpen,
+    /// The database is damaged, and was given up.
+    Damaged,
 }
 
 /// Whether the disk has space for the next entries.
@@ -133,6 +137,8 @@ pub struct Machine {
     instance: String,
     /// The entries that this node had to pass over, because its SQLite isn't the one that the cluster requires.
     passed_over: Option<PassedOver>,
+    /// Set while the database is given up because of damage.
+    abandoned: Option<Abandoned>,
     /// The entries up to here may be applied with this node's SQLite, even if they belong to another one.
     recomputes_until: u64,
     /// Notes which entries are being applied; `None` if they aren't noted.
@@ -159,16 +165,24 @@ pub struct Machine {
 impl Machine {
     /// Opens the database at its last checkpoint.
     pub fn open(world: &World, paths: &Paths, metrics: Arc<Metrics>) -> Result<Self, StartError> {
-        let mut database = Database::open(world, paths)?;
+        Self::with(world, paths, Database::open(world, paths)?, metrics)
+    }
+
+    /// Creates a machine for a replay: see [`Database::open_temporary`].
+    pub fn open_temporary(world: &World, paths: &Paths) -> Result<Self, StartError> {
+        Self::with(world, paths, Database::open_temporary(world, paths)?, Arc::default())
+    }
+
+    fn with(world: &World, paths: &Paths, mut database: Database, metrics: Arc<Metrics>) -> Result<Self, StartError> {
         let applied = Applied::decode(database.applied())?;
         database
             .writer()
             .set_foreign_keys(applied.foreign_keys)
             .map_err(|fault| OpenError::Fault { path: paths.main(database.generation()), fault })?;
         database.writer().set_next_auto_vacuum(applied.next_auto_vacuum);
-        let current = Arc::new(CurrentDatabase::new(database.generation(), database.snapshots().clone()));
+        let current = CurrentDatabase::new(database.generation(), database.snapshots().clone());
+        let current = Arc::new(current.with_damage_report(database.damage().clone()));
         current.set_foreign_keys(applied.foreign_keys);
-        current.doubt(database.generation(), database.take_sign());
         let cluster = Arc::new(Cluster::default());
         cluster.set(applied.cluster_info());
         if applied.last_applied.is_some() {
@@ -197,6 +211,7 @@ impl Machine {
             written_for: String::new(),
             instance: String::new(),
             passed_over: None,
+            abandoned: None,
             recomputes_until: 0,
             attempt: None,
             wal_bytes: 0,
@@ -209,6 +224,9 @@ impl Machine {
         };
         machine.set_capture().map_err(|fault| OpenError::Fault { path: paths.changes(), fault })?;
         machine.follow_rules().map_err(|fault| OpenError::Fault { path: machine.paths.directory(), fault })?;
+        if machine.database.condition() == Condition::Unopened {
+            machine.abandon();
+        }
         machine.observe(None);
         machine.restart_attestation();
         if let Some(id) = machine.applied.last_applied {
@@ -219,6 +237,9 @@ impl Machine {
 
     /// Shows the simulation the state after the entry at `index`.
     fn show_to_simulation(&mut self, index: u64, origin: Origin) {
+        if self.abandoned.is_some() {
+            return;
+        }
         let chaos = self.world.chaos.clone();
         let applied = &self.applied;
         let open_load = self.open_load();
@@ -385,13 +406,16 @@ impl Machine {
 
     /// Number of frames in the WAL that the next checkpoint has to copy.
     pub fn wal_frames(&self) -> Result<u64, Fault> {
+        if self.abandoned.is_some() {
+            return Ok(0);
+        }
         let frames = self.database.frames()?;
         Ok(frames.log - frames.checkpointed)
     }
 
     /// Makes a checkpoint: copies the WAL into the main file, which then holds the applied state.
     pub fn checkpoint(&mut self) -> Result<Checkpoint, Fault> {
-        self.unless_faulted(|machine| {
+        self.unless_damaged(Checkpoint::Damaged, |machine| {
             if machine.load.is_some() {
                 return Ok(Checkpoint::LoadOpen);
             }
@@ -403,7 +427,7 @@ impl Machine {
 
     /// Makes a checkpoint if the next entries might need more disk space than is free.
     pub fn ensure_disk_space(&mut self) -> Result<DiskSpace, Fault> {
-        if self.wal_bytes < SPACE_CHECK_WAL_BYTES {
+        if self.wal_bytes < SPACE_CHECK_WAL_BYTES || self.abandoned.is_some() {
             return Ok(DiskSpace::Enough);
         }
         // If the free space isn't known, entries are applied until a write fails.
@@ -412,7 +436,10 @@ impl Machine {
         // emptied.
         let need = self.growth_bytes.saturating_add(self.wal_bytes);
         // During a load no checkpoint is possible, and the next entries may be those that complete it.
-        if free < need && self.load.is_none() && !matches!(self.checkpoint()?, Checkpoint::Clean(_)) {
+        if free < need
+            && self.load.is_none()
+            && !matches!(self.checkpoint()?, Checkpoint::Clean(_) | Checkpoint::Damaged)
+        {
             return Ok(DiskSpace::None);
         }
         Ok(if self.wal_bytes < CHECKPOINT_WAL_BYTES { DiskSpace::Enough } else { DiskSpace::CheckpointDue })
@@ -420,7 +447,7 @@ impl Machine {
 
     /// Begins a background checkpoint, which pauses the writer for the first time; see [`Database::begin_background`].
     pub fn begin_background(&mut self) -> Result<Option<Background>, Fault> {
-        self.unless_faulted(|machine| {
+        self.unless_damaged(None, |machine| {
             if machine.load.is_some() {
                 return Ok(None);
             }
@@ -432,7 +459,7 @@ impl Machine {
     /// Ends a background checkpoint, which pauses the writer for the second time. The main file then holds the state
     /// applied by now.
     pub fn end_background(&mut self, background: Background) -> Result<Checkpoint, Fault> {
-        self.unless_faulted(|machine| {
+        self.unless_damaged(Checkpoint::Damaged, |machine| {
             if machine.load.is_some() {
                 return Ok(Checkpoint::LoadOpen);
             }
@@ -445,7 +472,7 @@ impl Machine {
     /// Makes a checkpoint and pins the main file. Both are one job of the lane: otherwise another checkpoint could
     /// come in between, and the returned index would be wrong (docs/design/hazards.md#h21).
     pub fn pin(&mut self) -> Result<Result<Pinned, Checkpoint>, Fault> {
-        self.unless_faulted(|machine| match machine.checkpoint()? {
+        self.unless_damaged(Err(Checkpoint::Damaged), |machine| match machine.checkpoint()? {
             Checkpoint::Clean(index) => Ok(Ok(Pinned { pin: machine.database.pin()?, index })),
             // The main file is already pinned. If nothing was written since, the file holds the current state and can
             // be pinned again.
@@ -457,10 +484,10 @@ impl Machine {
     }
 
     /// Pins the state of the last checkpoint, to send it to another node; `None` while the next checkpoint is being
-    /// made. This is possible during a load too: the state is the one before the load.
+    /// made, or if the database is damaged. This is possible during a load too: the state is the one before the load.
     pub fn pin_last_checkpoint(&mut self) -> Result<Option<(Arc<FilePin>, Applied)>, Fault> {
-        self.unless_faulted(|machine| {
-            if !machine.database.is_clean() {
+        self.unless_damaged(None, |machine| {
+            if !machine.database.is_clean() || machine.database.damage().is_damaged() {
                 return Ok(None);
             }
             machine.assert_checkpoint_is_stored();
@@ -481,7 +508,7 @@ impl Machine {
 
     fn install_files(&mut self, staged: &Path, changes: Option<&Path>, mut applied: Applied) -> Result<(), Fault> {
         self.unless_faulted(|machine| {
-            assert!(applied.last_applied > machine.applied.last_applied, "an older snapshot was installed");
+            assert!(machine.is_newer(&applied), "an older snapshot was installed");
             let index = applied.last_applied.map_or(0, |id| id.index);
             // An operator may have told this node to skip entries that are still to come.
             let later = machine.applied.skipped.iter().filter(|skipped| **skipped > index);
@@ -496,8 +523,9 @@ impl Machine {
                 adopted.map_err(Fault::io("cannot take over the recorded changes"))?;
             }
             let is_distrusted = machine.passed_over.as_ref().is_some_and(|over| over.is_distrusted);
+            let is_repair = is_distrusted || machine.database.damage().is_damaged();
             machine
-                .replace(staged, applied, if is_distrusted { Replacement::Repair } else { Replacement::Snapshot })
+                .replace(staged, applied, if is_repair { Replacement::Repair } else { Replacement::Snapshot })
                 .map_err(|fault| Fault(format!("cannot install the snapshot at index {index}: {}", fault.0)))?;
             machine.load = None;
             machine.restart_attestation();
@@ -508,20 +536,22 @@ impl Machine {
         })
     }
 
+    /// Whether a database with the state `applied` has more than this node's. One that replaces a damaged database needn't.
+    fn is_newer(&self, applied: &Applied) -> bool {
+        match self.abandoned {
+            Some(abandoned) => applied.last_applied >= abandoned.last,
+            None => applied.last_applied > self.applied.last_applied,
+        }
+    }
+
     /// If the database is as empty as a new one, returns the index of the last entry that changed it, or 0 if none did.
     pub fn last_change_if_empty(&mut self) -> Result<Option<u64>, Fault> {
-        self.unless_faulted(|machine| Ok(machine.database.writer().is_empty()?.then(|| machine.last_change())))
+        self.unless_damaged(None, |machine| Ok(machine.database.writer().is_empty()?.then(|| machine.last_change())))
     }
 
-    /// Stores the current doubt about the file, so that a restart doesn't end it.
-    pub fn store_doubt(&mut self) -> Result<(), Fault> {
-        let sign = self.current.doubts().get().map(|doubt| doubt.sign);
-        if self.fault.is_some() { Ok(()) } else { self.database.store_doubt(sign.as_ref()) }
-    }
-
-    /// Returns the encoding in which the database stores its texts.
+    /// Returns the encoding in which the database stores its texts. If it is damaged, no text can be loaded anyway.
     pub fn text_encoding(&mut self) -> Result<TextEncoding, Fault> {
-        self.unless_faulted(|machine| machine.database.writer().encoding())
+        self.unless_damaged(TextEncoding::Utf8, |machine| machine.database.writer().encoding())
     }
 
     /// Returns the result of a statement that has written no rows, as clients see it.
@@ -561,7 +591,10 @@ impl Machine {
             observed.applied_at = Some(self.world.clock.unix_now());
             observed.proposed_at = Some(proposed_at);
         }
-        observed.is_waiting = self.passed_over.is_some();
+        observed.is_waiting = self.passed_over.is_some() || self.abandoned.is_some();
+        observed.is_abandoned = self.abandoned.is_some();
+        observed.lacks_writes =
+            self.passed_over.is_some() || self.abandoned.is_some_and(|abandoned| abandoned.lacks_writes);
         observed.is_distrusted = self.passed_over.as_ref().is_some_and(|over| over.is_distrusted);
         observed.is_vacuum_unfinished = self.is_vacuum_unfinished;
         observed.last_change = self.applied.last_change;
@@ -595,7 +628,6 @@ impl Machine {
             return Err(fault.clone());
         }
         let result = work(self);
-        self.current.doubt(self.database.generation(), self.database.take_sign());
         match &result {
             Ok(_) => self.check(),
             Err(fault) => {
@@ -693,6 +725,8 @@ impl Machine {
         self.sync_changes()?;
         self.database.raise_format_version(applied.format_version)?;
         self.database.adopt(staged, &applied.encode(), replacement)?;
+        self.abandoned = None;
+        self.attestation.set_needs_database(false);
         self.applied = applied;
         self.last_checkpoint = self.applied.clone();
         self.assert_checkpoint_is_stored();

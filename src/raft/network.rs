@@ -32,7 +32,7 @@ use prost::Message;
 use tokio::time::Instant;
 
 use self::spare::{Introduced, SpareConnections};
-use super::attestation::{Attestation, Doubt, IndexedDigest};
+use super::attestation::{Attestation, IndexedDigest};
 use super::elections::Elections;
 use super::latency::Latency;
 use super::rpc::{Answer, Request, check_term, vote_in, vote_of};
@@ -154,7 +154,8 @@ pub struct Report {
     pub is_waiting: bool,
     /// The digest that this node has asked for.
     pub digest: Option<IndexedDigest>,
-    pub doubt: Doubt,
+    /// Whether a page of the node has failed its checksum.
+    pub is_damaged: bool,
     /// How long the node's last fsync took, or how long the current one has taken if that is longer.
     pub sync_time: Duration,
     /// Whether the node has failed to open a connection to this leader.
@@ -162,9 +163,9 @@ pub struct Report {
 }
 
 impl Report {
-    /// Whether the node could lead: it has the current database, and doesn't doubt it.
+    /// Whether the node could lead: it has the current database, and knows of no damage in it.
     pub fn is_fit(&self) -> bool {
-        !self.is_waiting && !self.doubt.is_unfit
+        !self.is_waiting && !self.is_damaged
     }
 }
 
@@ -387,17 +388,22 @@ impl RaftNetworkV2<TypeConfig> for Link {
         let vote = request.vote.clone();
         let previous = request.prev_log_id;
         let last = request.entries.last().map(|entry| entry.log_id).or(previous);
-        let findings = Some(self.network.attestation.findings());
+        let findings = Some(self.network.attestation.findings_to_send());
         let message = proto::AppendEntries { findings, ..request.into() };
         let bytes = message.entries.iter().map(Message::encoded_len).sum::<usize>() as u64;
         let timeout = APPEND_TIMEOUTS * self.network.heartbeat_timeout + Duration::from_nanos(bytes * NANOS_PER_BYTE);
         let answer = self.call(Request::Append(message), timeout).await?;
         let Answer::Append(answer) = answer else { return Err(unexpected()) };
         let digest = answer.digest.as_ref().and_then(IndexedDigest::read);
-        let doubt = answer.doubt.unwrap_or_default();
-        let proto::AppendAnswer { free_bytes, is_waiting, sync_ms, cannot_call, .. } = answer;
-        let report =
-            Report { free_bytes, is_waiting, digest, doubt, sync_time: Duration::from_millis(sync_ms), cannot_call };
+        let proto::AppendAnswer { free_bytes, is_waiting, is_damaged, sync_ms, cannot_call, .. } = answer;
+        let report = Report {
+            free_bytes,
+            is_waiting,
+            digest,
+            is_damaged,
+            sync_time: Duration::from_millis(sync_ms),
+            cannot_call,
+        };
         self.network.reports.record(&self.target.id, report);
         let answer = answer.result(previous, last).map_err(|error| unreachable(&error))?;
         let acknowledgements = &self.network.acknowledgements;

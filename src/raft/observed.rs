@@ -37,11 +37,15 @@ pub struct Observed {
     pub format_version: u32,
     /// See [`Applied::statement_bytes`](super::applied::Applied::statement_bytes).
     pub statement_bytes: u64,
-    /// Whether this node has passed over entries, and waits for the database of another node.
+    /// Whether this node applies no SQL, and waits for the database of another node.
     pub is_waiting: bool,
     /// Whether it does so because its own data differs from that of most voters.
     pub is_distrusted: bool,
-    /// How often this process has replaced its database for that reason.
+    /// Whether it does so because its own database is damaged.
+    pub is_abandoned: bool,
+    /// Whether its database may lack writes that clients know of, although Raft counts their entries as applied.
+    pub lacks_writes: bool,
+    /// How often this process has replaced a database that was wrong or damaged.
     pub repairs: u64,
     /// Index of the last entry with which this process has replaced the database by a file; 0 if there was none.
     pub loaded_index: u64,

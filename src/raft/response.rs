@@ -15,7 +15,7 @@ pub enum Response {
     Inspected(Option<u32>),
     /// A part of a VACUUM was done. `None`: only SQLite itself can vacuum this database.
     Vacuumed(Option<Vacuumed>),
-    /// This node had to pass over the entry, but others apply it.
+    /// This node had to pass over the entry, or to leave it out because its database is damaged. Others apply it.
     PassedOver,
     /// A transaction wasn't committed, because what its client has read was changed since. Nothing has happened.
     Conflict,

@@ -23,6 +23,7 @@ use rqlite_peer::identity::is_new;
 use rqlite_peer::server::{IDLE_TIMEOUT, Service};
 use rqlite_peer::weight::structure_bytes;
 use rqlite_peer::{Connection, Error, Hello};
+use rqlite_storage::db::damage::DamageReport;
 
 /// If this node applies nothing for this long while a load waits for it, it answers that it can't stage the load yet:
 /// it may need a snapshot first.
@@ -45,6 +46,7 @@ pub struct RaftService {
     /// Returns the number of bytes that this node can still write.
     pub free_bytes: Arc<dyn Fn() -> u64 + Send + Sync>,
     pub observed: Arc<Mutex<Observed>>,
+    pub damage: DamageReport,
     /// Called with the reason if this node can't go on.
     pub on_fatal: OnFatal,
     /// Why this node can't follow the leader, as it was last logged.
@@ -143,7 +145,7 @@ impl RaftService {
                 answer.cannot_call = cannot_call;
                 answer.free_bytes = (self.free_bytes)();
                 answer.is_waiting = self.observed.lock().is_waiting;
-                answer.doubt = self.attestation().doubt();
+                answer.is_damaged = self.damage.is_damaged();
                 if !matches!(answer.refusal, Some(proto::append_answer::Refusal::HigherVote(_))) {
                     // An older version doesn't say.
                     self.attestation().receive_findings(findings.unwrap_or_default());
@@ -219,7 +221,9 @@ impl RaftService {
                 }
                 before = now;
             }
-            if self.observed.lock().is_waiting {
+            // If all voters are damaged, a load is their only repair.
+            let Observed { is_waiting, is_abandoned, .. } = *self.observed.lock();
+            if is_waiting && !is_abandoned {
                 return Err("this node waits until the cluster requires its SQLite".into());
             }
             Ok(self.raft.machine.call(move |machine| machine.stage(load_id)).await)

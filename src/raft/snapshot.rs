@@ -76,6 +76,8 @@ pub enum SendError {
     Read(#[from] io::Error),
     #[error("this node's database has failed: {0}")]
     Fault(#[from] Fault),
+    #[error("this node's database is damaged")]
+    Damaged,
     #[error("this node has no checkpoint yet")]
     NoCheckpoint,
     #[error("this node has just stopped recording changes")]
@@ -195,8 +197,12 @@ impl SnapshotSender {
     /// Pins the last checkpoint. If the next one is just being made, this waits for it.
     async fn pin(&self) -> Result<(Arc<FilePin>, Applied), SendError> {
         loop {
-            match self.machine.call(|machine| machine.pin_last_checkpoint()).await? {
+            let pinning =
+                self.machine.call(|machine| (machine.pin_last_checkpoint(), machine.current().damage().is_damaged()));
+            let (pinned, is_damaged) = pinning.await;
+            match pinned? {
                 Some(pinned) => return Ok(pinned),
+                None if is_damaged => return Err(SendError::Damaged),
                 None => tokio::time::sleep(CHECKPOINT_POLL_INTERVAL).await,
             }
         }

@@ -73,6 +73,12 @@ const CHANGES: &[(&str, &str)] = &[
         "      sqlite3_bind_null(pReplace, 1);\n      sqlite3_bind_null(pReplace, 2);\n",
         "      sqlite3_clear_bindings(pReplace);\n",
     ),
+    // The journal of a temporary database draws no random number. `ALTER TABLE` writes to that database only if the connection hasn't
+    // used it before, and the draw would shift the rowids that follow. The number only has to differ from that of the last journal.
+    (
+        "    sqlite3_randomness(sizeof(pPager->cksumInit), &pPager->cksumInit);",
+        "    if( pPager->tempFile ) pPager->cksumInit++; else sqlite3_randomness(4, &pPager->cksumInit);",
+    ),
     // A connection that reads a snapshot has no WAL of its own. `PRAGMA journal_mode` names the mode of the database behind it.
     ("sqlite3JournalModename(eNew);", "sqlite3JournalModename(shownJournalMode(pPager, eNew));"),
     // A free page that is used again may have to be saved first: see `restoresFreePages` in `sqlite.c`.

@@ -3,8 +3,11 @@
 //! The leader asks all nodes for their digest after the same entry. A node that differs from most voters takes over the
 //! database of another one. From time to time, the content of the whole database files goes into the digests too: the log
 //! then contains an entry for each piece of the file, so all nodes read it in the same state.
+//!
+//! This finds what a node can't know by itself, such as SQL that isn't deterministic. A node finds damage by its
+//! [checksums](super::damage), and then takes no part in the comparison.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +15,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::damage::Damage;
 use super::format_version::FormatVersion;
 use super::members::{Member, Members};
 use super::proposer::Proposer;
@@ -21,7 +25,7 @@ use rqlite_base::format_version;
 use rqlite_base::go::time::rfc3339;
 use rqlite_base::world::World;
 use rqlite_raft::Raft;
-use rqlite_raft::attestation::{Attestation, Digest, Doubt, FORMAT_VERSION_MIN, Findings, IndexedDigest};
+use rqlite_raft::attestation::{Attestation, Digest, FORMAT_VERSION_MIN, Findings, IndexedDigest};
 use rqlite_raft::consensus::Proposed;
 use rqlite_raft::machine::Response;
 use rqlite_raft::observed::Observed;
@@ -29,6 +33,9 @@ use rqlite_storage::command::{Distrust, Inspect, Kind};
 
 /// How often the leader compares the nodes.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How often a comparison on demand looks for damaged nodes. A small database is repaired within a quarter of a second.
+const DAMAGE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The leader asks for another digest after this time, even if a node hasn't answered.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -39,9 +46,6 @@ const INSPECT_BYTES: u32 = 2 << 20;
 /// After each piece, the inspection pauses this many times as long as the piece took, so that writes go on.
 const PAUSE_FACTOR: u32 = 9;
 
-/// Number of settled requests that each append repeats.
-const SETTLED_MAX: usize = 16;
-
 /// Why the nodes could not be compared on demand.
 #[derive(Debug, thiserror::Error)]
 pub enum Failed {
@@ -51,13 +55,19 @@ pub enum Failed {
     Store(#[from] Error),
 }
 
+/// What a comparison on demand has found beside [`Attester::attestation_status`].
+pub struct Attested {
+    /// Describes the damage that has ended it.
+    pub damage: Option<String>,
+}
+
 /// What the digests of the nodes say.
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
     /// Nobody differs, but some nodes haven't answered yet.
     Pending,
     Equal,
-    /// These nodes differ from most voters, or have met damage and differ from all others.
+    /// These nodes differ from most voters.
     Wrong(Vec<String>),
     /// These nodes differ from the leader, but no data has a majority.
     NoMajority(Vec<String>),
@@ -68,7 +78,6 @@ struct NodeDigest {
     id: String,
     is_voter: bool,
     digest: Option<Digest>,
-    doubt: Doubt,
 }
 
 /// Compares digests after the same entry. The leader's is the first of `answers`.
@@ -79,19 +88,6 @@ fn compare(answers: &[NodeDigest]) -> Verdict {
         *counts.entry(digest).or_insert(0) += 1;
     }
     let right = counts.into_iter().find(|(_, count)| count * 2 > voters.clone().count()).map(|(digest, _)| digest);
-    // A damaged file may have been copied to another node. So it must not outvote a sound one, which needs no majority against it.
-    let (damaged, others): (Vec<_>, Vec<_>) = answers.iter().partition(|answer| answer.doubt.is_damaged);
-    let is_damaged = |digest: &Digest| damaged.iter().any(|answer| answer.digest == Some(*digest));
-    let sound: BTreeSet<_> =
-        others.iter().filter_map(|answer| answer.digest).filter(|digest| !is_damaged(digest)).collect();
-    let is_voters = |digest: &Digest| voters.clone().any(|voter| voter.digest == Some(*digest));
-    let is_shared = others.iter().filter_map(|answer| answer.digest).any(|digest| is_damaged(&digest));
-    let is_checking = others.iter().any(|answer| answer.doubt.request != 0);
-    let only_sound = sound.first().copied().filter(|digest| sound.len() == 1 && is_voters(digest));
-    let right = match right {
-        Some(right) if sound.is_empty() || !is_damaged(&right) => Some(right),
-        _ => only_sound.filter(|_| !is_shared && !is_checking && damaged.iter().any(|answer| answer.digest.is_some())),
-    };
     let differs = |from: Option<Digest>| {
         let others = answers.iter().filter(move |answer| answer.digest.is_some() && answer.digest != from);
         others.map(|answer| answer.id.clone()).collect::<Vec<_>>()
@@ -107,7 +103,7 @@ fn compare(answers: &[NodeDigest]) -> Verdict {
 /// Compares the nodes whenever this one leads. Never returns.
 pub async fn watch(store: Store) {
     let attester = store.attester();
-    tokio::join!(attester.compare_always(), attester.inspect_regularly(), attester.inspect_on_request());
+    tokio::join!(attester.compare_always(), attester.inspect_regularly());
 }
 
 /// Compares the nodes' data, and keeps the findings.
@@ -120,6 +116,7 @@ pub struct Attester {
     pub(crate) members: Arc<Members>,
     pub(crate) format_version: Arc<FormatVersion>,
     pub(crate) proposer: Arc<Proposer>,
+    pub(crate) damage: Arc<Damage>,
 }
 
 impl Attester {
@@ -137,9 +134,11 @@ impl Attester {
         self.observed.lock().is_distrusted
     }
 
-    /// Compares the whole content of all nodes. To be called on the leader. After `limit`, returns what is known by then.
-    pub async fn attest(&self, limit: Duration) -> Result<Findings, Failed> {
+    /// Compares the whole content of all nodes, which also verifies all their pages. To be called on the leader. After `limit`, returns
+    /// what is known by then.
+    pub async fn attest(&self, limit: Duration) -> Result<Attested, Failed> {
         let began = Instant::now();
+        let mut damage = None;
         let attested = async {
             let last = self.inspect().await?;
             while !self.note_inspection(last) && self.attestation().findings().different.is_empty() {
@@ -156,8 +155,34 @@ impl Attester {
             }
             Ok(())
         };
-        timeout(limit, attested).await.unwrap_or(Ok(()))?;
-        Ok(self.attestation().findings())
+        // A damaged node has no digest to compare. It is soon repaired, and the operator wouldn't learn of the damage by waiting for that.
+        let damaged = async {
+            while damage.is_none() {
+                sleep(DAMAGE_POLL_INTERVAL).await;
+                damage = self.damage_anywhere();
+            }
+            Ok(())
+        };
+        let ended = async {
+            tokio::select! {
+                biased;
+                ended = attested => ended,
+                ended = damaged => ended,
+            }
+        };
+        let ended = timeout(limit, ended).await.unwrap_or(Ok(()));
+        match damage.or_else(|| self.damage_anywhere()) {
+            None => ended.map(|()| Attested { damage: None }),
+            damage => Ok(Attested { damage }),
+        }
+    }
+
+    /// Describes the damage that this node or another one has found in its own pages, if there is any.
+    fn damage_anywhere(&self) -> Option<String> {
+        let is_damaged = |id: &String| self.raft.network.reports.of(id).is_some_and(|report| report.is_damaged);
+        let other = || self.members.others().map(|member| member.id).find(is_damaged);
+        let of_other = |id| format!("a page of node {id} fails its checksum; the log of that node says more");
+        self.damage.finding().or_else(|| other().map(of_other))
     }
 
     /// Adds the content of the whole database to the digests. Returns the index of the last entry for that.
@@ -198,11 +223,9 @@ impl Attester {
                 .filter(|report| !report.is_waiting)
                 .and_then(|report| report.digest)
                 .filter(|mark| mark.index == ours.index);
-            let doubt = report.map(|report| report.doubt).unwrap_or_default();
-            NodeDigest { id, is_voter, digest: mark.map(|mark| mark.digest), doubt }
+            NodeDigest { id, is_voter, digest: mark.map(|mark| mark.digest) }
         };
-        let doubt = self.attestation().doubt().unwrap_or_default();
-        let this = NodeDigest { id: self.options.node_id.clone(), is_voter: true, digest: Some(ours.digest), doubt };
+        let this = NodeDigest { id: self.options.node_id.clone(), is_voter: true, digest: Some(ours.digest) };
         std::iter::once(this).chain(others.map(other)).collect()
     }
 
@@ -310,73 +333,6 @@ impl Attester {
         }
     }
 
-    /// Inspects the whole database whenever a node doubts its file.
-    async fn inspect_on_request(&self) {
-        loop {
-            sleep(COMPARE_INTERVAL / 4).await;
-            if !self.leadership.is_leader() {
-                self.leadership.wait_for_leadership().await;
-                continue;
-            }
-            let requests = self.requests();
-            if !requests.is_empty()
-                && let Err(error) = self.settle(requests).await
-            {
-                tracing::debug!(%error, "the nodes could not be compared on request; trying again");
-                sleep(COMPARE_INTERVAL).await;
-            }
-        }
-    }
-
-    /// Returns the open requests for a comparison.
-    fn requests(&self) -> Vec<u64> {
-        let others: Vec<_> = self.members.others().collect();
-        let reports = others.iter().filter_map(|member| self.raft.network.reports.of(&member.id));
-        let doubts = reports.filter(|report| !report.is_waiting).map(|report| report.doubt);
-        let own = self.attestation().doubt().filter(|_| !others.is_empty() && !self.observed.lock().is_waiting);
-        let settled = self.attestation().findings().settled;
-        doubts
-            .chain(own)
-            .map(|doubt| doubt.request)
-            .filter(|request| *request != 0 && !settled.contains(request))
-            .collect()
-    }
-
-    /// Compares the files. A node that is wrong gets another one; all others of `requests` are told that they keep theirs.
-    async fn settle(&self, requests: Vec<u64>) -> Result<(), Error> {
-        match self.inspect().await {
-            Ok(last) => self.wait_for_verdict(last).await?,
-            // The nodes can only check their files by themselves.
-            Err(Error::AttestationNotReady(_)) => {}
-            Err(error) => return Err(error),
-        }
-        let open = self.requests();
-        self.attestation().update(|findings| {
-            findings.settled.extend(requests.into_iter().filter(|request| open.contains(request)));
-            findings.settled.drain(..findings.settled.len().saturating_sub(SETTLED_MAX));
-        });
-        Ok(())
-    }
-
-    /// Waits until all nodes that answer were compared after the entry `last`, and none of them is wrong any more.
-    async fn wait_for_verdict(&self, last: u64) -> Result<(), Error> {
-        while !self.note_inspection(last) {
-            if !self.leadership.is_leader() {
-                return Err(Error::LeadershipLost);
-            }
-            if let Some(ours) = self.attestation().wanted().filter(|ours| ours.index >= last) {
-                let answers = self.answers(ours);
-                let may_answer = |id: &str| self.raft.network.reports.of(id).is_some_and(|report| !report.is_waiting);
-                let is_complete = answers.iter().all(|answer| answer.digest.is_some() || !may_answer(&answer.id));
-                if is_complete && !matches!(compare(&answers), Verdict::Wrong(_)) {
-                    break;
-                }
-            }
-            sleep(COMPARE_INTERVAL / 4).await;
-        }
-        Ok(())
-    }
-
     /// Shows up to which entry the nodes are known to have the same data.
     pub fn attestation_status(&self) -> Value {
         let (findings, last) = self.attested();
@@ -389,6 +345,7 @@ impl Attester {
             "inspected_index": findings.inspected_index,
             "inspected_at": time(findings.inspected_ms),
             "different": findings.different,
+            "scrubbed_at": rfc3339(self.damage.scrub_status().sound_at),
         })
     }
 }
@@ -415,28 +372,14 @@ mod tests {
         check("a a B", wrong(&["2"]));
         check("a b B", no_majority(&["1", "2"]));
         check("a A ?", Verdict::Pending);
-        // Damage decides where there is no majority.
-        check("a b!", wrong(&["1"]));
-        check("a! b", wrong(&["0"]));
-        check("a b! ?", wrong(&["1"]));
-        check("a! b! c", wrong(&["0", "1"]));
-        check("a! b c", no_majority(&["1", "2"]));
-        check("a! b!", no_majority(&["1"]));
-        check("a! a a", Verdict::Equal);
-        // The other node may yet find damage, too.
-        check("a! b~", no_majority(&["1"]));
-        // The only sound copy is never overwritten.
-        check("a! a b", no_majority(&["2"]));
-        check("a! B", no_majority(&["1"]));
 
-        /// Each node is described by its data, in capitals if it has no vote, or by `?`. A `!` says that it has met damage, and a `~` that it still checks its file.
+        /// Each node is described by its data, in capitals if it has no vote, or by `?`.
         #[track_caller]
         fn check(nodes: &str, want: Verdict) {
             let answer = |(n, data): (usize, &str)| NodeDigest {
                 id: n.to_string(),
                 is_voter: data.to_lowercase() == data,
                 digest: (data != "?").then(|| [data.to_lowercase().as_bytes()[0]; 32]),
-                doubt: Doubt { is_damaged: data.ends_with('!'), request: data.ends_with('~').into(), is_unfit: false },
             };
             assert_eq!(compare(&nodes.split(' ').enumerate().map(answer).collect::<Vec<_>>()), want, "{nodes}");
         }

@@ -14,7 +14,6 @@ use tokio::time::Instant;
 use self::gzip::Gzip;
 use super::checkpoint::Checkpointer;
 use super::consistency::{Consistency, is_too_new};
-use super::damage::{Damage, Sign, Weight};
 use super::fatal::Fatal;
 use super::free_space::FreeSpace;
 use super::role::Leadership;
@@ -96,7 +95,6 @@ pub struct Backup {
     gzip: Option<Gzip>,
     world: World,
     consistency: Arc<Consistency>,
-    damage: Arc<Damage>,
     /// The term in which this node confirmed that it leads; `None` if the backup doesn't need a leader.
     term: Option<u64>,
     is_done: bool,
@@ -118,7 +116,6 @@ pub struct Backups {
     pub(crate) leadership: Arc<Leadership>,
     pub(crate) consistency: Arc<Consistency>,
     pub(crate) checkpointer: Arc<Checkpointer>,
-    pub(crate) damage: Arc<Damage>,
 }
 
 impl Backups {
@@ -185,12 +182,13 @@ impl Backups {
         Ok(Some(SealedBackup { state, seal, backup: Backup { index: index.unwrap_or(0), term, ..backup } }))
     }
 
-    /// Fails if the pinned file has destroyed pages: its backup may replace the only good one.
+    /// Fails if the structure of the pinned file is broken: its backup may replace the only good one. Checksums don't show damage that
+    /// is older than they are, or that has happened in memory.
     async fn check_pages(&self, pin: Arc<FilePin>) -> Result<(), Error> {
         let lane = Lane::background(&*self.world.lanes, "check", ());
-        let Some(complaint) = lane.call(move |()| check::destroyed_in_pin(&pin)).await else { return Ok(()) };
-        self.damage.note(Sign::new(Weight::Damage, format!("the check before a backup says {complaint:?}")));
-        Err(Error::InvalidData(complaint))
+        lane.call(move |()| check::destroyed_in_pin(&pin))
+            .await
+            .map_or(Ok(()), |complaint| Err(Error::InvalidData(complaint)))
     }
 
     /// Receives `pieces` into a temporary file, which is then read like a backup. This is for a backup of another node, whose size has to
@@ -267,7 +265,7 @@ impl Backups {
         let copy = self.temporaries.path("backup");
         let opener = Lane::background(&*world.lanes, "backup", ());
         let started = opener.call_cancellable(move |_| Producer::start(pin, &format, &disk, copy)).await;
-        started.inspect_err(|error| self.damage.note_failure(error)).map_err(Error::io("backup"))
+        started.map_err(Error::io("backup"))
     }
 
     /// Pins the main file, and returns the pin with the replicated state that the file holds.
@@ -304,6 +302,9 @@ impl Backups {
                     }
                 }
             };
+            if refused == Checkpoint::Damaged {
+                return Err(Error::NotReady);
+            }
             if refused == Checkpoint::Running {
                 // It ends by itself. For a large database, that may take longer than the client would wait for others.
                 tokio::time::sleep(RETRY_INTERVAL).await;
@@ -344,7 +345,6 @@ impl Backup {
             gzip: compress.then(|| gzip(&backups.world)),
             world: backups.world.clone(),
             consistency: backups.consistency.clone(),
-            damage: backups.damage.clone(),
             term: None,
             is_done: false,
             running,
@@ -383,11 +383,7 @@ impl Backup {
             return Ok(None);
         }
         self.running.check_not_stopping()?;
-        let (lane, damage) = (&self.lane, &self.damage);
-        let next_piece = || async move {
-            let piece = lane.call(Producer::next_piece).await;
-            piece.inspect_err(|error| damage.note_failure(error))
-        };
+        let next_piece = || self.lane.call(Producer::next_piece);
         let Piece { bytes, is_last } = match &mut self.gzip {
             None => next_piece().await?,
             Some(gzip) => {

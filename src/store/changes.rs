@@ -44,7 +44,8 @@ impl RecordedChanges {
     /// Returns how many changes the cluster has recorded so far, and how many of them are delivered.
     pub fn recorded_and_delivered(&self) -> (u64, u64) {
         let observed = self.observed.lock();
-        (observed.changes, observed.delivered)
+        // A node that has given up its database records no more changes, but learns of those that others deliver.
+        (observed.changes.max(observed.delivered), observed.delivered)
     }
 
     /// Returns where the changes are.

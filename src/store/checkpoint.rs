@@ -124,7 +124,7 @@ impl Checkpointer {
                     self.metrics.store.num_snapshots_incremental.increment();
                     return self.purge_log(index, purge).await;
                 }
-                Ok(Checkpoint::Clean(None) | Checkpoint::LoadOpen) => return,
+                Ok(Checkpoint::Clean(None) | Checkpoint::LoadOpen | Checkpoint::Damaged) => return,
                 Ok(Checkpoint::Pinned) => self.spool_pins().await,
                 Ok(Checkpoint::Busy | Checkpoint::Running) => tokio::time::sleep(RETRY_INTERVAL).await,
                 Err(fault) => {

@@ -108,7 +108,7 @@ impl Consistency {
     /// (`docs/design/hazards.md#h22`), and a new cluster has its settings and the backup that it starts from.
     pub fn is_ready(&self) -> bool {
         let is_applied = self.raft.state().applied() >= self.ready_at;
-        is_applied && !self.awaits_settings() && !self.awaits_backup() && !self.observed.lock().is_waiting
+        is_applied && !self.awaits_settings() && !self.awaits_backup() && !self.observed.lock().lacks_writes
     }
 
     /// Whether this node leads a new cluster whose first settings, such as `-fk`, aren't applied yet.
@@ -143,8 +143,12 @@ impl Consistency {
             self.metrics.store.num_verify_leader_failed.increment();
             Error::from(why)
         })?;
-        // For Raft, the entries that this node had to pass over are applied.
-        if self.observed.lock().is_waiting { Err(Error::LeaderNotFound) } else { Ok(()) }
+        self.check_has_writes()
+    }
+
+    /// Fails if the database lacks entries that Raft counts as applied, because this node had to pass over them.
+    fn check_has_writes(&self) -> Result<(), Error> {
+        if self.observed.lock().lacks_writes { Err(Error::LeaderNotFound) } else { Ok(()) }
     }
 
     /// Returns the index up to which a node must have applied the log to have everything that was acknowledged before the call. On a
@@ -214,6 +218,7 @@ impl Consistency {
             ConsistencyLevel::Linearizable => self.read_index(timeout).await.map(|()| ReadBasis::Quorum(term)),
             ConsistencyLevel::Strong => {
                 let index = self.barrier().await?;
+                self.check_has_writes()?;
                 self.strong_read_term.store(self.raft.state().term(), Ordering::Relaxed);
                 Ok(ReadBasis::Entry { index, term })
             }
@@ -224,8 +229,9 @@ impl Consistency {
     /// reading. If the lease has run out meanwhile, a quorum has to confirm that this node still leads in the same
     /// term.
     pub(crate) async fn confirm_lease(&self, basis: ReadBasis) -> Result<(), Error> {
+        // The end of the log counts, because readers see the first statements of an entry before the node notes that it is applied.
         if let ReadBasis::Quorum(term) | ReadBasis::Entry { term, .. } = basis
-            && is_too_new(self.observed.lock().last_change, term)
+            && is_too_new(self.raft.log.last().max(self.observed.lock().last_change), term)
         {
             return Err(Error::LeaderNotFound);
         }

@@ -153,7 +153,7 @@ impl Error {
                 true
             }
             Self::Start(StartError::Database(error)) => {
-                matches!(error, OpenError::Damaged { .. } | OpenError::Foreign { .. })
+                matches!(error, OpenError::Foreign { .. })
             }
             _ => false,
         }

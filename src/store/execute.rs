@@ -65,7 +65,7 @@ pub(crate) struct Executor {
 impl Executor {
     /// Fails if this node takes no writes just now.
     pub(crate) fn check_writable(&self) -> Result<(), Error> {
-        if self.consistency.awaits_backup() || self.damage.refuses_writes() {
+        if self.consistency.awaits_backup() || self.damage.is_damaged() {
             return Err(Error::NotReady);
         }
         if self.free_space.is_full() { Err(Error::DiskLow) } else { Ok(()) }
@@ -99,8 +99,6 @@ impl Executor {
         }
         admission.finish();
         match proposed.response {
-            // The other nodes have probably written what failed here.
-            Response::Executed(executed) if self.damage.makes_unknown(executed.sign()) => Err(Error::LeadershipLost),
             Response::Executed(executed) => Ok((executed, proposed.index)),
             other => unreachable!("a request answers with results, not with {other:?}"),
         }

@@ -185,14 +185,14 @@ impl Store {
         self.parts.proposer.applies_all_entries()
     }
 
-    /// Whether this node has passed over entries, and waits for the database of another node.
+    /// Whether this node applies no SQL, and waits for the database of another node.
     pub fn awaits_database(&self) -> bool {
         self.parts.observed.lock().is_waiting
     }
 
     /// Whether this node may answer reads from its own database when it doesn't lead.
     pub fn reads_own_database(&self) -> bool {
-        !self.awaits_database() && !self.parts.damage.avoids_own_file()
+        !self.parts.observed.lock().lacks_writes && !self.parts.damage.avoids_own_file()
     }
 
     /// Returns the service that answers the Raft requests of other nodes.
@@ -212,6 +212,7 @@ impl Store {
             receiver,
             free_bytes: room,
             observed,
+            damage: self.parts.damage.report().clone(),
             on_fatal,
             refusal: Default::default(),
         }

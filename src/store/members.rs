@@ -17,7 +17,7 @@ pub mod promote;
 mod change;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -113,8 +113,6 @@ pub struct Members {
     /// Held while a node joins, and during a boot until the discarded log is purged: a new member must never be sent
     /// that log (`docs/design/hazards.md#h12`).
     pub(crate) join_lock: tokio::sync::Mutex<()>,
-    /// See [`Members::set_removed`].
-    pub(crate) is_removed: AtomicBool,
 }
 
 impl Members {
@@ -185,12 +183,12 @@ impl Members {
 
     /// Notes whether the leader has said that this node is no member. A node that was away then never gets the entry that removed it.
     pub fn set_removed(&self, is_removed: bool) {
-        self.is_removed.store(is_removed, Ordering::Relaxed);
+        self.leadership.is_removed.store(is_removed, Ordering::Relaxed);
     }
 
     /// See [`Members::set_removed`].
     pub fn is_removed(&self) -> bool {
-        self.is_removed.load(Ordering::Relaxed)
+        self.leadership.is_removed.load(Ordering::Relaxed)
     }
 
     /// Whether a recovery is still in progress. Until it ends, the cluster needs all of its members.

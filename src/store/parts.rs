@@ -113,16 +113,20 @@ impl Parts {
             options, raft, free_space;
             lease: ReadLease::default(),
             gate: Default::default(),
-            last_led: Instant::now().into()
+            last_led: Instant::now().into(),
+            is_removed: Default::default()
         });
         let leased = Arc::downgrade(&leadership);
         world.chaos.opened(Box::new(move || leased.upgrade()?.read_lease_term()));
         let members = part!(Members {
             world, options, metrics, raft, client, observed, leadership;
-            join_lock: Default::default(),
-            is_removed: Default::default()
+            join_lock: Default::default()
         });
-        let damage = part!(Damage { world, options, raft, readers, observed, leadership, members });
+        let damage = part!(Damage {
+            world, paths, options, raft, readers, observed, leadership, members, fatal;
+            scrubbing: Default::default(),
+            needs_restart: Default::default()
+        });
         let format_version = part!(FormatVersion { observed, members });
         let proposer = part!(Proposer {
             world, options, metrics, raft, observed, free_space, leadership, members;
@@ -156,8 +160,7 @@ impl Parts {
             temporaries,
             leadership,
             consistency,
-            checkpointer,
-            damage
+            checkpointer
         });
         let archive = part!(Archive {
             options, raft, observed, leadership, format_version, proposer, consistency, backups;
@@ -189,10 +192,11 @@ impl Parts {
             members,
             proposer,
             checkpointer,
-            archive
+            archive,
+            damage
         });
         let attester =
-            part!(Attester { world, options, raft, observed, leadership, members, format_version, proposer });
+            part!(Attester { world, options, raft, observed, leadership, members, format_version, proposer, damage });
         Self {
             world: world.clone(),
             paths,

@@ -96,7 +96,13 @@ impl Proposer {
         // These are a part of what makes this node ready to lead.
         let is_preparation =
             matches!(kind, Kind::Settings(_) | Kind::Capture(_) | Kind::LoadAbort(_) | Kind::Recompute(_));
-        if !is_preparation && !self.is_prepared().await {
+        // A leader that has given up its damaged database still confirms reads, and takes the load that replaces the database.
+        let needs_no_database = matches!(
+            kind,
+            Kind::Barrier(_) | Kind::LoadBegin(_) | Kind::LoadChunk(_) | Kind::LoadCommit(_) | Kind::Boot(_)
+        );
+        let is_exempt = is_preparation || needs_no_database && self.has_only_abandoned();
+        if !is_exempt && !self.is_prepared().await {
             return Err(Error::LeaderNotFound);
         }
         self.leadership.wait_until_writable().await;
@@ -162,6 +168,16 @@ impl Proposer {
     pub(crate) fn applies_all_entries(&self) -> bool {
         let observed = self.observed.lock();
         observed.fingerprint == self.members.identity().fingerprint() && !observed.is_waiting
+    }
+
+    /// Whether damage is the only reason why this node doesn't apply every entry.
+    fn has_only_abandoned(&self) -> bool {
+        let observed = self.observed.lock();
+        let ours = self.members.identity().fingerprint();
+        observed.is_abandoned
+            && !observed.is_distrusted
+            && observed.fingerprint == ours
+            && observed.required_fingerprint == ours
     }
 
     /// Waits until the log has room for another write. It always has, unless the writer or the disk is far behind. Only writes of

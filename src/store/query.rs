@@ -52,8 +52,14 @@ impl Store {
     pub async fn query_for(&self, stream: Option<StreamState>, query: Query) -> Result<Reads, Error> {
         let deadline = query.db_timeout.map(|timeout| Instant::now() + timeout);
         let basis = self.parts.consistency.wait_until_readable(query.level, query.linearizable_timeout).await?;
-        let options =
-            QueryOptions { stream, ..QueryOptions::new(query.transaction, deadline, self.parts.metrics.clone()) };
+        // The state is confirmed once, before the first rows are sent. A slow client can delay its later statements until this node has
+        // lost its leadership, and has applied a write that the next leader doesn't show yet.
+        let keeps_state = basis != ReadBasis::Own && query.statements.len() > 1;
+        let options = QueryOptions {
+            stream,
+            keeps_state,
+            ..QueryOptions::new(query.transaction, deadline, self.parts.metrics.clone())
+        };
         let reading = self.parts.readers.open(query.statements, options).await.ok_or(Error::TooBusy)?;
         Ok(Reads { reading, basis })
     }
@@ -61,9 +67,12 @@ impl Store {
     /// Checks that the rows read so far may be sent: the read lease may have expired since the read began, and the read may have met
     /// damage. After [`Error::LeaderNotFound`], another node has to answer.
     pub async fn confirm_lease(&self, basis: ReadBasis) -> Result<(), Error> {
-        self.parts.damage.wait_for_successor().await;
-        if self.parts.damage.avoids_own_file() {
-            return Err(Error::LeaderNotFound);
+        // A client that has asked for this node's own state gets the error of its statement, which names the page.
+        if basis != ReadBasis::Own {
+            self.parts.damage.wait_for_successor().await;
+            if self.parts.damage.avoids_own_file() {
+                return Err(Error::LeaderNotFound);
+            }
         }
         self.parts.consistency.confirm_lease(basis).await
     }

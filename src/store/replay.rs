@@ -103,7 +103,7 @@ impl Replay {
             for directory in [of_lane.directory(), of_lane.temporary()] {
                 world.disk.create_dir(&directory).map_err(Error::io("creating a directory for the replay"))?;
             }
-            *machine = Some(Machine::open(&world, &of_lane, Default::default())?);
+            *machine = Some(Machine::open_temporary(&world, &of_lane)?);
             Ok::<_, Error>(())
         });
         begun.await?;

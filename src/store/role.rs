@@ -12,7 +12,7 @@
 //! | accepts writes | [`Raft::write_window`]. After that, writes wait for the next answer |
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -100,6 +100,8 @@ pub struct Leadership {
     pub(crate) gate: Gate,
     /// When this node was last seen to lead, or else when it started.
     pub(crate) last_led: Mutex<Instant>,
+    /// See [`Members::set_removed`](super::members::Members::set_removed).
+    pub(crate) is_removed: AtomicBool,
 }
 
 impl Leadership {
@@ -222,11 +224,21 @@ impl Leadership {
         self.raft.state().is_voter(&self.options.node_id)
     }
 
-    /// Whether this node has no vote, and doesn't wait for one.
+    /// Whether this node is a member of a cluster, as far as it knows.
+    pub fn is_member(&self) -> bool {
+        self.wants_vote().is_some()
+    }
+
+    /// Whether this node is a member that has no vote, and doesn't wait for one.
     pub fn is_read_replica(&self) -> bool {
-        let (state, id) = (self.raft.state(), &self.options.node_id);
-        let waits = state.membership().nodes().any(|(other, node)| other.as_str() == id && node.wants_vote);
-        !state.is_voter(id) && !waits
+        self.wants_vote() == Some(false) && !self.raft.state().is_voter(&self.options.node_id)
+    }
+
+    /// Returns `None` if this node is no member.
+    fn wants_vote(&self) -> Option<bool> {
+        let state = self.raft.state();
+        let own = state.membership().nodes().find(|(id, _)| id.as_str() == self.options.node_id);
+        own.map(|(_, node)| node.wants_vote).filter(|_| !self.is_removed.load(Ordering::Relaxed))
     }
 
     /// Notes a leader that this node has failed to call, or `None` after a call has succeeded. The leader learns of it with the next

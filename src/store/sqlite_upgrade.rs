@@ -7,6 +7,8 @@
 //!
 //! If all nodes were killed, and come back with the new version, nobody can apply the end of the log with the old SQLite any
 //! more. Then the leader applies it with the new one, and the others take over its database.
+//!
+//! A node whose data is [wrong](super::attest) or [damaged](super::damage) waits for a database too, and gets it in the same way.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,6 +20,7 @@ use tokio::time::{Instant, sleep};
 
 use super::archive::Archive;
 use super::checkpoint::{Checkpointer, Purge};
+use super::damage::Damage;
 use super::members::{Member, Members};
 use super::proposer::Proposer;
 use super::replay::extensions;
@@ -57,12 +60,15 @@ struct MemberStatus {
     is_waiting: Option<bool>,
     /// Whether it was chosen to apply what nobody else can.
     is_chosen: bool,
+    /// Whether it has found damage in its database, which it then sends to nobody.
+    is_damaged: bool,
 }
 
 impl MemberStatus {
     /// Whether this node can't help a leader whose SQLite fingerprint is `ours`, and that has waited for the time `stuck`.
     fn cannot_help(&self, ours: &str, stuck: Duration) -> bool {
         match self.is_waiting {
+            _ if self.is_damaged => true,
             None => stuck > SILENT_MEMBER_TIMEOUT,
             // This is a node without a vote. It sends its database only if it has another SQLite than the others (`follow`).
             Some(false) => self.fingerprint.as_deref() == Some(ours),
@@ -92,7 +98,7 @@ fn decide(
     voters: &[MemberStatus],
     replicas: &[MemberStatus],
 ) -> Option<Action> {
-    let mut ready = voters.iter().filter(|voter| voter.is_waiting == Some(false));
+    let mut ready = voters.iter().filter(|voter| voter.is_waiting == Some(false) && !voter.is_damaged);
     if let Some(stuck) = stuck {
         if let Some(voter) = ready.next() {
             return Some(Action::HandOver(voter.id.clone()));
@@ -137,6 +143,7 @@ pub struct SqliteUpgrade {
     pub(crate) proposer: Arc<Proposer>,
     pub(crate) checkpointer: Arc<Checkpointer>,
     pub(crate) archive: Arc<Archive>,
+    pub(crate) damage: Arc<Damage>,
 }
 
 impl SqliteUpgrade {
@@ -213,17 +220,17 @@ impl SqliteUpgrade {
                 return Ok(());
             }
             Some(Action::HandOver(to)) => {
-                let has = if self.observed.lock().is_distrusted {
-                    "sound data"
-                } else {
-                    "the SQLite that the cluster requires"
-                };
+                let Observed { is_distrusted, is_abandoned, .. } = *self.observed.lock();
+                let has =
+                    if is_distrusted || is_abandoned { "sound data" } else { "the SQLite that the cluster requires" };
                 tracing::info!("handing leadership to node {to}, which has {has}");
                 if let Err(error) = self.members.step_down(Some(&to), HAND_OVER_TIMEOUT).await {
                     tracing::warn!("node {to} did not take over leadership: {error}");
                 }
                 return Ok(());
             }
+            // No SQLite can apply the log to a damaged database. `Damage` tells the operator what helps.
+            Some(Action::Recompute) if self.damage.is_damaged() => return Ok(()),
             // Writes that need the functions of an extension would fail without it, although clients were told that they succeeded.
             Some(Action::Recompute) if self.has_other_extensions() => {
                 if !std::mem::replace(has_logged, true) {
@@ -268,15 +275,29 @@ impl SqliteUpgrade {
         let other = |member: Member| {
             let is_chosen = !chosen.is_empty() && member.node.instance == chosen;
             let fingerprint = self.members.hello(&member.id).map(|hello| hello.fingerprint);
-            let is_waiting = self.raft.network.reports.of(&member.id).map(|report| report.is_waiting);
-            MemberStatus { id: member.id, fingerprint, is_waiting, is_chosen }
+            let report = self.raft.network.reports.of(&member.id);
+            let is_damaged = report.is_some_and(|report| report.is_damaged);
+            MemberStatus {
+                id: member.id,
+                fingerprint,
+                is_waiting: report.map(|report| report.is_waiting),
+                is_chosen,
+                is_damaged,
+            }
         };
         (voters.into_iter().map(other).collect(), replicas.into_iter().map(other).collect())
     }
 
-    /// Gives others the database as of the change, if only nodes with the old SQLite have it, and none of them leads.
+    /// Gives the leader this node's database if its own is damaged. Gives others the database as of a change of SQLite, if only nodes
+    /// with the old SQLite have it, and none of them leads.
     async fn follow(&self) -> Result<(), Error> {
-        let (agreed, _) = self.agreed();
+        let (agreed, is_waiting) = self.agreed();
+        if let Some(leader) = self.members.leader().filter(|leader| leader.id != self.members.id())
+            && self.raft.network.attestation.findings().needs_database
+            && !is_waiting
+        {
+            return self.share(vec![leader.id]).await;
+        }
         if agreed.is_empty() || agreed == self.members.identity().fingerprint() {
             return Ok(());
         }
@@ -286,7 +307,7 @@ impl SqliteUpgrade {
 
     /// Sends this node's database to the first of `nodes` that needs it and can take it.
     async fn share(&self, nodes: Vec<String>) -> Result<(), Error> {
-        if nodes.is_empty() {
+        if nodes.is_empty() || self.damage.is_damaged() {
             return Ok(());
         }
         // The last checkpoint may be older than the change.
@@ -347,6 +368,7 @@ mod tests {
         check(301, &["new waits", "old waits"], &[], recompute.clone());
         // One that was chosen already does the work, unless it is gone.
         check(301, &["new waits", "new chosen"], &[], None);
+        check(0, &["new waits", "new chosen and damaged"], &[], recompute.clone());
         check(0, &["new waits"], &["old"], Some(Action::Require("new".into())));
         // One without a vote that has the new version, too, never sends its database.
         check(0, &["new waits"], &["new"], recompute.clone());
@@ -374,7 +396,8 @@ mod tests {
                 id: (at + 1).to_string(),
                 fingerprint: is_known.then(|| fingerprint.into()),
                 is_waiting: is_known.then_some(!state.is_empty()),
-                is_chosen: state == "chosen",
+                is_chosen: state.contains("chosen"),
+                is_damaged: state.contains("damaged"),
             }
         };
         texts.iter().enumerate().map(other).collect()

@@ -229,7 +229,7 @@ impl Transactions {
         if self.free_space.is_full() {
             return Err(Error::DiskLow);
         }
-        if self.damage.refuses_writes() {
+        if self.damage.is_damaged() {
             return Err(Error::NotReady);
         }
         if self.format_version.current() < ROW_ORDER_FORMAT_VERSION {
@@ -250,10 +250,6 @@ impl Transactions {
             refusal => refusal,
         })?;
         match proposed.response {
-            // With a sound file, the other nodes may have committed it.
-            Response::Conflict if self.damage.makes_unknown(self.damage.doubt().map(|doubt| doubt.sign)) => {
-                Err(Error::LeadershipLost)
-            }
             Response::Conflict => Err(Error::Conflict),
             Response::Executed(Executed { error: Some(error), .. }) => Err(error.into()),
             Response::Executed(executed) => Ok(executed),
@@ -312,9 +308,6 @@ impl Transaction {
             let stepped = self.reading(async |session, last_change| session.run(step, last_change).await).await?;
             step = match stepped {
                 Stepped::Ran(response) => {
-                    if let Some(sign) = response.ran.result.sign() {
-                        self.transactions.damage.note(sign);
-                    }
                     (self.has_read, self.has_written) = (response.has_read, response.has_written);
                     return match refusal {
                         // An earlier statement was allowed to write, so this one wasn't stopped.

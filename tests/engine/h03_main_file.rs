@@ -7,6 +7,7 @@ use harness::programs::program;
 use rqlite::db::authorizer::Role;
 use rqlite::db::connection::Connection;
 use rqlite::db::main_file::MainFile;
+use rqlite::raft::machine::Checkpoint;
 
 use crate::node::{Node, command, show};
 
@@ -122,15 +123,16 @@ fn a_write_by_another_program_is_noticed_and_nothing_is_touched() {
         assert!(stray.exists());
     }
 
+    // While the node runs, the checksums notice it first.
     for write_first in [false, true] {
         let mut node = node();
         if write_first {
             node.run("INSERT INTO t VALUES (2)");
         }
         page1(&node.main_path());
-        let want = "its first page is not what the last checkpoint left";
-        assert!(node.machine().checkpoint().unwrap_err().0.contains(want), "checkpoint");
-        assert!(node.machine().pin().is_err_and(|fault| fault.0.contains(want)), "lease");
+        assert_eq!(node.machine().checkpoint(), Ok(Checkpoint::Damaged));
+        assert!(matches!(node.machine().pin(), Ok(Err(Checkpoint::Damaged))));
+        assert_eq!(node.machine().current().damage().get().unwrap().page, Some(1));
     }
 }
 

@@ -30,28 +30,40 @@ pub fn fill(nodes: &[Node]) {
 }
 
 /// What happens to the row of [`READ`].
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 pub enum Harm {
     /// Its page is zeroed.
     Page,
-    /// Its value changes, and SQLite can't tell.
+    /// A bit of its value flips, and SQLite can't tell.
     Value,
+    /// The same happens in the WAL.
+    ValueInWal,
+    /// The first page is zeroed, without which SQLite can't open the file.
+    FirstPage,
+    /// Its value changes before the file has checksums, so only a comparison of the nodes can tell. The node must be stopped.
+    BeforeChecksums,
 }
 
 impl Harm {
     /// Changes the node's file as a bad disk would: its time stays the same. Returns its path.
     pub fn inflict(self, node: &Node) -> PathBuf {
         let files = fs::read_dir(node.data_dir.join("db")).unwrap().map(|entry| entry.unwrap().path());
-        let is_main = |path: &PathBuf| path.extension().unwrap() == "sqlite" && !path.ends_with("different.sqlite");
-        let path = files.into_iter().find(is_main).unwrap();
-        let place = memchr::memmem::find(&fs::read(&path).unwrap(), BALANCE.as_bytes()).unwrap() as u64;
+        let extension = if matches!(self, Self::ValueInWal) { "sqlite-wal" } else { "sqlite" };
+        let is_wanted =
+            |path: &PathBuf| path.extension().unwrap() == extension && path.file_stem().unwrap() != "different";
+        let path = files.into_iter().find(is_wanted).unwrap();
+        let place = memchr::memmem::rfind(&fs::read(&path).unwrap(), BALANCE.as_bytes()).unwrap() as u64;
         let file = File::options().write(true).open(&path).unwrap();
         let time = file.metadata().unwrap().modified().unwrap();
         match self {
             Self::Page => file.write_all_at(&[0; 4096], place / 4096 * 4096).unwrap(),
-            Self::Value => file.write_all_at(b"999", place + 8).unwrap(),
+            Self::FirstPage => file.write_all_at(&[0; 4096], 0).unwrap(),
+            Self::Value | Self::ValueInWal | Self::BeforeChecksums => file.write_all_at(b"8", place + 8).unwrap(),
         }
         file.set_modified(time).unwrap();
+        if matches!(self, Self::BeforeChecksums) {
+            fs::remove_file(path.with_extension("sqlite-sums")).unwrap();
+        }
         path
     }
 }

@@ -82,7 +82,7 @@ fn each_alert_fires_for_its_cause_and_for_no_other() {
     let [recommended, outside_at, store_at] = directories.each_ref().map(|directory| directory.path());
     let mut healthy =
         Cluster::form_with(3, &["-auto-backup", &backups(recommended, json!({"history": {"keep": "7d"}}))]);
-    let (mut dead_node, repair, no_majority) = (Cluster::form(3), Cluster::form(3), Cluster::form(2));
+    let (mut dead_node, repair, mut no_majority) = (Cluster::form(3), Cluster::form(3), Cluster::form(2));
     let (walled, firewall) = behind_firewall();
     let damage = Node::started(&[]);
     let users = write_config(outside_at, "users.json", &json!([{"username": "*", "perms": ["all"]}]));
@@ -127,7 +127,9 @@ fn each_alert_fires_for_its_cause_and_for_no_other() {
         Harm::Page.inflict(node);
         balance(node, "none");
     }
-    Harm::Value.inflict(&no_majority.nodes[0]);
+    no_majority.nodes[0].stop();
+    Harm::BeforeChecksums.inflict(&no_majority.nodes[0]);
+    no_majority.nodes[0].start();
     no_majority.nodes[0].post("/attest", "");
     spoil_store(&bad_store, &store_at.join("backups"));
     for node in &mut healthy.nodes {

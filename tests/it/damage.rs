@@ -1,15 +1,23 @@
-//! A node that meets damage in its file is healed by the others, or says what would mend it.
+//! A node that meets damage in its database is repaired by the others, or says what would mend it. No client sees a wrong value.
 
 use std::fs::{self, File};
+use std::path::Path;
 use std::process::{Command, Output};
 use std::time::SystemTime;
 
 use harness::cluster::Cluster;
 use harness::node::{Node, get, try_get};
 use harness::programs::{rqlite, rqlited};
+use harness::wait::eventually;
 use serde_json::json;
 
 use crate::ailments::{BALANCE, Harm, READ, backups, balance, elect, fill, problem};
+
+/// A part of every text about a bad page.
+const FINDING: &str = "fails its checksum";
+
+/// A write that needs the page which is harmed.
+const UPDATE: &str = r#"["UPDATE t SET balance = 'new' WHERE id = 1000"]"#;
 
 /// Returns a cluster whose first node has come to harm while it was stopped.
 fn harmed(count: usize, harm: Harm) -> Cluster {
@@ -31,13 +39,13 @@ fn shell(node: &Node, command: &str) -> Output {
 
 #[test]
 fn a_leader_that_meets_damage_lets_others_answer_and_is_repaired() {
-    let mut cluster = harmed(3, Harm::Page);
+    let mut cluster = harmed(3, Harm::Value);
     elect(&cluster, 0);
     assert_eq!(balance(&cluster.nodes[1], "weak"), BALANCE);
     let node = &mut cluster.nodes[0];
     assert_eq!(balance(node, "none"), BALANCE);
     wait_for_repair(node);
-    assert_eq!(node.log().matches("database disk image is malformed").count(), 1, "{}", node.log());
+    assert_eq!(node.log().matches(FINDING).count(), 1, "{}", node.log());
     assert!(get(node, "/metrics").text().contains("\nrqlite_repairs_total 1\n"));
 
     // The repair is reported until somebody has looked at it.
@@ -48,9 +56,9 @@ fn a_leader_that_meets_damage_lets_others_answer_and_is_repaired() {
     assert_eq!(problem(node, "repaired"), None);
 }
 
-/// The writer still has the sound page in its cache, and there is no majority.
+/// No majority is needed to tell which node is damaged.
 #[test]
-fn of_two_nodes_the_one_with_damage_is_wrong() {
+fn of_two_nodes_the_damaged_one_is_repaired() {
     let cluster = Cluster::form(2);
     fill(&cluster.nodes);
     let node = &cluster.nodes[cluster.leader(0)];
@@ -63,31 +71,122 @@ fn of_two_nodes_the_one_with_damage_is_wrong() {
 }
 
 #[test]
-fn a_write_that_fails_only_in_the_damaged_file_is_not_called_failed() {
-    let cluster = harmed(3, Harm::Page);
+fn a_write_that_meets_damage_is_not_called_failed() {
+    let cluster = harmed(3, Harm::Value);
     elect(&cluster, 0);
-    let answer = cluster.nodes[0].post("/db/execute", r#"["UPDATE t SET balance = 'new' WHERE id = 1000"]"#);
-    assert_eq!(answer.json()["error"], "leadership lost while committing log", "{}", answer.text());
+    let answer = cluster.nodes[0].post("/db/execute", UPDATE);
+    // On a slow machine, the scrubber may have been first.
+    assert!(
+        answer.is_success() || answer.json()["error"] == "leadership lost while committing log",
+        "{}",
+        answer.text()
+    );
     wait_for_repair(&cluster.nodes[0]);
-    assert_eq!(balance(&cluster.nodes[0], "none"), "new");
+    cluster.nodes.iter().for_each(|node| node.wait_until(|node| balance(node, "none") == "new"));
+}
+
+/// With the wrong sum, the commit would succeed on the leader alone, and its repair would remove the row.
+#[test]
+fn a_transaction_never_commits_on_a_wrong_value() {
+    let cluster = harmed(3, Harm::Value);
+    cluster.nodes[1].execute("CREATE TABLE paid(v)");
+    elect(&cluster, 0);
+    let run = |sqls: &[&str], baton: &serde_json::Value| {
+        let requests: Vec<_> = sqls.iter().map(|sql| json!({"type": "execute", "stmt": {"sql": sql}})).collect();
+        cluster.nodes[0].post("/v2/pipeline", json!({"baton": baton, "requests": requests}).to_string())
+    };
+    let begun = run(&["BEGIN CONCURRENT", READ, "INSERT INTO paid VALUES (7)"], &json!(null));
+    assert!(!begun.text().contains("balance=8"), "{}", begun.text());
+    let is_committed = begun.status == 200 && {
+        let committed = run(&["COMMIT"], &begun.json()["baton"]);
+        committed.status == 200 && committed.json()["results"][0]["type"] == "ok"
+    };
+    wait_for_repair(&cluster.nodes[0]);
+    assert!(!is_committed || cluster.nodes[1].query("SELECT v FROM paid") == [json!([7])]);
 }
 
 #[test]
-fn a_file_that_another_program_has_written_is_compared_before_it_is_read() {
+fn a_damaged_file_is_sent_to_nobody() {
+    let mut cluster = harmed(2, Harm::Value);
+    elect(&cluster, 0);
+    // Without the beginning of the log, a new node needs a copy of the database.
+    cluster.nodes[0].execute("CREATE TABLE other(a)");
+    cluster.nodes.iter().for_each(|node| drop(node.post("/snapshot?trailing_logs=1", "")));
+    cluster.join(&[]);
+    wait_for_repair(&cluster.nodes[0]);
+    cluster.nodes.iter().for_each(|node| node.wait_until(|node| balance(node, "none") == BALANCE));
+    assert_eq!([1, 2].map(|at| problem(&cluster.nodes[at], "repaired")), [None, None]);
+}
+
+#[test]
+fn a_node_whose_file_cannot_be_opened_is_repaired() {
+    let cluster = harmed(3, Harm::FirstPage);
+    wait_for_repair(&cluster.nodes[0]);
+    assert_eq!(balance(&cluster.nodes[0], "none"), BALANCE);
+}
+
+#[test]
+fn a_file_that_another_program_has_written_is_not_served() {
     let mut cluster = Cluster::form(3);
     fill(&cluster.nodes);
     let node = &mut cluster.nodes[0];
     node.stop();
     File::open(Harm::Value.inflict(node)).unwrap().set_modified(SystemTime::now()).unwrap();
     node.start();
-    assert!(!balance(node, "none").contains("balance=999"));
-    wait_for_repair(node);
+    let first = balance(node, "none");
+    assert!(first == BALANCE || first.contains(FINDING), "{first}");
     assert_eq!(balance(node, "none"), BALANCE);
+    wait_for_repair(node);
 }
 
 #[test]
-fn the_shell_fails_if_nodes_differ() {
-    let cluster = harmed(2, Harm::Value);
+fn the_only_voter_is_repaired_by_its_read_replica() {
+    let mut cluster = Cluster::form(1);
+    cluster.join(&["-raft-non-voter"]);
+    fill(&cluster.nodes);
+    let voter = &cluster.nodes[0];
+    Harm::Value.inflict(voter);
+    assert!(!balance(voter, "weak").contains("balance=8"));
+    wait_for_repair(voter);
+    eventually("it takes writes", || voter.post("/db/execute", UPDATE).is_success());
+    cluster.nodes.iter().for_each(|node| node.wait_until(|node| balance(node, "none") == "new"));
+    assert!(shell(voter, ".attest").status.success());
+}
+
+#[test]
+fn a_cluster_without_a_sound_node_is_mended_by_a_load() {
+    let mut cluster = Cluster::form(3);
+    fill(&cluster.nodes);
+    let backup = get(&cluster.nodes[0], "/db/backup").body;
+    for node in &mut cluster.nodes {
+        node.stop();
+        Harm::FirstPage.inflict(node);
+    }
+    cluster.nodes.iter_mut().for_each(Node::spawn);
+    cluster
+        .nodes
+        .iter()
+        .for_each(|node| eventually("it listens", || try_get(&node.agent(), &node.url("/readyz")).is_ok()));
+    let names_remedy = |node: &Node| problem(node, "damaged").is_some_and(|text| text.contains(".restore"));
+    eventually("the leader names the remedy", || cluster.nodes.iter().any(names_remedy));
+    eventually("the backup is loaded", || cluster.nodes[0].post("/db/load", &backup).is_success());
+    for node in &cluster.nodes {
+        node.wait_until(|node| get(node, "/readyz?sync").status == 200 && balance(node, "none") == BALANCE);
+    }
+    assert!(shell(&cluster.nodes[0], ".attest").status.success());
+}
+
+#[test]
+fn the_shell_fails_if_a_node_is_damaged_or_differs() {
+    let mut node = Node::started(&[]);
+    fill(std::slice::from_ref(&node));
+    node.stop();
+    Harm::Value.inflict(&node);
+    node.start();
+    let output = shell(&node, ".attest");
+    assert!(output.status.code() == Some(1) && String::from_utf8_lossy(&output.stderr).contains(FINDING), "{output:?}");
+
+    let cluster = harmed(2, Harm::BeforeChecksums);
     let output = shell(&cluster.nodes[1], ".attest");
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     assert!(String::from_utf8_lossy(&output.stderr).contains("differs"), "{output:?}");
@@ -95,40 +194,51 @@ fn the_shell_fails_if_nodes_differ() {
 }
 
 #[test]
-fn nodes_that_differ_check_their_own_files() {
-    let cluster = harmed(2, Harm::Page);
+fn the_comparison_repairs_what_checksums_cannot_see() {
+    let cluster = harmed(3, Harm::BeforeChecksums);
     cluster.nodes[1].post("/attest", "");
     wait_for_repair(&cluster.nodes[0]);
+    assert_eq!(balance(&cluster.nodes[0], "none"), BALANCE);
 }
 
 #[test]
-fn the_copy_of_a_read_replica_is_named_and_its_restore_ends_the_difference() {
-    let mut cluster = Cluster::form(1);
-    cluster.join(&["-raft-non-voter"]);
-    fill(&cluster.nodes);
-    let [voter, replica] = &cluster.nodes[..] else { unreachable!() };
-    Harm::Page.inflict(voter);
-    assert!(balance(voter, "weak").contains("malformed"));
-    let source = "/db/backup?noleader";
-    voter.wait_until(|node| problem(node, "damaged").is_some_and(|text| text.contains(&replica.url(source))));
-    assert!(voter.post("/db/load", get(replica, source).body).is_success());
-    voter.wait_until(|node| shell(node, ".attest").status.success());
-    assert_eq!([voter, replica].map(|node| balance(node, "none")), [BALANCE; 2]);
-}
-
-#[test]
-fn an_index_that_disagrees_with_its_table_is_reported_until_it_is_rebuilt() {
-    let mut node = Node::started(&[]);
+fn the_scrubber_finds_a_page_that_nobody_reads_and_notices_when_it_is_sound_again() {
+    let node = Node::started(&["-attest-int", "100ms"]);
     fill(std::slice::from_ref(&node));
-    node.execute("CREATE INDEX balances ON t(balance)");
-    node.stop();
+    let path = node.data_dir.join("db/1.sqlite");
+    let sound = fs::read(&path).unwrap();
     Harm::Value.inflict(&node);
-    node.start();
-    node.query("PRAGMA integrity_check");
-    node.wait_until(|node| problem(node, "damaged").is_some_and(|text| text.contains("REINDEX")));
-    assert_eq!(get(&node, "/readyz").status, 200);
-    node.execute("REINDEX");
-    node.wait_until(|node| problem(node, "damaged").is_none());
+    node.wait_until(|node| problem(node, "damaged").is_some_and(|text| text.contains(FINDING)));
+    assert_eq!([get(&node, "/readyz").status, node.post("/db/execute", UPDATE).status], [503; 2]);
+    assert_eq!(node.query("SELECT balance FROM t WHERE id = 1"), [json!(["balance=000001"])]);
+
+    // As if the fault had been in a cable.
+    std::os::unix::fs::FileExt::write_all_at(&File::options().write(true).open(&path).unwrap(), &sound, 0).unwrap();
+    node.wait_until(|node| get(node, "/readyz").status == 200 && node.post("/db/execute", UPDATE).is_success());
+}
+
+#[test]
+fn a_single_node_rebuilds_a_damaged_wal_from_its_log() {
+    let node = Node::started(&["-attest-int", "100ms", "-raft-snap-int", "1h"]);
+    node.execute("CREATE TABLE t(id INTEGER PRIMARY KEY, balance TEXT)");
+    node.execute(&format!("INSERT INTO t VALUES (1000, '{BALANCE}')"));
+    Harm::ValueInWal.inflict(&node);
+    assert_ne!(node.post("/snapshot", "").status, 200);
+    node.wait_until(|node| node.log().contains("rqlited starts again"));
+    node.wait_until(|node| try_get(&node.agent(), &node.url("/readyz")).is_ok_and(|answer| answer.status == 200));
+    assert_eq!((balance(&node, "weak"), problem(&node, "damaged")), (BALANCE.into(), None));
+}
+
+#[test]
+fn an_undo_never_uses_a_damaged_page_of_the_database_before_a_load() {
+    let node = Node::started(&[]);
+    let empty = get(&node, "/db/backup").body;
+    fill(std::slice::from_ref(&node));
+    let before = node.status("store.db_applied_index");
+    Harm::Value.inflict(&node);
+    assert!(node.post("/db/load", empty).is_success());
+    let answer = node.post(&format!("/db/query?at=recent/{before}"), json!([READ]).to_string()).text();
+    assert!(answer.contains(".sqlite is damaged"), "{answer}");
 }
 
 /// A search index whose table has changed says "malformed" too.
@@ -138,15 +248,14 @@ fn a_client_cannot_take_a_sound_node_out_of_service() {
     node.execute("CREATE TABLE t(a); INSERT INTO t VALUES ('word'); CREATE VIRTUAL TABLE s USING fts5(a, content=t)");
     node.execute("INSERT INTO s(s) VALUES ('rebuild'); DELETE FROM t");
     assert!(!node.post("/db/query", r#"["SELECT * FROM s('word')"]"#).is_success());
-    node.wait_until(|node| get(node, "/readyz").status == 200 && problem(node, "checking").is_none());
+    assert_eq!((get(&node, "/readyz").status, problem(&node, "damaged")), (200, None));
     assert!(!node.log().contains("not ready: "), "{}", node.log());
 }
 
-#[test]
-fn a_single_node_keeps_its_last_good_backup_and_names_the_remedy() {
-    let directory = tempfile::tempdir().unwrap();
-    let config = backups(directory.path(), json!({"interval": "1s", "history": {"every": "1s"}}));
-    let mut node = Node::new(directory.path(), &["-auto-backup", &config]);
+/// Returns a single node with automatic backups in `directory`, all of whose writes are in the store, and that has then come to harm.
+fn backed_up_and_harmed(directory: &Path) -> Node {
+    let config = backups(directory, json!({"interval": "1s", "history": {"every": "1s"}}));
+    let mut node = Node::new(directory, &["-auto-backup", &config]);
     node.start();
     fill(std::slice::from_ref(&node));
     node.execute("CREATE TABLE later AS SELECT 7 AS a");
@@ -156,28 +265,63 @@ fn a_single_node_keeps_its_last_good_backup_and_names_the_remedy() {
     };
     node.wait_until(|node| is_stored(node, "auto_backups.last_index") && is_stored(node, "auto_backups.history.index"));
     node.stop();
+    Harm::Value.inflict(&node);
+    node
+}
+
+fn has_remedy(node: &Node) -> bool {
+    problem(node, "damaged").is_some_and(|text| text.contains(FINDING) && text.contains("all writes up to"))
+}
+
+/// Runs the two commands that the node names.
+fn follow_remedy(node: &Node, directory: &Path) {
+    let text = problem(node, "damaged").unwrap();
+    let [_, restore, _, load, _] = text.split('`').collect::<Vec<_>>()[..] else { panic!("{text}") };
+    let restored = Command::new(rqlited()).args(restore.split(' ').skip(1)).current_dir(directory).output().unwrap();
+    assert!(restored.status.success(), "{restored:?}");
+    let loaded = Command::new(rqlite()).args(["-p", node.port(), load]).current_dir(directory).output().unwrap();
+    assert!(loaded.status.success(), "{loaded:?}");
+    assert_eq!((get(node, "/readyz").status, problem(node, "damaged")), (200, None));
+}
+
+#[test]
+fn a_single_node_keeps_its_last_good_backup_and_names_the_remedy() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut node = backed_up_and_harmed(directory.path());
     let backup = fs::read(directory.path().join("backups/db.sqlite")).unwrap();
-    Harm::Page.inflict(&node);
     node.start();
 
     // Nobody reads the page, but the next backup would have it.
     node.execute("UPDATE later SET a = 8");
-    let has_remedy = |node: &Node| problem(node, "damaged").is_some_and(|text| text.contains("all writes up to"));
     node.wait_until(has_remedy);
     node.stop();
     node.spawn();
     node.wait_until(|node| try_get(&node.agent(), &node.url("/readyz")).is_ok() && has_remedy(node));
     assert_eq!([".ready", ".attest"].map(|command| shell(&node, command).status.code()), [Some(1); 2]);
-    // The restore would run it in a sound file, perhaps with another result.
+    // The restore would drop it.
     assert_eq!(node.post("/db/execute", r#"["UPDATE later SET a = 9"]"#).status, 503);
-
-    let text = problem(&node, "damaged").unwrap();
-    let [_, restore, _, load, _] = text.split('`').collect::<Vec<_>>()[..] else { panic!("{text}") };
-    let restored = Command::new(rqlited()).args(restore.split(' ').skip(1)).current_dir(&directory).output().unwrap();
-    assert!(restored.status.success(), "{restored:?}");
     assert!(backup == fs::read(directory.path().join("backups/db.sqlite")).unwrap(), "the backup was replaced");
-    let loaded = Command::new(rqlite()).args(["-p", node.port(), load]).current_dir(&directory).output().unwrap();
-    assert!(loaded.status.success(), "{loaded:?}");
+
+    follow_remedy(&node, directory.path());
     assert_eq!((balance(&node, "weak"), node.query("SELECT a FROM later")), (BALANCE.into(), vec![json!([8])]));
-    assert_eq!((get(&node, "/readyz").status, problem(&node, "damaged")), (200, None));
+}
+
+#[test]
+fn a_single_node_whose_write_has_met_damage_serves_sound_pages_and_is_restored() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut node = backed_up_and_harmed(directory.path());
+    node.start();
+    let updates = r#"["UPDATE later SET a = 8", "UPDATE t SET balance = 'new' WHERE id = 1000"]"#;
+    assert!(!node.post("/db/execute?transaction", updates).is_success());
+    for level in ["none", "weak", "linearizable", "strong"] {
+        let answer = node.post(&format!("/db/query?level={level}"), r#"["SELECT a FROM later"]"#);
+        assert_eq!(answer.json()["results"][0]["values"], json!([[7]]), "{level}: {}", answer.text());
+        assert!(balance(&node, level).contains(FINDING));
+    }
+    node.wait_until(has_remedy);
+    follow_remedy(&node, directory.path());
+    node.execute("UPDATE later SET a = 9");
+    node.stop();
+    node.start();
+    assert_eq!(node.query("SELECT a FROM later"), [json!([9])]);
 }

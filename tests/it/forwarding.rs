@@ -1,6 +1,7 @@
 //! Requests to a follower, with real processes: levels and freshness of reads, redirects, queued writes, and
 //! connections that have died.
 
+use std::io::BufReader;
 use std::thread;
 
 use harness::cluster::Cluster;
@@ -51,6 +52,45 @@ fn auto_is_none_on_a_node_without_a_vote() {
     let status = get(reader, "/status").json();
     assert_eq!(status["store"]["raft"]["state"], "Follower");
     assert_eq!(status["store"]["raft"]["voter"], false);
+}
+
+#[test]
+fn a_node_that_was_removed_answers_only_at_none() {
+    let mut cluster = Cluster::form(3);
+    cluster.nodes[0].post("/db/execute", CREATE);
+    cluster.join(&["-raft-non-voter"]);
+    for at in [3, cluster.leader(0)] {
+        let removed = &cluster.nodes[at];
+        let body = json!({"id": (at + 1).to_string()}).to_string();
+        assert_eq!(removed.request("DELETE", "/remove", &[], body.into()).status(), 200);
+        let is_own = |path: &str| {
+            let answer = removed.request("POST", path, &[], br#"["SELECT 1"]"#.into());
+            answer.headers().get("x-rqlite-served-by").is_some_and(|by| by == removed.http())
+        };
+        // A leader goes on for a moment, and has each read confirmed.
+        removed.wait_until(|node| {
+            get(node, "/readyz").text().contains("was removed") && node.status("store.raft.state") != "Leader"
+        });
+        let paths = ["/db/query?level=none", "/db/query?level=auto", "/db/request?level=auto"];
+        assert_eq!(paths.map(is_own), [true, false, false], "node {at}");
+    }
+}
+
+/// Otherwise a later statement could show a write that this node has applied as a follower, and that the next leader doesn't show yet.
+#[test]
+fn all_statements_of_a_read_show_the_state_that_was_confirmed() {
+    let node = Node::started(&[]);
+    node.execute("CREATE TABLE t AS SELECT 0 AS v");
+    // Its result is larger than the buffers of a connection, and it reads no table.
+    let long = "WITH RECURSIVE s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s WHERE i < 30000) SELECT printf('%01000d', i) FROM s";
+    for (before, level) in ["weak", "linearizable", "strong"].into_iter().enumerate() {
+        let body = json!([long, "SELECT v FROM t"]).to_string();
+        let mut response = node.agent().post(node.url(&format!("/db/query?level={level}"))).send(&body).unwrap();
+        node.execute("UPDATE t SET v = v + 1");
+        assert_eq!(node.post("/snapshot", "").status, 200);
+        let answer: Value = serde_json::from_reader(BufReader::new(response.body_mut().as_reader())).unwrap();
+        assert_eq!(answer["results"][1]["values"], json!([[before]]), "{level}");
+    }
 }
 
 #[test]

@@ -45,10 +45,41 @@ const MACHINES: [Machine; 3] = [
 
 const CLIENTS: u64 = 3;
 
+/// Tables that have the largest rowid, so that SQLite draws the rowid of each further row.
+const WITH_LARGEST_ROWID: &str =
+    "CREATE TABLE drawn(id INTEGER PRIMARY KEY, v); CREATE TABLE drawn_too(v); CREATE TABLE renamed(a);
+    INSERT INTO drawn VALUES (9223372036854775807, 0); INSERT INTO drawn_too(rowid) VALUES (9223372036854775807)";
+
+/// Statements that make a process prepare something when it runs them for the first time. The rowids after them must not depend on that.
+const FIRST_USES: [&str; 5] = [
+    "PRAGMA cache_size=2000",
+    "ALTER TABLE renamed RENAME COLUMN a TO b; ALTER TABLE renamed RENAME COLUMN b TO a",
+    "INSERT INTO renamed SELECT count(*) FROM pragma_table_info('drawn')",
+    "CREATE TEMP TABLE scratch AS SELECT 1; DROP TABLE scratch",
+    "ANALYZE renamed",
+];
+
 #[test]
 fn unequal_machines_have_the_same_data() {
     let mut cluster = form(None);
     write_and_compare(&mut cluster, 1, 300);
+}
+
+#[test]
+fn what_an_entry_draws_does_not_depend_on_what_the_process_has_done_before() {
+    let mut node = Node::started(&["-raft-snap-int", "1h"]);
+    node.execute(WITH_LARGEST_ROWID);
+    for first_use in FIRST_USES {
+        // The process runs the statement once before the entry that draws. The next one begins with that entry.
+        node.execute(first_use);
+        assert_eq!(node.post("/snapshot", "").status, 200);
+        let answer = node.post("/db/execute", json!([first_use, "INSERT INTO drawn(v) VALUES (1)"]).to_string());
+        assert!(answer.is_success(), "{}", answer.text());
+        let drawn = node.query("SELECT id FROM drawn");
+        node.kill();
+        node.start();
+        assert_eq!(node.query("SELECT id FROM drawn"), drawn, "{first_use}");
+    }
 }
 
 /// The content grows with each statement, and with it the time for the next one. So there are many short rounds.
@@ -120,6 +151,7 @@ fn new_database(random: &mut Random) -> Vec<u8> {
     for sql in SCHEMA.iter().copied().chain(random.views().iter().map(String::as_str)) {
         connection.execute_batch(sql).unwrap();
     }
+    connection.execute_batch(WITH_LARGEST_ROWID).unwrap();
     drop(connection);
     fs::read(path).unwrap()
 }
@@ -129,6 +161,10 @@ fn send(targets: &[(Agent, String)], random: &mut Random) -> usize {
     let (path, body, count) = if random.percent(3) {
         let number = random.below(1_000) as usize;
         ("/db/load", random.text(number), 1)
+    } else if random.percent(15) {
+        let sqls =
+            [random.one(&FIRST_USES), "INSERT INTO drawn(v) VALUES (1)", "INSERT INTO drawn_too VALUES (1), (2)"];
+        ("/db/execute", json!(sqls).to_string(), 1)
     } else {
         let count = if random.percent(60) { 1 } else { 1 + random.below(6) as usize };
         let sqls: Vec<_> = (0..count).map(|_| random.statement()).collect();

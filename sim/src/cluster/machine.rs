@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use generator::rqlite::Files;
 use parking_lot::{Mutex, MutexGuard};
+use rqlite::db::database::generation_of;
 use rqlite::world::disk::replace_small;
 use rqlite::world::host::{Facts, Host};
 use rqlite::world::runtime::{run_gated, scope};
@@ -194,6 +195,10 @@ impl Machine {
             let left = history.members.check_left(&self.name);
             history.record_check(if is_visible { left } else { Ok(()) });
         }
+        if matches!(result, Err(rqlite::node::Error::Restart(_))) && self.disk.has_rotted() {
+            // That is the only way in which damage may end a process.
+            self.state().is_disturbed = true;
+        }
         self.end(match result {
             Err(rqlite::node::Error::Canceled(_)) => Ok(()),
             // It was asked to stop, and says that it has found no leader to leave.
@@ -252,7 +257,7 @@ impl Machine {
     /// Whether the next process will find any data of the cluster on this machine. The node must not be running.
     pub fn has_data(&self) -> bool {
         /// Maximum size of a `db.state` to which no entry was applied.
-        const EMPTY: u64 = 64;
+        const EMPTY: u64 = 80;
         if self.state().is_to_be_wiped {
             return false;
         }
@@ -354,15 +359,21 @@ impl Machine {
         self.state().spoil = Some(sql);
     }
 
-    /// Changes a bit in the middle of the database file, as a bad disk does. The node must be down.
-    pub fn damage(&self) {
+    /// Flips a bit in the file of the database whose name ends in `suffix`, at this share of its length in millionths. Returns false if
+    /// there is no such bit.
+    pub fn flip_bit(&self, suffix: &str, millionths: u64) -> bool {
         let directory = Path::new(DATA).join("db");
-        let files = self.disk.undisturbed(|| self.disk.list(&directory)).expect("the node has a database");
-        let file = files.iter().find(|name| name.ends_with(".sqlite")).expect("the node has a database");
-        let path = directory.join(file);
-        let bits = self.disk.content(&path).expect("the file exists").len() as u64 * 8;
-        assert!(self.disk.flip_bit(&path, bits / 2), "the file has this bit");
-        self.state().is_corrupted = true;
+        let names = self.disk.undisturbed(|| self.disk.list(&directory)).unwrap_or_default();
+        let Some(name) = names.iter().find(|name| name.ends_with(suffix) && generation_of(name).is_some()) else {
+            return false;
+        };
+        self.shared.trace.line(format_args!("{} fault a bit flips in {name}, at {millionths} millionths", self.name));
+        self.disk.rot(&directory.join(name), millionths)
+    }
+
+    /// Lets a write to the files of the database land in the wrong place, after this many others.
+    pub fn misdirect(&self, after: u64) {
+        self.disk.misdirect(&Path::new(DATA).join("db/"), after);
     }
 
     /// Installs the new version, which the node's next process runs.

@@ -49,10 +49,11 @@ impl MachineNemesis {
     pub fn new(options: &Options, machine: Machine, shared: &Shared) -> Self {
         let nodes = options.cluster.names().len() as u64;
         let numbered = Numbered::new(machine.name(), options);
+        let may_rot = options.has_rot && options.cluster.may_rot(machine.name());
         let mut nemesis = Self {
             random: numbered.random(),
             numbered,
-            faults: options.faults.clone(),
+            faults: options.faults.iter().chain(Fault::SILENT.iter().filter(|_| may_rot)).copied().collect(),
             slow_lanes: options.slow_lanes,
             // With more machines, each has faults less often.
             gap_ms: (options.fault_gap_ms.0 * nodes, options.fault_gap_ms.1 * nodes),
@@ -248,8 +249,16 @@ impl MachineNemesis {
                 self.shared.trace.line(format_args!("{} fault clock {jump_ms} ms", self.machine.name()));
                 return self.calm(now);
             }
+            Fault::FlippedBit => {
+                let suffix = self.random.one_of([".sqlite", ".sqlite", ".sqlite-wal", ".sqlite-wal", ".sqlite-sums"]);
+                if self.machine.flip_bit(suffix, self.random.below(1_000_000)) {
+                    self.count(fault);
+                }
+                return self.calm(now);
+            }
+            Fault::MisdirectedWrite => self.machine.misdirect(self.random.below(300)),
         }
-        if !matches!(fault, Fault::SlowDisk | Fault::Stop | Fault::Freeze) {
+        if !matches!(fault, Fault::SlowDisk | Fault::Stop | Fault::Freeze | Fault::MisdirectedWrite) {
             self.machine.disturb();
         }
         self.state = FaultState::Disturbed(fault, now + window);
@@ -299,6 +308,11 @@ impl MachineNemesis {
 
     fn heal(&mut self) {
         self.count_fired();
+        if self.machine.disk.end_misdirection()
+            && matches!(self.state, FaultState::Disturbed(Fault::MisdirectedWrite, _))
+        {
+            self.count(Fault::MisdirectedWrite);
+        }
         self.machine.disk.disarm();
         self.machine.disk.set_capacity(None);
         self.machine.disk.speed_up();

@@ -189,6 +189,8 @@ impl Nemesis {
         self.heal(sim, now);
         // Otherwise a node that needs a snapshot, and has no space for it, would never recover.
         self.machines.iter().for_each(|nemesis| nemesis.machine.disk.set_size(None));
+        // The final checks read the database of each node, and expect no error.
+        self.machines.iter().for_each(|nemesis| nemesis.machine.disk.end_rot());
     }
 
     /// Ends all present faults.

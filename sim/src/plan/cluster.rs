@@ -100,6 +100,12 @@ impl Cluster {
         self.names().len() > 1
     }
 
+    /// Whether the disk of the node `name` may damage its database. A sound copy has to remain, whichever nodes the operator removes. So
+    /// only one voter of at least three may, and not `n1`, which always stays.
+    pub fn may_rot(&self, name: &str) -> bool {
+        self.voters >= 3 && ["n3", "r1"].contains(&name)
+    }
+
     pub fn has_joiners(&self) -> bool {
         self.late + self.non_voters > 0
     }

@@ -36,6 +36,10 @@ pub enum Fault {
     /// The wall clock jumps, perhaps back by years. Entries carry their own time, and nothing else may depend on the
     /// clock.
     ClockJump,
+    /// A bit flips in the main file, the WAL or the checksums. No client may see it, and no other node or backup may get it.
+    FlippedBit,
+    /// A write to one of these files lands in the wrong place, and the disk reports success.
+    MisdirectedWrite,
 }
 
 impl Fault {
@@ -54,6 +58,10 @@ impl Fault {
         (Self::Freeze, 4),
         (Self::ClockJump, 2),
     ];
+
+    /// The faults that damage the database silently, with their weights. Only a minority of the nodes has them
+    /// ([`Cluster::may_rot`](super::cluster::Cluster::may_rot)), so they are frequent there.
+    pub const SILENT: &[(Self, u64)] = &[(Self::FlippedBit, 16), (Self::MisdirectedWrite, 16)];
 }
 
 /// A fault in the network between the nodes.

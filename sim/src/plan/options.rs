@@ -79,6 +79,8 @@ pub struct Options {
     pub workload: Workload,
     /// The faults that this run can have on each machine, with their weights.
     pub faults: Vec<(Fault, u64)>,
+    /// Whether the disks of a minority also have the [silent faults](Fault::SILENT).
+    pub has_rot: bool,
     /// Shortest and longest time between two faults.
     pub fault_gap_ms: (u64, u64),
     pub node: Node,
@@ -131,7 +133,7 @@ impl Options {
     /// The options of a random run.
     pub fn draw(seed: u64) -> Self {
         let random = Random::new(seed);
-        Self::plain(seed)
+        Self { has_rot: random.fork("rot").chance(2, 3), ..Self::plain(seed) }
             .with_changes(random.fork("changes"))
             .with_settings(random.fork("settings"))
             .with_workloads(random.fork("workloads"))
@@ -184,6 +186,7 @@ impl Options {
                 ..WRITES
             },
             faults,
+            has_rot: false,
             fault_gap_ms: (gap, gap + random.between(500, 2_000)),
             node: Node {
                 snapshot_entries: random.one_of([16, 64, 256, 8192]),

@@ -48,6 +48,7 @@ const PARTS: &[Part] = &[
     }),
     ("delivery-of-changes", |options| options.delivers_changes = false),
     ("nearly-full-disks", |options| options.disk_bytes = None),
+    ("silent-damage", |options| options.has_rot = false),
     ("distance", |options| options.conditions.round_trip_ms = 0),
     ("narrow-links", |options| options.conditions.bytes_per_second = None),
     ("slow-syncs", |options| options.conditions.sync_ms = 0),

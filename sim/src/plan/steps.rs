@@ -99,8 +99,8 @@ pub enum Step {
     Upgrade(Who),
     /// Runs SQL on the nodes alone, so that their data differs from that of the others.
     Spoil(Who, &'static str),
-    /// Changes a bit in the database files of the nodes, which must be down.
-    Damage(Who),
+    /// Flips a bit in the file of the database whose name ends in this text, at this share of its length in millionths.
+    Damage(Who, &'static str, u64),
     /// Removes the nodes from the cluster. Those that run with `-join` join again when they are restarted.
     Remove(Who),
     /// Writes a `peers.json` for all nodes that have any data of the cluster. They must be down.

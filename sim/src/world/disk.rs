@@ -12,17 +12,18 @@
 //!   fails may have written a part. A failed sync makes a random part of the changes durable and marks the others
 //!   clean: they can still be read, but no later sync writes them. Linux does the same ("fsyncgate").
 //! - **Full disk** ([`SimDisk::set_capacity`]): whatever needs more space fails with ENOSPC.
-//! - **Bit rot** ([`SimDisk::flip_bit`]).
+//! - **Bit rot** ([`SimDisk::flip_bit`], [`SimDisk::rot`]), and **misdirected writes** ([`SimDisk::misdirect`]).
 //! - **Slow disk** ([`SimDisk::set_slowness`]): the lanes add the delay to the service time of each job.
 //! - **Long work** ([`SimDisk::hold_up`]): one job of a lane takes very long, as a statement that changes every row does.
 //!
 //! When a file has more than 16 MiB of unsynced data, the oldest changes are written back, as a kernel does. Not
-//! simulated: writes that land in the wrong place, links, permissions.
+//! simulated: links, permissions.
 
 mod content;
 mod directory;
 mod file;
 mod foresight;
+mod rot;
 mod state;
 
 use std::any::Any;
@@ -317,6 +318,7 @@ impl SimDisk {
     pub fn copy(&self, other: &Self) {
         let image = other.state().image();
         self.state().replace(image);
+        self.state().has_rotted |= other.has_rotted();
     }
 
     /// Flips one bit of a file on the medium. Returns false if the file has no such bit.

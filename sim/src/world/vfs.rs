@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use rqlite::db::growth::{self, Kind};
 use rqlite::db::vfs::JULIAN_EPOCH_MS;
-use rqlite::db::{entry, fault};
+use rqlite::db::{checksums, entry, fault};
 use rqlite::world::disk::{Disk, File as _, Open};
 use rqlite::world::{Clock, Entropy};
 use rusqlite::ffi;
@@ -174,7 +174,7 @@ fn rc(result: Result<(), c_int>) -> c_int {
 
 unsafe extern "C" fn open(
     vfs: *mut ffi::sqlite3_vfs,
-    name: ffi::sqlite3_filename,
+    filename: ffi::sqlite3_filename,
     file: *mut ffi::sqlite3_file,
     flags: c_int,
     out_flags: *mut c_int,
@@ -182,7 +182,7 @@ unsafe extern "C" fn open(
     // SAFETY: SQLite passes this VFS, a path or NULL, and room for `szOsFile` bytes.
     let (machine, name) = unsafe {
         (*file).pMethods = std::ptr::null();
-        (machine(vfs), if name.is_null() { None } else { Some(path(name)) })
+        (machine(vfs), if filename.is_null() { None } else { Some(path(filename)) })
     };
     let path = name.map_or_else(
         || machine.temporary.join(format!("sqlite-{}", machine.next_temporary.fetch_add(1, Ordering::Relaxed))),
@@ -226,6 +226,7 @@ unsafe extern "C" fn open(
         if !out_flags.is_null() {
             *out_flags = flags;
         }
+        checksums::vfs::attach(vfs, filename, file, flags);
     }
     ffi::SQLITE_OK
 }

@@ -225,7 +225,7 @@ fn in_checkpointing(seed: u64) -> (Model, Host, u64) {
 /// SQLite silently ignores everything from the first bad frame on, so the node has to check the WAL itself
 /// (`docs/design/hazards.md#h2`).
 #[test]
-fn a_damaged_wal_in_checkpointing_is_refused() {
+fn a_damaged_wal_in_checkpointing_is_not_used() {
     let wal = Path::new(DATA).join("db/1.sqlite-wal");
     for seed in 0..60 {
         let (_, host, frames) = in_checkpointing(seed);

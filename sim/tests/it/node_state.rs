@@ -13,6 +13,7 @@ use std::sync::Arc;
 use openraft::EntryPayload;
 use rqlite::data_dir::DataDir;
 use rqlite::db::authorizer::Role;
+use rqlite::db::checksums::Scrubbed;
 use rqlite::db::connection::Connection;
 use rqlite::db::database::{Fault, Paths};
 use rqlite::db::pin::FilePin;
@@ -142,6 +143,9 @@ impl Host {
         self.disk.undisturbed(log).map_err(|error| error.to_string())?;
         let paths = Paths::new(data);
         let machine = Machine::open(&world, &paths, Default::default()).map_err(|error| error.to_string())?;
+        if let Some(damage) = machine.current().damage().get() {
+            return Err(damage.text);
+        }
         Ok(Node { machine, world, paths, _directory: directory })
     }
 }
@@ -213,6 +217,13 @@ impl Model {
 
     /// Checks that the node has the same content and replicated state as the model at this index.
     pub fn check(&self, host: &Host, node: &Node) {
+        // Whatever a crash has interrupted, each page must match its checksum.
+        let scrubbed = host.disk.undisturbed(|| {
+            let mut scrub = node.machine.scrub().expect("the database is open");
+            assert!(scrub.has_all_checksums());
+            std::iter::repeat_with(|| scrub.step().expect("the disk doesn't fail")).find(|step| *step != Scrubbed::More)
+        });
+        assert_eq!(scrubbed, Some(Scrubbed::All), "{:?}", node.machine.current().damage().get());
         host.disk.undisturbed(|| {
             let index = node.index();
             let want = &self.states[index as usize];

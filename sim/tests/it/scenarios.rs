@@ -37,6 +37,7 @@ scenarios! {
     f29_a_database_that_differs_is_found
     f29_another_result_is_found
     f29_a_lost_bit_is_found
+    f93_a_damaged_leader_gives_way
 
     h16_another_engine_is_refused
     h16_the_engine_changes_node_by_node

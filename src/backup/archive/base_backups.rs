@@ -25,7 +25,6 @@ use rqlite_storage::db::page_set::PageSet;
 use rqlite_store::Error;
 use rqlite_store::archive::{ArchiveProgress, BaseBackup, BaseContent, BasePages};
 use rqlite_store::backup::Backup;
-use rqlite_store::damage::{Sign, Weight};
 
 /// Label that identifies the upload of a base backup.
 const UPLOAD: &str = "rqlite-upload";
@@ -335,11 +334,6 @@ impl Archiver {
                 running.check_not_stopping()?;
                 goes_on = upload.step().await?;
                 self.attend(bucket, base, purpose, &mut attended).await?;
-            }
-            if let Some(text) = upload.unwritten().await? {
-                // All later base backups would share these pages.
-                self.store.damage().note(Sign::new(Weight::Proof, text));
-                return Err(Failure::Early);
             }
             if let Purpose::First(_) = purpose {
                 // An earlier leader may have finished its own just now, and a second one would begin a timeline for nothing.

@@ -137,7 +137,11 @@ fn serve(config: Config, arguments: Vec<OsString>, log_writer: &LogWriter) -> En
         }
         Err(error @ node::Error::DiskFull(_)) => {
             tracing::info!("{error}; rqlited starts again");
-            start_again(program, arguments, started)
+            start_again(program, arguments, full_disk_exits(started))
+        }
+        Err(error @ node::Error::Restart(_)) => {
+            tracing::warn!("{error}; rqlited starts again");
+            start_again(program, arguments, 0)
         }
         Err(error) => End::Exit(failed(&error)),
     }
@@ -174,15 +178,19 @@ fn hash_password() -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// Returns the command that starts this program again after the disk was full. A start removes the WAL and the files in
-/// `tmp/`, and applies the log again, so it may have enough space.
-fn start_again(program: io::Result<PathBuf>, arguments: Vec<OsString>, started: Instant) -> End {
+/// Returns how many times in a row a full disk has ended the process, including this time.
+fn full_disk_exits(started: Instant) -> u32 {
     let before = std::env::var(node::FULL_DISK_EXITS).ok().and_then(|ends| ends.parse().ok()).unwrap_or(0);
-    let ends: u32 = if started.elapsed() > STABLE_AFTER { 1 } else { before + 1 };
+    if started.elapsed() > STABLE_AFTER { 1 } else { before + 1 }
+}
+
+/// Returns the command that starts this program again. A start removes the WAL and the files in `tmp/`, and applies the log again. That
+/// may leave enough space on a full disk, and it mends a damaged WAL.
+fn start_again(program: io::Result<PathBuf>, arguments: Vec<OsString>, full_disk_exits: u32) -> End {
     // If the file is gone, Linux still has the program that is running.
     let program = program.ok().filter(|path| path.exists()).unwrap_or_else(|| "/proc/self/exe".into());
     let mut command = Command::new(program);
-    command.args(arguments).env(node::FULL_DISK_EXITS, ends.to_string());
+    command.args(arguments).env(node::FULL_DISK_EXITS, full_disk_exits.to_string());
     End::StartAgain(command)
 }
 

@@ -13,7 +13,6 @@ use rqlite_base::go::bytes::friendly;
 use rqlite_base::go::time::rfc3339;
 use rqlite_storage::db::database::Paths;
 use rqlite_store::Store;
-use rqlite_store::damage::{Doubt, Weight};
 use rqlite_store::members::Lag;
 
 /// Free bytes below which the disk is reported.
@@ -126,7 +125,7 @@ fn service(store: &Store, memory: &mut Memory, blocker: Option<String>, has_step
     // A node whose SQLite fingerprint the cluster doesn't require yet forwards all requests to the leader. While the cluster switches
     // fingerprints, no node can serve them, and a rolling upgrade has to wait: only the old nodes have the database.
     let is_forwarding = store.awaits_database() && !store.is_leader();
-    let why = if store.attester().is_distrusted() {
+    let why = if store.attester().is_distrusted() || store.damage().is_damaged() {
         return None;
     } else if store.members().is_recovering() {
         "the recovery from peers.json needs all of its nodes"
@@ -152,38 +151,24 @@ fn damage(api: &Api, store: &Store) -> Option<Problem> {
         let text = "the data of this node is wrong, and is being replaced";
         return Some(unready(Problem::new(&kind::DAMAGED, text).logged()));
     }
-    let doubt = store.damage().doubt()?;
-    let Doubt { sign, finding } = &doubt;
-    let problem = if let Some(finding) = finding {
-        let remedy = remedy(api, store, finding.is_grave);
-        let text = format!("the database file is damaged, and no voter can repair it: {}. {remedy}", finding.text);
-        Problem::new(&kind::DAMAGED, text).about("for good")
-    } else {
-        let next = match (store.members().list().len(), sign.weight) {
-            (0 | 1, _) => "SQLite checks the file",
-            (_, Weight::Hint) => "the nodes compare their files",
-            _ => "other nodes answer for this one while the nodes compare their files",
-        };
-        let (kind, state) = if doubt.is_grave() { (&kind::DAMAGED, "seems") } else { (&kind::CHECKING, "may be") };
-        Problem::new(kind, format!("the database file {state} damaged: {}; {next}", sign.text))
+    let Some(finding) = store.damage().finding() else {
+        let text = "the database has no checksums yet, so the node reads all of it to compute them";
+        return store.damage().scrub_status().is_computing.then(|| Problem::new(&kind::CHECKING, text));
     };
-    Some(if doubt.is_grave() { unready(problem) } else { problem })
+    Some(unready(if store.damage().may_be_repaired() {
+        let text =
+            format!("the database is damaged: {finding}; the node waits for the database of one whose pages are sound");
+        Problem::new(&kind::DAMAGED, text)
+    } else {
+        let text = format!("the database is damaged, and no other node can repair it: {finding}. {}", remedy(api));
+        Problem::new(&kind::DAMAGED, text).about("for good")
+    }))
 }
 
 /// Says how an operator can mend the damage.
-fn remedy(api: &Api, store: &Store, is_grave: bool) -> String {
-    let first = if is_grave { "Restore" } else { "Run REINDEX; if that doesn't help, restore" };
-    let (findings, _) = store.attester().attested();
-    let mut replicas = store.members().list().into_iter().filter(|member| !member.is_voter && store.is_leader());
-    if let Some(replica) = replicas.find(|replica| findings.different.contains(&replica.id)) {
-        let url = store.members().api_url(&replica);
-        return format!(
-            "{first} the copy of the read replica {}, from {url}/db/backup?noleader, with .restore in the shell",
-            replica.id
-        );
-    }
+fn remedy(api: &Api) -> String {
     let (Some(backups), Some(config)) = (api.backups(), &api.config.auto_backup) else {
-        return format!("{first} your newest backup with .restore in the shell; this node makes no automatic ones");
+        return "Restore your newest backup with .restore in the shell; this node makes no automatic ones".into();
     };
     let source = match backups.archiver().map(|archiver| archiver.restorable()[1]) {
         Some(Duration::ZERO) => "the end of the log archive".into(),
@@ -192,7 +177,7 @@ fn remedy(api: &Api, store: &Store, is_grave: bool) -> String {
     };
     let config = config.display();
     format!(
-        "{first} {source}: `rqlited -restore-from {config} -at latest good.sqlite`, then `.restore good.sqlite` in the shell"
+        "Restore {source}: `rqlited -restore-from {config} -at latest good.sqlite`, then `.restore good.sqlite` in the shell"
     )
 }
 
@@ -251,9 +236,7 @@ fn cluster(store: &Store, memory: &Memory) -> Vec<Problem> {
              other node",
             findings.different.join(", ")
         );
-        // The operator is told what to do about the damage instead.
-        let problem = Problem::new(&kind::NODES_DIFFER, text);
-        found.extend(Some(problem).filter(|_| !store.damage().is_damaged()));
+        found.push(Problem::new(&kind::NODES_DIFFER, text));
     }
     let voters = store.members().list().iter().filter(|member| member.is_voter).count();
     if memory.elections.len() > ELECTIONS_MAX.max(voters) {

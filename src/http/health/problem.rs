@@ -48,7 +48,7 @@ kinds! {
     DISK_FULL = "disk_full", Error, "the-disk-fills-up", None;
     UNREADABLE = "unreadable", Warning, "the-database-cant-be-opened", None;
     DAMAGED = "damaged", Error, "the-database-file-is-damaged", Some("no damage is left in the database file");
-    CHECKING = "checking", Warning, "the-database-file-is-being-checked", Some("the check has found no damage");
+    CHECKING = "checking", Warning, "the-database-file-is-being-checked", Some("all pages of the database have checksums");
     REPAIRED = "repaired", Warning, "a-node-was-repaired", Some("the repair of this node's data is no longer reported");
     NODES_DIFFER = "nodes_differ", Error, "nodes-have-different-data", Some("the nodes agree again on which data is right");
     DISK_LOW = "disk_low", Warning, "the-disk-fills-up", Some("the disk has enough free space again");
@@ -129,7 +129,7 @@ impl Problem {
 
     /// Whether `next` is what has become of this problem.
     pub(super) fn is_followed_by(&self, next: &Self) -> bool {
-        [DAMAGED, CHECKING].contains(self.kind) && [DAMAGED, CHECKING, REPAIRED].contains(next.kind)
+        [DAMAGED, CHECKING].contains(self.kind) && [DAMAGED, REPAIRED].contains(next.kind)
             || *self.kind == NODES_DIFFER && *next.kind == DAMAGED
             || *self.kind == BACKUPS_BEHIND && [BACKUPS_FAIL, ARCHIVE_FAILS].contains(next.kind)
     }

@@ -17,6 +17,7 @@ use crate::types::{Entry, LogId, StoredMembership};
 use rqlite_base::world::Origin;
 use rqlite_storage::changes::Removed;
 use rqlite_storage::command::Command;
+use rqlite_storage::db::checksums;
 use rqlite_storage::db::database::Fault;
 use rqlite_storage::db::execute::Executed;
 use rqlite_storage::db::growth;
@@ -54,12 +55,17 @@ struct Committed {
 impl Machine {
     /// Applies one entry. `wants_rows`: whether a client waits for the answer.
     pub fn apply(&mut self, entry: Entry, wants_rows: bool) -> Result<Response, Fault> {
-        let mut responses = self.apply_some(&[(entry, wants_rows)])?;
-        Ok(responses.pop().expect("an entry without others shares no transaction, so it has an answer"))
+        let entries = [(entry, wants_rows)];
+        loop {
+            // An entry without others shares no transaction. So it only lacks an answer if it has met damage.
+            if let Some(response) = self.apply_some(&entries)?.pop() {
+                return Ok(response);
+            }
+        }
     }
 
     /// Applies the first of `entries` and as many more as fit into a batch. Returns an answer for each applied entry.
-    /// There may be none if a shared transaction was undone; the next call then goes on.
+    /// There may be none if a shared transaction was undone, or if the database was found damaged; the next call then goes on.
     pub fn apply_some(&mut self, mut entries: &[(Entry, bool)]) -> Result<Vec<Response>, Fault> {
         if let Some(responses) = self.unless_faulted(|machine| Ok(machine.pass_over(entries)))? {
             return Ok(responses);
@@ -73,8 +79,17 @@ impl Machine {
         }
         let mut batch = Batch::default();
         let applied = self.unless_faulted(|machine| {
-            if !machine.apply_batch(entries, &mut batch)? {
-                machine.roll_back(&mut batch);
+            checksums::forget_met_damage();
+            match machine.apply_batch(entries, &mut batch) {
+                Ok(true) => {}
+                Ok(false) => machine.roll_back(&mut batch),
+                Err(_) if machine.has_failed_for_damage() => {
+                    // The next call leaves out the entries since the last commit.
+                    machine.database.abandon();
+                    machine.roll_back(&mut batch);
+                    machine.abandon();
+                }
+                Err(fault) => return Err(fault),
             }
             machine.publish_changes()
         });
@@ -100,7 +115,8 @@ impl Machine {
         self.command_bytes += entries[..batch.responses.len()].iter().map(payload_bytes).sum::<u64>();
         self.attestation.record(&batch.marks);
         let mut outcomes = self.outcomes.lock();
-        entries.iter().zip(&batch.responses).for_each(|((entry, _), done)| outcomes.note(entry.log_id.index, done));
+        let known = entries.iter().zip(&batch.responses).filter(|(_, done)| **done != Response::PassedOver);
+        known.for_each(|((entry, _), done)| outcomes.note(entry.log_id.index, done));
         drop(outcomes);
         self.observe(batch.last_command);
         Ok(batch.responses)
@@ -172,6 +188,8 @@ impl Machine {
                     return Ok(None);
                 }
                 self.applied.membership = StoredMembership::new(Some(log_id), membership.clone());
+                // A new voter may lead, and show what this node has left out.
+                self.abandoned.iter_mut().for_each(|abandoned| abandoned.lacks_writes = true);
                 Response::Done
             }
             EntryPayload::Normal(_) if self.applied.skipped.contains(&log_id.index) => {

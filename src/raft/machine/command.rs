@@ -31,6 +31,9 @@ impl Machine {
             self.outcomes.lock().note_request(log_id.index, request);
         }
         self.applied.time_ms = time_ms;
+        if self.leaves_out(kind.as_ref(), wants_rows) {
+            return Ok(Some(Response::PassedOver));
+        }
         let limits = limits.unwrap_or_default();
         if limits.growth_bytes > 0 {
             self.growth_bytes = limits.growth_bytes;
@@ -97,9 +100,6 @@ impl Machine {
         if matches!(response, Ok(Response::Executed(_) | Response::Conflict)) {
             self.follow_pragmas();
         }
-        if let Ok(Response::Executed(executed)) = &response {
-            self.current.doubt(self.database.generation(), executed.sign());
-        }
         response.map(Some)
     }
 
@@ -111,7 +111,6 @@ impl Machine {
         if executed.changed {
             self.applied.last_change = Some(log_id);
         }
-        self.current.doubt(self.database.generation(), executed.sign());
         if self.is_vacuum_unfinished && request.statements.texts().any(|sql| classify(sql) == Class::Vacuum) {
             self.is_vacuum_unfinished = false;
         }

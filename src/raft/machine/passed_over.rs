@@ -16,7 +16,7 @@
 //! database.
 //!
 //! In the same way, the entry `Distrust` names nodes whose data is wrong (`docs/design/attestation.md`). They set their old
-//! database aside for analysis.
+//! database aside for analysis. So does a node that has [given up](super::abandoned) a damaged database.
 
 use std::ops::RangeInclusive;
 use std::path::Path;
@@ -53,6 +53,18 @@ enum Phase {
     Applying,
 }
 
+impl PassedOver {
+    fn new(last: LogId, applied: &Applied, is_distrusted: bool) -> Self {
+        Self {
+            last,
+            phase: Phase::Waiting,
+            required: applied.fingerprint.clone(),
+            chosen: String::new(),
+            is_distrusted,
+        }
+    }
+}
+
 impl Machine {
     /// If the first of `entries` must not be applied, passes over all of them, and returns an answer for each.
     pub(super) fn pass_over(&mut self, entries: &[(Entry, bool)]) -> Option<Vec<Response>> {
@@ -72,10 +84,8 @@ impl Machine {
             Some(passed_over) if passed_over.phase == Phase::Applying => passed_over.phase = Phase::Waiting,
             Some(_) => {}
             none => {
-                let required = self.applied.fingerprint.clone();
-                let chosen = String::new();
                 let is_distrusted = matches!(kind(first), Some(Kind::Distrust(_)));
-                *none = Some(PassedOver { last, phase: Phase::Waiting, required, chosen, is_distrusted });
+                *none = Some(PassedOver::new(last, &self.applied, is_distrusted));
                 if is_distrusted {
                     self.world.chaos.reached("attestation: wrong data found");
                     tracing::error!(
@@ -160,15 +170,19 @@ impl Machine {
 
     /// Whether this node needs the database that belongs to `applied`.
     pub(crate) fn needs(&self, applied: &Applied) -> bool {
-        self.is_in(Phase::Waiting)
+        (self.is_in(Phase::Waiting) || self.abandoned.is_some())
             && applied.fingerprint == self.fingerprint
-            && applied.last_applied > self.applied.last_applied
+            && self.is_newer(applied)
     }
 
     /// Takes over the database of another node; see [`Machine::install`]. Does nothing if this node doesn't need it any
     /// more.
     pub(crate) fn take_over(&mut self, staged: &Path, changes: Option<&Path>, applied: Applied) -> Result<(), Fault> {
         if self.needs(&applied) {
+            if let Some(last) = self.applied.last_applied.filter(|_| self.passed_over.is_none()) {
+                // The node has given up its database, and has gone on with the log. It now goes back to where the new database ends.
+                self.passed_over = Some(PassedOver::new(last, &self.applied, false));
+            }
             self.install_files(staged, changes, applied)?;
             tracing::info!("replaced this node's database with that of another node");
             self.world.chaos.reached("engines: database taken over");

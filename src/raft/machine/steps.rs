@@ -13,8 +13,7 @@
 //! long statement may have been waiting, and has filled the WAL since.
 
 use super::{Checkpoint, Machine, Pinned};
-use rqlite_base::world::File;
-use rqlite_storage::db::checkpoint::Background;
+use rqlite_storage::db::checkpoint::{Background, UnsyncedWal};
 use rqlite_storage::db::database::Fault;
 use rqlite_storage::db::read_snapshot::Keeper;
 
@@ -28,8 +27,8 @@ const LONG_WAL_BYTES: u64 = 64 << 20;
 
 /// What a checkpoint needs next.
 pub enum Step {
-    /// Much of the WAL isn't synced yet. Sync it first, because the next step would have to wait for that.
-    Sync(Box<dyn File>),
+    /// Much of the WAL isn't verified and synced yet. Do that first, because the next step would have to wait for that.
+    Sync(UnsyncedWal),
     /// Many pages have changed under long reads. Copy their old content first, for the same reason.
     Keep(Keeper),
     /// There is much to copy. Do that in the background, and pass the value to the next step.
@@ -77,7 +76,7 @@ impl Progress {
 impl Machine {
     /// Takes the next step of a checkpoint.
     pub fn continue_checkpoint(&mut self, progress: &mut Progress) -> Result<Step, Fault> {
-        self.unless_faulted(|machine| {
+        self.unless_damaged(Step::Done(Checkpoint::Damaged), |machine| {
             if let Some(copied) = progress.copied.take()
                 && !progress.is_short(copied.frames_left()?)
             {
@@ -102,7 +101,7 @@ impl Machine {
             }
             if !progress.is_synced(left) {
                 (progress.syncs, progress.synced) = (progress.syncs + 1, left);
-                return Ok(Step::Sync(machine.database.open_wal()?));
+                return Ok(Step::Sync(machine.database.unsynced_wal()?));
             }
             let Some(background) = machine.begin_background()? else { return Ok(Step::Done(Checkpoint::Running)) };
             (progress.rounds, progress.syncs, progress.synced) = (progress.rounds + 1, 0, 0);
@@ -126,12 +125,12 @@ impl Machine {
     /// Frees a part of the space that the WAL no longer needs after [`Machine::continue_checkpoint`]. Returns whether
     /// there is more.
     pub fn shorten_wal(&mut self) -> Result<bool, Fault> {
-        self.unless_faulted(|machine| machine.database.truncate_wal(LONG_WAL_BYTES / 2))
+        self.unless_damaged(false, |machine| machine.database.truncate_wal(LONG_WAL_BYTES / 2))
     }
 
     /// Copies what is left, if that is little, so that SQLite writes to the WAL from its beginning again.
     pub fn restart_wal(&mut self) -> Result<(), Fault> {
-        self.unless_faulted(|machine| {
+        self.unless_damaged((), |machine| {
             if machine.wal_frames()? <= BLOCKING_FRAMES_MAX {
                 machine.end_checkpoint(&mut Progress::default())?;
             }
@@ -142,7 +141,7 @@ impl Machine {
     /// Empties the WAL, whose file is short by now. Returns false if it isn't: a reader of an older state has kept
     /// SQLite from using the file again from its beginning.
     pub fn empty_short_wal(&mut self) -> Result<bool, Fault> {
-        self.unless_faulted(|machine| {
+        self.unless_damaged(true, |machine| {
             if machine.has_long_wal()? || machine.wal_frames()? > BLOCKING_FRAMES_MAX {
                 return Ok(false);
             }
@@ -153,7 +152,7 @@ impl Machine {
     /// Like [`Machine::pin`], but returns `None` if the checkpoint would block writes for long. The caller then makes
     /// one in steps first; `attempts` is how often it has done so.
     pub fn pin_if_quick(&mut self, attempts: u32) -> Result<Option<Result<Pinned, Checkpoint>>, Fault> {
-        self.unless_faulted(|machine| {
+        self.unless_damaged(Some(Err(Checkpoint::Damaged)), |machine| {
             if machine.load.is_none() && machine.wal_frames()? > BLOCKING_FRAMES_MAX << attempts.min(32) {
                 return Ok(None);
             }

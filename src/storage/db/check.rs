@@ -25,7 +25,6 @@ pub(super) use structure::run_check;
 
 use super::authorizer::Role;
 use super::connection::Connection;
-use super::doubt::{Sign, Weight};
 use super::image::pinned;
 use super::pin::FilePin;
 use super::{SqlError, fault, main_file, text_functions};
@@ -35,7 +34,7 @@ use rqlite_base::world::{Disk, File};
 pub const MAGIC: &[u8; 13] = b"SQLite format";
 
 /// SQLite begins its complaints about pages with this line.
-pub const ABOUT_PAGES: &str = "*** in database main ***\n";
+const ABOUT_PAGES: &str = "*** in database main ***\n";
 
 /// Why a file was refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -105,7 +104,7 @@ fn destroyed(connection: Result<Connection, SqlError>) -> Option<String> {
     match first {
         Ok(complaint) => complaint.strip_prefix(ABOUT_PAGES).map(one_line),
         // Whoever reads the file next meets other errors itself.
-        Err(error) => Sign::of(&error).filter(|sign| sign.weight >= Weight::Damage).map(|_| error.message),
+        Err(error) => error.is_about_pages().then_some(error.message),
     }
 }
 

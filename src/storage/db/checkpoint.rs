@@ -5,13 +5,14 @@
 //! these steps (`docs/design/hazards.md#h1` and `#h2` say what goes wrong without them):
 //!
 //! ```text
-//! F = frames of the WAL; sync WAL; sync db/      everything up to T is durable, in the WAL
+//! F = frames of the WAL; verify their pages      a damaged WAL is found while the log can still replace it
+//! sync WAL; sync db/                             everything up to T is durable, in the WAL
 //! db.state = checkpointing(T, F)                 from here on, a start after a crash completes the checkpoint
-//! wal_checkpoint(TRUNCATE), synchronous=FULL     copies frames into the main file, and syncs it
+//! wal_checkpoint(TRUNCATE), synchronous=FULL     copies frames into the main file, and syncs it with its checksums
 //! db.state = clean(T)                            only if every frame was copied; otherwise it is tried again
 //! ```
 //!
-//! If there is much to copy, most of it is copied in the background while the writer goes on. After the first two
+//! If there is much to copy, most of it is copied in the background while the writer goes on. After the first three
 //! steps, a second connection runs `wal_checkpoint(PASSIVE)`, and an open read transaction keeps it from copying
 //! anything beyond frame F. The main file then contains no consistent state, because SQLite skips each page that was
 //! written again after F. So the steps above run once more for the rest, in a short pause. If a long statement was applied
@@ -22,12 +23,14 @@
 //!
 //! Assertions guard this order. They look only at memory, so no disk and no damaged file can make them fail.
 
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use rusqlite::ffi;
 
 use super::authorizer::Role;
+use super::checksums::{self, Checksums};
 use super::connection::Connection;
 use super::database::{Database, Fault};
 use super::frames::{Frames, NOOP, checkpoint};
@@ -140,14 +143,17 @@ impl Database {
         let wal = self.open_wal()?;
         self.copy_failed = Arc::default();
         let (past, failed) = (self.past.clone(), self.copy_failed.clone());
-        Ok(Some(Background { _reader: reader, copier, wal, frames: frames.log, failed, past, overwrite }))
+        let checksums = self.checksums.clone();
+        Ok(Some(Background { _reader: reader, copier, wal, frames: frames.log, failed, past, overwrite, checksums }))
     }
 
     /// Chooses the run for what copying `frames` overwrites. The next `db.state` names it.
     fn plan_overwrite(&mut self, frames: Frames) -> Overwrite {
         let id = self.past.as_ref().map_or(0, |past| past.draw_id());
         self.state.newest_run = id;
-        Overwrite { id, generation: self.generation(), wal: self.wal_path(), frames: frames.checkpointed..frames.log }
+        let written =
+            self.checksums.as_ref().and_then(|checksums| checksums.pages_in_wal(frames.checkpointed..frames.log));
+        Overwrite { id, generation: self.generation(), written }
     }
 
     fn save(&self, overwrite: &Overwrite) {
@@ -168,7 +174,7 @@ impl Database {
 
     /// Whether a background checkpoint is running, or has failed. After a failed sync, a later one that succeeds
     /// doesn't prove that the data is on the disk.
-    fn is_copying(&self) -> bool {
+    pub(super) fn is_copying(&self) -> bool {
         Arc::strong_count(&self.copy_failed) > 1 || self.copy_failed.load(Ordering::Acquire)
     }
 
@@ -185,7 +191,7 @@ impl Database {
         let fault = Fault::io("shortening the WAL");
         let wal = self.open_wal()?;
         let length = wal.len().map_err(fault)?;
-        let used = wal::end(&*wal, self.checked_frames()?.log).map_err(fault)?;
+        let used = wal::end(&*wal, self.checked_frames()?.log).map_err(|error| self.wal_fault(error))?;
         let wanted = used.max(length.saturating_sub(max));
         if wanted < length {
             wal.set_len(wanted).map_err(fault)?;
@@ -213,10 +219,22 @@ impl Database {
         Ok(frames)
     }
 
-    /// Opens the WAL, so that another lane can sync it before a checkpoint pauses the writer. The sync during the pause
-    /// is short then.
-    pub fn open_wal(&self) -> Result<Box<dyn File>, Fault> {
+    /// Returns the WAL as it is now, so that another lane can verify and sync it before a checkpoint pauses the writer. Little of both is
+    /// left for the pause then.
+    pub fn unsynced_wal(&self) -> Result<UnsyncedWal, Fault> {
+        Ok(UnsyncedWal { file: self.open_wal()?, frames: self.frames()?.log, checksums: self.checksums.clone() })
+    }
+
+    fn open_wal(&self) -> Result<Box<dyn File>, Fault> {
         self.disk().open(&self.wal_path(), Open::Write).map_err(Fault::io("checkpoint"))
+    }
+
+    /// Converts an error of the module [`wal`], which may have found the header of the WAL damaged.
+    fn wal_fault(&self, error: io::Error) -> Fault {
+        if let Some(checksums) = self.checksums.as_ref().filter(|_| error.kind() == io::ErrorKind::InvalidData) {
+            checksums.fail_in_wal(&error.to_string());
+        }
+        Fault::io("checkpoint")(error)
     }
 
     /// Makes SQLite choose the salt of the next WAL now, while no entry is applied, by writing `user_version` with its
@@ -238,9 +256,14 @@ impl Database {
         assert!(!self.is_copying(), "a checkpoint begins while another one runs");
         let fault = Fault::io("checkpoint");
         let wal = self.open_wal()?;
+        if let Some(checksums) = &self.checksums
+            && !checksums.verify_wal(&*wal, frames).map_err(fault)?
+        {
+            return Err(Fault::of("the WAL is damaged"));
+        }
         wal.sync().map_err(fault)?;
         self.disk().sync_dir(&self.paths.directory()).map_err(fault)?;
-        let position = wal::position(&*wal, frames).map_err(fault)?;
+        let position = wal::position(&*wal, frames).map_err(|error| self.wal_fault(error))?;
         let state = DbState {
             applied: applied.into(),
             checkpointing: Some(Checkpointing {
@@ -270,6 +293,16 @@ impl Database {
     }
 
     pub(super) fn write_state(&mut self, state: DbState) -> Result<(), Fault> {
+        self.write_state_with(self.checksums.as_deref().map(Checksums::stored), state)
+    }
+
+    /// Does the same for a state that other `checksums` belong to.
+    pub(super) fn write_state_with(
+        &mut self,
+        checksums: Option<state::proto::Checksums>,
+        state: DbState,
+    ) -> Result<(), Fault> {
+        let state = DbState { checksums, ..state };
         assert!(state.main_file.is_some(), "db.state describes no main file, so a start would delete the database");
         assert!(state.generation >= self.state.generation, "db.state goes back to an older database file");
         assert!(state.format_version >= self.state.format_version, "db.state goes back to an older format version");
@@ -282,7 +315,8 @@ impl Database {
         MainFile::of(&self.writer.connection).identity(self.disk(), &self.main_path())
     }
 
-    /// Fails if another program has written to the main file. A new time alone is a reason for doubt, as it is at a start.
+    /// Fails if another program has written to the main file. A new time alone is only noted, as it is at a start: the checksums
+    /// show whether the content is still the same.
     pub(super) fn check_main_file(&mut self) -> Result<(), Fault> {
         let (Some(recorded), None) = (&self.state.main_file, &self.state.checkpointing) else {
             return Ok(());
@@ -296,7 +330,6 @@ impl Database {
             "inode"
         } else {
             if found.mtime_ns != recorded.mtime_ns {
-                self.note_touched();
                 return self.write_state(DbState { main_file: Some(found), ..self.state.clone() });
             }
             return Ok(());
@@ -306,6 +339,24 @@ impl Database {
             "another program changed {}: its {field} is not what the last checkpoint left",
             path.display()
         )))
+    }
+}
+
+/// See [`Database::unsynced_wal`].
+pub struct UnsyncedWal {
+    file: Box<dyn File>,
+    frames: u64,
+    checksums: Option<Arc<Checksums>>,
+}
+
+impl UnsyncedWal {
+    /// Verifies and syncs the WAL.
+    pub fn sync(&self) -> io::Result<()> {
+        if let Some(checksums) = &self.checksums {
+            // The checkpoint meets any damage again, on the writer's lane.
+            checksums.verify_wal(&*self.file, self.frames)?;
+        }
+        self.file.sync()
     }
 }
 
@@ -322,6 +373,7 @@ pub struct Background {
     failed: Arc<AtomicBool>,
     past: Option<Arc<RecentPast>>,
     overwrite: Overwrite,
+    checksums: Option<Arc<Checksums>>,
 }
 
 impl Background {
@@ -332,7 +384,13 @@ impl Background {
             // The database was replaced meanwhile.
             return Ok(());
         }
-        let copied = checkpoint(&self.copier, ffi::SQLITE_CHECKPOINT_PASSIVE).and_then(|frames| {
+        checksums::forget_met_damage();
+        let frames = checkpoint(&self.copier, ffi::SQLITE_CHECKPOINT_PASSIVE);
+        if frames.is_err() && self.checksums.as_ref().is_some_and(|checksums| checksums.has_met_damage()) {
+            // The next step of the checkpoint meets it again, on the writer's lane.
+            return Ok(());
+        }
+        let copied = frames.and_then(|frames| {
             assert!(frames.checkpointed <= self.frames, "a background checkpoint copied frames that db.state lacks");
             let synced = MainFile::of(&self.copier).sync().and_then(|()| self.wal.sync());
             synced.map_err(Fault::io("checkpoint"))

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use super::doubt::{Doubts, Sign};
+use super::damage::DamageReport;
 use super::read_snapshot::ReadSnapshots;
 
 /// The database that readers open. The writer sets it.
@@ -12,7 +12,7 @@ pub struct CurrentDatabase {
     is_faulty: AtomicBool,
     schema_changes: AtomicU64,
     snapshots: ReadSnapshots,
-    doubts: Doubts,
+    damage: DamageReport,
 }
 
 impl CurrentDatabase {
@@ -24,7 +24,7 @@ impl CurrentDatabase {
             is_faulty: AtomicBool::new(false),
             schema_changes: AtomicU64::new(0),
             snapshots,
-            doubts: Doubts::default(),
+            damage: DamageReport::default(),
         }
     }
 
@@ -32,15 +32,13 @@ impl CurrentDatabase {
         &self.snapshots
     }
 
-    pub fn doubts(&self) -> &Doubts {
-        &self.doubts
+    /// Returns the same for a database whose damage is noted in `damage`.
+    pub fn with_damage_report(self, damage: DamageReport) -> Self {
+        Self { damage, ..self }
     }
 
-    /// Notes a sign of damage in the file of `generation`, unless that was replaced.
-    pub fn doubt(&self, generation: u64, sign: Option<Sign>) {
-        if let Some(sign) = sign.filter(|_| generation == self.generation()) {
-            self.doubts.note(sign);
-        }
+    pub fn damage(&self) -> &DamageReport {
+        &self.damage
     }
 
     /// Sets a number that changes with the schema and the statistics.
@@ -71,7 +69,6 @@ impl CurrentDatabase {
     /// Sets the generation that readers open from now on.
     pub fn set_generation(&self, generation: u64) {
         self.generation.store(generation, Ordering::Release);
-        self.doubts.clear();
     }
 
     /// Returns the current generation.

@@ -53,6 +53,16 @@ pub fn scope<R>(now_ms: u64, seed: &[u8], work: impl FnOnce() -> R) -> R {
     result
 }
 
+/// Runs `work` with random numbers that are always the same. If this thread applies an entry, that doesn't notice.
+///
+/// This is for work that draws random numbers, but that one node does during an entry and another doesn't, such as filling a cache.
+pub(super) fn apart<R>(seed: &[u8], work: impl FnOnce() -> R) -> R {
+    let outer = CURRENT.take();
+    let result = scope(0, seed, work);
+    CURRENT.set(outer);
+    result
+}
+
 /// Sets both streams back to the beginning of the entry, after everything that was done for the entry was undone.
 pub(crate) fn restart() {
     with(|entry| entry.streams = None);

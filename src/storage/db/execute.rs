@@ -14,7 +14,6 @@ use tokio::time::Instant;
 
 use super::authorizer::seen;
 use super::cache::{Cached, TEXT_MAX};
-use super::doubt::Sign;
 use super::fault::{Failure, Fault};
 use super::growth::{self, Count};
 use super::statement::Statement;
@@ -50,14 +49,6 @@ pub struct Executed {
     pub row_counts: Vec<RowCounts>,
     /// The part of `total_changes()` that DELETE statements have caused, also by triggers and foreign keys.
     pub rows_deleted: u64,
-}
-
-impl Executed {
-    /// Returns the weightiest sign of damage among the errors.
-    pub fn sign(&self) -> Option<Sign> {
-        let signs = self.results.iter().filter_map(StatementResult::sign);
-        signs.chain(self.error.as_ref().and_then(Sign::of)).max_by_key(|sign| sign.weight)
-    }
 }
 
 /// What a request returns for its reads.

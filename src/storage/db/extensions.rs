@@ -9,7 +9,7 @@ use std::ffi::{CString, c_char, c_int};
 use std::path::PathBuf;
 use std::sync::OnceLock;
 
-use rusqlite::{Connection, ffi};
+use rusqlite::ffi;
 
 use super::SqlError;
 
@@ -59,7 +59,7 @@ pub(super) fn has_function(name: &str) -> bool {
 }
 
 fn functions() -> Result<BTreeSet<String>, SqlError> {
-    let connection = Connection::open_in_memory()?;
+    let connection = super::connection::open_scratch()?;
     let mut statement = connection.prepare("SELECT DISTINCT lower(name) FROM pragma_function_list")?;
     let names = statement.query_map([], |row| row.get(0))?.collect::<Result<_, _>>()?;
     Ok(names)

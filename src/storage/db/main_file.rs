@@ -33,7 +33,7 @@ pub(super) const FORMAT_VERSIONS: Range<usize> = 18..20;
 /// The main file of an open connection.
 pub struct MainFile<'a> {
     file: NonNull<ffi::sqlite3_file>,
-    _connection: &'a Connection,
+    _connection: &'a rusqlite::Connection,
 }
 
 impl<'a> MainFile<'a> {
@@ -44,6 +44,15 @@ impl<'a> MainFile<'a> {
 
     /// Returns the file of the database `name`, which `connection` must have.
     pub(super) fn attached(connection: &'a Connection, name: &str) -> Self {
+        Self::named(&connection.raw, name)
+    }
+
+    /// Returns the main file of a connection that has only opened it.
+    pub(super) fn of_raw(connection: &'a rusqlite::Connection) -> Self {
+        Self::named(connection, "main")
+    }
+
+    fn named(connection: &'a rusqlite::Connection, name: &str) -> Self {
         let name = CString::new(name).expect("it is a name of our own");
         let mut file: *mut ffi::sqlite3_file = std::ptr::null_mut();
         // SAFETY: the connection is open; SQLite writes the pointer to its file, which lives as long.
@@ -71,13 +80,23 @@ impl<'a> MainFile<'a> {
 
     /// Fills `buffer` with the bytes from `offset` on. The range must lie within the file.
     pub fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        check(self.read(buffer, offset)?, "read")
+    }
+
+    /// Does the same for any range, and fills up with zeros. Returns whether the file has all of the bytes.
+    pub(super) fn read_padded(&self, buffer: &mut [u8], offset: u64) -> io::Result<bool> {
+        match self.read(buffer, offset)? {
+            ffi::SQLITE_IOERR_SHORT_READ => Ok(false),
+            code => check(code, "read").map(|()| true),
+        }
+    }
+
+    /// Returns SQLite's code.
+    fn read(&self, buffer: &mut [u8], offset: u64) -> io::Result<i32> {
         let length = i32::try_from(buffer.len()).map_err(io::Error::other)?;
+        let read = self.methods().xRead.expect("every VFS has it");
         // SAFETY: an open file and a buffer of that length.
-        let code = unsafe {
-            let read = self.methods().xRead.expect("every VFS has it");
-            read(self.file.as_ptr(), buffer.as_mut_ptr().cast(), length, offset as i64)
-        };
-        check(code, "read")
+        Ok(unsafe { read(self.file.as_ptr(), buffer.as_mut_ptr().cast(), length, offset as i64) })
     }
 
     /// Makes the file durable.

@@ -2,8 +2,6 @@
 
 use std::sync::OnceLock;
 
-use rusqlite::Connection;
-
 use rqlite_base::sql::Pragma;
 use rqlite_import::foreign_keys::is_on;
 
@@ -127,7 +125,7 @@ fn pragma_names() -> &'static [String] {
     static NAMES: OnceLock<Vec<String>> = OnceLock::new();
     NAMES.get_or_init(|| {
         let list = || -> rusqlite::Result<Vec<String>> {
-            let connection = Connection::open_in_memory()?;
+            let connection = super::connection::open_scratch()?;
             let mut statement = connection.prepare("PRAGMA pragma_list")?;
             statement.query_map([], |row| row.get(0))?.collect()
         };

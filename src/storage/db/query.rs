@@ -13,11 +13,10 @@ use super::SqlError;
 use super::authorizer::seen;
 use super::cache::{Cached, TEXT_MAX};
 use super::connection::Connection;
-use super::doubt::{Sign, Weight};
 use super::execute::{check_names, too_few_arguments};
 use super::read_memory::{Account, Share};
 use super::statement::Statement;
-use super::value::{RowSink, ValueRef};
+use super::value::RowSink;
 use crate::command::{self, Parameter, RowCounts, Statements, StreamState};
 use rqlite_base::metrics::Metrics;
 use rqlite_base::world::lanes::is_cancelled;
@@ -36,16 +35,16 @@ pub struct QueryOptions {
     pub metrics: Arc<Metrics>,
     /// The read's share of the memory for reads. `None`: it has no limit.
     pub memory: Option<Arc<Share>>,
-    /// Whether the pages must come from the file, and not from a connection's cache.
-    pub is_uncached: bool,
+    /// Whether all statements see the state in which the read begins, although they aren't a transaction.
+    pub keeps_state: bool,
 }
 
 impl QueryOptions {
     /// Returns the options for a request. [`QueryOptions::default`] is for tests: it creates all metrics of a node, which takes
     /// longer than a short read.
     pub fn new(transaction: bool, deadline: Option<Instant>, metrics: Arc<Metrics>) -> Self {
-        let (foreign_keys, is_uncached) = (false, false);
-        Self { transaction, deadline, foreign_keys, stream: None, metrics, memory: None, is_uncached }
+        let (foreign_keys, keeps_state) = (false, false);
+        Self { transaction, deadline, foreign_keys, stream: None, metrics, memory: None, keeps_state }
     }
 }
 
@@ -68,8 +67,6 @@ pub struct Cursor {
     options: QueryOptions,
     memory: Option<Account>,
     began: bool,
-    /// See [`Cursor::take_sign`].
-    sign: Option<Sign>,
 }
 
 struct Running {
@@ -85,7 +82,7 @@ impl Cursor {
     /// Prepares to run `statements` on `connection`.
     pub fn new(connection: Box<Connection>, statements: Statements, options: QueryOptions) -> Self {
         let memory = options.memory.clone().map(Account::new);
-        Self { current: None, connection, statements, at: 0, options, memory, began: false, sign: None }
+        Self { current: None, connection, statements, at: 0, options, memory, began: false }
     }
 
     /// Continues until the sink contains `enough` bytes, or all statements are done.
@@ -95,7 +92,7 @@ impl Cursor {
         }
         while sink.buffered() < enough {
             if let Some(running) = &mut self.current {
-                if !step(&self.connection, running, sink, &self.options, &mut self.memory, &mut self.sign) {
+                if !step(&self.connection, running, sink, &self.options, &mut self.memory) {
                     self.end();
                 }
                 continue;
@@ -110,11 +107,6 @@ impl Cursor {
             }
         }
         Progress::Paused
-    }
-
-    /// Returns a sign of damage that the reads have met since the last call.
-    pub(super) fn take_sign(&mut self) -> Option<Sign> {
-        self.sign.take()
     }
 
     /// Returns the connection, ready for the next request. `None`: it has to be closed, because the request has changed
@@ -173,7 +165,6 @@ impl Cursor {
             }
             Err(error) => {
                 db.query_errors.increment();
-                self.sign = Sign::of(&error).or(self.sign.take());
                 sink.fail(&error, text(&self.connection, &error));
             }
         }
@@ -205,7 +196,6 @@ fn step(
     sink: &mut dyn RowSink,
     options: &QueryOptions,
     memory: &mut Option<Account>,
-    sign: &mut Option<Sign>,
 ) -> bool {
     let metrics = &options.metrics;
     let statement = &mut running.statement;
@@ -215,9 +205,6 @@ fn step(
     // schema has changed.
     if stepped.is_ok() && !std::mem::replace(&mut running.is_open, true) {
         sink.begin(statement.cached_columns());
-        if stepped == Ok(true) && is_complaint(statement) {
-            sign.get_or_insert_with(|| Sign::new(Weight::Hint, "a client's integrity check has failed"));
-        }
     }
     match stepped {
         Ok(true) => {
@@ -239,7 +226,6 @@ fn step(
         Ok(false) => sink.end(running.began.elapsed()),
         Err(error) => {
             metrics.db.query_errors.increment();
-            *sign = Sign::of(&error).or(sign.take());
             match (error.primary(), refusal) {
                 (ffi::SQLITE_NOMEM, Some(refusal)) => sink.refuse(refusal),
                 _ => sink.fail(&error, text(connection, &error)),
@@ -247,13 +233,6 @@ fn step(
         }
     }
     false
-}
-
-/// Whether the current row is a complaint of SQLite's own checks.
-fn is_complaint(statement: &mut Statement) -> bool {
-    let is_check =
-        matches!(&statement.cached_columns().names[..], [name] if name == "integrity_check" || name == "quick_check");
-    is_check && statement.value(0) != ValueRef::Text(b"ok")
 }
 
 /// Returns the last statement of the text, with its values bound, and the text under which to cache it. `None`: the

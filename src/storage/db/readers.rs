@@ -10,7 +10,7 @@
 mod stalled;
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -23,7 +23,6 @@ use super::authorizer::Role;
 use super::connection::{CACHE_BYTES, Connection};
 use super::current::CurrentDatabase;
 use super::database::Paths;
-use super::doubt::Sign;
 use super::image::private_file::PrivateFile;
 use super::image::vfs;
 use super::overlays::Overlays;
@@ -96,6 +95,8 @@ struct Reader {
     cache: i64,
     /// The connection, and the generation that it has open.
     connection: Option<(u64, Box<Connection>)>,
+    /// The file of the connection that was opened last.
+    file: Weak<Mutex<PrivateFile>>,
     work: Work,
 }
 
@@ -229,7 +230,15 @@ impl Readers {
         let idle = self.idle.lock().pop();
         idle.unwrap_or_else(|| {
             let (world, paths, current) = (self.world.clone(), self.paths.clone(), self.current.clone());
-            let reader = Reader { world, paths, current, cache: self.cache, connection: None, work: Work::Idle };
+            let reader = Reader {
+                world,
+                paths,
+                current,
+                cache: self.cache,
+                connection: None,
+                file: Weak::new(),
+                work: Work::Idle,
+            };
             Lane::serial_queue(&*self.world.lanes, "reader", reader)
         })
     }
@@ -287,8 +296,13 @@ impl Drop for Reading {
 impl Reader {
     fn start(&mut self, statements: Statements, mut options: QueryOptions, interrupt: &OnceLock<InterruptHandle>) {
         options.foreign_keys = self.current.foreign_keys();
-        self.connection.take_if(|_| options.is_uncached);
-        self.work = match self.connect() {
+        let connected = self.connect().and_then(|connected| {
+            if let Some(file) = self.file.upgrade().filter(|_| options.keeps_state) {
+                file.lock().hold_snapshot()?;
+            }
+            Ok(connected)
+        });
+        self.work = match connected {
             Ok((generation, connection)) => {
                 // This can't fail: the handle is set only here.
                 let _ = interrupt.set(connection.interrupt_handle());
@@ -314,18 +328,16 @@ impl Reader {
                 }
                 // A load replaced the file after `generation` was read.
                 Err(_) if self.current.generation() != generation => {}
-                Err(error) => {
-                    self.current.doubt(generation, Sign::of(&error));
-                    return Err(error);
-                }
+                Err(error) => return Err(error),
             }
         }
     }
 
-    fn open(&self, generation: u64) -> Result<Connection, SqlError> {
+    fn open(&mut self, generation: u64) -> Result<Connection, SqlError> {
         let (path, base) = (self.paths.main(generation), self.world.disk.sqlite_vfs());
-        let file = PrivateFile::following(self.current.snapshots().open(&path, base)?);
-        vfs::open_private(Arc::new(Mutex::new(file)), &path, base, Role::Reader)
+        let file = Arc::new(Mutex::new(PrivateFile::following(self.current.snapshots().open(&path, base)?)));
+        self.file = Arc::downgrade(&file);
+        vfs::open_private(file, &path, base, Role::Reader)
     }
 
     fn pages(&mut self) -> Vec<(&'static str, i64)> {
@@ -353,11 +365,7 @@ impl Reader {
     fn advance(&mut self, sink: &mut dyn RowSink, enough: usize) -> Progress {
         let advanced = match &mut self.work {
             Work::Reads(..) if self.current.is_faulty() => Err("the node is stopping".into()),
-            Work::Reads(generation, cursor) => {
-                let progress = cursor.advance(sink, enough);
-                self.current.doubt(*generation, cursor.take_sign());
-                Ok(progress)
-            }
+            Work::Reads(_, cursor) => Ok(cursor.advance(sink, enough)),
             Work::Failed(why) => Err(why.clone()),
             Work::Idle => unreachable!("rows are requested only until the read is finished"),
         };
@@ -383,6 +391,7 @@ impl Reader {
         if let Work::Reads(generation, cursor) = std::mem::replace(&mut self.work, Work::Idle)
             && let Ok(Some(connection)) = cursor.into_connection()
         {
+            self.file.upgrade().inspect(|file| file.lock().let_go());
             self.connection = Some((generation, connection));
         }
     }

@@ -72,6 +72,13 @@ impl Writer {
         self.shared.is_partly_applied
     }
 
+    /// Gives up the open transaction after a fault, as far as that is possible. The writer runs no more SQL.
+    pub(super) fn abandon(&mut self) {
+        // If this fails, the transaction stays open, and nobody sees what it has written.
+        let _ = self.roll_back();
+        self.shared = Default::default();
+    }
+
     /// Lets each of the next statements have a transaction of its own, or be in one that was begun for it.
     pub(super) fn disable_sharing(&mut self) {
         assert!(!self.shared.is_open, "a shared transaction ends before another one begins");

@@ -89,6 +89,12 @@ impl SqlError {
         Self::new(ffi::SQLITE_AUTH, "not authorized")
     }
 
+    /// Whether a page could not be used. A virtual table may also call its data malformed, but SQL can cause that in a sound file.
+    pub(super) fn is_about_pages(&self) -> bool {
+        let is_corrupt = [ffi::SQLITE_CORRUPT, ffi::SQLITE_NOTADB].contains(&self.primary());
+        is_corrupt && self.code != ffi::SQLITE_CORRUPT_VTAB || self.code == ffi::SQLITE_IOERR_CORRUPTFS
+    }
+
     /// Whether the arguments of a statement don't match its parameters.
     pub fn is_about_arguments(&self) -> bool {
         self.code == ffi::SQLITE_RANGE
@@ -147,7 +153,8 @@ impl From<rusqlite::Error> for SqlError {
     fn from(error: rusqlite::Error) -> Self {
         let code = error.sqlite_error().map_or(ffi::SQLITE_ERROR, |error| error.extended_code);
         let message = match error {
-            rusqlite::Error::SqliteFailure(_, Some(message)) => message,
+            rusqlite::Error::SqliteFailure(_, Some(message)) => take_explanation(code).unwrap_or(message),
+            // A page that is read without SQL fails without a text. The explanation is left for the statement that needs the page.
             error => error.to_string(),
         };
         Self { code, message }

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
+use super::SqlError;
 use super::statement::Statement;
 use super::value::{StatementResult, Value};
-use super::{SqlError, entry};
 use crate::command::{RowCounts, StreamState};
 
 /// Pragmas that change what a write does, so log entries contain them.
@@ -112,7 +112,7 @@ impl StreamSettings {
 
     /// Runs `sql`, which is the pragma `name`. Returns its result, and the pragma's value after it.
     pub fn run(&self, name: &str, sql: &str, is_in_transaction: bool) -> Result<(StatementResult, i64), SqlError> {
-        let connection = scratch()?;
+        let connection = super::connection::open_scratch()?;
         connection.busy_timeout(BUSY_TIMEOUT)?;
         if let Some(value) = self.get(name) {
             connection.pragma_update(None, name, value)?;
@@ -140,13 +140,8 @@ impl fmt::Display for StreamSettings {
 
 /// Returns SQLite's error for a statement that begins or ends a transaction, if it has one.
 pub fn check_syntax(sql: &str) -> Result<(), SqlError> {
-    let connection = scratch()?;
+    let connection = super::connection::open_scratch()?;
     prepare(&connection, sql).map(drop)
-}
-
-fn scratch() -> Result<rusqlite::Connection, SqlError> {
-    // A new connection draws random numbers.
-    Ok(entry::scope(0, b"connection", rusqlite::Connection::open_in_memory)?)
 }
 
 /// The statement must be dropped before the connection.

@@ -5,7 +5,6 @@ use std::time::Duration;
 pub use rusqlite::types::ValueRef;
 
 use super::SqlError;
-use super::doubt::Sign;
 use super::read_memory::Refusal;
 
 /// The names of the rowid. A column can hide each of them.
@@ -76,14 +75,6 @@ impl StatementResult {
         match self {
             Self::Write { elapsed, .. } | Self::Rows { elapsed, .. } => Some(*elapsed),
             Self::Error(_) | Self::ReadError(_) => None,
-        }
-    }
-
-    /// Returns what its error says about the database file, if anything.
-    pub fn sign(&self) -> Option<Sign> {
-        match self {
-            Self::Error(error) | Self::ReadError(error) => Sign::of(error),
-            Self::Write { .. } | Self::Rows { .. } => None,
         }
     }
 }

@@ -1,7 +1,9 @@
 //! The production VFS (SQLite's interface to the operating system): a thin layer over SQLite's own `unix-excl`.
 //!
 //! It takes time and randomness from the log entry that is being applied, keeps temporary files in the data directory,
-//! and records every failed call. The base VFS is `unix-excl` because it keeps the WAL index in memory instead of a
+//! records every failed call, and lets [`checksums`] verify the pages of the node's database.
+//!
+//! The base VFS is `unix-excl` because it keeps the WAL index in memory instead of a
 //! `-shm` file, which makes reads 2.2 and writes 1.5 times as fast, and because it locks out other processes. SQLite
 //! compares the VFS's name with `unix-excl`, so this layer is registered under the same name, as the default.
 
@@ -15,7 +17,7 @@ use parking_lot::Mutex;
 use rusqlite::ffi;
 
 use super::growth::{self, Kind};
-use super::{entry, fault};
+use super::{checksums, entry, fault};
 
 const NAME: &std::ffi::CStr = c"unix-excl";
 
@@ -151,7 +153,10 @@ unsafe extern "C" fn open(
         None => (flags & ffi::SQLITE_OPEN_WAL != 0).then_some(Kind::Wal),
     };
     // SAFETY: the base opened the file, so `pMethods` points at one of its static tables.
-    unsafe { (*file).pMethods = &wrapper((*file).pMethods, kind).methods };
+    unsafe {
+        (*file).pMethods = &wrapper((*file).pMethods, kind).methods;
+        checksums::vfs::attach(vfs, name, file, flags);
+    }
     code
 }
 

@@ -7,13 +7,12 @@
 //! Source: <https://sqlite.org/fileformat2.html#the_write_ahead_log>.
 
 use std::io;
-use std::ops::Range;
 
-use super::page_set::PageSet;
 use rqlite_base::world::File;
 
-const HEADER: u64 = 32;
-const FRAME_HEADER: u64 = 24;
+/// Sizes in bytes of the header of a WAL, and of the header before the page in each of its frames.
+pub(super) const HEADER: u64 = 32;
+pub(super) const FRAME_HEADER: u64 = 24;
 
 /// A position in a WAL, as recorded in `db.state`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,21 +61,13 @@ pub(crate) fn position(wal: &dyn File, frames: u64) -> io::Result<Position> {
     Ok(Position { frames, salts: header.salts, checksum: (be(&frame[16..]), be(&frame[20..])), pages: be(&frame[4..]) })
 }
 
-/// Returns the pages in these frames, and the size of the database in pages after the last one, which ends a transaction.
-pub(crate) fn pages(wal: &dyn File, frames: Range<u64>) -> io::Result<(PageSet, u32)> {
-    let header = read_header(wal)?.map_err(|damage| io::Error::new(io::ErrorKind::InvalidData, damage.0))?;
-    let mut pages = PageSet::default();
-    let mut frame = [0; 8];
-    for n in frames {
-        read_exact(wal, &mut frame, HEADER + n * (FRAME_HEADER + header.page_size))?;
-        pages.insert(be(&frame));
-    }
-    Ok((pages, be(&frame[4..])))
-}
-
 /// Checks that the first `expected.frames` frames are exactly those for which `expected` was recorded. Returns the
-/// length of the file up to their end.
-pub(crate) fn verify(wal: &dyn File, expected: &Position) -> io::Result<Result<u64, Damage>> {
+/// length of the file up to their end. `receive` gets each sound frame with its offset.
+pub(crate) fn verify(
+    wal: &dyn File,
+    expected: &Position,
+    mut receive: impl FnMut(&[u8], u64),
+) -> io::Result<Result<u64, Damage>> {
     let header = match read_header(wal)? {
         Ok(header) => header,
         Err(damage) => return Ok(Err(damage)),
@@ -97,6 +88,7 @@ pub(crate) fn verify(wal: &dyn File, expected: &Position) -> io::Result<Result<u
         if salts != header.salts || checksum != (be(&frame[16..]), be(&frame[20..])) {
             return Ok(Err(Damage(format!("frame {} of {} is damaged", n + 1, expected.frames))));
         }
+        receive(&frame, offset);
     }
     if checksum != expected.checksum {
         return Ok(Err(Damage(format!("frame {} is not the one that db.state names", expected.frames))));

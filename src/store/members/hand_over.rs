@@ -95,7 +95,7 @@ impl Members {
     /// Waits until `wanted`, or else any voter, has answered a heartbeat that was sent after this call. If `needs_log`, it must also have
     /// all entries. Returns that node.
     ///
-    /// A voter that can't apply the log, or doubts its data, is taken only if no other one answers.
+    /// A voter that can't apply the log, or whose database is damaged, is taken only if no other one answers.
     async fn successor(
         &self,
         wanted: Option<&NodeId>,
@@ -136,14 +136,14 @@ impl Members {
         Ok(())
     }
 
-    /// Returns a voter that could take over from this leader at once, and doesn't doubt its data.
+    /// Returns a voter that could take over from this leader at once, and has sound data.
     pub(crate) fn fit_voter(&self) -> Option<NodeId> {
         let state = self.raft.state();
         let others = state.followers().filter(|other| self.is_fit(other));
         others.max_by_key(|other| other.matched).map(|other| other.id.clone())
     }
 
-    /// Whether `other` is a voter that answers, has the current database, and doesn't doubt it.
+    /// Whether `other` is a voter that answers, has the current database, and knows of no damage in it.
     pub(super) fn is_fit(&self, other: &Follower<'_>) -> bool {
         let answers = other.answered.is_some_and(|ago| ago < self.options.timing.heartbeat_timeout);
         let is_sound = self.raft.network.reports.of(other.id.as_str()).is_some_and(|report| report.is_fit());

@@ -46,6 +46,9 @@ pub fn check_state(disk: &SimDisk, data: &Path, state: &DbState, has_moved: bool
             (wal, WAL_HEADERS.0 + checkpointing.frames * (WAL_HEADERS.1 + u64::from(u32::from_be_bytes(page))))
         }
     }];
+    if state.checkpointing.is_none() && state.checksums.is_some_and(|checksums| checksums.covered_pages == u32::MAX) {
+        needed.push((paths.checksums(state.generation), u64::MAX));
+    }
     // The entries that have recorded these changes are never applied again.
     let changes = disk.list(&paths.changes()).unwrap_or_default().into_iter().filter(|_| has_moved);
     needed.extend(changes.map(|name| (paths.changes().join(name), u64::MAX)));

@@ -7,8 +7,10 @@ const DAMAGE: [&str; 2] = ["is damaged", "can't be decrypted"];
 
 /// Checks a line of a node's log. `has_lost`: objects in the store were removed or damaged.
 pub fn check(warning: &str, has_lost: bool) -> Result<(), String> {
+    // Where a node finds damage in its database, the machine checks whether its disk has any.
+    let is_about_database = warning.contains("database is damaged") || warning.contains(".sqlite-wal is damaged");
     ensure!(
-        has_lost || !DAMAGE.iter().any(|damage| warning.contains(damage)),
+        has_lost || is_about_database || !DAMAGE.iter().any(|damage| warning.contains(damage)),
         "warnings: no object is lost: {warning}"
     );
     let reason = warning.split_once("it is unknown whether they were written: ").map(|(_, reason)| reason);

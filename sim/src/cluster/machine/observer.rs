@@ -149,6 +149,9 @@ impl Observer for Machine {
             "attestation: wrong data found" if !state.is_corrupted => {
                 history.record_violation(format!("attestation: {} gives up data that is right", self.name));
             }
+            "checksums: damage found" | "checksums: database given up" if !self.disk.has_rotted() => {
+                history.record_violation(format!("checksums: {} finds damage on a sound disk", self.name));
+            }
             _ => {}
         }
     }

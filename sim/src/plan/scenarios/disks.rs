@@ -13,6 +13,8 @@ const COMPARED: Workload = Workload { backups: 0, ..WRITES };
 const ONLY_READS: Step = Until("disks: full, and reads go on");
 /// A node has found out that its data differs from that of the others.
 const DIFFERENT: Step = Until("attestation: wrong data found");
+/// A node has met a page that fails its checksum.
+const DAMAGED: Step = Until("checksums: damage found");
 const HAS_OTHER_HEADER: &str = "PRAGMA user_version=7";
 const COMPUTES_MORE: &str =
     "CREATE TRIGGER IF NOT EXISTS more AFTER INSERT ON ops BEGIN INSERT INTO noise(op) VALUES (0); END";
@@ -95,12 +97,23 @@ pub const ALL: &[Scenario] = &[
         ],
         ..BASE
     },
-    // A bit flips on a disk while the node was down.
+    // A bit flips on a disk while the node was down, in a page that nobody reads.
     Scenario {
         name: "f29_a_lost_bit_is_found",
-        workload: Workload { filler_bytes: 2 << 20, ..COMPARED },
+        workload: Workload { filler_bytes: 2 << 20, ..WRITES },
         steps: &[
-            Wait(4_000), WRITTEN, Kill(Follower), Damage(Same), Start(Same), DIFFERENT, TAKEN_OVER, WRITTEN, Wait(3_000),
+            Wait(4_000), WRITTEN, Kill(Follower), Damage(Same, ".sqlite", 500_000), Start(Same), DAMAGED, TAKEN_OVER, WRITTEN,
+            Wait(3_000),
+        ],
+        ..BASE
+    },
+    // The leader's file is damaged while clients use it. Later its first page is, without which SQLite can't even open it.
+    Scenario {
+        name: "f93_a_damaged_leader_gives_way",
+        workload: Workload { filler_bytes: 2 << 20, ..WRITES },
+        steps: &[
+            Wait(4_000), WRITTEN, Damage(Leader, ".sqlite", 500_000), DAMAGED, TAKEN_OVER, WRITTEN, Wait(3_000), Stop(Leader),
+            Down(Same), Kill(Same), Damage(Same, ".sqlite", 50), Start(Same), DAMAGED, TAKEN_OVER, WRITTEN, Wait(3_000),
         ],
         ..BASE
     },

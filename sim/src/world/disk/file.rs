@@ -63,7 +63,11 @@ impl File for SimFile {
         let (path, length) = (&self.path, buffer.len());
         self.operate(Operation::Read, format_args!("read {path} {offset} {length}"), |state, failure| {
             fail(failure)?;
-            Ok(state.file(self.inode)?.now.read(buffer, offset))
+            let length = state.file(self.inode)?.now.read(buffer, offset);
+            if !state.is_harness_reading {
+                state.inode(self.inode).rot.spoil(&mut buffer[..length], offset);
+            }
+            Ok(length)
         })
     }
 
@@ -81,7 +85,12 @@ impl File for SimFile {
                 }
                 return Err(error);
             }
+            let old = state.take_misdirection(self.inode, path, offset, length);
             state.file(self.inode)?.write(bytes, offset);
+            state.inode(self.inode).rot.mend(offset, offset + length as u64);
+            if let Some(old) = old {
+                state.misdirect(self.inode, &old, bytes, offset);
+            }
             Ok(())
         })
     }
@@ -107,6 +116,7 @@ impl File for SimFile {
         self.operate(Operation::Name, format_args!("set-len {} {length}", self.path), |state, failure| {
             fail(failure)?;
             state.file(self.inode)?.set_len(length);
+            state.inode(self.inode).rot.mend(length, u64::MAX);
             Ok(())
         })
     }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::content::Content;
 use super::directory::Directory;
+use super::rot::Rot;
 use super::{CAPACITY, Counted, Error, Failure};
 use crate::random::Random;
 
@@ -43,6 +44,10 @@ pub struct DiskState {
     pub was_full: bool,
     /// See [`super::SimDisk::keep`].
     pub kept: Option<Image>,
+    /// See [`super::SimDisk::misdirect`].
+    pub misdirection: Option<(String, u64)>,
+    /// See [`super::SimDisk::has_rotted`].
+    pub has_rotted: bool,
 }
 
 /// A copy of a disk: its inodes, and the number of the next one.
@@ -57,6 +62,7 @@ pub struct Inode {
     pub locked: bool,
     pub mtime_ns: i64,
     pub mtime_durable_ns: i64,
+    pub rot: Rot,
 }
 
 #[derive(Clone)]
@@ -89,7 +95,15 @@ impl Counted {
 
 impl Inode {
     pub fn new(kind: Kind, now_ns: i64) -> Self {
-        Self { kind, open: 0, is_orphan: false, locked: false, mtime_ns: now_ns, mtime_durable_ns: now_ns }
+        Self {
+            kind,
+            open: 0,
+            is_orphan: false,
+            locked: false,
+            mtime_ns: now_ns,
+            mtime_durable_ns: now_ns,
+            rot: Rot::default(),
+        }
     }
 }
 

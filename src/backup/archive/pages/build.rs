@@ -84,8 +84,6 @@ pub(super) struct Builder {
     next_group: u32,
     /// The object that is being filled. Its key is `new.next_object`.
     filling: Vec<u8>,
-    /// The pages that have changed although nothing has written them, counted from 1.
-    unwritten: PageSet,
 }
 
 /// Groups of one level that have to be written.
@@ -138,7 +136,6 @@ impl Builder {
             visits_all: false,
             next_group: 0,
             filling: Vec::new(),
-            unwritten: PageSet::default(),
         };
         builder.begin_level();
         Ok(builder)
@@ -191,10 +188,7 @@ impl Builder {
             let hash = hash(&item);
             let differs = old.is_none_or(|link| link.hash != hash);
             if differs && !is_wanted {
-                if level > 0 {
-                    return Err(damaged());
-                }
-                self.unwritten.insert(number + 1);
+                return Err(damaged());
             }
             if differs && level == 0 && old.is_some() && self.new.changed.len() <= CHANGED_MAX {
                 self.new.changed.push(number);
@@ -271,12 +265,6 @@ impl Builder {
             self.begin_level();
         }
         Ok((filled, !is_top))
-    }
-
-    /// Describes the pages that have changed without a write, if there are any so far.
-    pub(super) fn unwritten(&self) -> Option<String> {
-        let (first, count) = (self.unwritten.next_from(0)?, self.unwritten.len());
-        Some(format!("the database file has changed without a write, in page {first} ({count} in all)"))
     }
 
     /// Returns the new root and its links, after the last level.

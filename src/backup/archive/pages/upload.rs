@@ -170,11 +170,6 @@ impl Upload {
         Ok(goes_on)
     }
 
-    /// See [`Builder::unwritten`].
-    pub(crate) async fn unwritten(&self) -> io::Result<Option<String>> {
-        self.build(|builder| Ok(builder.unwritten())).await
-    }
-
     /// Returns the bytes of the root, which the caller has to write, and what the next base backup needs. The result also keeps the
     /// requests going through an outage.
     pub(crate) async fn finish(

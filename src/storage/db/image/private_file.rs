@@ -36,6 +36,8 @@ pub(in crate::db) struct PrivateFile {
     image: Option<Arc<dyn Image>>,
     /// If this is set, each transaction gets a new snapshot as its image.
     follows: Option<Arc<SnapshotSource>>,
+    /// Whether the transactions share the present snapshot instead, for the time being.
+    is_held: bool,
     /// SQLite sees this number as the file's change counter, and empties its page cache whenever it changes.
     version: u32,
     /// The first page of this version, as SQLite sees it. SQLite looks at it at the beginning of each transaction.
@@ -72,6 +74,21 @@ impl PrivateFile {
         let has_changed = snapshot.has_changed || self.written.is_some();
         self.show(Arc::new(snapshot), has_changed);
         Ok(())
+    }
+
+    /// Takes a snapshot, and lets the following transactions of a file that [follows](PrivateFile::following) the database all see it.
+    pub(in crate::db) fn hold_snapshot(&mut self) -> Result<(), SqlError> {
+        let source = self.follows.clone().expect("only a file that follows the database takes snapshots by itself");
+        self.take_snapshot(&source)?;
+        self.is_held = true;
+        Ok(())
+    }
+
+    /// Ends [`PrivateFile::hold_snapshot`]. SQLite must have no transaction open on the file.
+    pub(in crate::db) fn let_go(&mut self) {
+        if std::mem::take(&mut self.is_held) {
+            self.release();
+        }
     }
 
     fn show(&mut self, image: Arc<dyn Image>, has_changed: bool) {
@@ -114,12 +131,12 @@ impl PrivateFile {
     // The following methods are those of the VFS. They return SQLite's codes.
 
     pub(super) fn begin_read(&mut self) -> c_int {
-        let Some(source) = self.follows.clone() else { return ffi::SQLITE_OK };
+        let Some(source) = self.follows.clone().filter(|_| !self.is_held) else { return ffi::SQLITE_OK };
         self.take_snapshot(&source).map_or_else(|error| error.code, |()| ffi::SQLITE_OK)
     }
 
     pub(super) fn end_read(&mut self) {
-        if self.follows.is_some() {
+        if self.follows.is_some() && !self.is_held {
             self.release();
         }
     }
@@ -212,7 +229,7 @@ impl PrivateFile {
     }
 }
 
-/// Returns SQLite's code for a page that can't be read. An error of SQLite keeps its code, which may be a sign of damage.
+/// Returns SQLite's code for a page that can't be read. An error of SQLite keeps its code.
 fn code_of(error: &io::Error) -> c_int {
     if let Some(error) = error.get_ref().and_then(|cause| cause.downcast_ref::<SqlError>()) {
         return error.code;

@@ -8,5 +8,5 @@ mod recent;
 mod run;
 
 pub use file::DatabaseFile;
-pub(super) use recent::Overwrite;
 pub use recent::{Changes, Describe, Point, RecentPast};
+pub(super) use recent::{Overwrite, Replaced};

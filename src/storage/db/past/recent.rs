@@ -15,7 +15,7 @@ mod trim;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
-use std::ops::{Range, RangeInclusive};
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,12 +26,12 @@ use parking_lot::Mutex;
 use super::run::Run;
 use crate::db::authorizer::Role;
 use crate::db::connection::Connection;
+use crate::db::fault;
 use crate::db::image::Image;
 use crate::db::main_file::{self, MainFile};
 use crate::db::page_set::PageSet;
-use crate::db::{fault, wal};
 use image::RecentImage;
-use rqlite_base::world::{Open, World};
+use rqlite_base::world::World;
 
 /// Tells from a replicated state which entry comes next, and when the last one was proposed, as time since 1970.
 pub type Describe = fn(&[u8]) -> (u64, Duration);
@@ -71,8 +71,15 @@ pub(crate) struct Overwrite {
     /// Id of its run.
     pub id: u64,
     pub generation: u64,
-    pub wal: PathBuf,
-    pub frames: Range<u64>,
+    /// The pages that it writes, and the number of pages that the file has then. `None`: it writes nothing.
+    pub written: Option<(PageSet, u32)>,
+}
+
+/// The files of a database that the next generation has replaced.
+pub(crate) struct Replaced {
+    pub main: PathBuf,
+    /// `None`: it had no complete checksums yet.
+    pub checksums: Option<PathBuf>,
 }
 
 #[derive(Default)]
@@ -199,14 +206,9 @@ impl RecentPast {
 
     /// Returns the run for `overwrite`, and notes its pages as changed.
     fn plan(&self, overwrite: &Overwrite) -> io::Result<Run> {
-        let mut written = None;
-        if !overwrite.frames.is_empty() {
-            let file = self.world.disk.open(&overwrite.wal, Open::Read)?;
-            written = Some(wal::pages(&*file, overwrite.frames.clone())?);
-        }
         let mut state = self.state.lock();
         let mut run = self.head(&state, overwrite.id)?;
-        if let Some((mut pages, page_count)) = written {
+        if let Some((mut pages, page_count)) = overwrite.written.clone() {
             // The file may be truncated.
             pages.extend(page_count.saturating_add(1)..=run.page_count);
             if let Some(changed) = &mut state.changed {
@@ -263,18 +265,21 @@ impl RecentPast {
         }
     }
 
-    /// Takes over the main file at `path`, which the next generation has replaced. `id` is that of its run, and `continues` tells whether
-    /// the log leads from one to the other. Without a path, the recent past ends. `next` announces the next generation.
-    pub(crate) fn replaced(&self, id: u64, path: Option<&Path>, continues: bool, next: impl FnOnce()) {
+    /// Takes over the main file that the next generation has replaced. `id` is that of its run, and `continues` tells whether the log
+    /// leads from one to the other. Without the `old` file, the recent past ends. `next` announces the next generation.
+    pub(crate) fn replaced(&self, id: u64, old: Option<Replaced>, continues: bool, next: impl FnOnce()) {
         let _saving = self.saving.lock();
         let head = self.head(&self.state.lock(), id);
         let run = head.map(|run| Run { is_whole: true, ..run });
         let saved = run.and_then(|run| {
-            let Some(path) = path else { return Ok(false) };
+            let Some(Replaced { main, checksums }) = old else { return Ok(false) };
             self.append(run, |run| {
                 let state = self.state.lock();
                 self.write(run, &state.main.as_ref().expect("it was there for the head").connection)?;
-                self.world.disk.rename(path, &run.whole_path(&self.directory))
+                if let Some(checksums) = checksums {
+                    self.world.disk.rename(&checksums, &run.checksums_path(&self.directory))?;
+                }
+                self.world.disk.rename(&main, &run.whole_path(&self.directory))
             })
         });
         self.end_unless(saved);
@@ -398,7 +403,7 @@ fn parse_name(name: &str) -> Option<Name> {
     let id = || u64::from_str_radix(stem, 16).ok().filter(|id| format!("{id:016x}") == stem);
     let index = |digits: &str| digits.parse().ok().filter(|index: &u64| format!("{index:020}") == digits);
     match extension {
-        "run" | "sqlite" => id().map(Name::Run),
+        "run" | "sqlite" | "sqlite-sums" => id().map(Name::Run),
         "map" => id().map(|_| Name::Scratch),
         "seg" => stem.split_once('-').and_then(|(first, last)| Some(Name::Segment(index(first)?..=index(last)?))),
         _ => None,

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use prost::Message;
 
+use crate::db::checksums;
 use crate::db::main_file::MainFile;
 pub(super) use crate::db::state::proto::Run;
 use rqlite_base::world::{Disk, Open};
@@ -31,6 +32,22 @@ impl Run {
     /// Returns where the main file is that this run has instead of pages.
     pub(super) fn whole_path(&self, directory: &Path) -> PathBuf {
         directory.join(format!("{:016x}.sqlite", self.id))
+    }
+
+    /// Returns where the checksums of that file are.
+    pub(super) fn checksums_path(&self, directory: &Path) -> PathBuf {
+        directory.join(format!("{:016x}.sqlite-sums", self.id))
+    }
+
+    /// Fills `out` with the pages from `first` on of that file.
+    pub(super) fn read_whole(&self, disk: &dyn Disk, directory: &Path, first: u32, out: &mut [u8]) -> io::Result<()> {
+        let path = self.whole_path(directory);
+        if disk.open(&path, Open::Read)?.read_at(out, u64::from(first - 1) * u64::from(self.page_size))? < out.len() {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        let is_sound =
+            checksums::matches_file(disk, &self.checksums_path(directory), self.page_size as usize, first, out)?;
+        if is_sound { Ok(()) } else { Err(damaged(&path)) }
     }
 
     /// Returns the disk space that the run takes.
@@ -93,9 +110,13 @@ impl Run {
         file.read_at(&mut stored, file.len()?.saturating_sub(self.pages_bytes(self.pages.len() - at)))?;
         let (page, crc) = stored.split_at(out.len());
         if crc != self.crc(self.pages[at], page) {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, format!("{} is damaged", path.display())));
+            return Err(damaged(&path));
         }
         out.copy_from_slice(page);
         Ok(())
     }
+}
+
+fn damaged(path: &Path) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("{} is damaged", path.display()))
 }

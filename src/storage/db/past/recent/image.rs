@@ -9,7 +9,6 @@ use super::{Kept, RecentPast, State};
 use crate::db::image::Image;
 use crate::db::main_file::MainFile;
 use crate::db::page_set::PageSet;
-use rqlite_base::world::Open;
 
 const ENDED: &str = "this node has given up that state, because disk space is short or its disk has failed";
 
@@ -70,9 +69,7 @@ impl RecentImage {
                 let (run, at) = found.expect("one of the runs has the page");
                 run.read_page(disk, directory, at, part)?;
             } else if let Some(Kept { run, .. }) = whole {
-                if disk.open(&run.whole_path(directory), Open::Read)?.read_at(part, offset)? < part.len() {
-                    return Err(io::ErrorKind::UnexpectedEof.into());
-                }
+                run.read_whole(disk, directory, number, part)?;
             } else {
                 let main = state.main.as_ref().ok_or_else(|| io::Error::other(ENDED))?;
                 MainFile::of(&main.connection).read_at(part, offset)?;

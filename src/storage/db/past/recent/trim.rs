@@ -114,6 +114,7 @@ impl RecentPast {
         let _ = self.world.disk.remove(&Run::path(&self.directory, run.id));
         if run.is_whole {
             let _ = self.world.disk.remove(&run.whole_path(&self.directory));
+            let _ = self.world.disk.remove(&run.checksums_path(&self.directory));
         }
     }
 }

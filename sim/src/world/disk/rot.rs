@@ -1,0 +1,126 @@
+//! Silent damage in files: bits that flip, and writes that land in the wrong place.
+//!
+//! The wrong bytes lie over the right ones instead of replacing them. The node reads the wrong ones. The harness looks at the database
+//! after each entry, and reads the right ones. So it can still tell what the node should have, and it never finds the damage for the node.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use super::SimDisk;
+use super::state::DiskState;
+
+/// The wrong bytes of one file, by their offset.
+#[derive(Clone, Default)]
+pub struct Rot(BTreeMap<u64, u8>);
+
+impl Rot {
+    /// Changes `bytes`, which were read at `offset`, into what the node sees.
+    pub fn spoil(&self, bytes: &mut [u8], offset: u64) {
+        for (at, byte) in self.0.range(offset..offset + bytes.len() as u64) {
+            bytes[(at - offset) as usize] = *byte;
+        }
+    }
+
+    /// Forgets the wrong bytes from `start` up to `end`, because they were overwritten or cut off.
+    pub fn mend(&mut self, start: u64, end: u64) {
+        self.0.retain(|at, _| !(start..end).contains(at));
+    }
+
+    fn put(&mut self, bytes: &[u8], offset: u64) {
+        self.0.extend((offset..).zip(bytes.iter().copied()));
+    }
+}
+
+impl DiskState {
+    /// Returns what the node sees now in the place where `length` bytes are about to be written, if that write is to be misdirected.
+    pub fn take_misdirection(&mut self, inode: u64, path: &str, offset: u64, length: usize) -> Option<Vec<u8>> {
+        if self.is_harness_reading {
+            return None;
+        }
+        let (_, writes) = self.misdirection.as_mut().filter(|(prefix, _)| path.starts_with(prefix.as_str()))?;
+        if *writes > 0 {
+            *writes -= 1;
+            return None;
+        }
+        self.misdirection = None;
+        let mut old = vec![0; length];
+        self.file(inode).ok()?.now.read(&mut old, offset);
+        self.inode(inode).rot.spoil(&mut old, offset);
+        Some(old)
+    }
+
+    /// Lets the place of a write keep its `old` content, and puts the `written` bytes somewhere else in the file.
+    pub fn misdirect(&mut self, inode: u64, old: &[u8], written: &[u8], offset: u64) {
+        let (length, size) = (written.len() as u64, self.file(inode).map_or(0, |file| file.now.len()));
+        // Pages land on pages, which SQLite can then use without noticing.
+        let elsewhere = self.random.below((size - offset % length) / length) * length + offset % length;
+        let rot = &mut self.inode(inode).rot;
+        rot.put(written, elsewhere);
+        rot.put(old, offset);
+        self.has_rotted = true;
+    }
+}
+
+impl SimDisk {
+    /// Lets the node see a bit of a file flipped: the one at this share of its length, in millionths. Returns false if the file is empty.
+    pub fn rot(&self, path: &Path, millionths: u64) -> bool {
+        let mut state = self.state();
+        let Some(inode) = state.find(path) else { return false };
+        let Ok(file) = state.file(inode) else { return false };
+        let (bit, mut byte) = (file.now.len() * 8 * millionths / 1_000_000, [0]);
+        if file.now.read(&mut byte, bit / 8) == 0 {
+            return false;
+        }
+        state.inode(inode).rot.put(&[byte[0] ^ 1 << (bit % 8)], bit / 8);
+        state.has_rotted = true;
+        true
+    }
+
+    /// Misdirects one write to a file whose path begins with `prefix`, after this many others.
+    pub fn misdirect(&self, prefix: &Path, after: u64) {
+        self.state().misdirection = Some((prefix.to_string_lossy().into(), after));
+    }
+
+    /// Ends [`SimDisk::misdirect`]. Returns whether the write has happened.
+    pub fn end_misdirection(&self) -> bool {
+        self.state().misdirection.take().is_none()
+    }
+
+    /// Whether a node may ever have seen wrong bytes on this disk.
+    pub fn has_rotted(&self) -> bool {
+        self.state().has_rotted
+    }
+
+    /// Lets the node see the right bytes again.
+    pub fn end_rot(&self) {
+        self.state().inodes.values_mut().for_each(|inode| inode.rot = Rot::default());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rqlite::world::{Disk, Open};
+
+    use super::*;
+
+    #[test]
+    fn only_the_node_sees_the_damage_until_it_is_overwritten() {
+        let (disk, path) = (SimDisk::new(1), Path::new("/file"));
+        let file = disk.open(path, Open::Create).unwrap();
+        let read = || {
+            let mut bytes = [0; 8];
+            file.read_at(&mut bytes, 0).unwrap();
+            bytes
+        };
+        file.write_at(b"aabbccdd", 0).unwrap();
+        assert!(disk.rot(path, 500_000));
+        assert_eq!((&read(), &disk.undisturbed(read)), (b"aabbbcdd", b"aabbccdd"));
+        file.write_at(b"cc", 4).unwrap();
+        assert_eq!(&read(), b"aabbccdd");
+
+        disk.misdirect(path, 0);
+        file.write_at(b"xx", 2).unwrap();
+        assert!(disk.end_misdirection() && disk.has_rotted());
+        assert_eq!((&read()[2..4], &disk.undisturbed(read)), (&b"bb"[..], b"aaxxccdd"));
+    }
+}

@@ -1,0 +1,71 @@
+//! What a node knows about damage in its database. Whatever thread meets a bad page notes it here, and `store/damage` acts on it.
+
+use tokio::sync::watch;
+
+/// Evidence that the database's files aren't what this node has written.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Damage {
+    /// What was found, for operators and clients. It names files as they are called in the data directory.
+    pub text: String,
+    /// The page of the main file. `None`: the damage is elsewhere, for example in the WAL.
+    pub page: Option<u32>,
+}
+
+impl Damage {
+    pub(super) fn in_main_file(generation: u64, page: u32) -> Self {
+        Self { text: format!("page {page} of db/{generation}.sqlite fails its checksum"), page: Some(page) }
+    }
+
+    /// `what` says what is wrong with the WAL.
+    pub(super) fn in_wal(generation: u64, what: &str) -> Self {
+        Self { text: format!("db/{generation}.sqlite-wal is damaged: {what}"), page: None }
+    }
+}
+
+/// The first damage that was found in the current generation of the database. Clones share it.
+#[derive(Clone, Default)]
+pub struct DamageReport(watch::Sender<State>);
+
+#[derive(Default)]
+struct State {
+    generation: u64,
+    damage: Option<Damage>,
+}
+
+impl DamageReport {
+    pub fn get(&self) -> Option<Damage> {
+        self.0.borrow().damage.clone()
+    }
+
+    pub fn is_damaged(&self) -> bool {
+        self.0.borrow().damage.is_some()
+    }
+
+    /// Waits until the damage is another one than `known`, and returns it.
+    pub async fn other_than(&self, known: Option<&Damage>) -> Option<Damage> {
+        let mut state = self.0.subscribe();
+        let other = state.wait_for(|state| state.damage.as_ref() != known).await;
+        other.expect("`self` has the sender").damage.clone()
+    }
+
+    pub(super) fn of(&self, generation: u64) -> Option<Damage> {
+        let state = self.0.borrow();
+        state.damage.clone().filter(|_| state.generation == generation)
+    }
+
+    /// Notes `damage`, unless some is known already. Reads may go on in a file that was replaced, and what they meet doesn't count.
+    pub(super) fn note(&self, generation: u64, damage: Damage) {
+        self.0.send_if_modified(|state| {
+            let is_news = state.generation == generation && state.damage.is_none();
+            if is_news {
+                state.damage = Some(damage);
+            }
+            is_news
+        });
+    }
+
+    /// From now on, the report is about this `generation`, in which no damage is known.
+    pub(super) fn reset(&self, generation: u64) {
+        self.0.send_replace(State { generation, damage: None });
+    }
+}
