@@ -197,9 +197,14 @@ pub struct Archive {
 }
 
 impl Archive {
+    /// Whether this node knows what there is to archive. It doesn't while it passes over entries, but damage is no obstacle.
+    pub fn follows_log(&self) -> bool {
+        self.proposer.applies_all_entries() || self.proposer.has_only_abandoned()
+    }
+
     /// Returns what there is to archive. Fails if this node doesn't lead.
     pub async fn archive_progress(&self, timeout: Duration) -> Result<ArchiveProgress, Error> {
-        self.consistency.read_index(timeout).await?;
+        self.consistency.log_index(timeout).await?;
         let applied = self.raft.machine.call(|machine| machine.applied().clone()).await;
         Ok(ArchiveProgress {
             timeline: applied.timeline,
@@ -250,17 +255,8 @@ impl Archive {
     /// Makes the archiver upload now, and waits until the archive has everything that was written before the call, if this node writes
     /// one. The error describes what the archive lacks after the timeout.
     pub async fn flush(&self, timeout: Duration) -> Result<(), String> {
-        let wanted = self.observed.lock().last_change.map_or(0, |id| id.index);
-        let began = Instant::now();
-        let lacking = || {
-            if self.awaits_first_base() {
-                return Some("the first base backup of this timeline, and the writes since".into());
-            }
-            let observed = self.observed.lock();
-            let is_behind = has_begun(&observed.timeline) && observed.archived < wanted;
-            is_behind.then(|| format!("the log entries {} to {wanted}", observed.archived + 1))
-        };
-        while let Some(lacking) = lacking() {
+        let (wanted, began) = (self.last_change(), Instant::now());
+        while let Some(lacking) = self.lacking_up_to(wanted) {
             if began.elapsed() >= timeout {
                 return Err(lacking);
             }
@@ -270,8 +266,26 @@ impl Archive {
         Ok(())
     }
 
+    /// Describes the writes that the archive doesn't have yet, if there is one that lacks any.
+    pub fn lacking(&self) -> Option<String> {
+        self.lacking_up_to(self.last_change())
+    }
+
+    fn lacking_up_to(&self, wanted: u64) -> Option<String> {
+        if self.awaits_first_base() {
+            return Some("the first base backup of this timeline, and the writes since".into());
+        }
+        let observed = self.observed.lock();
+        let is_behind = has_begun(&observed.timeline) && observed.archived < wanted;
+        is_behind.then(|| format!("the log entries {} to {wanted}", observed.archived + 1))
+    }
+
+    fn last_change(&self) -> u64 {
+        self.observed.lock().last_change.map_or(0, |id| id.index)
+    }
+
     /// Whether the database has data and is to be archived, but its timeline has no base backup yet.
-    pub(crate) fn awaits_first_base(&self) -> bool {
+    pub fn awaits_first_base(&self) -> bool {
         let observed = self.observed.lock();
         self.options.archives.load(Ordering::Relaxed)
             && observed.last_change.is_some()

@@ -210,7 +210,7 @@ impl Backups {
     /// Returns the state of the leader's database, and the SHA-256 of the file that was loaded last. Returns `None` if
     /// nothing was ever written.
     pub async fn state(&self, timeout: Duration) -> Result<Option<(DatabaseState, String)>, Error> {
-        self.consistency.read_index(timeout).await?;
+        self.consistency.log_index(timeout).await?;
         let applied = self.machine.call(|machine| machine.applied().clone()).await;
         Ok(state(&applied).map(|state| (state, applied.loaded_sha256)))
     }

@@ -132,6 +132,18 @@ impl Consistency {
     /// Confirms that this node leads, and that everything is applied here that was acknowledged before the call. This doesn't
     /// wait for a long statement that is still running.
     pub async fn read_index(&self, timeout: Duration) -> Result<(), Error> {
+        self.confirm_leadership(timeout).await?;
+        self.check_has_writes()
+    }
+
+    /// Does the same for work that needs only the log and the replicated state. A leader that has given up its damaged database still
+    /// has both, and its log archive is what will mend it.
+    pub(crate) async fn log_index(&self, timeout: Duration) -> Result<(), Error> {
+        self.confirm_leadership(timeout).await?;
+        if self.proposer.has_only_abandoned() { Ok(()) } else { self.check_has_writes() }
+    }
+
+    async fn confirm_leadership(&self, timeout: Duration) -> Result<(), Error> {
         let confirmation = self.confirmation.wait(|| confirm(self.leadership.clone()));
         // Between distant nodes, the confirmation takes a round trip after that of the previous heartbeat.
         let timeout = timeout + 2 * self.leadership.round_trip();
@@ -142,8 +154,7 @@ impl Consistency {
         confirmed.map_err(|why| {
             self.metrics.store.num_verify_leader_failed.increment();
             Error::from(why)
-        })?;
-        self.check_has_writes()
+        })
     }
 
     /// Fails if the database lacks entries that Raft counts as applied, because this node had to pass over them.

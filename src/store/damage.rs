@@ -38,12 +38,26 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long another voter may take to take over leadership, and how long a request waits for that.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// How often a damaged leader asks for an upload while the log archive lacks writes.
+const ARCHIVE_INTERVAL: Duration = Duration::from_secs(1);
+
 /// Scrubs the database, and gives way whenever it is damaged. Never returns.
 pub fn watch(store: Store) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let damage = store.damage();
-        tokio::join!(damage.scrub_always(), damage.give_way_always());
+        tokio::join!(damage.scrub_always(), damage.give_way_always(), complete_archive(&store));
     })
+}
+
+/// The log archive is the backup that mends a database without a sound copy. So it gets the last writes at once, and not at its interval.
+async fn complete_archive(store: &Store) {
+    loop {
+        store.damage().report().other_than(None).await;
+        if store.is_leader() && store.archive().lacking().is_some() && !store.archive().awaits_first_base() {
+            store.archive().wake();
+        }
+        sleep(ARCHIVE_INTERVAL).await;
+    }
 }
 
 /// Acts on damage in this node's database.

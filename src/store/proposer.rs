@@ -171,7 +171,7 @@ impl Proposer {
     }
 
     /// Whether damage is the only reason why this node doesn't apply every entry.
-    fn has_only_abandoned(&self) -> bool {
+    pub(crate) fn has_only_abandoned(&self) -> bool {
         let observed = self.observed.lock();
         let ours = self.members.identity().fingerprint();
         observed.is_abandoned

@@ -227,6 +227,7 @@ fn a_single_node_rebuilds_a_damaged_wal_from_its_log() {
     node.wait_until(|node| node.log().contains("rqlited starts again"));
     node.wait_until(|node| try_get(&node.agent(), &node.url("/readyz")).is_ok_and(|answer| answer.status == 200));
     assert_eq!((balance(&node, "weak"), problem(&node, "damaged")), (BALANCE.into(), None));
+    assert!(!node.log().contains("Restore"), "{}", node.log());
 }
 
 #[test]
@@ -270,7 +271,7 @@ fn backed_up_and_harmed(directory: &Path) -> Node {
 }
 
 fn has_remedy(node: &Node) -> bool {
-    problem(node, "damaged").is_some_and(|text| text.contains(FINDING) && text.contains("all writes up to"))
+    problem(node, "damaged").is_some_and(|text| text.contains(FINDING) && text.contains("has all writes"))
 }
 
 /// Runs the two commands that the node names.
@@ -324,4 +325,26 @@ fn a_single_node_whose_write_has_met_damage_serves_sound_pages_and_is_restored()
     node.stop();
     node.start();
     assert_eq!(node.query("SELECT a FROM later"), [json!([9])]);
+}
+
+/// After a restart, the node can't replay the write that has met the damage, but it has to archive its log all the same.
+#[test]
+fn the_restore_that_a_node_advises_has_every_acknowledged_write() {
+    for is_killed in [false, true] {
+        let directory = tempfile::tempdir().unwrap();
+        let mut node = backed_up_and_harmed(directory.path());
+        // From now on, nothing is uploaded without a reason.
+        backups(directory.path(), json!({"interval": "24h", "history": {"every": "1h"}}));
+        node.start();
+        node.wait_until(|node| node.status("auto_backups.history.index") != 0);
+        node.execute("INSERT INTO later VALUES (8)");
+        assert!(!node.post("/db/execute", UPDATE).is_success());
+        if is_killed {
+            node.kill();
+            node.spawn();
+        }
+        node.wait_until(|node| try_get(&node.agent(), &node.url("/readyz")).is_ok() && has_remedy(node));
+        follow_remedy(&node, directory.path());
+        assert_eq!(node.query("SELECT a FROM later"), [json!([7]), json!([8])], "killed: {is_killed}");
+    }
 }

@@ -61,6 +61,8 @@ pub struct History {
     pub booted: BTreeMap<Index, String>,
     /// The nodes whose disks have had a fault.
     pub disturbed: BTreeSet<String>,
+    /// The states that a running restore has passed. They count only if it succeeds.
+    pub restored_so_far: Vec<(Index, DatabaseState)>,
     /// When the entry at an index was first applied: since the start of the run, and by the node's clock if that was right.
     pub applied_at: BTreeMap<Index, (Duration, Option<Duration>)>,
     /// The value that a client has last written to each register, or read there.

@@ -58,7 +58,12 @@ impl Observer for RestoreObserver {
         }
         let (content, mark) = read.unwrap_or_else(|error| panic!("the restored database can't be read: {error}"));
         let mut history = self.shared.history();
-        history.apply("archive", entry.index, &[], DatabaseState { content, mark });
+        if history.reached.count("history: pages lost") > 0 {
+            // The checksum of a segment comes last. So a restore applies the entries of a damaged one before it fails.
+            history.restored_so_far.push((entry.index, DatabaseState { content, mark }));
+        } else {
+            history.apply("archive", entry.index, &[], DatabaseState { content, mark });
+        }
         history.reached.note("history: entries applied again");
     }
 
@@ -275,9 +280,12 @@ async fn check_point(
     } else {
         Access::Whole
     };
+    shared.history().restored_so_far.clear();
     let restored = restore::open(world, &location, point, &access, directory, &mut 0, &mut log)
         .await
         .map_err(|error| error.to_string())?;
+    let states = std::mem::take(&mut shared.history().restored_so_far);
+    states.into_iter().for_each(|(index, state)| shared.history().apply("archive", index, &[], state));
     let is_time = matches!(point, RecoveryPoint::Time { .. });
     if !wanted.contains(&restored.index) {
         return Err(format!("the state after entry {} was restored", restored.index));

@@ -391,7 +391,7 @@ impl Job for Archiver {
     const FAILURE_PREFIX: &'static str = "cannot add to the log archive beside";
 
     async fn round(&self, memory: &mut ArchiveMemory) -> Result<(), Failure> {
-        if !self.store.applies_all_entries() {
+        if !self.store.archive().follows_log() {
             Self::forget(memory);
             return Err(Failure::Early);
         }

@@ -10,7 +10,6 @@ use crate::state::Api;
 use rqlite_backup::backups::{Backups, Duty};
 use rqlite_base::go;
 use rqlite_base::go::bytes::friendly;
-use rqlite_base::go::time::rfc3339;
 use rqlite_storage::db::database::Paths;
 use rqlite_store::Store;
 use rqlite_store::members::Lag;
@@ -155,30 +154,46 @@ fn damage(api: &Api, store: &Store) -> Option<Problem> {
         let text = "the database has no checksums yet, so the node reads all of it to compute them";
         return store.damage().scrub_status().is_computing.then(|| Problem::new(&kind::CHECKING, text));
     };
-    Some(unready(if store.damage().may_be_repaired() {
-        let text =
-            format!("the database is damaged: {finding}; the node waits for the database of one whose pages are sound");
-        Problem::new(&kind::DAMAGED, text)
+    let (next, about) = if store.damage().may_be_repaired() {
+        ("The node waits for the database of a sound one. If there is none, the leader says what to do".into(), "")
+    } else if store.damage().may_rebuild() {
+        (
+            "The node checks its main file, and then starts again by itself to rebuild the rest from its log".into(),
+            "rebuilding",
+        )
     } else {
-        let text = format!("the database is damaged, and no other node can repair it: {finding}. {}", remedy(api));
-        Problem::new(&kind::DAMAGED, text).about("for good")
-    }))
+        remedy(api, store)
+    };
+    Some(unready(Problem::new(&kind::DAMAGED, format!("the database is damaged: {finding}. {next}")).about(about)))
 }
 
-/// Says how an operator can mend the damage.
-fn remedy(api: &Api) -> String {
-    let (Some(backups), Some(config)) = (api.backups(), &api.config.auto_backup) else {
-        return "Restore your newest backup with .restore in the shell; this node makes no automatic ones".into();
+/// Says how an operator can mend damage that no other node can repair. The second text tells the kinds of advice apart, so that each
+/// is logged.
+fn remedy(api: &Api, store: &Store) -> (String, &'static str) {
+    const ALONE: &str = "No other node can repair it";
+    let Some(config) = &api.config.auto_backup else {
+        let text = format!(
+            "{ALONE}. Restore your newest backup with .restore in the shell; this node makes no automatic ones"
+        );
+        return (text, "for good");
     };
-    let source = match backups.archiver().map(|archiver| archiver.restorable()[1]) {
-        Some(Duration::ZERO) => "the end of the log archive".into(),
-        Some(last) => format!("the end of the log archive, which has all writes up to {}", rfc3339(Some(last))),
-        None => backups.describe_newest(),
+    let Some(backups) = api.backups() else { return (format!("{ALONE}, but there are automatic backups"), "starting") };
+    if let Some(lacking) = store.archive().lacking().filter(|_| !store.archive().awaits_first_base()) {
+        let text =
+            format!("{ALONE}. Don't restore a backup yet, or writes are lost: the log archive still lacks {lacking}");
+        return (text, "archiving");
+    }
+    // Without its first base backup, which a damaged node can't make, the timeline has nothing.
+    let has_timeline = backups.archiver().is_some() && !store.archive().awaits_first_base();
+    let source = if has_timeline {
+        "the end of the log archive, which has all writes".into()
+    } else {
+        backups.describe_newest()
     };
     let config = config.display();
-    format!(
-        "Restore {source}: `rqlited -restore-from {config} -at latest good.sqlite`, then `.restore good.sqlite` in the shell"
-    )
+    let commands =
+        format!("`rqlited -restore-from {config} -at latest good.sqlite`, then `.restore good.sqlite` in the shell");
+    (format!("{ALONE}. Restore {source}: {commands}"), "for good")
 }
 
 /// Reports a repair until an operator has removed the old file.

@@ -76,7 +76,7 @@ impl Machine {
 
     /// Returns whether a command of this `kind` is left out, because the database was given up. `has_client`: this process has proposed
     /// it, and tells its client that the outcome is unknown.
-    pub(super) fn leaves_out(&mut self, kind: Option<&Kind>, has_client: bool) -> bool {
+    pub(super) fn leaves_out(&mut self, log_id: LogId, kind: Option<&Kind>, has_client: bool) -> bool {
         let Some(abandoned) = &mut self.abandoned else { return false };
         match kind {
             Some(Kind::Execute(_) | Kind::Request(_) | Kind::Transaction(_) | Kind::Undo(_)) => {}
@@ -97,6 +97,8 @@ impl Machine {
         // Only the sole voter can be sure that no other node will lead, and show the write to a client.
         let is_sole_voter = self.applied.membership.membership().voter_ids().count() == 1;
         abandoned.lacks_writes |= !(has_client && is_sole_voter);
+        // The log archive takes the entries up to the last change. It must get this one, which an earlier process may have acknowledged.
+        self.applied.last_change = Some(log_id);
         true
     }
 

@@ -31,7 +31,7 @@ impl Machine {
             self.outcomes.lock().note_request(log_id.index, request);
         }
         self.applied.time_ms = time_ms;
-        if self.leaves_out(kind.as_ref(), wants_rows) {
+        if self.leaves_out(log_id, kind.as_ref(), wants_rows) {
             return Ok(Some(Response::PassedOver));
         }
         let limits = limits.unwrap_or_default();

@@ -6,7 +6,7 @@
 //!
 //! ```text
 //! F = frames of the WAL; verify their pages      a damaged WAL is found while the log can still replace it
-//! sync WAL; sync db/                             everything up to T is durable, in the WAL
+//! sync WAL; sync db/ the first time              everything up to T is durable, in the WAL
 //! db.state = checkpointing(T, F)                 from here on, a start after a crash completes the checkpoint
 //! wal_checkpoint(TRUNCATE), synchronous=FULL     copies frames into the main file, and syncs it with its checksums
 //! db.state = clean(T)                            only if every frame was copied; otherwise it is tried again
@@ -262,7 +262,10 @@ impl Database {
             return Err(Fault::of("the WAL is damaged"));
         }
         wal.sync().map_err(fault)?;
-        self.disk().sync_dir(&self.paths.directory()).map_err(fault)?;
+        if !self.has_durable_wal_name {
+            self.disk().sync_dir(&self.paths.directory()).map_err(fault)?;
+            self.has_durable_wal_name = true;
+        }
         let position = wal::position(&*wal, frames).map_err(|error| self.wal_fault(error))?;
         let state = DbState {
             applied: applied.into(),

@@ -113,6 +113,9 @@ pub struct Database {
     /// Whether the last background checkpoint failed to copy or sync. The running checkpoint holds a second reference
     /// to this value, which shows that it runs.
     pub(super) copy_failed: Arc<AtomicBool>,
+    /// Whether this process has synced `db/` since SQLite has opened the WAL, which may have created it. Once is enough, because the WAL
+    /// is never removed.
+    pub(super) has_durable_wal_name: bool,
     /// `None` for a database that isn't a node's own.
     pub(super) past: Option<Arc<RecentPast>>,
     /// `None` for such a database too.

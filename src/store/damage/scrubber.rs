@@ -6,7 +6,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::Damage;
 use rqlite_base::world::Lane;
@@ -35,11 +35,18 @@ pub struct ScrubStatus {
     pub sound_at: Option<Duration>,
     /// Whether some pages have no checksums yet, because an earlier release has written them.
     pub is_computing: bool,
+    /// Whether a pass has looked at the damage that is known, and has found no way to mend it.
+    is_hopeless: bool,
 }
 
 impl Damage {
     pub fn scrub_status(&self) -> ScrubStatus {
         *self.scrubbing.lock()
+    }
+
+    /// Whether the damage is outside of the pages of the main file, and the node may yet rebuild the database from that file and the log.
+    pub fn may_rebuild(&self) -> bool {
+        self.report().get().is_some_and(|evidence| evidence.page.is_none()) && !self.scrub_status().is_hopeless
     }
 
     /// Whether the node has stopped in order to start again, which mends its database.
@@ -48,23 +55,26 @@ impl Damage {
     }
 
     pub(super) async fn scrub_always(&self) {
+        let started = Instant::now();
         if let Some(scrub) = self.begin_scrub().await.filter(|scrub| !scrub.has_all_checksums()) {
             self.scrubbing.lock().is_computing = true;
-            self.scrub(scrub).await;
+            self.scrub(scrub, started).await;
         }
-        let mut rest = REST_MIN;
+        let (mut rest, mut known) = (REST_MIN, None);
         loop {
-            let began = Instant::now();
-            // Damage shortens the rest, because the next pass may show that it is gone.
-            tokio::select! {
-                biased;
-                () = sleep(self.at_most_attest_interval(rest)) => {}
-                _ = self.report().other_than(None) => sleep(REST_MIN.saturating_sub(began.elapsed())).await,
+            // New damage ends the rest, because a pass may show that the node can mend it by itself.
+            let _ = timeout(self.at_most_attest_interval(rest), self.report().other_than(known.as_ref())).await;
+            let before = std::mem::replace(&mut known, self.report().get());
+            // A file that has just replaced a damaged one needs no pass.
+            if (before.is_none() || known.is_some())
+                && let Some(scrub) = self.begin_scrub().await
+            {
+                self.scrub(scrub, started).await;
             }
-            if let Some(scrub) = self.begin_scrub().await {
-                self.scrub(scrub).await;
-            }
-            rest = Duration::from_secs(self.size() / BYTES_PER_SECOND).clamp(REST_MIN, REST_MAX);
+            self.scrubbing.lock().is_hopeless = known.is_some() && !self.needs_restart();
+            // While there is damage, a pass ends at the page that is known.
+            let bytes = if self.is_damaged() { 0 } else { self.size() };
+            rest = Duration::from_secs(bytes / BYTES_PER_SECOND).clamp(REST_MIN, REST_MAX);
         }
     }
 
@@ -83,8 +93,8 @@ impl Damage {
         self.raft.machine.call(|machine| machine.scrub()).await
     }
 
-    /// Makes one pass, and acts on its result.
-    async fn scrub(&self, scrub: Scrub) {
+    /// Makes one pass, and acts on its result. The process has `started` at that time.
+    async fn scrub(&self, scrub: Scrub, started: Instant) {
         let (generation, before) = (scrub.generation(), self.report().get());
         let lane = Lane::background(&*self.world.lanes, "scrub", scrub);
         let scrubbed = self.read_all(&lane, generation).await;
@@ -98,7 +108,7 @@ impl Damage {
         }
         self.scrubbing.lock().sound_at = Some(self.world.clock.unix_now());
         if let Some(before) = before {
-            self.recover(generation, &before.text).await;
+            self.recover(generation, &before.text, started).await;
         }
     }
 
@@ -128,7 +138,7 @@ impl Damage {
 
     /// Goes on without a repair, because the main file is sound in spite of the `finding`. The damage was in the WAL, a checkpoint has
     /// overwritten the page, or the fault was in a cable or a cache.
-    async fn recover(&self, generation: u64, finding: &str) {
+    async fn recover(&self, generation: u64, finding: &str, started: Instant) {
         let decided = self.raft.machine.call(move |machine| {
             let is_same = machine.current().generation() == generation;
             (is_same && machine.forget_damage(), is_same && machine.can_rebuild())
@@ -137,8 +147,13 @@ impl Damage {
             (true, _) => {
                 tracing::warn!("all pages are sound again, after this: {finding}; check the disk and the memory")
             }
-            // A follower is repaired by its leader, which doesn't interrupt its clients.
-            (false, true) if !self.follows() => {
+            // A repair by another node is better, since it interrupts no client.
+            (false, true) if !self.may_be_repaired() => {
+                // A disk that damages each new WAL must not keep the process restarting without a pause.
+                sleep_until(started + REST_MIN).await;
+                if self.readers.generation() != generation {
+                    return;
+                }
                 self.needs_restart.store(true, Ordering::Relaxed);
                 let why =
                     format!("{finding}, but the main file is sound, and the log has all writes since; check the disk");

@@ -100,6 +100,7 @@ impl Database {
             pins: Default::default(),
             snapshots: Default::default(),
             copy_failed: Arc::default(),
+            has_durable_wal_name: false,
             past: None,
             checksums,
             replaced: None,

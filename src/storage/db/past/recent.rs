@@ -254,7 +254,7 @@ impl RecentPast {
     fn end_unless(&self, saved: io::Result<bool>) {
         if let Err(error) = &saved {
             tracing::warn!(
-                "the recent past begins anew, because {} can't be written: {error}",
+                "the recent past begins anew, because old pages can't be saved in {}: {error}",
                 self.directory.display()
             );
             fault::clear();
