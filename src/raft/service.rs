@@ -17,7 +17,7 @@ use super::observed::Observed;
 use super::rpc::{Answer, Request, check_term, vote_of};
 use super::snapshot::receiver::Receiver;
 use super::state_machine::OnFatal;
-use super::types::{Vote, proto};
+use super::types::{LogId, Vote, proto};
 use rqlite_base::world::net::BoxFuture;
 use rqlite_peer::identity::is_new;
 use rqlite_peer::server::{IDLE_TIMEOUT, Service};
@@ -28,6 +28,9 @@ use rqlite_storage::db::damage::DamageReport;
 /// If this node applies nothing for this long while a load waits for it, it answers that it can't stage the load yet:
 /// it may need a snapshot first.
 const STAGE_STALL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The same, if it has applied nothing since it last gave that answer. A node with a full disk would otherwise delay every load.
+const STAGE_STALLED_AGAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Why a node refuses to vote for one that was recovered.
 const NO_DATA: &str =
@@ -51,6 +54,8 @@ pub struct RaftService {
     pub on_fatal: OnFatal,
     /// Why this node can't follow the leader, as it was last logged.
     pub refusal: Mutex<&'static str>,
+    /// The last entry that this node had applied when a load last waited for it in vain. `None`: none has.
+    pub stalled_at: Mutex<Option<Option<LogId>>>,
 }
 
 impl Service for RaftService {
@@ -213,10 +218,14 @@ impl RaftService {
         let staging = async {
             let applied = || self.raft.state().applied();
             let mut before = applied();
-            let wait = || self.raft.core.wait(Some(STAGE_STALL_TIMEOUT));
+            let wait = || {
+                let has_stalled = *self.stalled_at.lock() == Some(applied());
+                self.raft.core.wait(Some(if has_stalled { STAGE_STALLED_AGAIN_TIMEOUT } else { STAGE_STALL_TIMEOUT }))
+            };
             while let Err(error) = wait().applied_index_at_least(index, "a load's chunks").await {
                 let now = applied();
                 if now == before {
+                    *self.stalled_at.lock() = Some(now);
                     return Err(text(error));
                 }
                 before = now;

@@ -215,6 +215,7 @@ impl Store {
             damage: self.parts.damage.report().clone(),
             on_fatal,
             refusal: Default::default(),
+            stalled_at: Default::default(),
         }
     }
 
