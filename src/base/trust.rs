@@ -1,20 +1,31 @@
 //! Reads certificates, and decides which servers a client trusts. Both the server and the shell use this.
 
+mod provider;
+mod version_1;
+
 use std::fmt::Display;
 use std::io;
 use std::sync::Arc;
 
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use tokio_rustls::rustls::client::{VerifierBuilderError, WebPkiServerVerifier, verify_server_name};
-use tokio_rustls::rustls::crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature};
+use tokio_rustls::rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::ParsedCertificate;
+use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio_rustls::rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, Error, InconsistentKeys, InvalidMessage, RootCertStore,
     SignatureScheme,
 };
 use x509_parser::prelude::{ASN1Time, FromDer, X509Certificate};
+
+pub use provider::provider;
+pub use version_1::as_version_3;
+
+/// What to do about a certificate whose signature can't be verified here.
+const UNSUPPORTED_SIGNATURE: &str = "the certificate is signed with an algorithm that isn't supported, such as SHA-1; sign it again with \
+                                     `openssl x509 -req -sha256 -in its.csr -CA ca.crt -CAkey ca.key`";
 
 /// Certificates or keys can't be used. Where Go has the same error, the text is Go's.
 #[derive(Debug, thiserror::Error)]
@@ -66,6 +77,13 @@ impl Identity {
             _ => error.within(certificate_origin),
         })
     }
+
+    /// Returns what shows this identity in handshakes. Fails if the key can't be used, or isn't that of the certificate.
+    pub fn resolver(&self) -> Result<Arc<SingleCertAndKey>, Error> {
+        let own = self.chain.iter().take(1).map(|certificate| as_version_3(certificate).into_owned()).collect();
+        let checked = CertifiedKey::from_der(own, self.key.clone_key(), &provider())?;
+        Ok(Arc::new(CertifiedKey::new(self.chain.clone(), checked.key).into()))
+    }
 }
 
 /// Returns the certificates in a PEM file.
@@ -88,16 +106,9 @@ pub fn client(
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(servers));
     match identity {
-        Some(Identity { chain, key }) => Ok(config.with_client_auth_cert(chain, key)?),
+        Some(identity) => Ok(config.with_client_cert_resolver(identity.resolver()?)),
         None => Ok(config.with_no_client_auth()),
     }
-}
-
-/// Returns the cryptography that TLS uses.
-pub fn provider() -> Arc<CryptoProvider> {
-    #[allow(deprecated, reason = "deprecated because it lacks post-quantum key exchange; see Cargo.toml")]
-    let provider = ring::default_provider();
-    Arc::new(provider)
 }
 
 /// Returns `trusted` as a set of authorities. Certificates that can't be parsed are left out.
@@ -111,9 +122,17 @@ pub fn roots(trusted: &[CertificateDer<'static>]) -> RootCertStore {
 pub fn describe(error: &Error) -> String {
     match error {
         Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => "tls: private key does not match public key".into(),
-        Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
+        Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
             format!("{error} (it isn't signed by a trusted authority)")
         }
+        Error::InvalidCertificate(CertificateError::BadSignature) => format!(
+            "{error} (it isn't signed by a trusted authority, or one of the two has an RSA key of fewer than 2048 bits; \
+             `openssl req -newkey rsa:2048` makes a longer one)"
+        ),
+        Error::InvalidCertificate(
+            CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+            | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. },
+        ) => UNSUPPORTED_SIGNATURE.into(),
         Error::InvalidMessage(InvalidMessage::InvalidContentType) => "the other side doesn't use TLS".into(),
         other => other.to_string(),
     }
@@ -198,7 +217,7 @@ impl ServerCertVerifier for ServerVerifier {
         }
         match &self.signed {
             Some(signed) => signed
-                .verify_server_cert(certificate, chain, name, ocsp, now)
+                .verify_server_cert(&as_version_3(certificate), chain, name, ocsp, now)
                 .map_err(|error| refusal(certificate, error)),
             None => Err(Error::InvalidCertificate(CertificateError::UnknownIssuer)),
         }
@@ -210,7 +229,12 @@ impl ServerCertVerifier for ServerVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, certificate, signature, &self.provider.signature_verification_algorithms)
+        verify_tls12_signature(
+            message,
+            &as_version_3(certificate),
+            signature,
+            &self.provider.signature_verification_algorithms,
+        )
     }
 
     fn verify_tls13_signature(
@@ -219,7 +243,12 @@ impl ServerCertVerifier for ServerVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signature, &self.provider.signature_verification_algorithms)
+        verify_tls13_signature(
+            message,
+            &as_version_3(certificate),
+            signature,
+            &self.provider.signature_verification_algorithms,
+        )
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -229,7 +258,7 @@ impl ServerCertVerifier for ServerVerifier {
 
 /// Whether a trusted certificate is valid now and belongs to `name`.
 fn is_valid_for(certificate: &CertificateDer<'_>, name: &ServerName<'_>, now: UnixTime) -> Result<bool, Error> {
-    verify_server_name(&ParsedCertificate::try_from(certificate)?, name)?;
+    verify_server_name(&ParsedCertificate::try_from(&as_version_3(certificate))?, name)?;
     is_valid_at(certificate, now)
 }
 

@@ -133,6 +133,55 @@ fn clients_use_http_1_and_http_2() {
     assert_eq!(shell(&["-c", "/nonexistent"]), "ERR! open /nonexistent: no such file or directory\n");
 }
 
+/// Returns the path of a file in `fixtures/tls/unusual`.
+fn unusual(name: &str) -> String {
+    format!("{}/fixtures/tls/unusual/{name}", env!("CARGO_MANIFEST_DIR"))
+}
+
+/// ring has no P-521, and webpki no certificates of version 1. rqlite has both.
+#[test]
+fn keys_on_p521_and_certificates_of_version_1_work() {
+    let (directory, ca) = (tempfile::tempdir().unwrap(), unusual("ca.crt"));
+    let pair = |name: &str| Pair {
+        certificate: unusual(&format!("{name}.crt")).into(),
+        key: unusual(&format!("{name}.key")).into(),
+    };
+    let mut node = start(directory.path(), &pair("p521"), &["-http-ca-cert", &ca, "-http-verify-client"]);
+    let ask = |node: &Node, certificate: &str, key: &str, more: &[&str]| {
+        curl(
+            node,
+            "/readyz",
+            &[&["--cacert", &ca, "--cert", &unusual(certificate), "--key", &unusual(key)], more].concat(),
+        )
+    };
+    for version in [&["--tlsv1.3"][..], &["--tls-max", "1.2"]] {
+        assert!(text(&ask(&node, "v1.crt", "v1.key", version)).contains("node ok"));
+        assert!(text(&ask(&node, "sha512-chain.crt", "v1.key", version)).contains("node ok"));
+        assert!(text(&ask(&node, "p521.crt", "p521.key", version)).contains("node ok"));
+    }
+    for (certificate, why) in [
+        ("v1-expired.crt", "certificate expired"),
+        ("v1-forged.crt", "it isn't signed by a trusted authority"),
+        ("v1-as-authority.crt", "invalid peer certificate"),
+        ("sha1.crt", "sign it again with `openssl x509 -req -sha256"),
+    ] {
+        let before = node.log().len();
+        assert!(
+            !ask(&node, certificate, "v1.key", &["--ciphers", "DEFAULT@SECLEVEL=0"]).status.success(),
+            "{certificate}"
+        );
+        node.wait_until(|node| node.log()[before..].contains(why));
+    }
+    node.kill();
+
+    let directory = tempfile::tempdir().unwrap();
+    let node = start(directory.path(), &pair("v1"), &[]);
+    assert!(text(&curl(&node, "/readyz", &["--insecure"])).contains("node ok"));
+    let short = Node::temporary(&["-http-cert", &unusual("v1.crt"), "-http-key", &unusual("rsa1024.key")]);
+    let said = String::from_utf8(short.command().output().unwrap().stderr).unwrap();
+    assert!(said.contains("RSA with 2048 to 4096 bits") && said.contains("openssl req -newkey"), "{said}");
+}
+
 #[test]
 fn plain_http_gets_a_400() {
     let (directory, authority) = (tempfile::tempdir().unwrap(), Authority::new());

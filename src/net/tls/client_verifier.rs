@@ -7,7 +7,7 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
 use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use tokio_rustls::rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
-use rqlite_base::trust::{common_names, is_valid_at, refusal};
+use rqlite_base::trust::{as_version_3, common_names, is_valid_at, refusal};
 
 /// Accepts certificates that one of `trusted` has signed, and those in `trusted` themselves.
 #[derive(Debug)]
@@ -32,7 +32,9 @@ impl ClientCertVerifier for ClientVerifier {
     ) -> Result<ClientCertVerified, Error> {
         let is_trusted = self.trusted.iter().any(|one| one == certificate) && is_valid_at(certificate, now)?;
         if !is_trusted {
-            self.signed.verify_client_cert(certificate, chain, now).map_err(|error| refusal(certificate, error))?;
+            self.signed
+                .verify_client_cert(&as_version_3(certificate), chain, now)
+                .map_err(|error| refusal(certificate, error))?;
         }
         match &self.common_name {
             Some(wanted) if !common_names(certificate)?.contains(wanted) => {
@@ -48,7 +50,7 @@ impl ClientCertVerifier for ClientVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.signed.verify_tls12_signature(message, certificate, signature)
+        self.signed.verify_tls12_signature(message, &as_version_3(certificate), signature)
     }
 
     fn verify_tls13_signature(
@@ -57,7 +59,7 @@ impl ClientCertVerifier for ClientVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.signed.verify_tls13_signature(message, certificate, signature)
+        self.signed.verify_tls13_signature(message, &as_version_3(certificate), signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -100,7 +100,7 @@ fn configs(
     };
     let trusted = contents.get(2).map_or_else(|| Ok(system.to_vec()), |bundle| trust::certificates(bundle));
     let trusted = trusted.map_err(in_authorities)?;
-    let Identity { chain, key } =
+    let identity =
         Identity::parse_from(&contents[0], options.certificate.display(), &contents[1], options.key.display())?;
     let mut clients: Arc<dyn ClientCertVerifier> = Arc::new(NoClientAuth);
     if options.verify_client {
@@ -114,8 +114,8 @@ fn configs(
         .with_safe_default_protocol_versions()
         .expect("ring supports the default versions")
         .with_client_cert_verifier(clients)
-        .with_single_cert(chain.clone(), key.clone_key())?;
+        .with_cert_resolver(identity.resolver()?);
     server.alpn_protocols = PROTOCOLS.map(|protocol| protocol.as_bytes().to_vec()).to_vec();
-    let client = trust::client(trusted, options.no_verify, Some(Identity { chain, key }))?;
+    let client = trust::client(trusted, options.no_verify, Some(identity))?;
     Ok(Configs { server: Arc::new(server), client: Arc::new(client) })
 }
