@@ -4,11 +4,13 @@
 //! things itself. What would change results stays, and SQLite refuses it by its name. SQL that only MySQL or PostgreSQL
 //! understand is detected, because SQLite's syntax error about it doesn't help anybody.
 
+use std::borrow::Cow;
 use std::io::{Read, Write};
 
 use super::foreign_keys::{self, PragmaCheck};
 use super::origin::Origin;
 use super::own_dump::{self, TextEncoding};
+use super::rqlite_dump::Mender;
 use super::{Error, stray_characters};
 use rqlite_base::sql::{Class, Splitter, TOKEN_BYTES, Token, bytes_to_prepare, classify, tokens};
 
@@ -69,6 +71,10 @@ pub struct TextSummary {
     pub has_only_returns: bool,
     /// Whether the pragma that switches off foreign keys has to come first (see [`super::foreign_keys`]).
     pub has_late_pragma: bool,
+    /// Whether a statement has to be changed, because rqlite has dumped it wrongly (see [`super::rqlite_dump`]).
+    pub is_mended: bool,
+    /// Whether the text has virtual tables as rqlite dumps them.
+    pub has_dumped_virtual_tables: bool,
     /// The encoding that the text asks for with a pragma. Only a new database can get it.
     pub text_encoding: Option<TextEncoding>,
     /// Whether a value would change in a database with another encoding.
@@ -78,7 +84,12 @@ pub struct TextSummary {
 impl TextSummary {
     /// Whether SQLite can run the text as it is.
     pub fn is_clean(&self) -> bool {
-        self.skipped == 0 && !self.has_zeros && !self.has_odd_blanks && !self.has_only_returns && !self.has_late_pragma
+        let has_odd_bytes = self.has_zeros || self.has_odd_blanks || self.has_only_returns;
+        self.skipped == 0
+            && !has_odd_bytes
+            && !self.has_late_pragma
+            && !self.is_mended
+            && !self.has_dumped_virtual_tables
     }
 }
 
@@ -88,6 +99,7 @@ pub struct Options {
     /// The results of an earlier pass over the same text.
     pub has_only_returns: bool,
     pub has_late_pragma: bool,
+    pub has_dumped_virtual_tables: bool,
     /// Whether the cluster enforces foreign keys.
     pub has_foreign_keys: bool,
     /// Number of bytes that a statement may have. A statement is held in memory.
@@ -101,6 +113,7 @@ impl Default for Options {
         Options {
             has_only_returns: false,
             has_late_pragma: false,
+            has_dumped_virtual_tables: false,
             has_foreign_keys: false,
             length_max: LENGTH_MAX,
             preparing_max: usize::MAX,
@@ -134,6 +147,7 @@ pub fn clean(mut text: impl Read, options: Options, out: Option<&mut dyn Write>)
         origin: None,
         foreign_keys_check: PragmaCheck::new(options.has_foreign_keys),
         has_late_pragma: options.has_late_pragma,
+        mender: Mender::new(options.has_dumped_virtual_tables),
     };
     if options.has_late_pragma {
         cleaner.write(b"PRAGMA foreign_keys=OFF;\n")?;
@@ -179,7 +193,8 @@ pub fn clean(mut text: impl Read, options: Options, out: Option<&mut dyn Write>)
         cleaner.write(rest)?;
     }
     let has_late_pragma = cleaner.foreign_keys_check.must_begin_with_pragma()?;
-    let content = TextSummary { has_only_returns, has_late_pragma, ..cleaner.content };
+    let has_dumped_virtual_tables = cleaner.mender.has_dumped_virtual_tables;
+    let content = TextSummary { has_only_returns, has_late_pragma, has_dumped_virtual_tables, ..cleaner.content };
     if content.statements == 0 && content.skipped == 0 && !has_only_returns {
         return Err(Error::unusable("the SQL text has no statement"));
     }
@@ -201,6 +216,7 @@ struct Cleaner<'a> {
     foreign_keys_check: PragmaCheck,
     /// Whether the pragma for foreign keys was written already, so that those of the text are left out.
     has_late_pragma: bool,
+    mender: Mender,
 }
 
 impl Cleaner<'_> {
@@ -240,7 +256,7 @@ impl Cleaner<'_> {
             }
             let line = self.line(&text);
             self.last_line = line;
-            let mut is_skipped = false;
+            let (mut is_skipped, mut mended) = (false, None);
             match action_for(&text, self.origin) {
                 Action::Nothing => {}
                 Action::Run if self.has_late_pragma && foreign_keys::switched_to(&text).is_some() => is_skipped = true,
@@ -248,6 +264,10 @@ impl Cleaner<'_> {
                     self.foreign_keys_check.add(line, &text);
                     self.content.statements += 1;
                     self.content.depends_on_encoding |= own_dump::depends_on_encoding(statement);
+                    // Text that isn't UTF-8 would be changed by that, unless it is left out altogether.
+                    let is_exact = matches!(text, Cow::Borrowed(_));
+                    mended = self.mender.mend(&text).filter(|mended| is_exact || mended.trim().is_empty());
+                    self.content.is_mended |= mended.is_some();
                 }
                 Action::Skip => {
                     self.content.text_encoding = self.content.text_encoding.or(TextEncoding::set_by(&text));
@@ -272,7 +292,7 @@ impl Cleaner<'_> {
                 }
             }
             self.lines += memchr::memchr_iter(b'\n', statement).count();
-            return if is_skipped { Ok(()) } else { self.write(statement) };
+            return if is_skipped { Ok(()) } else { self.write(mended.as_ref().map_or(statement, String::as_bytes)) };
         }
     }
 

@@ -21,6 +21,8 @@ pub mod stray_characters;
 pub mod table;
 pub mod words;
 
+mod rqlite_dump;
+
 use std::io;
 
 /// Why a file can't be used. The text is for the person who has the file, and names the remedy if there is one.

@@ -1,5 +1,5 @@
 //! Loads each database of `fixtures/dumps`, dumps it, and restores the dump, both with /db/load and with the stock
-//! sqlite3 shell.
+//! sqlite3 shell. Also loads the dump that rqlite has written of it.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -12,6 +12,9 @@ use crate::system_sqlite;
 
 /// The cases in which rqlite's dump can't be loaded, or loses rows or parts of texts.
 const BROKEN: &[&str] = &["02", "07", "12", "13", "16", "17", "21", "22", "28"];
+
+/// Those in which it lacks a part of the data, so that no load can bring that back.
+const INCOMPLETE: &[&str] = &["04", "16", "17", "21"];
 
 /// Returns what our dump of a case has to be, to the byte: rqlite's, with the sign of a zero that it loses.
 fn expected(case: &Path) -> String {
@@ -66,6 +69,14 @@ fn every_case_comes_back() {
         assert!(loaded.is_success(), "{name}: {}", loaded.text());
         get(&node, "/db/backup?fmt=delete", "restored");
         assert_eq!(Content::of(&path("restored")), original, "{name}");
+
+        if !INCOMPLETE.contains(&&name[..2]) {
+            assert_eq!(node.post("/db/load", fs::read(path("empty")).unwrap()).text(), r#"{"results":[]}"#);
+            let loaded = node.post("/db/load", fs::read(case.with_extension("rqlite-dump.sql")).unwrap());
+            assert!(loaded.is_success(), "{name}, by rqlite: {}", loaded.text());
+            get(&node, "/db/backup?fmt=delete", "restored");
+            assert_eq!(Content::of(&path("restored")), original, "{name}, by rqlite");
+        }
 
         let _ = fs::remove_file(path("stock"));
         let dump = File::open(path("dump.sql")).unwrap();

@@ -161,7 +161,8 @@ impl Converter {
         if found.encoding == UTF_8 && !found.has_bom && content.is_clean() {
             return Ok((file, Received { text_encoding, depends_on_encoding, ..received }));
         }
-        let options = Options { has_only_returns, has_late_pragma, ..options };
+        let has_dumped_virtual_tables = content.has_dumped_virtual_tables;
+        let options = Options { has_only_returns, has_late_pragma, has_dumped_virtual_tables, ..options };
         let (file, received) = self.write(|to| {
             let text = Utf8::new(FileReader::new(&*text)?, found);
             dump::clean(text, options, Some(to)).map(drop)

@@ -1,0 +1,121 @@
+//! Mends the dumps that rqlite writes. Three kinds of them load neither in SQLite nor in rqlite itself:
+//!
+//! - Tables are sorted by name, so the counters in `sqlite_sequence` can come before the first table with AUTOINCREMENT, which creates
+//!   that table.
+//! - A virtual table is created and filled, and then so are its shadow tables, which exist by then. Only the shadow tables have
+//!   everything, such as the rowids of a full-text index. So the virtual table becomes a bare row of the schema, as in other dumps.
+//! - If the definition of a view or an index ends with a comment, the semicolon behind it is a part of the comment.
+//!
+//! Each change applies only to text that would fail without it.
+
+use rqlite_base::sql::{TokenKind, VirtualTable, identifier, literal, tokens, words};
+
+/// How the counters begin.
+const CLEAR_COUNTERS: &str = "DELETE FROM \"sqlite_sequence\";";
+
+/// Makes SQLite create `sqlite_sequence`.
+const CREATE_COUNTERS: &str = "CREATE TABLE rqlite_needs_sqlite_sequence(id INTEGER PRIMARY KEY AUTOINCREMENT); DROP TABLE rqlite_needs_sqlite_sequence;";
+
+/// For each known module, how the name of one shadow table ends that it always has.
+const SHADOWS: [(&str, &str); 8] = [
+    ("fts3", "_segdir"),
+    ("fts4", "_segdir"),
+    ("fts5", "_config"),
+    ("rtree", "_node"),
+    ("rtree_i32", "_node"),
+    ("geopoly", "_node"),
+    ("spellfix1", "_vocab"),
+    ("vec0", "_chunks"),
+];
+
+/// Modules whose tables only show other data, and take no rows.
+const READ_ONLY: [&str; 4] = ["dbstat", "fts3tokenize", "fts4aux", "fts5vocab"];
+
+/// Is given the statements of a text in their order.
+#[derive(Default)]
+pub(super) struct Mender {
+    /// Whether virtual tables become bare rows of the schema. That they must shows only after them, so it takes a second pass.
+    converts_virtual_tables: bool,
+    /// Whether the text has shown that its virtual tables were dumped by rqlite.
+    pub has_dumped_virtual_tables: bool,
+    has_counters: bool,
+    virtual_tables: Vec<Created>,
+}
+
+/// A virtual table that the text has created.
+struct Created {
+    /// How rqlite begins each of its rows.
+    insert: String,
+    /// The name of a shadow table that it has made.
+    shadow: Option<String>,
+    is_read_only: bool,
+}
+
+impl Mender {
+    pub(super) fn new(converts_virtual_tables: bool) -> Self {
+        Self { converts_virtual_tables, ..Self::default() }
+    }
+
+    /// Returns the text that has to run instead of `statement`, if that can't stay as it is.
+    pub(super) fn mend(&mut self, statement: &str) -> Option<String> {
+        let sql = statement.trim_start();
+        let blank = &statement[..statement.len() - sql.len()];
+        if let Some(table) = self.virtual_tables.iter().find(|table| sql.starts_with(&table.insert)) {
+            self.has_dumped_virtual_tables |= table.is_read_only;
+            return self.converts_virtual_tables.then(|| blank.into());
+        }
+        if sql == CLEAR_COUNTERS && !std::mem::replace(&mut self.has_counters, true) {
+            return Some(format!("{blank}{CREATE_COUNTERS} {sql}"));
+        }
+        if sql.starts_with("CREATE TABLE ") {
+            self.has_counters |= words(sql).any(|word| word.is("AUTOINCREMENT"));
+            let name = words(sql).nth(2)?.name()?;
+            self.has_dumped_virtual_tables |=
+                self.virtual_tables.iter().any(|table| table.shadow.as_deref() == Some(&name));
+            return None;
+        }
+        if sql.starts_with("CREATE VIRTUAL TABLE ") {
+            return Some(format!("{blank}{}", self.virtual_table(sql)?));
+        }
+        if sql.starts_with("DROP TABLE ") {
+            // No dump has this, and the name of a shadow table may be free again.
+            self.virtual_tables.clear();
+        }
+        let may_end_in_comment =
+            ["CREATE VIEW ", "CREATE INDEX ", "CREATE UNIQUE INDEX "].iter().any(|start| sql.starts_with(start));
+        may_end_in_comment.then(|| with_hidden_semicolons(statement)).flatten()
+    }
+
+    /// Notes the virtual table that `sql` creates. Returns the statements that add it to the schema instead, if that is wanted.
+    fn virtual_table(&mut self, sql: &str) -> Option<String> {
+        let (name, module) = (words(sql).nth(3)?.name()?, VirtualTable::of(sql)?.module);
+        self.virtual_tables.push(Created {
+            insert: format!("INSERT INTO {} VALUES(", identifier(&name)),
+            shadow: SHADOWS.iter().find(|(known, _)| *known == module).map(|(_, end)| format!("{name}{end}")),
+            is_read_only: READ_ONLY.contains(&module.as_str()),
+        });
+        let (name, definition) = (literal(&name), literal(sql.trim_end_matches(';')));
+        self.converts_virtual_tables.then(|| {
+            format!(
+                "PRAGMA writable_schema=ON; INSERT INTO sqlite_schema(type,name,tbl_name,rootpage,sql) \
+                 VALUES('table',{name},{name},0,{definition}); PRAGMA writable_schema=OFF;"
+            )
+        })
+    }
+}
+
+/// Repeats each semicolon that ends a comment, if another statement of a dump follows it. Returns `None` if there is none.
+fn with_hidden_semicolons(statement: &str) -> Option<String> {
+    let mut mended = String::new();
+    let mut is_after_hidden = false;
+    for token in tokens(statement) {
+        if is_after_hidden && matches!(token.text, "CREATE" | "COMMIT") {
+            mended.push(';');
+        }
+        if token.kind != TokenKind::Space {
+            is_after_hidden = token.text.starts_with("--") && token.text.trim_end().ends_with(';');
+        }
+        mended.push_str(token.text);
+    }
+    (mended != statement).then_some(mended)
+}
