@@ -20,6 +20,10 @@ use super::transaction;
 use rqlite_base::sql::{Class, Verb, classify, literal, words};
 use rqlite_import::foreign_keys::switched_to;
 
+/// Limits what is said about a failed transaction that has gone to /db/request.
+const RQLITE_COMMITS_THE_REST: &str =
+    ", unless the node runs rqlite, which commits the other statements if one doesn't compile";
+
 /// Sends statements, and shows their results.
 pub(crate) async fn run(session: &mut Session, runnable: Runnable) -> Result<(), Error> {
     let (mut statements, is_transaction) = match runnable {
@@ -77,7 +81,11 @@ pub(crate) async fn run(session: &mut Session, runnable: Runnable) -> Result<(),
     if !session.sources.is_empty() && statements.iter().any(|statement| switched_to(statement) == Some(false)) {
         note_foreign_keys(session).await?;
     }
-    let endpoint = if session.settings.force_writes { "db/execute" } else { "db/request" };
+    // In a transaction, rqlite's /db/request passes over a statement that doesn't compile, and commits the others. Its /db/execute
+    // rolls back, but returns no rows of queries.
+    let may_read = |statement: &String| is_read(statement) || matches!(classify(statement), Class::Pragma(_));
+    let executes = session.settings.force_writes || (is_transaction && !statements.iter().any(may_read));
+    let endpoint = if executes { "db/execute" } else { "db/request" };
     let mut query_string = parameters(&session.settings, None);
     if is_transaction {
         query_string.push("transaction=".into());
@@ -97,7 +105,8 @@ pub(crate) async fn run(session: &mut Session, runnable: Runnable) -> Result<(),
             // This pass stops at the same error.
             let _ = spool.parse(&mut before);
             let text = format!("{text} in statement {}", before.0 + 1);
-            Error::Sql(explained(text, &statements) + "; nothing of the transaction was written")
+            let exception = if executes { "" } else { RQLITE_COMMITS_THE_REST };
+            Error::Sql(explained(text, &statements) + "; nothing of the transaction was written" + exception)
         }
         Error::Sql(text) => Error::Sql(explained(text, &statements)),
         Error::Request(text) if text == DISALLOWED => Error::Request(explained(text, &statements)),

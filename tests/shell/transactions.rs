@@ -194,9 +194,10 @@ fn a_node_without_interactive_transactions() {
     assert_eq!(ran.stderr, format!("{note}{note}{refused}"));
     let requests = stub.requests();
     let targets: Vec<&str> = requests.lines().map(|line| line.split([' ', '?']).nth(1).unwrap()).collect();
-    let transaction = ["/v3/cursor", "/db/request", "/db/query", "/db/request", "/db/request"];
+    let transaction = ["/v3/cursor", "/db/request", "/db/query", "/db/request", "/db/execute"];
     // A script that reads nothing doesn't ask what the node can do.
-    assert_eq!(targets, [&transaction[..], &["/db/request", "/v3/cursor"]].concat());
+    // rqlite's /db/request would commit the rest of a transaction in which a statement doesn't compile.
+    assert_eq!(targets, [&transaction[..], &["/db/execute", "/v3/cursor"]].concat());
     assert!(requests.lines().all(|line| line.contains("AUTH=Basic YTpi")), "{requests}");
 }
 
