@@ -36,12 +36,7 @@ pub fn load(world: &World, paths: &[PathBuf], directory: &Path, temporary: &Path
     for name in disk.list(directory).map_err(failed)? {
         disk.remove(&directory.join(name)).map_err(failed)?;
     }
-    for path in paths {
-        if !disk.exists(path).is_ok_and(|exists| exists) {
-            return Err(Error::Missing(path.clone()));
-        }
-        collect(disk, path, directory).map_err(|source| Error::Io { path: path.clone(), source })?;
-    }
+    collect_all(disk, paths, &mut |name, content| copy(disk, content, directory, name))?;
     let mut files = Vec::new();
     let mut crc32c = 0;
     for name in disk.list(directory).map_err(failed)? {
@@ -79,12 +74,35 @@ fn explain(error: SqlError, files: &[PathBuf]) -> Error {
     }
 }
 
-/// Copies the files of a directory or an archive, or a single file.
-fn collect(disk: &dyn Disk, path: &Path, directory: &Path) -> io::Result<()> {
+/// Returns the names of the files that [`load`] would load for `paths`.
+pub fn names(disk: &dyn Disk, paths: &[PathBuf]) -> Result<Vec<String>, Error> {
+    let mut names = Vec::new();
+    let mut note = |name: &str, _: &mut dyn Read| {
+        names.push(name.into());
+        Ok(())
+    };
+    collect_all(disk, paths, &mut note).map(|()| names)
+}
+
+/// Is given the name and the content of each extension.
+type Receiver<'a> = dyn FnMut(&str, &mut dyn Read) -> io::Result<()> + 'a;
+
+fn collect_all(disk: &dyn Disk, paths: &[PathBuf], receive: &mut Receiver<'_>) -> Result<(), Error> {
+    for path in paths {
+        if !disk.exists(path).is_ok_and(|exists| exists) {
+            return Err(Error::Missing(path.clone()));
+        }
+        collect(disk, path, receive).map_err(|source| Error::Io { path: path.clone(), source })?;
+    }
+    Ok(())
+}
+
+/// Gives `receive` the files of a directory or an archive, or a single file.
+fn collect(disk: &dyn Disk, path: &Path, receive: &mut Receiver<'_>) -> io::Result<()> {
     if disk.stat(path)?.is_dir {
         for name in disk.list(path)?.iter().filter(|name| !name.starts_with('.')) {
             if !disk.stat(&path.join(name))?.is_dir {
-                copy(disk, &mut Reader { file: disk.open(&path.join(name), Open::Read)?, offset: 0 }, directory, name)?;
+                receive(name, &mut Reader { file: disk.open(&path.join(name), Open::Read)?, offset: 0 })?;
             }
         }
         return Ok(());
@@ -98,19 +116,19 @@ fn collect(disk: &dyn Disk, path: &Path, directory: &Path) -> io::Result<()> {
             for n in 0..archive.len() {
                 let mut entry = archive.by_index(n).map_err(io::Error::other)?;
                 let name = entry.name().map_err(io::Error::other)?.into_owned();
-                copy(disk, &mut entry, directory, flat(&name, "zip file")?)?;
+                receive(flat(&name, "zip file")?, &mut entry)?;
             }
         }
         [0x1f, 0x8b, ..] => {
             for entry in tar::Archive::new(GzDecoder::new(file)).entries()? {
                 let mut entry = entry?;
                 let name = entry.path()?.to_string_lossy().into_owned();
-                copy(disk, &mut entry, directory, flat(&name, "tar.gz file")?)?;
+                receive(flat(&name, "tar.gz file")?, &mut entry)?;
             }
         }
         _ => {
             let name = path.file_name().map(|name| name.to_string_lossy()).unwrap_or_default();
-            copy(disk, &mut file, directory, &name)?;
+            receive(&name, &mut file)?;
         }
     }
     Ok(())

@@ -4,6 +4,7 @@ pub mod drill;
 
 mod backups;
 mod directory;
+mod inputs;
 
 use std::fmt::Display;
 use std::io;
@@ -15,6 +16,10 @@ use futures::future::select;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SetOnce, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+pub use directory::{rebuild_options, takeover_node};
+use inputs::Inputs;
+pub use inputs::{check_inputs, check_ports};
 
 use crate::auth::{Auth, Credentials};
 use crate::backup::restore::Restore;
@@ -34,12 +39,10 @@ use crate::http::memory::Memory;
 use crate::http::routes::router;
 use crate::http::serve::{self, serve};
 use crate::http::state::{Api, Open};
-use crate::metrics::Metrics;
-use crate::otlp::Reporter;
 use crate::peer::server::{Server, Service};
 use crate::peer::{self, Purpose};
 use crate::queue::Queue;
-use crate::reload::{Rejection, Reloaded};
+use crate::reload::Reloaded;
 use crate::store::{
     self, Store, attest, checkpoint, leader, maintenance, members, reap, retire, settings, sqlite_upgrade, timing,
 };
@@ -134,7 +137,7 @@ pub fn run(
     announce: Box<dyn FnOnce(&str) + Send>,
 ) -> BoxFuture<'static, Result<(), Error>> {
     Box::pin(async move {
-        let auto = Auto::read(&world, config.auto_backup.as_deref(), config.auto_restore.as_deref())?;
+        let auto = inputs::read_auto(&world, &config)?;
         run_with(world, config, auto, stop, announce).await
     })
 }
@@ -153,24 +156,11 @@ async fn run_with(
         Some(node_id) if config.node_id == config.raft_adv => Config { node_id, ..config },
         _ => config,
     };
-    let backups = match (&config.auto_backup, &auto) {
-        (Some(path), Some(Auto { http, backup: Some(backup), .. })) => {
-            Some(backups::reload(&world, path, (http.clone(), backup.clone())))
-        }
-        _ => None,
-    };
-    let cdc =
-        config.cdc.as_ref().map(|given| Cdc::read(&world, given.reveal())).transpose().map_err(reported(Error::Cdc))?;
-    let metrics = Arc::<Metrics>::default();
-    let reporter = config.otlp.as_ref().map(|options| Reporter::new(&world, options, &config.node_id, &metrics));
-    let reporter = reporter.transpose().map_err(reported(Error::Otlp))?.map(Arc::new);
+    let Inputs { backups, cdc, metrics, reporter, https, nodes, node_rejection, auth, discovery, extensions } =
+        Inputs::read(&world, &config, auto.as_ref())?;
     if let Some(reporter) = &reporter {
         spawn(reporter.clone().watch());
     }
-    let https = config.http_tls.as_ref().map(|options| tls::read(&world, options));
-    let https = https.transpose().map_err(reported(Error::HttpTls))?;
-    let (nodes, node_rejection) = encrypted(&world, &config, &metrics)?;
-    let auth = Auth::open(&world, config.auth.as_deref(), metrics.clone()).map_err(reported(Error::Auth))?;
     let rejections = [
         auth.rejection(),
         https.as_ref().map(Reloaded::rejection),
@@ -180,7 +170,7 @@ async fn run_with(
     let health = Health::new(rejections.into_iter().flatten().collect());
     let locked = tokio::select! {
         biased;
-        locked = directory::lock(&world, &config) => locked?,
+        locked = directory::lock(&world, &config, &extensions) => locked?,
         () = stop_requested(stop.clone()) => return Ok(()),
     };
     if !config.extensions.is_empty() {
@@ -188,10 +178,7 @@ async fn run_with(
         let temporary = Paths::new(&config.data_dir).temporary();
         extensions::load(&world, &config.extensions, &directory, &temporary).map_err(reported(Error::Extensions))?;
     }
-    let peers = nodes.net.listen(&config.raft_addr).await;
-    let mut peers = peers.map_err(|error| Error::ListenRaft { address: config.raft_addr.clone(), error })?;
-    let listener = world.net.listen(&config.http_addr).await;
-    let listener = listener.map_err(|error| Error::Listen { address: config.http_addr.clone(), error })?;
+    let (mut peers, listener) = inputs::listen(&world, &nodes, &config).await?;
     let listener = match https {
         Some(configs) => {
             let metrics = metrics.clone();
@@ -215,7 +202,7 @@ async fn run_with(
         streams: Default::default(),
         memory: Memory::of_node(memory(&world, &config)),
         transfers: Arc::new(Semaphore::new(shares.transfers.min(store::memory::transfers(memory(&world, &config))))),
-        discovery: cluster::form::discovery(&world, &config.cluster).map_err(reported(Error::Clustering))?,
+        discovery,
         time_travel: Default::default(),
         not_ready_reason: Default::default(),
         health,
@@ -241,7 +228,7 @@ async fn run_with(
     let mut directory = None;
     let opened = async {
         wait_for_space(&world, &config, &api).await;
-        let own = directory.insert(locked.take_over(&nodes, &config, &mut *peers, &api.not_ready_reason).await?);
+        let own = directory.insert(locked.take_over(&nodes, &config, &mut *peers, &api).await?);
         open(&world, &nodes, &config, &api, own, (auto, backups, cdc), shares.reads).await
     };
     let (store, restore) = tokio::select! {
@@ -266,8 +253,8 @@ async fn run_with(
     spawn(cluster::find_leader::watch(store.clone(), client.clone(), config.cluster.join.clone()));
     let others = directory.as_ref().and_then(|own| own.others(&config.node_id));
     let forming = async {
-        if let Some(others) = others {
-            cluster::form::await_takeover(&store, client, &config.cluster, &others).await?;
+        if let Some((others, has_left)) = others {
+            cluster::form::await_takeover(&store, client, &config.cluster, &others, has_left).await?;
         }
         cluster::form::form(&world, &store, client, &config.cluster, api.discovery.as_ref()).await
     };
@@ -451,22 +438,6 @@ fn credentials(config: &Config, auth: &Auth) -> Option<Credentials> {
             None
         }
     }
-}
-
-/// Returns the world with the network that the nodes use among themselves: it is encrypted if the flags say so. Also returns what says
-/// whether its certificates can be used.
-fn encrypted(world: &World, config: &Config, metrics: &Arc<Metrics>) -> Result<(World, Option<Rejection>), Error> {
-    let Some(options) = &config.node_tls else { return Ok((world.clone(), None)) };
-    let metrics = metrics.clone();
-    let net = tls::Encrypted {
-        net: world.net.clone(),
-        configs: tls::read(world, options).map_err(reported(Error::NodeTls))?,
-        server_name: options.server_name.clone(),
-        plain_answer: peer::refusal("this node uses TLS; set -node-cert and -node-key"),
-        count: Arc::new(move || metrics.mux.num_tls_cert_fetched.increment()),
-    };
-    let rejection = net.configs.rejection();
-    Ok((World { net: Arc::new(net), ..world.clone() }, Some(rejection)))
 }
 
 async fn open(

@@ -2,6 +2,7 @@
 //!
 //! Source: `docs/reference/server.md`; rqlite-disco-clients `dns`, `dnssrv`.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::registry::{ConfigError, Registry};
+use super::registry::{ConfigError, Leader, Registry};
 use rqlite_base::go;
 use rqlite_base::go::json::parse;
 use rqlite_base::secret::Secret;
@@ -137,6 +138,27 @@ impl Discovery {
         match &self.source {
             AddressSource::Dns { name, .. } | AddressSource::DnsSrv { name, .. } => Some(name),
             AddressSource::Fixed(_) | AddressSource::Registry(_) => None,
+        }
+    }
+
+    /// Returns the addresses that nodes have now, each with the id of its node if that is known. A failure finds none.
+    pub async fn find(&self, world: &World) -> BTreeMap<String, String> {
+        match self.registry() {
+            Some(registry) => {
+                registry.read().await.ok().flatten().map(|leader| (leader.addr, leader.id)).into_iter().collect()
+            }
+            None => self.look_up(world).await.into_iter().flatten().map(|address| (address, String::new())).collect(),
+        }
+    }
+
+    /// Writes a node into the key in Consul or etcd, although it doesn't lead. The key is the only place where nodes that all have new
+    /// addresses can meet. DNS knows the nodes by itself.
+    pub async fn announce(&self, id: &str, api_addr: &str, raft_addr: &str) {
+        if let Some(registry) = self.registry() {
+            let node =
+                Leader { id: id.into(), api_addr: api_addr.into(), addr: raft_addr.into(), instance: String::new() };
+            // The caller tries again while it misses a node.
+            let _ = registry.write(&node).await;
         }
     }
 

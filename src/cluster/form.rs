@@ -26,6 +26,9 @@ const PROBE_TIMEOUT: Duration = rqlite_peer::client::PROBE_TIMEOUT;
 /// How long a member waits for its leader if it can't reach the nodes that it joined through.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Time between the attempts of a node that had left the cluster of rqlite to join it again.
+const REJOIN_INTERVAL: Duration = Duration::from_secs(1);
+
 /// What the command line says about the cluster.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Options {
@@ -153,23 +156,27 @@ pub fn form<'a>(
 
 /// Waits until a node that has handed its data of rqlite over to another node has got the database from there. Until then it knows
 /// no members, and would form a new cluster. A cluster that has removed it meanwhile is joined again through `members`, if the
-/// command line names other nodes.
+/// command line names other nodes. `has_left`: that is known to be so, and there is no need to wait for a call.
 pub fn await_takeover<'a>(
     store: &'a Store,
     client: &'a Client,
     options: &'a Options,
     members: &'a [String],
+    has_left: bool,
 ) -> BoxFuture<'a, Result<(), Error>> {
     Box::pin(async move {
         let joining = joining(store, options, false);
+        if has_left {
+            tracing::info!("this node had left the cluster of rqlite, and joins again");
+        }
         let mut asked = Instant::now();
         while !store.members().has_peers().await? {
             sleep(Duration::from_millis(50)).await;
             let is_called = store.leadership().last_contact().is_some_and(|age| age < LEADER_TIMEOUT);
-            if is_called || asked.elapsed() < LEADER_TIMEOUT {
+            if is_called || asked.elapsed() < if has_left { REJOIN_INTERVAL } else { LEADER_TIMEOUT } {
                 continue;
             }
-            if joining.logged.is_new("takeover", "") {
+            if !has_left && joining.logged.is_new("takeover", "") {
                 tracing::warn!(
                     "no leader has sent the database to this node for {LEADER_TIMEOUT:?}; start the other nodes. If they are \
                      running, this node has a new address or was removed: start it with -join"

@@ -4,6 +4,7 @@
 
 use std::net::IpAddr;
 
+use super::TakeoverFrom;
 use super::flags::FLAGS;
 use super::{Arguments, Error, Timing, non_empty};
 use rqlite_base::go::{Duration, split_host_port};
@@ -17,6 +18,13 @@ pub(crate) struct Addresses {
     pub http_adv: String,
     pub raft_addr: String,
     pub raft_adv: String,
+}
+
+/// Returns the value of `-takeover-from`.
+pub(crate) fn takeover_source(args: &Arguments) -> Result<Option<TakeoverFrom>, Error> {
+    let text = args.text("takeover-from");
+    refuse(!matches!(text, "" | "file" | "log"), format!("-takeover-from {text} is unknown; use file or log"))?;
+    Ok(Some(if text == "file" { TakeoverFrom::File } else { TakeoverFrom::Log }).filter(|_| !text.is_empty()))
 }
 
 /// The flags that make the program do one task instead of running a node.

@@ -96,6 +96,7 @@ pub const FLAGS: &[Flag] = &[
     flag("recent-past", Duration(secs(3600)), "How long a node keeps overwritten pages and its log on its own disk, for time-travel queries and undo without a log archive. 0s: not at all. Not in rqlite"),
     flag("drill", Text(""), "Disaster recovery drill: restore temporary nodes from the store that this automatic backup configuration file names, report the recovery time and the data loss, and exit. The report also goes to the files given in place of the data directory, NAME.json or NAME.prom. Not in rqlite"),
     flag("check-takeover", Bool(false), "Check the data directory of a stopped rqlite without changing it, say what a start would do, and exit. Not in rqlite"),
+    flag("takeover-from", Text(""), "What a takeover goes on with if rqlite's db.sqlite differs from its log, and nothing shows which is right: file or log. Not in rqlite"),
     flag("undo-takeover", Bool(false), "Put rqlite's files back into the data directory as they were before the takeover, and exit. Not in rqlite"),
     flag("hash-password", Bool(false), "Read a password, print its hash for the authentication file, and exit. Not in rqlite"),
     flag("log-level", Text("info"), "Minimum log level: error, warn, info, or debug, which logs each request. Not in rqlite"),

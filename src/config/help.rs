@@ -232,6 +232,8 @@ mod tests {
             	Comma-delimited list of indexes of log entries to skip without applying them. Set it on all nodes. Not in rqlite
           -stream-fk
             	Hrana streams enforce foreign keys by default, as in libSQL. With false, they follow -fk. If not set, a cluster that exists keeps what it has. Not in rqlite (default true)
+          -takeover-from string
+            	What a takeover goes on with if rqlite's db.sqlite differs from its log, and nothing shows which is right: file or log. Not in rqlite
           -trace-profile string
             	Path to file for trace profiling information
           -undo-takeover

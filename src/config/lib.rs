@@ -57,6 +57,8 @@ pub struct Config {
     pub foreign_keys: bool,
     /// `None`: `-stream-fk` wasn't given.
     pub stream_foreign_keys: Option<bool>,
+    /// What a takeover from rqlite goes on with if it can't decide by itself.
+    pub takeover_from: Option<TakeoverFrom>,
     /// How many reads may run at the same time; `None`: no limit.
     pub readers_max: Option<usize>,
     /// Bytes of memory that the node may use; `None`: what the machine and its limits allow.
@@ -105,6 +107,13 @@ pub struct Profiles {
     pub memory: Option<PathBuf>,
     /// A trace of the node's activity.
     pub trace: Option<PathBuf>,
+}
+
+/// The values of `-takeover-from`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TakeoverFrom {
+    File,
+    Log,
 }
 
 /// What is logged, and how.
@@ -341,6 +350,7 @@ fn config(args: &Arguments, cwd: &Path) -> Result<Config, Error> {
         http_allow_hosts: hosts.filter_map(non_empty).map(String::from).collect(),
         foreign_keys: args.flag("fk"),
         stream_foreign_keys: args.given_flag("stream-fk"),
+        takeover_from: check::takeover_source(args)?,
         readers_max: usize::try_from(args.int("db-max-ro-conns")).ok().filter(|max| *max > 0),
         memory: check::memory(args)?,
         write_lock: write_lock::Timeouts {
@@ -542,6 +552,7 @@ mod tests {
             http_allow_hosts: Vec::new(),
             foreign_keys: false,
             stream_foreign_keys: None,
+            takeover_from: None,
             readers_max: Some(256),
             memory: None,
             write_lock: Default::default(),

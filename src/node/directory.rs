@@ -1,19 +1,23 @@
 //! Locks the data directory, and takes it over first if it is rqlite's.
 
+use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use crate::config::Config;
+use crate::config::{Config, TakeoverFrom};
 use crate::data_dir::{self, DataDir, Error};
 use crate::db::database::Paths;
 use crate::db::setup;
+use crate::http::state::Api;
+use crate::store::Node;
 use crate::store::takeover::{Replayed, Takeover};
-use crate::store::{Node, StartupBlocker};
 use crate::takeover::files::{self, Directory, Outcome, Owner};
-use crate::takeover::{self, Member, together};
+use crate::takeover::{self, Finder, Member, rebuild, survey, together};
 use crate::world::disk::is_full;
+use crate::world::net::BoxFuture;
 use crate::world::{Listener, World};
 
 /// How often a node with a full disk checks whether there is space again.
@@ -38,7 +42,9 @@ pub(super) struct Own {
 }
 
 /// Locks the data directory. Waits while its disk is full, and a short time for another process to end.
-pub(super) async fn lock(world: &World, config: &Config) -> Result<Locked, Error> {
+///
+/// `extensions` has the names of this node's extensions.
+pub(super) async fn lock(world: &World, config: &Config, extensions: &[String]) -> Result<Locked, Error> {
     let Config { data_dir: path, .. } = config;
     let open = || {
         let outcome = match files::owner(&*world.disk, path)? {
@@ -47,7 +53,7 @@ pub(super) async fn lock(world: &World, config: &Config) -> Result<Locked, Error
             Owner::Changing => return Ok(Locked::Rqlite(Directory::open(world.disk.clone(), path)?)),
             Owner::Rqlite => {
                 data_dir::check_beside_rqlite(&*world.disk, path)?;
-                files::check_extensions(&*world.disk, path, !config.extensions.is_empty())?;
+                files::check_extensions(&*world.disk, path, extensions)?;
                 return Ok(Locked::Rqlite(Directory::open(world.disk.clone(), path)?));
             }
         };
@@ -82,25 +88,64 @@ impl Locked {
         nodes: &World,
         config: &Config,
         peers: &mut dyn Listener,
-        not_ready_reason: &StartupBlocker,
+        api: &Arc<Api>,
     ) -> Result<Own, Error> {
         let directory = match self {
             Self::Own(own) => return Ok(*own),
             Self::Rqlite(directory) => directory,
         };
         setup::initialize(&Paths::new(&config.data_dir).temporary());
-        let reason = not_ready_reason.clone();
+        let reason = api.not_ready_reason.clone();
         let options = together::Options {
-            node_id: config.node_id.clone(),
-            raft_addr: config.raft_adv.clone(),
-            foreign_keys: config.foreign_keys,
+            node: takeover_node(config),
+            rebuild: rebuild_options(config),
             join: config.cluster.join.clone(),
+            finder: config.cluster.discovery.as_ref().map(|_| Box::new(Discovering(api.clone())) as Box<dyn Finder>),
             on_wait: Box::new(move |why| reason.set(Some(why))),
         };
         let (directory, outcome) = together::run(nodes, directory, peers, &options).await?;
-        not_ready_reason.set(None);
+        api.not_ready_reason.set(None);
         let data_dir = DataDir::open(nodes, &config.data_dir, &config.node_id)?;
         Ok(Own { data_dir, outcome: Some(outcome), unfinished: Some(directory) })
+    }
+}
+
+/// Returns what a takeover has to know about the node with this `config`.
+pub fn takeover_node(config: &Config) -> survey::Node {
+    survey::Node {
+        id: config.node_id.clone(),
+        raft_addr: config.raft_adv.clone(),
+        can_join: !config.cluster.join.is_empty() || config.cluster.discovery.is_some(),
+        leaves_at_shutdown: config.leave.remove,
+    }
+}
+
+/// Returns the flags in `config` that the database of a takeover depends on.
+pub fn rebuild_options(config: &Config) -> rebuild::Options {
+    let source = config.takeover_from.map(|from| match from {
+        TakeoverFrom::File => rebuild::Source::File,
+        TakeoverFrom::Log => rebuild::Source::Log,
+    });
+    rebuild::Options { foreign_keys: config.foreign_keys, source }
+}
+
+/// The node's discovery, for a takeover.
+struct Discovering(Arc<Api>);
+
+impl Finder for Discovering {
+    fn look_up(&self) -> BoxFuture<'_, BTreeMap<String, String>> {
+        Box::pin(async {
+            let Some(discovery) = &self.0.discovery else { return BTreeMap::new() };
+            discovery.find(&self.0.world).await
+        })
+    }
+
+    fn announce(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {
+            let (Some(discovery), config) = (&self.0.discovery, &self.0.config) else { return };
+            let scheme = if config.http_tls.is_some() { "https" } else { "http" };
+            discovery.announce(&config.node_id, &format!("{scheme}://{}", config.http_adv), &config.raft_adv).await;
+        })
     }
 }
 
@@ -116,13 +161,17 @@ impl Own {
             (id, Node { raft_addr: address, wants_vote: is_voter, ..Node::default() })
         };
         let members = members.into_iter().map(node).collect();
-        Some(Takeover::Install(Replayed { file: directory.replayed(), index, incarnation, members }))
+        Some(Takeover::Install(Replayed { file: directory.rebuilt(), index, incarnation, members }))
     }
 
-    /// Returns the addresses that the other members had at the takeover; `None` if there was none.
-    pub(super) fn others(&self, node_id: &str) -> Option<Vec<String>> {
-        let others = self.outcome.as_ref()?.members.iter().filter(|member| member.id != node_id);
-        Some(others.map(|member| member.address.clone()).collect())
+    /// Returns the addresses that the other members had at the takeover, and whether this node was no member then. `None` if there
+    /// was no takeover.
+    pub(super) fn others(&self, node_id: &str) -> Option<(Vec<String>, bool)> {
+        let members = &self.outcome.as_ref()?.members;
+        let others: Vec<_> =
+            members.iter().filter(|member| member.id != node_id).map(|member| member.address.clone()).collect();
+        let has_left = others.len() == members.len();
+        Some((others, has_left))
     }
 
     /// Notes that the store is open; see [`DataDir::complete`].

@@ -1,9 +1,9 @@
-//! Reads the bucket `logs` of a BoltDB file, in the order of its keys.
+//! Reads the buckets of a BoltDB file, in the order of their keys.
 //!
 //! Only the two meta pages have checksums. So everything else that the format repeats is compared: a page has its own number, its
 //! keys and values follow its elements without gaps, and keys rise.
 
-use std::io;
+use std::io::{self, Read};
 use std::vec;
 
 use super::error::invalid;
@@ -22,6 +22,9 @@ const LEAF: u64 = 2;
 
 /// No tree of pages that fits on a disk is deeper.
 const DEPTH_MAX: usize = 64;
+
+/// No name or value in the bucket `conf` is longer.
+const SETTING_MAX: u64 = 1024;
 
 /// A BoltDB file.
 pub(crate) struct Bolt {
@@ -74,9 +77,28 @@ impl Bolt {
 
     /// Returns the entries of the log.
     pub(crate) fn logs(&self) -> io::Result<Cursor<'_>> {
+        self.bucket(*b"logs")
+    }
+
+    /// Returns a short value that Raft keeps beside its log, such as its vote.
+    pub(crate) fn setting(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
+        let short = |region: Region<'_>| {
+            let mut bytes = Vec::new();
+            region.take(SETTING_MAX).read_to_end(&mut bytes).map(|_| bytes)
+        };
+        let mut pairs = self.bucket(*b"conf")?;
+        while let Some((key, value)) = pairs.pair()? {
+            if short(key)? == name.as_bytes() {
+                return short(value).map(Some);
+            }
+        }
+        Ok(None)
+    }
+
+    fn bucket(&self, wanted: [u8; 4]) -> io::Result<Cursor<'_>> {
         let mut buckets = self.cursor(vec![Element::Page(self.meta.root)]);
         while let Some((mut name, mut bucket)) = buckets.pair()? {
-            if name.left() != 4 || name.array()? != *b"logs" {
+            if name.left() != 4 || name.array()? != wanted {
                 continue;
             }
             let root = number(&bucket.array::<16>()?[..8]);
@@ -84,7 +106,7 @@ impl Bolt {
             let root = if root == 0 { elements(bucket)? } else { vec![Element::Page(root)] };
             return Ok(self.cursor(root));
         }
-        Err(invalid("it has no bucket \"logs\""))
+        Err(invalid(format!("it has no bucket \"{}\"", wanted.escape_ascii())))
     }
 
     fn cursor<'a>(&'a self, root: Vec<Element<'a>>) -> Cursor<'a> {

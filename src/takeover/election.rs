@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::copies::Report;
 use super::entry::{Member, Position};
 
 /// Begins the name of each candidacy, which becomes the cluster's incarnation.
@@ -30,6 +31,18 @@ pub(crate) struct Ballot {
     /// Whether it would replay its log with `-fk`.
     pub foreign_keys: bool,
     pub choice: Option<Choice>,
+    /// No write follows this entry in its log.
+    pub last_write: Position,
+    /// The node for which it has voted in the term of its last entry, under rqlite.
+    pub vote: Option<String>,
+    pub copy: Report,
+}
+
+impl Ballot {
+    /// Whether both nodes have the same writes, and so should have the same data.
+    pub(crate) fn has_writes_of(&self, other: &Self) -> bool {
+        self.position >= other.last_write && other.position >= self.last_write
+    }
 }
 
 /// What another node has said in this round.
@@ -41,11 +54,19 @@ pub(crate) enum Seen {
     Running(String),
 }
 
+impl Seen {
+    pub(crate) fn ballot(&self) -> Option<&Ballot> {
+        if let Self::Waiting(ballot) = self { Some(ballot) } else { None }
+    }
+}
+
 /// What a node does next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
     /// The text says for what.
     Wait(String),
+    /// Wait for this node, which has the best claim to become a candidate.
+    Defer(String),
     /// Become a candidate. `is_complete`: all voters have been compared.
     Stand {
         is_complete: bool,
@@ -81,13 +102,11 @@ pub(crate) fn next(id: &str, own: &Ballot, members: &[Member], seen: &BTreeMap<S
             };
         }
     }
-    let ballot = |other: &str| match seen.get(other) {
-        _ if other == id => Some(own),
-        Some(Seen::Waiting(ballot)) => Some(ballot),
-        _ => None,
-    };
+    let ballot = |other: &str| if other == id { Some(own) } else { seen.get(other)?.ballot() };
     let others = || seen.keys().filter_map(|other| Some((other.as_str(), ballot(other)?)));
-    let rank = |(id, ballot): &(&str, &Ballot)| (ballot.position, Reverse(id.to_string()));
+    let rank = |(id, ballot): &(&str, &Ballot)| {
+        (ballot.position, votes(id, ballot.position.term, own, seen), Reverse(id.to_string()))
+    };
     let stands = |(id, ballot): &(&str, &Ballot)| ballot.choice.as_ref().is_some_and(|choice| choice.candidate == *id);
     let candidate = others().filter(stands).max_by_key(rank).filter(|(_, best)| best.position >= own.position);
     let support = |(_, ballot): (&str, &Ballot)| Step::Support(ballot.choice.clone().expect("a candidate has chosen"));
@@ -132,12 +151,19 @@ pub(crate) fn next(id: &str, own: &Ballot, members: &[Member], seen: &BTreeMap<S
     }
     let best = others().chain([(id, own)]).filter(|(_, ballot)| ballot.is_voter).max_by_key(rank);
     match best {
-        Some((best, _)) if best != id => Step::Wait(format!("for node {best}, which replays the most recent log")),
+        Some((best, _)) if best != id => Step::Defer(best.into()),
         Some(_) if voters.len() - lacking(&|ballot| ballot.position <= own.position).len() >= needed => {
             Step::Stand { is_complete: absent.is_empty() }
         }
         _ => Step::Wait(format!("for a voter with a more recent log: {}", list(&absent, seen))),
     }
+}
+
+/// Returns how many nodes are known to have voted for the node `id` in `term`. Among equal logs, that of rqlite's last leader counts, since
+/// its data is what clients saw. It has the most votes of its term.
+pub(crate) fn votes(id: &str, term: u64, own: &Ballot, seen: &BTreeMap<String, Seen>) -> usize {
+    let ballots = seen.values().filter_map(Seen::ballot).chain([own]);
+    ballots.filter(|ballot| ballot.position.term == term && ballot.vote.as_deref() == Some(id)).count()
 }
 
 /// Says for each of `members` what is at its address.
@@ -165,15 +191,31 @@ mod tests {
     }
 
     fn ballot(term: u64, index: u64) -> Ballot {
-        Ballot { position: Position { term, index }, is_voter: true, foreign_keys: false, choice: None }
+        let position = Position { term, index };
+        Ballot {
+            position,
+            is_voter: true,
+            foreign_keys: false,
+            choice: None,
+            last_write: position,
+            vote: None,
+            copy: Report::Unknown,
+        }
     }
 
     #[test]
     fn a_later_term_beats_a_longer_log() {
         let seen = |id: &str, ballot| BTreeMap::from([(id.to_string(), Seen::Waiting(ballot))]);
         assert_eq!(next("0", &ballot(3, 5), &members(3), &seen("1", ballot(2, 9))), Step::Stand { is_complete: false });
-        let waits = Step::Wait("for node 0, which replays the most recent log".into());
-        assert_eq!(next("1", &ballot(2, 9), &members(3), &seen("0", ballot(3, 5))), waits);
+        assert_eq!(next("1", &ballot(2, 9), &members(3), &seen("0", ballot(3, 5))), Step::Defer("0".into()));
+    }
+
+    /// Node 0 stood in the same term, and lost.
+    #[test]
+    fn among_equal_logs_the_last_leader_wins() {
+        let voted = |id: &str| Ballot { vote: Some(id.into()), ..ballot(3, 5) };
+        let seen = BTreeMap::from(["1", "2"].map(|id| (id.to_string(), Seen::Waiting(voted("2")))));
+        assert_eq!(next("0", &voted("0"), &members(3), &seen), Step::Defer("2".into()));
     }
 
     #[test]
@@ -228,7 +270,7 @@ mod tests {
                 }
                 Step::Support(choice) => own.choice = Some(choice),
                 Step::Win => self.winners.push(node),
-                Step::Wait(_) | Step::Follow { .. } => {}
+                Step::Wait(_) | Step::Defer(_) | Step::Follow { .. } => {}
             }
         }
     }
@@ -239,10 +281,12 @@ mod tests {
         #[test]
         fn exactly_one_node_wins_and_it_has_what_most_voters_have(
             logs in prop::collection::vec((1..3u64, 1..3u64), 1..=5),
+            votes in prop::collection::vec(0..5usize, 5),
             events in prop::collection::vec((0..5usize, 0..7usize), 0..300),
         ) {
             let count = logs.len();
-            let ballots: Vec<_> = logs.iter().map(|(term, index)| ballot(*term, *index)).collect();
+            let voted = |((term, index), vote): (&(u64, u64), usize)| Ballot { vote: Some(vote.to_string()), ..ballot(*term, *index) };
+            let ballots: Vec<_> = logs.iter().zip(votes).map(voted).collect();
             let mut nodes = Nodes { ballots, answers: vec![BTreeMap::new(); count], winners: Vec::new(), candidacies: 0 };
             for (node, event) in events {
                 if event < count { nodes.ask(node % count, event) } else { nodes.act(node % count) }

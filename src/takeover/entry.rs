@@ -151,10 +151,15 @@ impl Configuration {
 impl<'a> Entry<'a> {
     /// Decodes the entry that the log has at `index`.
     pub(crate) fn decode(index: u64, value: Region<'a>) -> io::Result<Self> {
-        Self::read(index, value).map_err(|error| in_entry(index, error))
+        Self::read(index, value, true).map_err(|error| in_entry(index, error))
     }
 
-    fn read(index: u64, mut value: Region<'a>) -> io::Result<Self> {
+    /// Does the same, but leaves a request empty.
+    pub(crate) fn outline(index: u64, value: Region<'a>) -> io::Result<Self> {
+        Self::read(index, value, false)
+    }
+
+    fn read(index: u64, mut value: Region<'a>, reads_request: bool) -> io::Result<Self> {
         let (mut own_index, mut term, mut kind, mut data, mut time_ms) = (None, None, None, None, None);
         for _ in 0..rmp::decode::read_map_len(&mut value).map_err(|error| unpacking(error.into()))? {
             match small_value(&mut value)?.as_str() {
@@ -173,7 +178,7 @@ impl<'a> Entry<'a> {
             return Err(invalid("it doesn't fit its place"));
         }
         let content = match kind {
-            0 => command(data)?,
+            0 => command(data, reads_request)?,
             1 | 4 => Content::Nothing,
             5 => Content::Members(configuration(&small_value(&mut data)?).members()?),
             other => Content::Unknown(format!("has the unknown type {other}")),
@@ -201,7 +206,7 @@ pub(crate) fn in_entry(index: u64, error: io::Error) -> io::Error {
     }
 }
 
-fn command(mut data: Region<'_>) -> io::Result<Content<'_>> {
+fn command(mut data: Region<'_>, reads_request: bool) -> io::Result<Content<'_>> {
     let (mut kind, mut body, mut is_gzipped) = (0, data.split(0)?, false);
     while data.left() > 0 {
         // The number of the field, and whether it is a number (0) or has a length (2).
@@ -214,6 +219,7 @@ fn command(mut data: Region<'_>) -> io::Result<Content<'_>> {
     }
     Ok(match kind {
         1 | 3 => Content::Nothing,
+        2 | 6 if !reads_request => Content::Request(Request::default()),
         2 | 6 if is_gzipped => Content::Request(request(GzDecoder::new(body), kind == 6)?),
         2 | 6 => Content::Request(request(body, kind == 6)?),
         4 => load(GzDecoder::new(body))?,

@@ -19,6 +19,13 @@ pub enum Error {
     /// The files are sound, but nothing shows that the result would be rqlite's.
     #[error("cannot take over rqlite's data: {0}. {BY_BACKUP}")]
     Unprovable(String),
+    /// Both accounts of the data can be read, but nothing shows which is right. The text says how they differ.
+    #[error(
+        "cannot take over rqlite's data: {0}, and nothing shows which is right. Check that this node has the -fk, the extensions and \
+         the time zone that rqlite had. Then choose: `-takeover-from file` takes db.sqlite, which is what clients last saw on this \
+         node, but may lack the last writes if rqlite was killed; `-takeover-from log` takes the replay. rqlite's files are unchanged"
+    )]
+    Undecided(String),
     /// The text names a remedy.
     #[error("cannot take over rqlite's data: {0}")]
     Refused(String),
@@ -36,13 +43,13 @@ impl Error {
     }
 
     /// Returns a function that converts an error at `path`.
-    pub(crate) fn io(path: &Path) -> impl Fn(io::Error) -> Self {
+    pub(crate) fn io(path: &Path) -> impl Fn(io::Error) -> Self + use<> {
         let path = path.to_path_buf();
         move |error| Self::Io { path: path.clone(), error }
     }
 
     /// Does the same for a file of rqlite that is being read. Its readers report damage as [`invalid`].
-    pub(crate) fn reading(path: &Path) -> impl Fn(io::Error) -> Self {
+    pub(crate) fn reading(path: &Path) -> impl Fn(io::Error) -> Self + use<> {
         let path = path.to_path_buf();
         move |error| match error.kind() {
             io::ErrorKind::NotFound => Self::damaged(&path, "it is missing"),

@@ -6,7 +6,7 @@
 //! ```text
 //! takeover/rqlite/      second names of rqlite's files. They are complete before the guard is set, and the first names go after it
 //! takeover/state.json   whom this node has chosen, and how far it is. It is written after the guard
-//! takeover/new.sqlite   the replay
+//! takeover/new.sqlite   the rebuilt database
 //! takeover/undoing      the files are being put back. It names the directory for ours
 //! ```
 
@@ -50,7 +50,7 @@ const WORK: &str = "takeover";
 const KEPT: &str = "takeover/rqlite";
 const STATE: &str = "takeover/state.json";
 const UNDOING: &str = "takeover/undoing";
-const REPLAYED: &str = "takeover/new.sqlite";
+pub(crate) const REBUILT_NAME: &str = "new.sqlite";
 
 /// How far a node is. It never takes back a decision.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -164,14 +164,21 @@ pub fn lock(disk: &dyn Disk, path: &Path) -> Result<Lock, Error> {
     lock_file(disk, &file)
 }
 
-/// Fails if rqlite had extensions in its directory at `path`, and this node has none. The statements that use them would fail.
-pub fn check_extensions(disk: &dyn Disk, path: &Path, has_extensions: bool) -> Result<(), Error> {
-    let theirs = names(disk, &path.join("extensions"))?.join(", ");
-    if has_extensions || theirs.is_empty() {
+/// Fails if rqlite had an extension in its directory at `path` that isn't among `ours`, which are names of files. The statements that
+/// use it would fail: those in the log, and the application's next ones.
+pub fn check_extensions(disk: &dyn Disk, path: &Path, ours: &[String]) -> Result<(), Error> {
+    let directory = path.join("extensions");
+    let stem = |name: &String| name.split('.').next().unwrap_or_default().to_string();
+    let mut missing = names(disk, &directory)?;
+    missing.retain(|theirs| !ours.iter().any(|ours| stem(ours) == stem(theirs)));
+    if missing.is_empty() {
         return Ok(());
     }
     Err(Error::Refused(format!(
-        "rqlite ran with the extensions {theirs}; start this node with the same -extensions-path"
+        "rqlite ran with the extensions {}, which this node lacks; add them to -extensions-path (in a container: to /opt/extensions and \
+         SQLITE_EXTENSIONS). If the application doesn't use them, or they have other names now, move these files out of {}",
+        missing.join(", "),
+        directory.display()
     )))
 }
 
@@ -208,9 +215,9 @@ impl Directory {
         if self.state.is_some() { self.path.join(KEPT) } else { self.path.clone() }
     }
 
-    /// Returns the file for the replay.
-    pub fn replayed(&self) -> PathBuf {
-        self.path.join(REPLAYED)
+    /// Returns the file for the rebuilt database.
+    pub fn rebuilt(&self) -> PathBuf {
+        self.path.join(WORK).join(REBUILT_NAME)
     }
 
     /// Notes that the store has the outcome, and unlocks the directory.
@@ -232,7 +239,7 @@ impl Directory {
         let (file, bytes) = (self.path.join(STATE), serde_json::to_vec(&state).expect("the state is plain data"));
         replace_small(&*self.disk, &file, &bytes).map_err(Error::io(&file))?;
         if state.is_done || state.outcome.as_ref().is_some_and(|outcome| !outcome.has_won) {
-            remove_replayed(&*self.disk, &self.path)?;
+            remove_rebuilt(&*self.disk, &self.path)?;
         }
         self.state = Some(state);
         if is_first { self.remove_first_names() } else { Ok(()) }
@@ -393,7 +400,7 @@ fn link_all(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
 
 /// Removes what a takeover has made in a directory that is rqlite's.
 fn clear(disk: &dyn Disk, path: &Path) -> Result<(), Error> {
-    remove_replayed(disk, path)?;
+    remove_rebuilt(disk, path)?;
     for name in [KEPT, "takeover/state.json.tmp", "takeover/undoing.tmp", "raft.db.tmp", "raft.db.tmp.tmp", UNDOING] {
         remove(disk, &path.join(name))?;
     }
@@ -402,8 +409,8 @@ fn clear(disk: &dyn Disk, path: &Path) -> Result<(), Error> {
     disk.sync_dir(path).map_err(Error::io(path))
 }
 
-fn remove_replayed(disk: &dyn Disk, path: &Path) -> Result<(), Error> {
-    let file = path.join(REPLAYED);
+fn remove_rebuilt(disk: &dyn Disk, path: &Path) -> Result<(), Error> {
+    let file = path.join(WORK).join(REBUILT_NAME);
     ["", "-wal", "-shm", "-journal"].iter().try_for_each(|suffix| remove(disk, &snapshot::with_suffix(&file, suffix)))
 }
 

@@ -1,23 +1,30 @@
 //! Takes over the data directory of a stopped rqlite. *Knows neither Raft nor HTTP.*
 //!
 //! ```text
-//! survey ─► wait for the other nodes ─► set rqlite's files aside ─┬─ win ────► the store begins with the replayed database
-//! (reads)   (the best one replays)      (and choose a candidate)  └─ follow ─► the store gets it from the winner
+//! survey ─► wait for the other nodes ─► set rqlite's files aside ─┬─ win ────► the store begins with the rebuilt database
+//! (reads)   (the voters rebuild and     (and choose a candidate)  └─ follow ─► the store gets it from the winner
+//!            compare their copies)
 //! ```
 //!
 //! `docs/design/takeover.md` has the formats, and why no acknowledged write is lost.
 
+pub mod copies;
 pub mod files;
-pub mod replay;
+pub mod rebuild;
 pub mod survey;
 pub mod together;
 
 mod bolt;
+mod differences;
 mod election;
 mod entry;
 mod error;
 mod region;
+mod replay;
+mod search;
+mod served;
 mod snapshot;
 
 pub use entry::{Member, Position};
 pub use error::Error;
+pub use search::Finder;

@@ -1,154 +1,227 @@
-//! Makes one database file of rqlite's snapshot and log. SQLite changes what it opens, so it only gets copies.
+//! Applies rqlite's log to a copy of its snapshot. SQLite changes what it opens, so it only gets copies.
+//!
+//! A [`Pass`] goes through the log once. It can pause after a given number of commits, so that [`super::rebuild`] can compare its
+//! state with rqlite's own file.
 
 use std::collections::BTreeSet;
 use std::io::{self, Read};
 use std::path::Path;
+use std::vec;
 
 use super::Error;
+use super::bolt::{Bolt, Cursor};
 use super::entry::{Content, Entry, in_entry};
 use super::snapshot::{Part, Snapshot, with_suffix};
 use super::survey::Survey;
 use rqlite_base::escape;
-use rqlite_base::world::disk::FREE_MIN;
 use rqlite_base::world::{Disk, File, Open, World};
-use rqlite_storage::db::check::{self, CheckError};
-use rqlite_storage::db::rqlite::{self, Replay, Rules};
+use rqlite_storage::db::check::CheckError;
+use rqlite_storage::db::rqlite::{self, Contents, Replay, Request, Rules};
 
-/// Errors that rqlite may not have had: a replay can't tell a misspelled name from one that an extension provided.
-const MISSING: [&str; 4] =
-    ["no such function: ", "not authorized to use function: ", "no such module: ", "no such collation sequence: "];
+/// Errors that rqlite may not have had: a replay can't tell a misspelled name from one that rqlite's SQLite knew.
+const MISSING: [&str; 3] = ["no such function: ", "no such module: ", "no such collation sequence: "];
 const MISSING_SHOWN_MAX: usize = 10;
 
-const BY_SNAPSHOT: &str = "No entry is replayed that a snapshot covers, and rqlite v10 takes one when it gets SIGTERM";
+/// The requests after the snapshot and after the last load, each [split](Request::split).
+pub(crate) struct Requests<'a> {
+    survey: &'a Survey,
+    entries: Cursor<'a>,
+    /// What is left of the current entry, and when that was appended.
+    parts: vec::IntoIter<Request>,
+    time_ms: Option<u64>,
+    /// How many have been returned.
+    pub count: u64,
+}
 
-/// What a replay has done.
+/// One replay of the log.
+pub(crate) struct Pass<'a> {
+    world: &'a World,
+    file: &'a Path,
+    requests: Requests<'a>,
+    replay: Replay,
+    /// Is added to the time of each entry.
+    shift_ms: u64,
+    pub failures: Failures,
+}
+
+/// What has failed in a replay, and may have succeeded in rqlite.
 #[derive(Debug, Default)]
-pub struct Replayed {
-    /// Size of the database.
-    pub bytes: u64,
-    /// Number of SQL texts that have failed.
-    pub failed: u64,
-    pub warnings: Vec<String>,
+pub(crate) struct Failures {
+    missing: BTreeSet<String>,
+    violations: u64,
+    /// Whether a statement has failed after an ATTACH of a file, perhaps for lack of that file.
+    pub follow_attach: bool,
 }
 
-impl Replayed {
-    /// Describes the replay of `survey` in a part of a sentence.
-    pub fn summary(&self, survey: &Survey) -> String {
-        let Self { bytes, failed, .. } = self;
-        let start =
-            survey.snapshot().map_or("no snapshot".into(), |(position, _)| format!("a snapshot up to {position}"));
-        format!(
-            "{start}; writes after it: {}; statements that fail: {failed}; the database has {bytes} bytes",
-            survey.writes
-        )
+impl<'a> Requests<'a> {
+    pub(crate) fn new(survey: &'a Survey, bolt: &'a Bolt) -> Result<Self, Error> {
+        let entries = bolt.logs().map_err(Error::reading(&survey.log_path()))?;
+        Ok(Self { survey, entries, parts: Vec::new().into_iter(), time_ms: None, count: 0 })
+    }
+
+    pub(crate) fn next(&mut self) -> Result<Option<Request>, Error> {
+        let reading = Error::reading(&self.survey.log_path());
+        let start = self.survey.last_load.unwrap_or(self.survey.snapshot().map_or(0, |(position, _)| position.index));
+        loop {
+            if let Some(request) = self.parts.next() {
+                self.count += 1;
+                return Ok(Some(request));
+            }
+            let Some((index, value)) = self.entries.next().map_err(&reading)? else { return Ok(None) };
+            if (start + 1..=self.survey.position.index).contains(&index)
+                && let Entry { content: Content::Request(request), time_ms, .. } =
+                    Entry::decode(index, value).map_err(&reading)?
+            {
+                (self.parts, self.time_ms) = (request.split().into_iter(), time_ms);
+            }
+        }
     }
 }
 
-/// Writes the database as of the end of the log to `file`, ready for the store. What is there is overwritten.
-pub fn replay(world: &World, survey: &Survey, foreign_keys: bool, file: &Path) -> Result<Replayed, Error> {
-    let disk = &*world.disk;
-    let rules = Rules { foreign_keys, is_v10: survey.is_v10 };
-    let mut replayed = Replayed::default();
+impl<'a> Pass<'a> {
+    /// Opens `file`, which has the state before the next of the `requests`.
+    pub(crate) fn open(
+        world: &'a World,
+        file: &'a Path,
+        rules: Rules,
+        requests: Requests<'a>,
+        shift_ms: u64,
+    ) -> Result<Self, Error> {
+        let replay = Replay::open(&*world.disk, file, rules).map_err(failed(&requests.survey.log_path(), file))?;
+        Ok(Self { world, file, requests, replay, shift_ms, failures: Failures::default() })
+    }
+
+    /// Returns how many transactions have changed the database so far.
+    pub(crate) fn commits(&self) -> u64 {
+        self.replay.commits()
+    }
+
+    /// Returns how many of the [`Requests`] have run.
+    pub(crate) fn requests(&self) -> u64 {
+        self.requests.count
+    }
+
+    pub(crate) fn has_refused_attach(&self) -> bool {
+        self.replay.has_refused_attach()
+    }
+
+    /// Runs requests until there were at least `commits` commits, or the log ends.
+    pub(crate) fn advance(&mut self, commits: u64) -> Result<(), Error> {
+        while self.commits() < commits
+            && let Some(request) = self.requests.next()?
+        {
+            // rqlite has replaced most uses of time and chance by values. The rest, such as defaults of columns, are computed anew.
+            let mut seed = [0; 16];
+            self.world.entropy.fill(&mut seed);
+            let time_ms = self.requests.time_ms.unwrap_or_else(|| self.world.clock.unix_now().as_millis() as u64);
+            let had_attach = self.has_refused_attach();
+            for error in self.replay.run(&request, time_ms + self.shift_ms, &seed).map_err(self.failed())? {
+                let has_more = request.commits_max() > 1;
+                self.failures.follow_attach |= had_attach || (self.has_refused_attach() && has_more);
+                self.failures.add(&error.message);
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs the rest of the log.
+    pub(crate) fn finish(&mut self) -> Result<(), Error> {
+        self.advance(u64::MAX)?;
+        if self.replay.has_uncommitted() {
+            let why = "a client has sent BEGIN and writes, but neither COMMIT nor ROLLBACK, so they are acknowledged and not \
+                       committed; start rqlite, send one of the two to /db/execute, and stop it again";
+            return Err(Error::Refused(why.into()));
+        }
+        Ok(())
+    }
+
+    /// Reads all tables as they are now.
+    pub(crate) fn contents(&self) -> Result<Contents, Error> {
+        self.replay.contents().map_err(self.failed())
+    }
+
+    /// Leaves the file complete without its WAL.
+    pub(crate) fn close(self) -> Result<Failures, Error> {
+        let failed = self.failed();
+        self.replay.close().map(|()| self.failures).map_err(failed)
+    }
+
+    fn failed(&self) -> impl Fn(rqlite::Error) -> Error + use<> {
+        failed(&self.requests.survey.log_path(), self.file)
+    }
+}
+
+impl Failures {
+    fn add(&mut self, message: &str) {
+        self.violations += u64::from(message.starts_with("FOREIGN KEY constraint failed"));
+        if MISSING.iter().any(|start| message.starts_with(start)) && self.missing.len() < MISSING_SHOWN_MAX {
+            self.missing.insert(escape::line(message).to_string());
+        }
+    }
+
+    /// Returns what an operator has to know if nothing shows that these statements failed in rqlite too.
+    pub(crate) fn warnings(self) -> impl Iterator<Item = String> {
+        let Self { missing, violations, .. } = self;
+        let missing = Vec::from_iter(missing).join(", ");
+        let missing = (!missing.is_empty()).then(|| {
+            format!("statements in the log have failed ({missing}); if rqlite had these, their writes are missing")
+        });
+        let violations = (violations > 0).then(|| {
+            format!("statements in the log that violate a foreign key: {violations}; if rqlite ran without -fk, their writes are missing")
+        });
+        missing.into_iter().chain(violations)
+    }
+}
+
+/// Writes the database with which the [`Requests`] begin to `file`: the last load, or else the snapshot, or else nothing.
+pub(crate) fn write_start(
+    disk: &dyn Disk,
+    survey: &Survey,
+    bolt: &Bolt,
+    rules: Rules,
+    file: &Path,
+) -> Result<(), Error> {
     create(disk, &with_suffix(file, "-wal"))?;
-    create(disk, file)?;
-    if let (Some(snapshot), None) = (&survey.snapshot, survey.last_load) {
-        replayed.warnings = restore(disk, snapshot, rules, file)?;
+    match (survey.last_load, &survey.snapshot) {
+        (Some(index), _) => write_load(disk, survey, bolt, index, file),
+        (None, Some(snapshot)) => write_snapshot(disk, snapshot, rules, file),
+        (None, None) => create(disk, file).map(drop),
     }
-    apply_log(world, survey, rules, file, &mut replayed)?;
-    check::prepare(disk, file).map_err(|error| Error::io(file)(io::Error::other(error)))?;
-    replayed.bytes = disk.stat(file).map_err(Error::io(file))?.size;
-    Ok(replayed)
 }
 
-/// Copies the snapshot's database to `file`, and applies its WALs. Returns the warnings of the check.
-fn restore(disk: &dyn Disk, snapshot: &Snapshot, rules: Rules, file: &Path) -> Result<Vec<String>, Error> {
-    let directory = file.parent().expect("a file has a directory");
-    let needed = snapshot.database.bytes + FREE_MIN;
-    if let Some(free) = disk.free_space(directory).ok().filter(|free| *free < needed) {
-        let (directory, needed, free) = (directory.display(), needed.div_ceil(1 << 20), free >> 20);
-        return Err(Error::Refused(format!(
-            "a copy of the database needs {needed} MB in {directory}, which has {free} MB free"
-        )));
-    }
+/// Copies the snapshot's database to `file`, and applies its WALs.
+fn write_snapshot(disk: &dyn Disk, snapshot: &Snapshot, rules: Rules, file: &Path) -> Result<(), Error> {
     copy(disk, &snapshot.database, file)?;
     for wal in &snapshot.wals {
         copy(disk, wal, &with_suffix(file, "-wal"))?;
-        Replay::open(disk, file, rules).and_then(Replay::close).map_err(failed(&wal.path, file, None))?;
+        Replay::open(disk, file, rules).and_then(Replay::close).map_err(failed(&wal.path, file))?;
     }
-    let is_intact = snapshot.parts().all(|part| part.crc32c.is_some());
-    check::adapt(disk, file, is_intact).map_err(|error| refused(error, &snapshot.database.path, file))
+    Ok(())
 }
 
-fn apply_log(world: &World, survey: &Survey, rules: Rules, file: &Path, replayed: &mut Replayed) -> Result<(), Error> {
-    let disk = &*world.disk;
-    let (bolt, path) = (survey.open_log(disk)?, survey.log_path());
-    let reading = Error::reading(&path);
-    let first = survey.last_load.unwrap_or(survey.snapshot().map_or(0, |(position, _)| position.index) + 1);
+fn write_load(disk: &dyn Disk, survey: &Survey, bolt: &Bolt, wanted: u64, file: &Path) -> Result<(), Error> {
+    let reading = Error::reading(&survey.log_path());
     let mut entries = bolt.logs().map_err(&reading)?;
-    let mut replay = None;
-    let (mut missing, mut violations) = (BTreeSet::new(), 0);
     while let Some((index, value)) = entries.next().map_err(&reading)? {
-        if !(first..=survey.position.index).contains(&index) {
-            continue;
-        }
-        let Entry { time_ms, content, .. } = Entry::decode(index, value).map_err(&reading)?;
-        let request = match content {
-            Content::Request(request) => request,
-            Content::Load(load) if Some(index) == survey.last_load => {
-                write(disk, load, file, |error| reading(in_entry(index, error)))?;
-                replayed.warnings = check::adapt(disk, file, false).map_err(|error| refused(error, &path, file))?;
-                continue;
-            }
-            _ => continue,
-        };
-        let failed = failed(&path, file, Some(index));
-        let replay = match &mut replay {
-            Some(replay) => replay,
-            None => replay.insert(Replay::open(disk, file, rules).map_err(&failed)?),
-        };
-        // rqlite has replaced most uses of time and chance by values. The rest, such as defaults of columns, are computed anew.
-        let mut seed = [0; 16];
-        world.entropy.fill(&mut seed);
-        let time_ms = time_ms.unwrap_or_else(|| world.clock.unix_now().as_millis() as u64);
-        for error in replay.run(&request, time_ms, &seed).map_err(failed)? {
-            replayed.failed += 1;
-            violations += u64::from(error.message.starts_with("FOREIGN KEY constraint failed"));
-            if MISSING.iter().any(|start| error.message.starts_with(start)) && missing.len() < MISSING_SHOWN_MAX {
-                missing.insert(escape::line(&error.message).replace(MISSING[1], MISSING[0]));
-            }
+        if index == wanted
+            && let Content::Load(load) = Entry::decode(index, value).map_err(&reading)?.content
+        {
+            return write(disk, load, file, |error| reading(in_entry(index, error)));
         }
     }
-    if !missing.is_empty() {
-        let missing = Vec::from_iter(missing).join(", ");
-        let warning =
-            format!("statements in the log have failed ({missing}); if rqlite had these, their writes are missing");
-        replayed.warnings.push(warning);
-    }
-    if violations > 0 {
-        let warning = format!(
-            "statements in the log that violate a foreign key: {violations}; if rqlite ran without -fk, their writes are missing"
-        );
-        replayed.warnings.push(warning);
-    }
-    let Some(replay) = replay else { return Ok(()) };
-    if replay.has_uncommitted() {
-        let why = "a client has sent BEGIN and writes, but neither COMMIT nor ROLLBACK, so they are acknowledged and not committed; \
-                   start rqlite, send one of the two to /db/execute, and stop it again";
-        return Err(Error::Refused(why.into()));
-    }
-    replay.close().map_err(failed(&path, file, None))
+    Err(Error::damaged(&survey.log_path(), "it has changed while it was read"))
 }
 
 /// Makes an empty file at `path`. What is there is removed, and not truncated: the store installs the result by renaming it into another
 /// directory, and after a power failure the installed database can have its old name too.
-fn create(disk: &dyn Disk, path: &Path) -> Result<Box<dyn File>, Error> {
+pub(crate) fn create(disk: &dyn Disk, path: &Path) -> Result<Box<dyn File>, Error> {
     match disk.remove(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Error::io(path)(error)),
         _ => disk.open(path, Open::CreateNew).map_err(Error::io(path)),
     }
 }
 
-fn copy(disk: &dyn Disk, part: &Part, to: &Path) -> Result<(), Error> {
+pub(crate) fn copy(disk: &dyn Disk, part: &Part, to: &Path) -> Result<(), Error> {
     let file = create(disk, to)?;
     part.read(disk, |piece, offset| {
         file.write_at(piece, offset).map_err(Error::io(to))?;
@@ -171,17 +244,16 @@ fn write(disk: &dyn Disk, mut from: impl Read, to: &Path, reading: impl Fn(io::E
 }
 
 /// Returns a function that converts an error while something from `source` is applied to `file`.
-fn failed(source: &Path, file: &Path, index: Option<u64>) -> impl Fn(rqlite::Error) -> Error {
-    move |error| match (error, index) {
-        (rqlite::Error::Fault(fault), _) => Error::io(file)(io::Error::other(fault)),
-        (error, Some(index)) => {
-            Error::Unprovable(format!("entry {index} of its log can't be replayed: {error}. {BY_SNAPSHOT}"))
-        }
-        (error, None) => Error::damaged(source, error.to_string()),
+pub(crate) fn failed(source: &Path, file: &Path) -> impl Fn(rqlite::Error) -> Error + use<> {
+    let (source, file) = (source.to_path_buf(), file.to_path_buf());
+    move |error| match error {
+        rqlite::Error::Fault(fault) => Error::io(&file)(io::Error::other(fault)),
+        error => Error::damaged(&source, error.to_string()),
     }
 }
 
-fn refused(error: CheckError, source: &Path, file: &Path) -> Error {
+/// Does the same for the check of `file`.
+pub(crate) fn refused(error: CheckError, source: &Path, file: &Path) -> Error {
     match error {
         CheckError::Invalid(why) => Error::damaged(source, why),
         CheckError::Unreadable(why) => Error::io(file)(io::Error::other(why)),

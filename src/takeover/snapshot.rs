@@ -6,7 +6,9 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use serde::Deserialize;
+use serde_json::Value;
 
 use super::Error;
 use super::entry::{Configuration, Member, Position};
@@ -19,6 +21,9 @@ pub(crate) const V8: &str = "rsnapshots";
 
 const CHECKSUM: &str = ".crc32";
 
+/// The steps of a merge, in JSON. The file exists until the last one is done.
+const MERGE_PLAN: &str = "REAP_PLAN";
+
 /// The newest snapshot.
 #[derive(Clone, Debug)]
 pub(crate) struct Snapshot {
@@ -28,7 +33,9 @@ pub(crate) struct Snapshot {
     /// To be applied to the database in this order.
     pub wals: Vec<Part>,
     /// Checksums beside the database whose WALs are taken to be merged into it ([`files_of_v10`]).
-    pub leftovers: Vec<String>,
+    leftovers: Vec<String>,
+    /// Whether rqlite has ended while it merged its snapshots. No checksum covers the result then.
+    pub is_merging: bool,
 }
 
 /// A file of a snapshot.
@@ -61,6 +68,10 @@ impl Snapshot {
     /// Returns the newest snapshot in the data directory `data`, if there is one. Its files exist, but aren't read yet.
     pub(crate) fn newest(disk: &dyn Disk, data: &Path) -> Result<Option<Self>, Error> {
         let (new, old) = (directories(disk, &data.join(V10))?, directories(disk, &data.join(V8))?);
+        let plan = data.join(V10).join(MERGE_PLAN);
+        if let Some(plan) = read_small(disk, &plan).map_err(Error::io(&plan))? {
+            return Self::half_merged(disk, &new, &plan)?.map(Some).ok_or_else(|| unfinished_merge(data));
+        }
         let (database, wals) = match (new.is_empty(), old.is_empty()) {
             (true, true) => return Ok(None),
             (false, true) => parts_of_v10(disk, &new)?,
@@ -85,7 +96,59 @@ impl Snapshot {
             database,
             wals,
             leftovers,
+            is_merging: false,
         }))
+    }
+
+    /// Returns the result of a merge that rqlite has begun by this `plan`, or `None` if the files don't say what that is.
+    ///
+    /// rqlite checkpoints the WALs of all `snapshots` into the database, the oldest first, and then removes their directories. A WAL can
+    /// be applied twice, so the database and all WALs that are left give the newest state, wherever the merge has stopped. The result
+    /// counts only if `db.sqlite` confirms it.
+    fn half_merged(disk: &dyn Disk, snapshots: &[(Position, PathBuf)], plan: &[u8]) -> Result<Option<Self>, Error> {
+        let (mut database, mut wals) = (None, Vec::new());
+        for (_, directory) in snapshots {
+            let names = names(disk, directory)?;
+            if names.iter().any(|name| name == "data.db") {
+                (database, wals) = (Some(Part::new(disk, directory.join("data.db"), None)?), Vec::new());
+            }
+            // This is the one that was being applied.
+            for name in names
+                .iter()
+                .filter(|name| *name == "data.db-wal")
+                .chain(names.iter().filter(|name| name.ends_with(".wal")))
+            {
+                wals.push(Part::new(disk, directory.join(name), None)?);
+            }
+        }
+        // The newest directory may be gone. The plan then has its name, and the description that the merged snapshot is to get.
+        let mut texts = Vec::new();
+        collect_texts(&serde_json::from_slice(plan).unwrap_or_default(), &mut texts);
+        let planned = texts.iter().filter_map(|text| serde_json::from_slice(&BASE64_STANDARD.decode(text).ok()?).ok());
+        let present =
+            snapshots.iter().filter_map(|(_, directory)| json::<Meta>(disk, &directory.join("meta.json")).ok());
+        let newest = present.chain(planned).max_by_key(|meta| (meta.term, meta.index));
+        let named = texts
+            .iter()
+            .filter_map(|text| position_in(text.rsplit_once(&format!("{V10}/"))?.1.split('/').next()?))
+            .chain(snapshots.iter().map(|it| it.0))
+            .max();
+        let (Some(database), Some(Meta { term, index, configuration })) = (database, newest) else { return Ok(None) };
+        let position = Position { term, index };
+        let members = configuration.members().ok().filter(|_| Some(position) >= named);
+        Ok(members.map(|members| Self { position, members, database, wals, leftovers: Vec::new(), is_merging: true }))
+    }
+
+    /// Returns what the operator has to know about this snapshot, unless `db.sqlite` confirms it.
+    pub(crate) fn doubt(&self) -> Option<String> {
+        (!self.leftovers.is_empty()).then(|| {
+            format!(
+                "{} has {} beside it, but no WAL. rqlite leaves such checksums behind when it merges a snapshot's WALs, and that is \
+                 assumed here; if somebody has deleted a WAL instead, its writes are missing",
+                self.database.path.display(),
+                self.leftovers.join(", ")
+            )
+        })
     }
 
     pub(crate) fn parts(&self) -> impl Iterator<Item = &Part> {
@@ -94,7 +157,7 @@ impl Snapshot {
 }
 
 impl Part {
-    fn new(disk: &dyn Disk, path: PathBuf, crc32c: Option<u32>) -> Result<Self, Error> {
+    pub(crate) fn new(disk: &dyn Disk, path: PathBuf, crc32c: Option<u32>) -> Result<Self, Error> {
         let bytes = disk.stat(&path).map_err(Error::reading(&path))?.size;
         Ok(Self { path, bytes, crc32c })
     }
@@ -132,6 +195,21 @@ pub(crate) fn unfinished(path: &Path) -> Error {
     ))
 }
 
+/// Returns that error for a merge of the snapshots in the data directory `data`.
+pub(crate) fn unfinished_merge(data: &Path) -> Error {
+    unfinished(&data.join(V10).join(MERGE_PLAN))
+}
+
+/// Adds all strings in `value` to `texts`.
+fn collect_texts(value: &Value, texts: &mut Vec<String>) {
+    match value {
+        Value::String(text) => texts.push(text.clone()),
+        Value::Array(values) => values.iter().for_each(|value| collect_texts(value, texts)),
+        Value::Object(fields) => fields.values().for_each(|value| collect_texts(value, texts)),
+        _ => {}
+    }
+}
+
 /// Returns the names in `directory`; none if it doesn't exist.
 pub(crate) fn names(disk: &dyn Disk, directory: &Path) -> Result<Vec<String>, Error> {
     match disk.list(directory) {
@@ -140,13 +218,16 @@ pub(crate) fn names(disk: &dyn Disk, directory: &Path) -> Result<Vec<String>, Er
     }
 }
 
-/// Returns the snapshots in `folder`, the oldest first. Each is called `TERM-INDEX-MILLISECONDS`.
+/// Returns where the snapshot ends whose directory has this `name`, which is `TERM-INDEX-MILLISECONDS`.
+fn position_in(name: &str) -> Option<Position> {
+    let numbers: Vec<u64> = name.split('-').map(|number| number.parse().ok()).collect::<Option<_>>()?;
+    let [term, index, _] = numbers[..] else { return None };
+    Some(Position { term, index })
+}
+
+/// Returns the snapshots in `folder`, the oldest first.
 fn directories(disk: &dyn Disk, folder: &Path) -> Result<Vec<(Position, PathBuf)>, Error> {
-    let parse = |name: &String| {
-        let numbers: Vec<u64> = name.split('-').map(|number| number.parse().ok()).collect::<Option<_>>()?;
-        let [term, index, _] = numbers[..] else { return None };
-        Some((Position { term, index }, folder.join(name)))
-    };
+    let parse = |name: &String| Some((position_in(name)?, folder.join(name)));
     let mut found: Vec<_> = names(disk, folder)?.iter().filter_map(parse).collect();
     found.sort();
     Ok(found)

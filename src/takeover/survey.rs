@@ -1,5 +1,6 @@
 //! Reads and checks everything in rqlite's data directory that a takeover needs. Changes nothing.
 
+use std::collections::BTreeSet;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
@@ -14,8 +15,19 @@ use rqlite_storage::db::check::MAGIC;
 pub(crate) const LOG: &str = "raft.db";
 
 /// While one of these exists, the snapshots or the members aren't what they seem.
-const UNFINISHED: [&str; 4] =
-    ["wsnapshots/REAP_PLAN", "wsnapshots/UPGRADE_8_10_PLAN", "UPGRADE_8_10_PLAN", "raft/peers.json"];
+const UNFINISHED: [&str; 3] = ["wsnapshots/UPGRADE_8_10_PLAN", "UPGRADE_8_10_PLAN", "raft/peers.json"];
+
+/// What the command line says about this node.
+#[derive(Clone, Debug)]
+pub struct Node {
+    pub id: String,
+    /// The address under which other nodes reach it.
+    pub raft_addr: String,
+    /// Whether it has `-join` or `-disco-mode`.
+    pub can_join: bool,
+    /// `-raft-cluster-remove-shutdown`
+    pub leaves_at_shutdown: bool,
+}
 
 /// What a node of rqlite has: its newest snapshot, and the log after it.
 #[derive(Clone, Debug)]
@@ -24,7 +36,13 @@ pub struct Survey {
     pub members: Vec<Member>,
     /// Number of requests and loads after the snapshot.
     pub writes: u64,
+    /// No write follows this entry. It is the last write, if the log still has that.
+    pub last_write: Position,
+    /// Id of the node for which this one has voted in the term of its last entry, if that is still known.
+    pub vote: Option<String>,
     pub warnings: Vec<String>,
+    /// Ids of all nodes that the snapshot or the log names as members, now or earlier.
+    ever_members: BTreeSet<String>,
     /// Term of the last write, or else of the snapshot.
     pub(crate) written_in: u64,
     pub(crate) directory: PathBuf,
@@ -52,21 +70,15 @@ impl Survey {
             part.read(disk, |_, _| Ok(()))?;
         }
         let position = snapshot.as_ref().map(|snapshot| snapshot.position).unwrap_or_default();
-        // Nothing in the files tells a WAL that was merged from one that was lost, so the operator has to know.
-        let unproved = snapshot.iter().filter(|snapshot| !snapshot.leftovers.is_empty()).map(|snapshot| {
-            format!(
-                "{} has {} beside it, but no WAL. rqlite leaves such checksums behind when it merges a snapshot's WALs, and that is \
-                 assumed here; if somebody has deleted a WAL instead, its writes are missing",
-                snapshot.database.path.display(),
-                snapshot.leftovers.join(", ")
-            )
-        });
-        let warnings = unproved.collect();
+        let members = snapshot.as_ref().map(|snapshot| snapshot.members.clone()).unwrap_or_default();
         let mut survey = Self {
             position,
-            members: snapshot.as_ref().map(|snapshot| snapshot.members.clone()).unwrap_or_default(),
+            ever_members: members.iter().map(|member| member.id.clone()).collect(),
+            members,
             writes: 0,
-            warnings,
+            last_write: position,
+            vote: None,
+            warnings: Vec::new(),
             written_in: position.term,
             directory: directory.into(),
             snapshot,
@@ -82,16 +94,35 @@ impl Survey {
         Ok(survey)
     }
 
-    /// Returns the member `id`.
-    pub fn member(&self, id: &str) -> Result<&Member, Error> {
-        self.members.iter().find(|member| member.id == id).ok_or_else(|| {
-            let members: Vec<_> = self.members.iter().map(|it| format!("{} at {}", it.id, it.address)).collect();
-            Error::Refused(format!(
-                "this node's id, {id}, is not among the members ({}); start it with rqlite's flags, above all -node-id. If the \
-                 node was removed from its cluster, empty its directory",
-                members.join(", ")
-            ))
-        })
+    /// Returns the member that this `node` is. `None`: it has left the cluster, and will join it again, as it would with rqlite.
+    pub fn member(&self, node: &Node) -> Result<Option<&Member>, Error> {
+        let Node { id, raft_addr, can_join, leaves_at_shutdown } = node;
+        if let Some(member) = self.members.iter().find(|member| member.id == *id) {
+            return Ok(Some(member));
+        }
+        // A wrong -node-id looks the same, and would keep the other voters waiting for this one. So something has to speak for it.
+        let is_another = self.members.iter().any(|member| member.address == *raft_addr);
+        let has_left = self.ever_members.contains(id) || (*leaves_at_shutdown && !is_another);
+        if has_left && *can_join {
+            return Ok(None);
+        }
+        let members: Vec<_> = self.members.iter().map(|it| format!("{} at {}", it.id, it.address)).collect();
+        let advice = if has_left {
+            "it has left the cluster, so start it with -join"
+        } else {
+            "start it with rqlite's flags, above all -node-id. If the node was removed from its cluster, empty its directory"
+        };
+        Err(Error::Refused(format!(
+            "this node's id, {id}, is not among the members ({}); {advice}",
+            members.join(", ")
+        )))
+    }
+
+    /// Describes what the node has, in a part of a sentence.
+    pub fn summary(&self) -> String {
+        let start =
+            self.snapshot().map_or("no snapshot".into(), |(position, _)| format!("a snapshot up to {position}"));
+        format!("{start}; writes after it: {}", self.writes)
     }
 
     /// Returns where the newest snapshot ends, and how many bytes it has.
@@ -121,8 +152,15 @@ impl Survey {
         let snapshot = self.position;
         // A node that was sent a snapshot keeps the entries that this has overruled, until later ones replace them.
         let mut is_overruled = false;
+        let mut covered = None;
         while let Some((index, value)) = entries.next().map_err(&reading)? {
             if index <= snapshot.index {
+                covered = self.read_covered(covered, Entry::outline(index, value).ok());
+                if let Some((last, last_write)) = covered
+                    && last == snapshot
+                {
+                    self.last_write = last_write;
+                }
                 continue;
             }
             let Entry { position, content, .. } = Entry::decode(index, value).map_err(&reading)?;
@@ -144,6 +182,7 @@ impl Survey {
             match content {
                 Content::Nothing => continue,
                 Content::Members(members) => {
+                    self.ever_members.extend(members.iter().map(|member| member.id.clone()));
                     self.members = members;
                     continue;
                 }
@@ -155,9 +194,35 @@ impl Survey {
                 }
             }
             self.writes += 1;
-            self.written_in = position.term;
+            (self.written_in, self.last_write) = (position.term, position);
         }
+        self.vote = self.read_vote(&bolt).map_err(&reading)?;
         Ok(())
+    }
+
+    /// Takes note of an `entry` that the snapshot covers. The data doesn't depend on it, so it may be unreadable.
+    ///
+    /// Returns its position, and that of the last entry up to it that may have been a write. `before` is the result for the one before.
+    fn read_covered(
+        &mut self,
+        before: Option<(Position, Position)>,
+        entry: Option<Entry<'_>>,
+    ) -> Option<(Position, Position)> {
+        let Entry { position, content, .. } = entry?;
+        if let Content::Members(members) = &content {
+            self.ever_members.extend(members.iter().map(|member| member.id.clone()));
+        }
+        let is_no_write = matches!(content, Content::Nothing | Content::Members(_));
+        let unchanged = before.filter(|(before, _)| is_no_write && before.index + 1 == position.index);
+        Some((position, unchanged.map_or(position, |(_, last_write)| last_write)))
+    }
+
+    fn read_vote(&self, bolt: &Bolt) -> io::Result<Option<String>> {
+        if bolt.setting("LastVoteTerm")?.is_none_or(|term| term != self.position.term.to_be_bytes()) {
+            return Ok(None);
+        }
+        let address = bolt.setting("LastVoteCand")?.unwrap_or_default();
+        Ok(self.members.iter().find(|member| member.address.as_bytes() == address).map(|member| member.id.clone()))
     }
 }
 

@@ -1,48 +1,50 @@
 //! Takes this node through the [`election`](super::election). Nodes learn of each other from their hellos, which any node gives to
 //! anybody, so no other service runs yet.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use futures::future::{BoxFuture, join_all};
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::Error;
+use super::copies::{Copy, Report};
 use super::election::{self, Ballot, Choice, Seen, Step};
 use super::entry::{Member, Position};
 use super::files::{Directory, Outcome, State};
-use super::replay::replay;
-use super::survey::Survey;
+use super::rebuild::{self, Rebuilt, rebuild};
+use super::search::{Finder, Search};
+use super::survey::{Node, Survey};
 use rqlite_base::world::{Lane, Listener, World};
-use rqlite_peer::greeting::{self, Found};
-use rqlite_peer::{Hello, proto};
+use rqlite_peer::{Hello, greeting};
 
 /// Pause between two rounds of questions. rqlite logs each of them, so it is asked less often.
 const ROUND_INTERVAL: Duration = Duration::from_millis(100);
 const RQLITE_INTERVAL: Duration = Duration::from_secs(2);
 
-const ANSWER_TIMEOUT: Duration = rqlite_peer::client::PROBE_TIMEOUT;
-
 /// How long a majority waits for the other voters, which are usually starting too.
 const GRACE_PERIOD: Duration = Duration::from_secs(3);
+
+/// How long the best voter waits for the others to rebuild their copies, beyond the time that its own has taken.
+const COPIES_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long it waits for rqlite's last leader, if that is missing while the copies of the others differ.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A reason to wait is logged once it has lasted for this long, and then again in this interval.
 const LOG_AFTER: Duration = Duration::from_secs(1);
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Number of nodes that are asked because they have called. Anybody can call under many addresses.
-const CALLERS_MAX: usize = 64;
-
 /// What the command line says about this node.
 pub struct Options {
-    pub node_id: String,
-    /// The address under which other nodes reach it.
-    pub raft_addr: String,
-    pub foreign_keys: bool,
+    pub node: Node,
+    pub rebuild: rebuild::Options,
     /// More addresses at which members may be now (`-join`).
     pub join: Vec<String>,
+    /// Finds still more (`-disco-mode`).
+    pub finder: Option<Box<dyn Finder>>,
     /// Gets the reason why the node isn't ready, whenever that changes.
     pub on_wait: Box<dyn Fn(String) + Send + Sync>,
 }
@@ -53,13 +55,22 @@ struct Takeover<'a> {
     /// Is `None` only after the end.
     directory: &'a Lane<Option<Directory>>,
     survey: Survey,
-    /// What others are told. It is durable.
+    /// What others are told. Its choice is durable.
     ballot: Mutex<Ballot>,
-    /// The addresses of nodes that count this one among their members. A log that is behind may not know them.
-    callers: Mutex<BTreeSet<String>>,
+    search: Search<'a>,
 }
 
-/// Runs until the cluster has decided whose data it goes on with. If that is this node's, it is in [`Directory::replayed`]. `world` has
+/// This node's database, which is in [`Directory::rebuilt`].
+struct Own {
+    rebuilt: Rebuilt,
+    /// `None` if there is no other voter.
+    copy: Option<Copy>,
+    /// How long the rebuild has taken, and when it ended.
+    took: Duration,
+    ended: Instant,
+}
+
+/// Runs until the cluster has decided whose data it goes on with. If that is this node's, it is in [`Directory::rebuilt`]. `world` has
 /// the network between the nodes, and `listener` is this node's port there.
 pub fn run<'a>(
     world: &'a World,
@@ -88,25 +99,31 @@ async fn find_outcome(
     let disk = world.disk.clone();
     (options.on_wait)("reading the files of rqlite".into());
     let survey = directory.call(move |_| Survey::read(&*disk, &source)).await?;
-    let is_voter = survey.member(&options.node_id)?.is_voter;
+    let is_voter = survey.member(&options.node)?.is_some_and(|member| member.is_voter);
     survey.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     tracing::info!("taking over the data of rqlite, whose log ends with {} on this node", survey.position);
     let ballot = Mutex::new(Ballot {
         position: survey.position,
         is_voter,
-        foreign_keys: options.foreign_keys,
+        foreign_keys: options.rebuild.foreign_keys,
+        copy: if is_voter && state.choice.is_none() { Report::Pending } else { Report::Unknown },
         choice: state.choice,
+        last_write: survey.last_write,
+        vote: survey.vote.clone(),
     });
-    let takeover = Takeover { world, options, directory, survey, ballot, callers: Mutex::default() };
+    let search = Search::new(world, &options.node, &options.join, options.finder.as_deref(), survey.members.clone());
+    let takeover = Takeover { world, options, directory, survey, ballot, search };
     let deciding = async {
         match state.outcome {
             // The store may not have got the file. Nobody has seen it then, so it doesn't matter if this one differs.
-            Some(outcome) if outcome.has_won => takeover.replay().await.map(|()| outcome),
+            Some(outcome) if outcome.has_won => {
+                takeover.rebuild().await.map(|own| takeover.log(&own)).map(|()| outcome)
+            }
             Some(outcome) => Ok(outcome),
             None => takeover.decide().await,
         }
     };
-    let answer = |theirs: &Hello| takeover.answer(theirs);
+    let answer = |theirs: &Hello| takeover.search.answer(theirs, takeover.ballot.lock().clone());
     tokio::select! {
         biased;
         outcome = deciding => outcome,
@@ -116,13 +133,13 @@ async fn find_outcome(
 
 impl Takeover<'_> {
     async fn decide(&self) -> Result<Outcome, Error> {
-        let id = &self.options.node_id;
+        let id = &self.options.node.id;
         let mut members = self.survey.members.clone();
-        let mut is_replayed = false;
+        let mut rebuilt: Option<Own> = None;
         let mut may_stand_since = None;
         let mut waiting = Waiting { why: String::new(), log_at: Instant::now() };
         loop {
-            let seen = self.ask_all(&mut members).await;
+            let seen = self.search.ask_all(&mut members).await;
             let own = self.ballot.lock().clone();
             let step = election::next(id, &own, &members, &seen);
             if !matches!(step, Step::Stand { .. }) {
@@ -130,24 +147,35 @@ impl Takeover<'_> {
             }
             match step {
                 Step::Wait(why) => waiting.report(why, self.options),
+                Step::Defer(best) => {
+                    let is_comparable = seen[&best].ballot().is_some_and(|theirs| theirs.has_writes_of(&own));
+                    if own.copy == Report::Pending && is_comparable {
+                        rebuilt = self.rebuild_to_compare().await;
+                        continue;
+                    }
+                    waiting.report(format!("for node {best}, which replays the most recent log"), self.options);
+                }
                 Step::Stand { is_complete: false }
                     if may_stand_since.get_or_insert_with(Instant::now).elapsed() < GRACE_PERIOD =>
                 {
                     waiting.report("a moment for the other voters".into(), self.options);
                 }
-                // If the replay fails, no node has changed anything yet. It may take long, so the others are asked again after it.
-                Step::Stand { .. } | Step::Win if !is_replayed => {
-                    self.replay().await?;
-                    is_replayed = true;
+                // If the rebuild fails, no node has changed anything yet. It may take long, so the others are asked again after it.
+                Step::Stand { .. } | Step::Win if rebuilt.is_none() => {
+                    rebuilt = Some(self.rebuild().await?);
                     continue;
                 }
-                Step::Stand { .. } => {
-                    let incarnation = election::incarnation(own.position, self.world.entropy.next_u64());
-                    self.choose(Choice { candidate: id.clone(), incarnation }, None).await?;
-                    continue;
-                }
+                Step::Stand { .. } => match compare_copies(id, &own, rebuilt.as_ref().expect("it is rebuilt"), &seen) {
+                    Err(why) => waiting.report(why, self.options),
+                    Ok(()) => {
+                        let incarnation = election::incarnation(own.position, self.world.entropy.next_u64());
+                        self.choose(Choice { candidate: id.clone(), incarnation }, None).await?;
+                        continue;
+                    }
+                },
                 Step::Support(choice) => self.choose(choice, None).await?,
                 Step::Win => {
+                    self.log(rebuilt.as_ref().expect("it is rebuilt"));
                     tracing::info!("the cluster goes on with the data of this node");
                     let choice = own.choice.expect("a winner has chosen itself");
                     return self.conclude(choice, own.position, true, members).await;
@@ -196,83 +224,95 @@ impl Takeover<'_> {
         Ok(())
     }
 
-    async fn replay(&self) -> Result<(), Error> {
+    /// Rebuilds this node's database, and tells the others about it.
+    async fn rebuild(&self) -> Result<Own, Error> {
         (self.options.on_wait)("replaying the log of rqlite".into());
-        let (world, foreign_keys) = (self.world.clone(), self.options.foreign_keys);
+        let (world, options, began) = (self.world.clone(), self.options.rebuild, Instant::now());
+        let has_others = self.survey.members.iter().filter(|member| member.is_voter).count() > 1;
         let mut survey = self.survey.clone();
-        let replaying = self.directory.call(move |directory| {
+        let rebuilding = self.directory.call(move |directory| {
             let directory = directory.as_ref().expect("it is still there");
             if survey.directory != directory.source() {
                 survey = Survey::read(&*world.disk, &directory.source())?;
             }
-            replay(&world, &survey, foreign_keys, &directory.replayed())
+            let rebuilt = rebuild(&world, &survey, options, &directory.rebuilt())?;
+            let contents = has_others.then(|| rebuild::contents(&world, &directory.rebuilt())).transpose()?;
+            Ok::<_, Error>((rebuilt, contents.as_ref().map(Copy::of)))
         });
-        let replayed = replaying.await?;
-        replayed.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
-        let keys = if foreign_keys { "with" } else { "without" };
-        tracing::info!("replayed rqlite's log {keys} foreign keys (-fk): {}", replayed.summary(&self.survey));
-        Ok(())
+        let (rebuilt, copy) = rebuilding.await?;
+        self.ballot.lock().copy = copy.as_ref().map(Copy::report).unwrap_or_default();
+        Ok(Own { rebuilt, copy, took: began.elapsed(), ended: Instant::now() })
     }
 
-    /// Asks all other nodes, and notes in `members` where they are now.
-    async fn ask_all(&self, members: &mut [Member]) -> BTreeMap<String, Seen> {
-        let known = self.survey.members.iter().filter(|member| member.id != self.options.node_id);
-        let callers = self.callers.lock().clone();
-        let mut ids: BTreeMap<&str, &str> =
-            self.options.join.iter().chain(&callers).map(|it| (it.as_str(), "")).collect();
-        ids.extend(known.map(|member| (member.address.as_str(), member.id.as_str())));
-        ids.remove(self.options.raft_addr.as_str());
-        let asked = ids.iter().map(|(address, id)| async move {
-            let takeover = Some(proto::Takeover { callee: id.to_string(), ..Default::default() });
-            let ours = Hello { raft_addr: self.options.raft_addr.clone(), takeover, ..Hello::default() };
-            timeout(ANSWER_TIMEOUT, greeting::meet(&*self.world.net, address, &ours)).await.ok().flatten()
-        });
-        let mut seen = BTreeMap::new();
-        for ((address, id), found) in ids.iter().zip(join_all(asked).await) {
-            let theirs = match found {
-                Some(Found::Node(theirs)) if theirs.node_id != self.options.node_id => *theirs,
-                Some(Found::Rqlite) if !id.is_empty() => {
-                    seen.insert(id.to_string(), Seen::Rqlite);
-                    continue;
-                }
-                _ => continue,
-            };
-            match members.iter_mut().find(|member| member.id == theirs.node_id) {
-                Some(member) if !theirs.raft_addr.is_empty() => member.address.clone_from(&theirs.raft_addr),
-                _ if callers.contains(*address) => {}
-                _ => continue,
+    /// Does the same on a node whose data the cluster probably won't need.
+    async fn rebuild_to_compare(&self) -> Option<Own> {
+        let rebuilt = self.rebuild().await;
+        if let Err(error) = &rebuilt {
+            tracing::warn!(
+                "this node goes on with the data of another one, but can't compare its own with that: {error}"
+            );
+            self.ballot.lock().copy = Report::Unknown;
+        }
+        rebuilt.ok()
+    }
+
+    fn log(&self, own: &Own) {
+        let Rebuilt { bytes, evidence, warnings } = &own.rebuilt;
+        warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        let keys = if self.options.rebuild.foreign_keys { "with" } else { "without" };
+        let summary = self.survey.summary();
+        tracing::info!(
+            "rebuilt rqlite's database {keys} foreign keys (-fk): {summary}; {evidence}; it has {bytes} bytes"
+        );
+    }
+}
+
+/// Compares the copy of the node `id` with those of the other voters, and logs the result. Or says what that has to wait for.
+fn compare_copies(id: &str, ballot: &Ballot, own: &Own, seen: &BTreeMap<String, Seen>) -> Result<(), String> {
+    let Some(copy) = &own.copy else { return Ok(()) };
+    let (mut same, mut other, mut unknown) = (Vec::new(), Vec::new(), Vec::new());
+    let voters =
+        seen.iter().filter_map(|(id, seen)| Some((id.as_str(), seen.ballot().filter(|theirs| theirs.is_voter)?)));
+    for (id, theirs) in voters {
+        match &theirs.copy {
+            _ if !theirs.has_writes_of(ballot) => unknown.push(format!("node {id} hasn't the same entries")),
+            Report::Pending if own.ended.elapsed() < own.took + COPIES_TIMEOUT => {
+                return Err(format!("for node {id} to compare its data"));
             }
-            let state =
-                theirs.takeover.map_or(Seen::Running(theirs.incarnation), |theirs| Seen::Waiting(ballot(theirs)));
-            seen.entry(theirs.node_id).or_insert(state);
-        }
-        seen
-    }
-
-    fn answer(&self, theirs: &Hello) -> Hello {
-        let Options { node_id, raft_addr, .. } = self.options;
-        let mut callers = self.callers.lock();
-        if theirs.takeover.as_ref().is_some_and(|theirs| theirs.callee == *node_id) && callers.len() < CALLERS_MAX {
-            callers.insert(theirs.raft_addr.clone());
-        }
-        let Ballot { position: Position { term, index }, is_voter, foreign_keys, choice } = self.ballot.lock().clone();
-        let (candidate, incarnation) = choice.map(|choice| (choice.candidate, choice.incarnation)).unwrap_or_default();
-        Hello {
-            node_id: node_id.clone(),
-            raft_addr: raft_addr.clone(),
-            refusal: format!("refused: node {node_id} is still taking over the data of rqlite"),
-            takeover: Some(proto::Takeover {
-                term,
-                index,
-                is_voter,
-                candidate,
-                incarnation,
-                callee: String::new(),
-                foreign_keys,
-            }),
-            ..Hello::default()
+            Report::Pending | Report::Unknown => unknown.push(format!("node {id} hasn't reported its tables")),
+            Report::Tables(tables) => match copy.differences(tables) {
+                None => same.push(format!("node {id} has the same tables")),
+                Some(names) => other.push(format!("node {id} has other data in {names}")),
+            },
         }
     }
+    let candidates = seen.values().filter_map(Seen::ballot).chain([ballot]).filter_map(|ballot| ballot.vote.as_deref());
+    let votes = |candidate: &&str| election::votes(candidate, ballot.position.term, ballot, seen);
+    let leader = candidates.chain([id]).filter(|candidate| votes(candidate) > 0).max_by_key(votes);
+    if let Some(leader) = leader.filter(|leader| *leader != id && !seen.contains_key(*leader))
+        && !other.is_empty()
+        && own.ended.elapsed() < LEADER_TIMEOUT
+    {
+        return Err(format!(
+            "up to {LEADER_TIMEOUT:?} for node {leader}, which was the last leader, since the other copies differ"
+        ));
+    }
+    if !other.is_empty() {
+        let whose = if leader == Some(id) {
+            "which was the last leader"
+        } else {
+            "although it isn't known to have been the last leader"
+        };
+        tracing::warn!(
+            "the data of rqlite's nodes differs: {}. The cluster goes on with the data of this node, {whose}. The others keep theirs in \
+             takeover/rqlite",
+            other.join("; ")
+        );
+    }
+    if !same.is_empty() || !unknown.is_empty() {
+        tracing::info!("compared the voters' data: {}", [same, unknown].concat().join("; "));
+    }
+    Ok(())
 }
 
 /// What a node waits for, and when it logs that next.
@@ -292,11 +332,4 @@ impl Waiting {
         }
         (options.on_wait)(text);
     }
-}
-
-fn ballot(
-    proto::Takeover { term, index, is_voter, candidate, incarnation, foreign_keys, .. }: proto::Takeover,
-) -> Ballot {
-    let choice = (!candidate.is_empty()).then_some(Choice { candidate, incarnation });
-    Ballot { position: Position { term, index }, is_voter, foreign_keys, choice }
 }

@@ -108,6 +108,7 @@ mod shell;
 mod store_differences;
 mod streams;
 mod takeover;
+mod takeover_comparison;
 mod time_travel;
 mod transactions;
 mod undo;

@@ -92,6 +92,29 @@ fn nodes_find_each_other_through_consul() {
     assert!(leader["api_addr"].as_str().unwrap().starts_with("http://127.0.0.1:"), "{leader}");
 }
 
+/// All nodes of an rqlite have new addresses, and the key names the old one of its leader.
+#[test]
+fn the_nodes_of_a_takeover_find_each_other_through_consul() {
+    let stale = json!({"id": "2", "api_addr": "", "addr": free_address()}).to_string();
+    let (address, _runtime) = serve(consul(&Keys::new(Mutex::new([("shop/leader".into(), stale)].into()))));
+    let mut nodes = crate::takeover::moved();
+    for node in &mut nodes {
+        node.add_flags(&[
+            "-disco-mode",
+            "consul-kv",
+            "-disco-key",
+            "shop",
+            "-disco-config",
+            &json!({"address": address}).to_string(),
+        ]);
+        node.spawn();
+    }
+    for node in &mut nodes {
+        node.wait_until_ready();
+        assert_eq!(node.query("SELECT * FROM t"), [json!([7])]);
+    }
+}
+
 /// The key still names the node, with its id and its addresses. But the data belongs to the others now.
 #[test]
 fn a_leader_that_has_lost_its_disk_forms_no_second_cluster() {

@@ -102,7 +102,7 @@ fn files(directory: &Path) -> BTreeMap<String, Vec<u8>> {
     files
 }
 
-fn put(node: &Node, files: &Files) {
+pub(crate) fn put(node: &Node, files: &Files) {
     for (name, bytes) in files {
         let path = node.data_dir.join(name);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -124,17 +124,18 @@ fn single(entries: &[Entry]) -> Node {
 }
 
 /// Runs the program with the node's flags and `flag`. Returns whether that has succeeded, and what it has printed.
-fn task(node: &Node, flag: &str) -> (bool, String) {
+pub(crate) fn task(node: &Node, flag: &str) -> (bool, String) {
     let command = node.command();
     let mut arguments: Vec<_> = command.get_args().collect();
     arguments.insert(arguments.len() - 1, flag.as_ref());
-    let output = std::process::Command::new(command.get_program()).args(arguments).output().unwrap();
+    let variables = command.get_envs().filter_map(|(name, value)| Some((name, value?)));
+    let output = std::process::Command::new(command.get_program()).args(arguments).envs(variables).output().unwrap();
     (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
 }
 
 /// Both a check and a start say `why`, and change nothing.
 #[track_caller]
-fn check_refused(mut node: Node, why: &str) {
+pub(crate) fn check_refused(mut node: Node, why: &str) {
     let before = files(&node.data_dir);
     let (is_ok, said) = task(&node, "-check-takeover");
     assert!(!is_ok && said.contains(why), "{said}");
@@ -355,7 +356,12 @@ fn requests_are_replayed_by_the_rules_of_rqlite() {
         with_arguments("INSERT INTO t VALUES(?); INSERT INTO t VALUES(?); INSERT INTO t VALUES(?)", &[8, 9]),
         with_arguments("INSERT INTO t VALUES(?)", &[10, 99]),
         request(
-            &["INSERT INTO t VALUES(sqrt(121))", "VACUUM INTO 'nowhere/copy'", "PRAGMA hard_heap_limit=1"],
+            &[
+                "INSERT INTO t VALUES(sqrt(121))",
+                "INSERT INTO t VALUES(slug(11))",
+                "VACUUM INTO 'nowhere/copy'",
+                "PRAGMA hard_heap_limit=1",
+            ],
             plain(),
         ),
         request(&[endless], Request { timeout_ns: 1, ..plain() }),
@@ -369,15 +375,15 @@ fn requests_are_replayed_by_the_rules_of_rqlite() {
     node.start();
     assert_eq!(node.query("SELECT group_concat(v ORDER BY v) FROM t"), [json!(["1,2,3,4,5,6,7,8,9,10"])]);
     assert_eq!(node.query("SELECT at FROM times"), [json!(["2020-09-13 12:26:40"])]);
-    assert!(node.log().contains("WARN: statements in the log have failed (no such function: sqrt)"), "{}", node.log());
+    assert!(node.log().contains("WARN: statements in the log have failed (no such function: slug)"), "{}", node.log());
 }
 
 #[test]
 fn what_cannot_be_proved_is_refused() {
     check_refused(Sample::unpack("refused-damaged").nodes.swap_remove(0), "data.db: its checksum is wrong");
     check_refused(single(&[Entry::Command(7)]), "entry 3 of its log is a load in chunks");
-    check_refused(single(&[Entry::sql(&["ATTACH 'other' || '.db' AS other"])]), "it attaches another database file");
-    check_refused(single(&[Entry::sql(&["SELECT 1; delete from t order by v limit 1"])]), "DELETE with LIMIT");
+    let attached = ["ATTACH 'other' || '.db' AS other", "INSERT INTO t SELECT * FROM other.t"];
+    check_refused(single(&[Entry::sql(&attached)]), "the log attaches another database file");
     check_refused(
         single(&[Entry::sql(&["BEGIN"]), Entry::sql(&["INSERT INTO t VALUES(1)"])]),
         "neither COMMIT nor ROLLBACK",
@@ -391,7 +397,11 @@ fn what_cannot_be_proved_is_refused() {
     for name in ["raft/peers.json", "wsnapshots/REAP_PLAN", "snapshots/1-2-3/state.bin"] {
         check_refused(with(name, Vec::new()), "rqlite has unfinished work");
     }
-    check_refused(with("extensions/vec0.so", Vec::new()), "rqlite ran with the extensions vec0.so");
+    let (mut lacking, ours) = (with("extensions/vec0.so", Vec::new()), tempfile::tempdir().unwrap());
+    put(&lacking, &vec![("extensions/text.so".into(), Vec::new())]);
+    fs::write(ours.path().join("text.so"), "").unwrap();
+    lacking.add_flags(&["-extensions-path", ours.path().to_str().unwrap()]);
+    check_refused(lacking, "rqlite ran with the extensions vec0.so, which this node lacks");
     check_refused(with("raft.db", theirs::log(5, &[(2, Entry::Blank)]).1), "entries 1 to 4 are in neither");
     check_refused(with("raft.db", theirs::log(1, &[]).1), "never a member of a cluster");
     check_refused(with("past", Vec::new()), "contains past, but no node.json");
@@ -402,6 +412,74 @@ fn what_cannot_be_proved_is_refused() {
     let log = fs::File::open(running.data_dir.join("raft.db")).unwrap();
     log.lock().unwrap();
     check_refused(running, "is locked: rqlite or rqlited is running");
+}
+
+#[test]
+fn a_check_fails_wherever_the_start_would() {
+    let directory = tempfile::tempdir().unwrap();
+    let broken = write_config(directory.path(), "broken.json", &json!([{"usernme": 1}]));
+    for (flags, why) in [
+        (&["-auth", &broken][..], "failed to get credential store"),
+        (&["-auto-backup", &broken], "failed to parse auto-backup file"),
+        (&["-http-cert", &broken, "-http-key", &broken], "failed to find any PEM data"),
+        (&["-node-cert", &broken, "-node-key", &broken], "failed to find any PEM data"),
+        (&["-cdc-config", &broken], "failed to create CDC Service"),
+        (
+            &["-disco-mode", "dns", "-bootstrap-expect", "1", "-disco-config", &broken],
+            "failed to parse discovery config",
+        ),
+    ] {
+        let mut node = single(&[]);
+        node.add_flags(flags);
+        check_refused(node, why);
+    }
+    let node = single(&[]);
+    let _taken = TcpListener::bind(node.http()).unwrap();
+    check_refused(node, "failed to start HTTP server");
+}
+
+/// With `-raft-cluster-remove-shutdown`, the last entry of rqlite's log removes the node.
+#[test]
+fn a_node_that_has_left_at_its_shutdown_joins_again() {
+    let mut nodes = ["1", "2"].map(|id| Node::temporary(&["-node-id", id]));
+    let members = vec![("1".to_string(), nodes[0].raft(), true), ("2".to_string(), nodes[1].raft(), false)];
+    let log = [
+        Entry::Members(members.clone()),
+        Entry::sql(&["CREATE TABLE t AS SELECT 7"]),
+        Entry::Members(members[..1].into()),
+    ];
+    nodes.iter().for_each(|node| put(node, &vec![theirs::log(1, &log.clone().map(|entry| (2, entry)))]));
+    let (is_ok, said) = task(&nodes[1], "-check-takeover");
+    assert!(!is_ok && said.contains("it has left the cluster, so start it with -join"), "{said}");
+    nodes[1].add_flags(&["-raft-non-voter", "-join", &members[0].1]);
+    nodes.iter_mut().for_each(Node::spawn);
+    nodes.iter_mut().for_each(Node::wait_until_ready);
+    assert_eq!(nodes[1].query("SELECT * FROM t"), [json!([7])]);
+    assert_eq!(get(&nodes[0], "/nodes?nonvoters").json()["2"]["voter"], false);
+}
+
+/// Returns three voters with a table `t`, which all have other addresses than rqlite had.
+pub(crate) fn moved() -> [Node; 3] {
+    let nodes = ["1", "2", "3"].map(|id| Node::temporary(&["-node-id", id]));
+    let members = (1..=3).map(|id| (format!("{id}"), harness::node::free_address(), true)).collect();
+    let log = [(1, Entry::Members(members)), (2, Entry::sql(&["CREATE TABLE t AS SELECT 7"]))];
+    nodes.iter().for_each(|node| put(node, &vec![theirs::log(1, &log)]));
+    nodes
+}
+
+#[test]
+fn nodes_with_new_addresses_find_each_other_through_dns() {
+    let mut nodes = moved();
+    let hosts = nodes.each_ref().map(Node::raft).join(",");
+    for node in &mut nodes {
+        node.set_env("RQLITE_DISCO_DNS_HOSTS", &hosts);
+        node.add_flags(&["-disco-mode", "dns", "-bootstrap-expect", "3"]);
+        node.spawn();
+    }
+    for node in &mut nodes {
+        node.wait_until_ready();
+        assert_eq!(node.query("SELECT * FROM t"), [json!([7])]);
+    }
 }
 
 /// Two nodes have gone back to rqlite and taken writes, while the third still runs with the first takeover.

@@ -90,6 +90,7 @@ mod tests {
              -node-no-verify -node-verify-common-name tls",
             "they decide who may connect, and nothing after that",
         ),
+        ("-takeover-from", "it gives up a guarantee that every run checks"),
         ("-disco-config -disco-key", "there is no simulated Consul or etcd"),
         ("-bootstrap-expect-timeout", "a node that reaches it only ends"),
         (

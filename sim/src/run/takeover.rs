@@ -66,6 +66,8 @@ impl Rqlite {
         log.extend(self.writes.iter().enumerate().map(|(n, write)| (if n < in_term_2 { 2 } else { 3 }, entry(write))));
         let is_v10 = random.chance(2, 3);
         random.shuffle(&mut voters);
+        let leader = voters[0].raft_addr();
+        let vote = Some((3, leader.as_str()));
         for (place, voter) in voters.iter().enumerate() {
             let (length, overruled) = match random.below(3) {
                 _ if place == 0 => (log.len(), 0),
@@ -76,14 +78,18 @@ impl Rqlite {
             let entries =
                 [&log[..length], &vec![(2, entry(&[schema::inlined(append(OVERRULED))])); overruled]].concat();
             let covered = random.below(length.min(self.acknowledged + 1) as u64);
-            let files: Files = if covered < 2 {
-                vec![theirs::log(1, &entries), ("db.sqlite".into(), b"stale".into())]
+            let mut files: Files = if covered < 2 {
+                vec![theirs::log_with_vote(1, &entries, vote)]
             } else {
                 let (term, purged) = (entries[covered as usize - 1].0, random.below(covered + 1));
                 let mut files = theirs::snapshot(term, covered, &members, self.database(covered), is_v10);
-                files.push(theirs::log(purged + 1, &entries[purged as usize..]));
+                files.push(theirs::log_with_vote(purged + 1, &entries[purged as usize..], vote));
                 files
             };
+            // The file that rqlite served from lacks the last entries that the node has, or is destroyed.
+            let applied = (length.min(self.acknowledged + 1) as u64).saturating_sub(random.below(3)).max(covered);
+            let served = if applied < 2 || random.chance(1, 3) { b"stale".into() } else { self.database(applied) };
+            files.push(("db.sqlite".into(), served));
             voter.inherit(files);
         }
     }

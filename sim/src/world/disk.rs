@@ -25,6 +25,7 @@ mod file;
 mod foresight;
 mod rot;
 mod state;
+mod wrong_bytes;
 
 use std::any::Any;
 use std::collections::BTreeMap;

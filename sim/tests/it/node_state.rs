@@ -355,7 +355,11 @@ fn check_start(Trial { host, model, bounds, .. }: &mut Trial<'_>) -> Result<Node
         let current = node.machine.current().generation();
         let left = host.disk.list(&node.paths.directory()).expect("the directory can be listed");
         let main = format!("{current}.sqlite");
-        assert_eq!(left, [main.clone(), format!("{main}-wal")], "files of other generations are left");
+        assert_eq!(
+            left,
+            [main.clone(), format!("{main}-sums"), format!("{main}-wal")],
+            "files of other generations are left"
+        );
         let left = host.disk.list(&node.paths.temporary()).expect("the directory can be listed");
         assert!(left.is_empty(), "temporary files are left: {left:?}");
     });

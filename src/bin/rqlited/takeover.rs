@@ -1,26 +1,31 @@
 //! `-check-takeover` and `-undo-takeover`.
 
+use std::fs;
 use std::path::Path;
 use std::process::ExitCode;
 
+use rqlite::backup::Cause;
+use rqlite::cluster::form;
 use rqlite::config::Config;
-use rqlite::data_dir;
+use rqlite::takeover::copies::Copy;
 use rqlite::takeover::files::{self, Owner};
-use rqlite::takeover::replay::replay;
+use rqlite::takeover::rebuild::{self, Rebuilt, rebuild};
 use rqlite::takeover::survey::Survey;
 use rqlite::takeover::{Error, Member};
-use rqlite::world::Lane;
+use rqlite::world::{Lane, World};
+use rqlite::{data_dir, node};
 
 use super::recovery::{prepare_sqlite, print, run, work_in};
 
-/// Does everything that a takeover does on this node, but in a temporary directory, and without other nodes.
+/// Does everything that a start does on this node, but in a temporary directory, and without other machines.
 pub fn check(config: &Config) -> ExitCode {
     run(async |world| {
         let (disk, path) = (&*world.disk, &config.data_dir);
+        let extensions = node::check_inputs(world, config)?;
         let source = match (files::owner(disk, path)?, files::kept(disk, path)) {
             (Owner::Rqlite, _) => {
                 data_dir::check_beside_rqlite(disk, path)?;
-                files::check_extensions(disk, path, !config.extensions.is_empty())?;
+                files::check_extensions(disk, path, &extensions)?;
                 path.clone()
             }
             (Owner::Changing, Some(kept)) => {
@@ -30,45 +35,85 @@ pub fn check(config: &Config) -> ExitCode {
             (Owner::TakenOver(_), _) => return Err(format!("{} is taken over already", path.display()).into()),
             _ => return Err(format!("{} is no data directory of rqlite", path.display()).into()),
         };
-        let _lock = match files::lock(disk, path) {
-            // The directory may be read-only.
-            Err(Error::Io { .. }) => None,
-            lock => Some(lock?),
+        // A directory that is read-only stops a start, but its data can be tried first.
+        let lock = match files::lock(disk, path) {
+            error @ Err(Error::Io { .. }) => error,
+            lock => Ok(lock?),
         };
         let survey = Survey::read(disk, &source)?;
-        let own = survey.member(&config.node_id)?.clone();
-        print(&format!("Node {} of rqlite. Its log ends with {}.", own.id, survey.position));
+        let own = survey.member(&node::takeover_node(config))?;
+        print(&format!("Node {} of rqlite. Its log ends with {}.", config.node_id, survey.position));
         for Member { id, address, is_voter } in &survey.members {
             print(&format!("  member {id} at {address}, {}", if *is_voter { "voter" } else { "read replica" }));
         }
-        let directory = tempfile::tempdir()?;
-        prepare_sqlite(world, &config.extensions, directory.path())?;
-        let (file, foreign_keys) = (directory.path().join("new.sqlite"), config.foreign_keys);
-        let lane = Lane::start(&*world.lanes, "takeover", (world.clone(), survey.clone()));
-        let replaying = lane.call(move |(world, survey)| replay(world, survey, foreign_keys, &file));
-        let replayed = work_in(&directory, replaying).await??;
-        let keys = if foreign_keys { "with" } else { "without" };
-        print(&format!("A trial {keys} foreign keys (-fk) has succeeded: {}.", replayed.summary(&survey)));
-        survey.warnings.iter().chain(&replayed.warnings).for_each(|warning| print(&format!("Warning: {warning}.")));
-        print(&plan(&own, &survey.members));
-        print(&format!(
-            "It needs about {} MB of free space, and keeps rqlite's files.",
-            replayed.bytes.div_ceil(1 << 20) + 64
-        ));
+        let bytes = try_data(world, config, &survey).await?;
+        lock?;
+        check_writable(path, &["wsnapshots", "rsnapshots", "wal-staging", "raft", "cdc", "extensions"])?;
+        rebuild::check_space(world, &survey, path)?;
+        node::check_ports(world, config).await?;
+        let cluster = &config.cluster;
+        if own.is_some() && survey.members.len() == 1 && !cluster.join.is_empty() && cluster.expect == 0 {
+            return Err(form::Error::OnlyNode.into());
+        }
+        print(&plan(own, &survey.members));
+        print(&format!("It needs about {} MB of free space, and keeps rqlite's files.", bytes.div_ceil(1 << 20) + 64));
         Ok(())
     })
 }
 
-fn plan(own: &Member, members: &[Member]) -> String {
+/// Rebuilds the database in a temporary directory, and prints the result. Returns its size.
+async fn try_data(world: &World, config: &Config, survey: &Survey) -> Result<u64, Cause> {
+    let directory = tempfile::tempdir()?;
+    prepare_sqlite(world, &config.extensions, directory.path())?;
+    let (file, options) = (directory.path().join("new.sqlite"), node::rebuild_options(config));
+    let has_others = survey.members.len() > 1;
+    let lane = Lane::start(&*world.lanes, "takeover", (world.clone(), survey.clone()));
+    let rebuilding = lane.call(move |(world, survey)| {
+        let rebuilt = rebuild(world, survey, options, &file)?;
+        Ok::<_, Error>((rebuilt, has_others.then(|| rebuild::contents(world, &file)).transpose()?))
+    });
+    let (Rebuilt { bytes, evidence, warnings }, contents) = work_in(&directory, rebuilding).await??;
+    let keys = if config.foreign_keys { "with" } else { "without" };
+    print(&format!("A trial {keys} foreign keys (-fk) has succeeded: {}; {evidence}.", survey.summary()));
+    survey.warnings.iter().chain(&warnings).for_each(|warning| print(&format!("Warning: {warning}.")));
+    if let Some(contents) = contents {
+        let (checksum, last_write) = (Copy::of(&contents).checksum(), survey.last_write);
+        print(&format!(
+            "Its tables have the checksum {checksum:08x} after {last_write}. If another node has another one there, rqlite's nodes have \
+             drifted apart."
+        ));
+    }
+    Ok(bytes)
+}
+
+/// Fails unless files can be made and removed in `directory`, and in all of its directories `below` that exist. Leaves no trace.
+fn check_writable(directory: &Path, below: &[&str]) -> Result<(), Cause> {
+    tempfile::tempfile_in(directory)
+        .map_err(|error| format!("cannot write to {}: {}", directory.display(), error.kind()))?;
+    for inner in below.iter().map(|name| directory.join(name)).filter(|inner| inner.is_dir()) {
+        let names: Vec<_> =
+            fs::read_dir(&inner)?.flatten().filter_map(|entry| entry.file_name().into_string().ok()).collect();
+        check_writable(&inner, &names.iter().map(String::as_str).collect::<Vec<_>>())?;
+    }
+    Ok(())
+}
+
+/// Says what a start does. `own` is `None` if the node has left the cluster.
+fn plan(own: Option<&Member>, members: &[Member]) -> String {
     let voters = members.iter().filter(|member| member.is_voter).count();
     let waits = format!(
         "A start waits until rqlite is stopped on all nodes, and {} of the {voters} voters run this program.",
         voters / 2 + 1
     );
-    match members {
-        [_] => "A start takes over this data at once.".into(),
-        _ if own.is_voter => {
-            format!("{waits} All nodes then get the data of the voter with the most recent log.")
+    match (own, members) {
+        (None, _) => {
+            format!("{waits} This node has left the cluster; it then joins again, and gets the data from them.")
+        }
+        (Some(_), [_]) => "A start takes over this data at once.".into(),
+        (Some(own), _) if own.is_voter => {
+            format!(
+                "{waits} All nodes then get the data of the voter with the most recent log; among equal ones, of the last leader."
+            )
         }
         _ => format!("{waits} This read replica then gets the data from them."),
     }

@@ -26,8 +26,8 @@ use parking_lot::Mutex;
 use rusqlite::ffi;
 
 use super::damage::{Damage, DamageReport};
-use super::database::Paths;
 use super::fault;
+use super::paths::Paths;
 use super::sql_error::explain_read_error;
 use super::state::proto;
 use frames::Frames;

@@ -73,22 +73,9 @@ pub(super) fn open_unread(path: &Path, vfs: &str) -> Result<rusqlite::Connection
     open_raw(path, vfs, OpenFlags::SQLITE_OPEN_READ_ONLY)
 }
 
-/// Opens an empty database in memory, to ask SQLite about itself.
-pub(super) fn open_scratch() -> rusqlite::Result<rusqlite::Connection> {
-    without_chance(rusqlite::Connection::open_in_memory)
-}
-
-/// Every connection has to be opened through this function, because that draws random numbers (`docs/design/hazards.md#h8`):
-///
-/// - FTS5 draws a header for its locale blobs. They can be stored in tables, so the header must be the same on every node.
-/// - If a node opened a connection during an entry, for example at the first use of something, the entry's own numbers would shift.
-fn without_chance<R>(open: impl FnOnce() -> R) -> R {
-    entry::apart(b"connection", open)
-}
-
 fn open_raw(path: &Path, vfs: &str, flags: OpenFlags) -> Result<rusqlite::Connection, SqlError> {
     let flags = flags | OpenFlags::SQLITE_OPEN_NO_MUTEX;
-    let raw = without_chance(|| rusqlite::Connection::open_with_flags_and_vfs(path, flags, vfs))?;
+    let raw = entry::without_chance(|| rusqlite::Connection::open_with_flags_and_vfs(path, flags, vfs))?;
     // Only `checkpoint` may write to the main file, so closing a connection must not (`docs/design/hazards.md#h3`).
     raw.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
     // SQLite never waits for a lock: other processes are locked out, and the simulation must not block.

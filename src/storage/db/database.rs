@@ -19,6 +19,7 @@ pub use super::fault::Fault;
 use super::frames::checkpoint;
 use super::main_file::{self, MainFile};
 use super::past::{Describe, RecentPast, Replaced};
+pub use super::paths::Paths;
 use super::pin::{COPY_FREE_MIN, FilePin, Pins};
 use super::read_snapshot::ReadSnapshots;
 use super::state::{DbState, proto};
@@ -26,69 +27,6 @@ use super::writer::Writer;
 use rqlite_base::format_version;
 use rqlite_base::world::{Disk, Open, World};
 pub use start::OpenError;
-
-/// Paths of a node's database files.
-#[derive(Clone, Debug)]
-pub struct Paths {
-    data: PathBuf,
-}
-
-impl Paths {
-    /// Returns the paths in the data directory `data`.
-    pub fn new(data: &Path) -> Self {
-        Self { data: data.to_path_buf() }
-    }
-
-    /// The recorded changes.
-    pub fn changes(&self) -> PathBuf {
-        self.data.join("cdc")
-    }
-
-    /// `db.state`
-    pub fn state(&self) -> PathBuf {
-        self.data.join("db.state")
-    }
-
-    /// `applying`: notes which log entries are being applied.
-    pub fn applying(&self) -> PathBuf {
-        self.data.join("applying")
-    }
-
-    /// `db/`
-    pub fn directory(&self) -> PathBuf {
-        self.data.join("db")
-    }
-
-    /// `tmp/`: staging files, spool files and SQLite's temporary files. It is emptied at start.
-    pub fn temporary(&self) -> PathBuf {
-        self.data.join("tmp")
-    }
-
-    /// `past/`: the recent past.
-    pub fn past(&self) -> PathBuf {
-        self.data.join("past")
-    }
-
-    /// `db/N.sqlite`
-    pub fn main(&self, generation: u64) -> PathBuf {
-        self.directory().join(format!("{generation}.sqlite"))
-    }
-
-    /// `db/different.sqlite` and its WAL: a database that was replaced because it differed from those of the other nodes.
-    pub fn different(&self) -> [PathBuf; 2] {
-        ["different.sqlite", "different.sqlite-wal"].map(|name| self.directory().join(name))
-    }
-
-    /// `db/N.sqlite-wal`
-    pub fn wal(&self, generation: u64) -> PathBuf {
-        self.directory().join(format!("{generation}.sqlite-wal"))
-    }
-
-    /// `db/N.sqlite-sums`
-    pub fn checksums(&self, generation: u64) -> PathBuf {
-        self.directory().join(format!("{generation}.sqlite-sums"))
-    }
-}
 
 /// Why the database is replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -10,6 +10,8 @@ use rand_chacha::rand_core::{RngCore, SeedableRng};
 
 struct Entry {
     now_ms: i64,
+    /// Whether `'localtime'` is that of the machine, and not UTC.
+    has_machine_zone: bool,
     key: [u8; 32],
     /// `None` until the streams are first used, which few entries do.
     streams: Option<Box<Streams>>,
@@ -45,7 +47,7 @@ pub fn scope<R>(now_ms: u64, seed: &[u8], work: impl FnOnce() -> R) -> R {
     let mut key = [0; 32];
     let length = seed.len().min(key.len());
     key[..length].copy_from_slice(&seed[..length]);
-    let entry = Entry { now_ms: now_ms as i64, key, streams: None };
+    let entry = Entry { now_ms: now_ms as i64, has_machine_zone: false, key, streams: None };
     let outer = CURRENT.with(|current| current.borrow_mut().replace(entry));
     assert!(outer.is_none(), "an entry must not be applied inside another entry");
     let result = work();
@@ -61,6 +63,19 @@ pub(super) fn apart<R>(seed: &[u8], work: impl FnOnce() -> R) -> R {
     let result = scope(0, seed, work);
     CURRENT.set(outer);
     result
+}
+
+/// Opens an empty database in memory, to ask SQLite about itself.
+pub(super) fn open_scratch() -> rusqlite::Result<rusqlite::Connection> {
+    without_chance(rusqlite::Connection::open_in_memory)
+}
+
+/// Every connection has to be opened through this function, because that draws random numbers (`docs/design/hazards.md#h8`):
+///
+/// - FTS5 draws a header for its locale blobs. They can be stored in tables, so the header must be the same on every node.
+/// - If a node opened a connection during an entry, for example at the first use of something, the entry's own numbers would shift.
+pub(super) fn without_chance<R>(open: impl FnOnce() -> R) -> R {
+    apart(b"connection", open)
 }
 
 /// Sets both streams back to the beginning of the entry, after everything that was done for the entry was undone.
@@ -84,6 +99,15 @@ pub(crate) fn begin_statement(number: u64) {
 /// Sets the time that the following statements see, in ms since 1970.
 pub(crate) fn set_now_ms(now_ms: u64) {
     with(|entry| entry.now_ms = now_ms as i64);
+}
+
+/// Lets the following statements see the time zone of this machine. Only rqlite's entries do, because that is how rqlite ran them.
+pub(super) fn use_machine_zone() {
+    with(|entry| entry.has_machine_zone = true);
+}
+
+pub(super) fn has_machine_zone() -> bool {
+    with(|entry| entry.has_machine_zone) == Some(true)
 }
 
 /// A position in the entry's streams, for [`go_back`].

@@ -59,7 +59,7 @@ pub(super) fn has_function(name: &str) -> bool {
 }
 
 fn functions() -> Result<BTreeSet<String>, SqlError> {
-    let connection = super::connection::open_scratch()?;
+    let connection = super::entry::open_scratch()?;
     let mut statement = connection.prepare("SELECT DISTINCT lower(name) FROM pragma_function_list")?;
     let names = statement.query_map([], |row| row.get(0))?.collect::<Result<_, _>>()?;
     Ok(names)

@@ -34,6 +34,7 @@ pub mod overlay;
 mod overlays;
 pub mod page_set;
 pub mod past;
+mod paths;
 pub mod pin;
 pub mod pragmas;
 pub mod query;

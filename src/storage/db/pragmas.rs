@@ -125,7 +125,7 @@ fn pragma_names() -> &'static [String] {
     static NAMES: OnceLock<Vec<String>> = OnceLock::new();
     NAMES.get_or_init(|| {
         let list = || -> rusqlite::Result<Vec<String>> {
-            let connection = super::connection::open_scratch()?;
+            let connection = super::entry::open_scratch()?;
             let mut statement = connection.prepare("PRAGMA pragma_list")?;
             statement.query_map([], |row| row.get(0))?.collect()
         };

@@ -3,25 +3,28 @@
 //! This server's own rules ([`super::execute`]) would give other results: rqlite lets a transaction last from one request to the
 //! next, allows temporary tables, and refuses no function. Statements that failed are in its log too, and have to fail again.
 
+mod contents;
+
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
+pub use contents::{Contents, Difference};
+use rusqlite::hooks::{AuthAction, AuthContext, Authorization, Wal};
 use rusqlite::{TransactionState, ffi};
 
 use super::authorizer::Role;
 use super::connection::Connection;
 use super::execute::{check_names, too_few_arguments};
 use super::fault::{self, Fault};
-use super::frames::checkpoint;
+use super::frames::{NOOP, checkpoint};
 use super::statement::{Prepared, Statement};
-use super::{SqlError, entry, extensions};
+use super::{SqlError, entry, wal};
 use crate::command::Parameter;
-use rqlite_base::sql::{Class, Verb, classify, statements, words};
-use rqlite_base::world::Disk;
+use rqlite_base::sql::{Class, classify, statements};
+use rqlite_base::world::{Disk, File};
 
 /// Pragmas that change no data, but would change this process, or how safe and how large the replay is.
 const IGNORED_PRAGMAS: [&str; 13] = [
@@ -52,6 +55,9 @@ const MATH_FUNCTIONS: [&str; 29] = [
 const STEPS_PER_SECOND: f64 = 1e9;
 const STEPS_PER_CALL: i32 = 10_000;
 
+/// The WAL is checkpointed when it has this many frames, as by SQLite's default.
+const CHECKPOINT_FRAMES: i32 = 1000;
+
 /// A request to `/db/execute` or `/db/request`, or an SQL text for `/db/load`.
 #[derive(Debug, Default)]
 pub struct Request {
@@ -74,6 +80,32 @@ pub struct Text {
     pub is_query: bool,
 }
 
+impl Request {
+    /// Returns requests that do the same when they run in this order, each with as few texts as possible.
+    pub fn split(self) -> Vec<Self> {
+        if self.is_transaction || self.rolls_back {
+            return vec![self];
+        }
+        let Self { texts, may_read, timeout, .. } = self;
+        texts.into_iter().map(|text| Self { texts: vec![text], may_read, timeout, ..Self::default() }).collect()
+    }
+
+    /// Returns how many transactions the request can have committed at most, in any database, and whatever has failed.
+    pub fn commits_max(&self) -> u64 {
+        let (mut count, mut is_one) = (0, self.is_transaction);
+        for text in &self.texts {
+            for statement in statements(&String::from_utf8_lossy(&text.sql)) {
+                match classify(statement) {
+                    Class::Empty | Class::Select | Class::Explain => {}
+                    Class::Write(..) => count += 1,
+                    _ => (count, is_one) = (count + 1, false),
+                }
+            }
+        }
+        if is_one { count.min(1) } else { count }
+    }
+}
+
 /// Why the replay can't go on.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -81,12 +113,6 @@ pub enum Error {
     Fault(#[from] Fault),
     #[error("the database is damaged: {0}")]
     Damaged(String),
-    #[error("it attaches another database file, which has changed since")]
-    Attaches,
-    #[error(
-        "it has an UPDATE or DELETE with LIMIT, which this server doesn't have; the application has to do without it"
-    )]
-    HasLimit,
 }
 
 /// The flags and the version of the rqlite that wrote the log.
@@ -103,6 +129,7 @@ pub struct Replay {
     rules: Rules,
     /// Whether the authorizer has refused a file since this was last cleared.
     has_refused_file: Arc<AtomicBool>,
+    has_refused_attach: bool,
     steps_left: Arc<AtomicU64>,
 }
 
@@ -115,8 +142,20 @@ impl Replay {
 
     fn connect(disk: &dyn Disk, path: &Path, rules: Rules) -> Result<Self, SqlError> {
         let mut connection = Connection::open(path, disk.sqlite_vfs(), Role::Internal)?;
-        for pragma in ["synchronous=OFF", "journal_mode=wal", "wal_autocheckpoint=1000"] {
+        for pragma in ["synchronous=OFF", "journal_mode=wal"] {
             connection.pragma(pragma)?;
+        }
+        let commits = connection.commits.clone();
+        connection.raw.wal_hook(Some(move |wal: &mut Wal, frames| {
+            commits.fetch_add(1, Ordering::Relaxed);
+            if frames >= CHECKPOINT_FRAMES {
+                // The transaction has committed all the same, and `close` checkpoints whatever is left.
+                let _ = wal.checkpoint();
+            }
+            Ok(())
+        }))?;
+        if rules.is_v10 {
+            remove_math_functions(&connection)?;
         }
         connection.set_foreign_keys(rules.foreign_keys)?;
         // These are SQLite's defaults, and ours are lower.
@@ -128,11 +167,9 @@ impl Replay {
         }
         let has_refused_file = Arc::<AtomicBool>::default();
         let refused = has_refused_file.clone();
-        let has_math = !rules.is_v10 || !extensions::names().is_empty();
         connection.raw.authorizer(Some(move |context: AuthContext<'_>| {
-            let verdict = authorize(context.action, has_math);
-            let is_function = matches!(context.action, AuthAction::Function { .. });
-            refused.fetch_or(verdict == Authorization::Deny && !is_function, Ordering::Relaxed);
+            let verdict = authorize(context.action);
+            refused.fetch_or(verdict == Authorization::Deny, Ordering::Relaxed);
             verdict
         }))?;
         let steps_left = Arc::new(AtomicU64::new(u64::MAX));
@@ -140,13 +177,39 @@ impl Replay {
         let charge = |left: u64| left.checked_sub(STEPS_PER_CALL as u64);
         let is_over = move || left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, charge).is_err();
         connection.raw.progress_handler(STEPS_PER_CALL, Some(is_over))?;
-        Ok(Self { connection, rules, has_refused_file, steps_left })
+        Ok(Self { connection, rules, has_refused_file, has_refused_attach: false, steps_left })
     }
 
     /// Runs a request at the time `now_ms`, with random numbers from `seed`. Returns the errors of its texts.
     pub fn run(&mut self, request: &Request, now_ms: u64, seed: &[u8]) -> Result<Vec<SqlError>, Error> {
         fault::clear();
-        entry::scope(now_ms, seed, || self.request(request))
+        entry::scope(now_ms, seed, || {
+            entry::use_machine_zone();
+            self.request(request)
+        })
+    }
+
+    /// Returns how many transactions have changed the database since it was opened. Each would have ended with a commit frame in
+    /// rqlite's WAL.
+    pub fn commits(&self) -> u64 {
+        self.connection.commits.load(Ordering::Relaxed)
+    }
+
+    /// Returns the number of transactions in `wal`, which is the WAL that the database was opened with.
+    pub fn commits_in(&self, wal: &dyn File) -> Result<u64, Error> {
+        let frames = checkpoint(&self.connection, NOOP)?.log;
+        Ok(wal::commits(wal, frames).map_err(Fault::io("cannot read the WAL"))?)
+    }
+
+    /// Reads all tables.
+    pub fn contents(&self) -> Result<Contents, Error> {
+        fault::clear();
+        Contents::read(&self.connection).map_err(|error| fatal(&error).unwrap_or(Error::Damaged(error.message)))
+    }
+
+    /// Whether an ATTACH of a file has failed here. The log doesn't say whether it did in rqlite.
+    pub fn has_refused_attach(&self) -> bool {
+        self.has_refused_attach
     }
 
     /// Whether a transaction is open that has written.
@@ -242,10 +305,11 @@ impl Replay {
         self.has_refused_file.store(false, Ordering::Relaxed);
         match self.connection.prepare_bytes(sql, 0) {
             Ok((prepared, _)) => Ok(Ok(prepared)),
-            // The file of a VACUUM INTO is refused only while the statement runs. It fails, and changes nothing either way.
-            Err(_) if self.has_refused_file.load(Ordering::Relaxed) => Err(Error::Attaches),
-            Err(error) if has_limit(sql, &error) => Err(Error::HasLimit),
-            Err(error) => fatal(&error).map_or(Ok(Err(error)), Err),
+            Err(error) => {
+                // The file of a VACUUM INTO is refused only while the statement runs. It fails, and changes nothing either way.
+                self.has_refused_attach |= self.has_refused_file.load(Ordering::Relaxed);
+                fatal(&error).map_or(Ok(Err(error)), Err)
+            }
         }
     }
 
@@ -272,24 +336,21 @@ fn fatal(error: &SqlError) -> Option<Error> {
     (is_damage && error.code != ffi::SQLITE_CORRUPT_VTAB).then(|| Error::Damaged(error.message.clone()))
 }
 
-/// Whether the first statement of `sql` has failed with `error` because only rqlite's SQLite parses its ORDER BY or LIMIT.
-fn has_limit(sql: &[u8], error: &SqlError) -> bool {
-    let message = error.message.to_ascii_lowercase();
-    ["near \"limit\": syntax error", "near \"order\": syntax error"].contains(&message.as_str())
-        && statements(&String::from_utf8_lossy(sql)).find(|first| classify(first) != Class::Empty).is_some_and(
-            |first| {
-                matches!(classify(first), Class::Write(Verb::Update | Verb::Delete, _))
-                    && words(first).any(|word| word.is("LIMIT"))
-            },
-        )
+/// Takes SQLite's own math functions from the connection. Those that an extension has added stay.
+fn remove_math_functions(connection: &Connection) -> Result<(), SqlError> {
+    let only_built_in = "SELECT name, narg FROM pragma_function_list WHERE builtin \
+                         AND name NOT IN (SELECT lower(name) FROM pragma_function_list WHERE NOT builtin)";
+    let mut statement = connection.raw.prepare(only_built_in)?;
+    let functions: Vec<(String, i32)> = statement.query_map([], |row| row.try_into())?.collect::<Result<_, _>>()?;
+    for (name, arguments) in functions.iter().filter(|(name, _)| MATH_FUNCTIONS.contains(&name.as_str())) {
+        connection.raw.remove_function(name.as_str(), *arguments)?;
+    }
+    Ok(())
 }
 
 /// Keeps the replay away from all other files.
-fn authorize(action: AuthAction<'_>, has_math: bool) -> Authorization {
+fn authorize(action: AuthAction<'_>) -> Authorization {
     match action {
-        AuthAction::Function { function_name } if !has_math && MATH_FUNCTIONS.contains(&function_name) => {
-            Authorization::Deny
-        }
         AuthAction::Attach { filename: "" | ":memory:" } => Authorization::Allow,
         AuthAction::Attach { .. } | AuthAction::Unknown { code: ffi::SQLITE_ATTACH, .. } => Authorization::Deny,
         AuthAction::Pragma { pragma_name, pragma_value: Some(_) }

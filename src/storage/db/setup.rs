@@ -73,8 +73,8 @@ pub fn initialize(temporary: &Path) {
             // another one waits for memory.
             assert_eq!(ffi::sqlite3_config(ffi::SQLITE_CONFIG_MEMSTATUS, 0 as c_int), ffi::SQLITE_OK);
             assert_eq!(ffi::sqlite3_initialize(), ffi::SQLITE_OK);
-            let utc: unsafe extern "C" fn(*const c_void, *mut c_void) -> c_int = utc;
-            ffi::sqlite3_test_control(ffi::SQLITE_TESTCTRL_LOCALTIME_FAULT, 2 as c_int, utc);
+            let local_time: unsafe extern "C" fn(*const c_void, *mut c_void) -> c_int = local_time;
+            ffi::sqlite3_test_control(ffi::SQLITE_TESTCTRL_LOCALTIME_FAULT, 2 as c_int, local_time);
         }
         vfs::register(temporary);
     });
@@ -191,9 +191,10 @@ fn record_block(memory: *mut c_void, bytes: c_int) {
     read_memory::took(memory.addr(), bytes);
 }
 
-/// Replaces `localtime_r`.
-unsafe extern "C" fn utc(time: *const c_void, broken_down: *mut c_void) -> c_int {
+/// Replaces `localtime_r` by UTC, except during a takeover.
+unsafe extern "C" fn local_time(time: *const c_void, broken_down: *mut c_void) -> c_int {
+    let convert = if super::entry::has_machine_zone() { libc::localtime_r } else { libc::gmtime_r };
     // SAFETY: SQLite passes a `time_t` and a `struct tm`, as it does to `localtime_r`.
-    let done = unsafe { libc::gmtime_r(time.cast(), broken_down.cast()) };
+    let done = unsafe { convert(time.cast(), broken_down.cast()) };
     done.is_null() as c_int
 }

@@ -112,7 +112,7 @@ impl StreamSettings {
 
     /// Runs `sql`, which is the pragma `name`. Returns its result, and the pragma's value after it.
     pub fn run(&self, name: &str, sql: &str, is_in_transaction: bool) -> Result<(StatementResult, i64), SqlError> {
-        let connection = super::connection::open_scratch()?;
+        let connection = super::entry::open_scratch()?;
         connection.busy_timeout(BUSY_TIMEOUT)?;
         if let Some(value) = self.get(name) {
             connection.pragma_update(None, name, value)?;
@@ -140,7 +140,7 @@ impl fmt::Display for StreamSettings {
 
 /// Returns SQLite's error for a statement that begins or ends a transaction, if it has one.
 pub fn check_syntax(sql: &str) -> Result<(), SqlError> {
-    let connection = super::connection::open_scratch()?;
+    let connection = super::entry::open_scratch()?;
     prepare(&connection, sql).map(drop)
 }
 

@@ -51,6 +51,11 @@ pub(crate) fn end(wal: &dyn File, frames: u64) -> io::Result<u64> {
     Ok(length(frames, header.page_size))
 }
 
+/// Returns how many transactions end in the first `frames` frames of `wal`, which SQLite has found to be valid.
+pub(crate) fn commits(wal: &dyn File, frames: u64) -> io::Result<u64> {
+    (1..=frames).try_fold(0, |commits, frame| Ok(commits + u64::from(position(wal, frame)?.pages > 0)))
+}
+
 /// Returns the position after frame number `frames`. The frame isn't verified, because the caller has just written and
 /// synced it.
 pub(crate) fn position(wal: &dyn File, frames: u64) -> io::Result<Position> {

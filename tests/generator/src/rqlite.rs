@@ -56,6 +56,11 @@ impl Entry {
 
 /// Returns `raft.db` with `entries`, each with its term. The first one has the index `first`.
 pub fn log(first: u64, entries: &[(u64, Entry)]) -> (String, Vec<u8>) {
+    log_with_vote(first, entries, None)
+}
+
+/// Does the same for a node that has last voted in this term for the node at this address.
+pub fn log_with_vote(first: u64, entries: &[(u64, Entry)], vote: Option<(u64, &str)>) -> (String, Vec<u8>) {
     let pairs =
         (first..).zip(entries).map(|(index, (term, entry))| (index.to_be_bytes().to_vec(), pack(index, *term, entry)));
     let pairs: Vec<_> = pairs.collect();
@@ -66,9 +71,13 @@ pub fn log(first: u64, entries: &[(u64, Entry)]) -> (String, Vec<u8>) {
     while level.len() > 1 {
         level = level.chunks(8).map(|pages| (pages[0].0.clone(), append(&mut file, branch(pages)))).collect();
     }
-    let inline = [vec![0; 16], leaf(&[], 0)].concat();
-    let logs = level.first().map_or(inline.clone(), |(_, root)| [root.to_le_bytes(), [0; 8]].concat());
-    let root = append(&mut file, leaf(&[(b"conf".into(), inline), (b"logs".into(), logs)], 1));
+    let inline = |pairs: &[(Vec<u8>, Vec<u8>)]| [vec![0; 16], leaf(pairs, 0)].concat();
+    let vote = vote.map(|(term, address)| {
+        [(b"LastVoteCand".into(), address.into()), (b"LastVoteTerm".into(), term.to_be_bytes().into())]
+    });
+    let conf = inline(vote.as_ref().map_or(&[], |pairs| pairs));
+    let logs = level.first().map_or(inline(&[]), |(_, root)| [root.to_le_bytes(), [0; 8]].concat());
+    let root = append(&mut file, leaf(&[(b"conf".into(), conf), (b"logs".into(), logs)], 1));
     for id in 0..2 {
         let mut meta: Vec<u8> =
             [0xed0c_daed, 2, PAGE as u32, 0].iter().flat_map(|number| number.to_le_bytes()).collect();

@@ -3,33 +3,11 @@
 //! The wrong bytes lie over the right ones instead of replacing them. The node reads the wrong ones. The harness looks at the database
 //! after each entry, and reads the right ones. So it can still tell what the node should have, and it never finds the damage for the node.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 
 use super::SimDisk;
 use super::state::DiskState;
-
-/// The wrong bytes of one file, by their offset.
-#[derive(Clone, Default)]
-pub struct Rot(BTreeMap<u64, u8>);
-
-impl Rot {
-    /// Changes `bytes`, which were read at `offset`, into what the node sees.
-    pub fn spoil(&self, bytes: &mut [u8], offset: u64) {
-        for (at, byte) in self.0.range(offset..offset + bytes.len() as u64) {
-            bytes[(at - offset) as usize] = *byte;
-        }
-    }
-
-    /// Forgets the wrong bytes from `start` up to `end`, because they were overwritten or cut off.
-    pub fn mend(&mut self, start: u64, end: u64) {
-        self.0.retain(|at, _| !(start..end).contains(at));
-    }
-
-    fn put(&mut self, bytes: &[u8], offset: u64) {
-        self.0.extend((offset..).zip(bytes.iter().copied()));
-    }
-}
+use super::wrong_bytes::Rot;
 
 impl DiskState {
     /// Returns what the node sees now in the place where `length` bytes are about to be written, if that write is to be misdirected.

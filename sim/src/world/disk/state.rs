@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::content::Content;
 use super::directory::Directory;
-use super::rot::Rot;
+use super::wrong_bytes::Rot;
 use super::{CAPACITY, Counted, Error, Failure};
 use crate::random::Random;
 

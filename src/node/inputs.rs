@@ -1,0 +1,104 @@
+//! What a node needs before it touches its data: the files that its flags name, and its ports.
+//!
+//! A start and `-check-takeover` share this code, so that nothing can pass the check and then stop the start.
+
+use std::sync::Arc;
+
+use super::{Error, backups, reported};
+use crate::auth::Auth;
+use crate::backup::Auto;
+use crate::cdc::Cdc;
+use crate::cluster::discovery::Discovery;
+use crate::config::Config;
+use crate::metrics::Metrics;
+use crate::otlp::Reporter;
+use crate::reload::{Rejection, Reloaded};
+use crate::world::{Listener, World};
+use crate::{cluster, extensions, peer, tls};
+
+/// The contents of the files that the flags name.
+pub(super) struct Inputs {
+    pub backups: Option<Reloaded<backups::Settings>>,
+    pub cdc: Option<Cdc>,
+    pub metrics: Arc<Metrics>,
+    pub reporter: Option<Arc<Reporter>>,
+    pub https: Option<Reloaded<tls::Configs>>,
+    /// The world with the network between the nodes.
+    pub nodes: World,
+    pub node_rejection: Option<Rejection>,
+    pub auth: Auth,
+    pub discovery: Option<Discovery>,
+    /// The names of the extensions' files.
+    pub extensions: Vec<String>,
+}
+
+impl Inputs {
+    /// Changes nothing, and calls no other machine.
+    pub(super) fn read(world: &World, config: &Config, auto: Option<&Auto>) -> Result<Self, Error> {
+        let backups = match (&config.auto_backup, auto) {
+            (Some(path), Some(Auto { http, backup: Some(backup), .. })) => {
+                Some(backups::reload(world, path, (http.clone(), backup.clone())))
+            }
+            _ => None,
+        };
+        let cdc = config
+            .cdc
+            .as_ref()
+            .map(|given| Cdc::read(world, given.reveal()))
+            .transpose()
+            .map_err(reported(Error::Cdc))?;
+        let metrics = Arc::<Metrics>::default();
+        let reporter = config.otlp.as_ref().map(|options| Reporter::new(world, options, &config.node_id, &metrics));
+        let reporter = reporter.transpose().map_err(reported(Error::Otlp))?.map(Arc::new);
+        let https = config.http_tls.as_ref().map(|options| tls::read(world, options));
+        let https = https.transpose().map_err(reported(Error::HttpTls))?;
+        let (nodes, node_rejection) = encrypted(world, config, &metrics)?;
+        let auth = Auth::open(world, config.auth.as_deref(), metrics.clone()).map_err(reported(Error::Auth))?;
+        let discovery = cluster::form::discovery(world, &config.cluster).map_err(reported(Error::Clustering))?;
+        let extensions = extensions::names(&*world.disk, &config.extensions).map_err(reported(Error::Extensions))?;
+        Ok(Self { backups, cdc, metrics, reporter, https, nodes, node_rejection, auth, discovery, extensions })
+    }
+}
+
+/// Reads the settings for automatic backups and restores.
+pub(super) fn read_auto(world: &World, config: &Config) -> Result<Option<Auto>, Error> {
+    Ok(Auto::read(world, config.auto_backup.as_deref(), config.auto_restore.as_deref())?)
+}
+
+/// Fails as a start would, if a file that the flags name can't be used. Returns the names of the extensions' files.
+pub fn check_inputs(world: &World, config: &Config) -> Result<Vec<String>, Error> {
+    Inputs::read(world, config, read_auto(world, config)?.as_ref()).map(|inputs| inputs.extensions)
+}
+
+/// Fails as a start would, if a port can't be opened.
+pub async fn check_ports(world: &World, config: &Config) -> Result<(), Error> {
+    listen(world, world, config).await.map(drop)
+}
+
+/// Opens the port for other nodes in the network of `nodes`, and the port for clients.
+pub(super) async fn listen(
+    world: &World,
+    nodes: &World,
+    config: &Config,
+) -> Result<(Box<dyn Listener>, Box<dyn Listener>), Error> {
+    let peers = nodes.net.listen(&config.raft_addr).await;
+    let peers = peers.map_err(|error| Error::ListenRaft { address: config.raft_addr.clone(), error })?;
+    let clients = world.net.listen(&config.http_addr).await;
+    Ok((peers, clients.map_err(|error| Error::Listen { address: config.http_addr.clone(), error })?))
+}
+
+/// Returns the world with the network that the nodes use among themselves: it is encrypted if the flags say so. Also returns what says
+/// whether its certificates can be used.
+fn encrypted(world: &World, config: &Config, metrics: &Arc<Metrics>) -> Result<(World, Option<Rejection>), Error> {
+    let Some(options) = &config.node_tls else { return Ok((world.clone(), None)) };
+    let metrics = metrics.clone();
+    let net = tls::Encrypted {
+        net: world.net.clone(),
+        configs: tls::read(world, options).map_err(reported(Error::NodeTls))?,
+        server_name: options.server_name.clone(),
+        plain_answer: peer::refusal("this node uses TLS; set -node-cert and -node-key"),
+        count: Arc::new(move || metrics.mux.num_tls_cert_fetched.increment()),
+    };
+    let rejection = net.configs.rejection();
+    Ok((World { net: Arc::new(net), ..world.clone() }, Some(rejection)))
+}

@@ -1,0 +1,278 @@
+//! A takeover compares its replay with rqlite's own `db.sqlite`, and the voters' copies with each other.
+//!
+//! Here SQLite itself plays rqlite: it runs the statements of the log on one connection in WAL mode, and never checkpoints by itself.
+
+use std::fs;
+
+use generator::rqlite::{self as theirs, Entry, Files};
+use harness::node::Node;
+use rusqlite::Connection;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::takeover::{check_refused, put, task};
+
+/// The key, the time and the token of each row depend on chance or on the clock.
+const CUSTOMERS: &str = "CREATE TABLE customers(id TEXT PRIMARY KEY DEFAULT (hex(randomblob(8))), name UNIQUE, visits DEFAULT 0, \
+                         at DEFAULT CURRENT_TIMESTAMP)";
+const VISIT: &str = "UPDATE customers SET visits = visits + 1";
+
+/// A node of rqlite.
+struct Rqlite {
+    directory: TempDir,
+    connection: Connection,
+    /// The entries after the first, which names the members.
+    log: Vec<(u64, Entry)>,
+}
+
+impl Rqlite {
+    fn new() -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let connection = Connection::open(directory.path().join("db.sqlite")).unwrap();
+        connection
+            .execute_batch("PRAGMA journal_mode=wal; PRAGMA wal_autocheckpoint=0; PRAGMA foreign_keys=OFF")
+            .unwrap();
+        Self { directory, connection, log: Vec::new() }
+    }
+
+    /// Logs and applies each of `texts`. They may fail.
+    fn run(&mut self, texts: &[&str]) -> &mut Self {
+        for sql in texts {
+            self.log_only(sql).apply_only(sql);
+        }
+        self
+    }
+
+    fn log_only(&mut self, sql: &str) -> &mut Self {
+        self.log.push((2, Entry::sql(&[sql])));
+        self
+    }
+
+    fn apply_only(&mut self, sql: &str) -> &mut Self {
+        let _ = self.connection.execute_batch(sql);
+        self
+    }
+
+    /// Moves the WAL into the main file, as the first step of a snapshot does.
+    fn checkpoint(&mut self) -> &mut Self {
+        self.apply_only("PRAGMA wal_checkpoint(TRUNCATE)")
+    }
+
+    fn value(&self, sql: &str) -> String {
+        self.connection.query_row(sql, [], |row| row.get(0)).unwrap()
+    }
+
+    fn file(&self, name: &str) -> (String, Vec<u8>) {
+        (name.into(), fs::read(self.directory.path().join(name)).unwrap())
+    }
+
+    /// Returns the files that a kill leaves.
+    fn files(&self, members: &[theirs::Member], vote: Option<&str>) -> Files {
+        let log = [&[(1, Entry::Members(members.into()))], &self.log[..]].concat();
+        let log = theirs::log_with_vote(1, &log, vote.map(|address| (2, address)));
+        vec![log, self.file("db.sqlite"), self.file("db.sqlite-wal"), ("wsnapshots/FULL_NEEDED".into(), Vec::new())]
+    }
+
+    /// Returns a single node with these files.
+    fn killed(&self) -> Node {
+        let node = Node::temporary(&[]);
+        put(&node, &self.files(&[("1".into(), node.raft(), true)], None));
+        node
+    }
+}
+
+/// Checks and starts `node`. Both have to say `evidence`. Returns the only value of `sql`.
+#[track_caller]
+fn take_over(mut node: Node, evidence: &str, sql: &str) -> Value {
+    let (is_ok, said) = task(&node, "-check-takeover");
+    assert!(is_ok && said.contains(evidence), "{said}");
+    node.start();
+    assert!(node.log().contains(evidence), "{}", node.log());
+    node.query(sql)[0][0].clone()
+}
+
+/// In rqlite, the last statement has done something else than it does here.
+#[test]
+fn a_wrong_replay_is_refused_until_a_flag_chooses() {
+    let mut rqlite = Rqlite::new();
+    rqlite.run(&[
+        "CREATE TABLE t(v UNIQUE)",
+        "CREATE TABLE same(v)",
+        "INSERT INTO t VALUES(1)",
+        "INSERT INTO t VALUES(1)",
+    ]);
+    rqlite.log_only("UPDATE t SET v = v + 1").apply_only("UPDATE t SET v = v + 2");
+    check_refused(
+        rqlite.killed(),
+        "differs from a replay of its log (t has other values in v), and nothing shows which is right",
+    );
+    for (source, want) in [("file", 3), ("log", 2)] {
+        let mut node = rqlite.killed();
+        node.add_flags(&["-takeover-from", source]);
+        assert_eq!(take_over(node, "because of -takeover-from", "SELECT v FROM t"), want);
+    }
+    rqlite
+        .log_only("CREATE TABLE replayed(v)")
+        .apply_only("BEGIN; CREATE TABLE served(v); INSERT INTO same VALUES(1); COMMIT");
+    let why = "replayed is only in the replay; the rows of same are 1 in db.sqlite and 0 in the replay; served is only in db.sqlite";
+    check_refused(rqlite.killed(), why);
+}
+
+/// The flag would lose a write here.
+#[test]
+fn the_flag_does_not_overrule_evidence() {
+    let mut rqlite = Rqlite::new();
+    rqlite.run(&["CREATE TABLE t(v)", "INSERT INTO t VALUES(1)"]).log_only("UPDATE t SET v = v + 1");
+    let mut node = rqlite.killed();
+    node.add_flags(&["-takeover-from", "file"]);
+    assert_eq!(take_over(node, "at the end of the log that rqlite's db.sqlite lacks: 1", "SELECT v FROM t"), 2);
+}
+
+/// The file is behind by `unapplied` entries. With a checkpoint, its WAL doesn't begin at the snapshot, so counting doesn't help.
+#[test]
+fn what_clients_have_seen_stays_and_the_rest_is_applied_once() {
+    for (has_checkpoint, unapplied) in [(false, 0), (false, 3), (true, 0), (true, 3)] {
+        let mut rqlite = Rqlite::new();
+        let insert = "INSERT INTO customers(name) VALUES('ann'), ('bob')";
+        rqlite.run(&[CUSTOMERS, insert, insert, VISIT]);
+        if has_checkpoint {
+            rqlite.checkpoint();
+        }
+        rqlite.run(&[VISIT, "DELETE FROM customers WHERE 0", VISIT]);
+        (0..unapplied).for_each(|_| _ = rqlite.log_only(VISIT));
+        let rows =
+            |more: u32| format!("SELECT group_concat(concat_ws(' ', id, name, at, visits + {more})) FROM customers");
+        let evidence = "only in what depends on time or chance (customers has other values in at, id)";
+        assert_eq!(
+            take_over(rqlite.killed(), evidence, &rows(0)),
+            rqlite.value(&rows(unapplied)),
+            "{has_checkpoint} {unapplied}"
+        );
+    }
+}
+
+/// The last write changes only a column that the comparison can't judge. So nothing shows whether the file has it.
+#[test]
+fn a_place_that_is_not_certain_is_refused() {
+    let mut rqlite = Rqlite::new();
+    rqlite.run(&[CUSTOMERS, "INSERT INTO customers(name) VALUES('ann'), ('bob')"]).checkpoint();
+    rqlite.log_only("UPDATE customers SET id = 'chosen' WHERE name = 'ann'");
+    check_refused(rqlite.killed(), "customers has other values in at, id");
+}
+
+/// A client has used the random key that rqlite gave it. A replay draws another one, so that its write finds no row.
+#[test]
+fn a_file_with_a_commit_for_each_write_is_complete() {
+    let mut rqlite = Rqlite::new();
+    rqlite.run(&[CUSTOMERS, "INSERT INTO customers(name) VALUES('ann')"]);
+    let visit = format!("{VISIT} WHERE id = '{}'", rqlite.value("SELECT id FROM customers"));
+    rqlite.run(&[&visit, &visit]);
+    assert_eq!(take_over(rqlite.killed(), "has a commit for each write in the log", "SELECT visits FROM customers"), 2);
+    check_refused(rqlite.log_only(&visit).killed(), "customers has other values in at, id, visits");
+}
+
+#[test]
+fn what_has_failed_in_rqlite_fails_again_and_stops_nothing() {
+    let mut rqlite = Rqlite::new();
+    // rqlite has no math functions, but SQLite looks for the function of a default only when it needs the value.
+    rqlite.run(&["CREATE TABLE t(v, at DEFAULT (floor(1.5)))", "INSERT INTO t VALUES(1000, 1)"]);
+    rqlite.log_only("UPDATE t SET v = floor(v * 1.05)").run(&["UPDATE t SET v = CAST(v * 1.05 AS INT)"]);
+    for failed in
+        ["INSERT INTO t(v) VALUES(7)", "ATTACH '/no/where' AS other", "DELETE FROM other.t", "DELETE FROM t LIMIT 1"]
+    {
+        rqlite.log_only(failed);
+    }
+    assert_eq!(take_over(rqlite.killed(), "has the same tables as db.sqlite", "SELECT group_concat(v) FROM t"), "1050");
+}
+
+#[test]
+fn local_times_are_replayed_in_the_zone_of_the_machine() {
+    let sql = "INSERT INTO t VALUES(datetime('2020-01-01 00:00:00', 'localtime'))";
+    let mut rqlite = Rqlite::new();
+    rqlite
+        .run(&["CREATE TABLE t(v)"])
+        .log_only(sql)
+        .apply_only("INSERT INTO t VALUES('2020-01-01 08:00:00')")
+        .log_only(sql);
+    let mut node = rqlite.killed();
+    node.set_env("TZ", "UTC0");
+    check_refused(node, "the time zone that rqlite had");
+    let mut node = rqlite.killed();
+    node.set_env("TZ", "CST-8");
+    node.start();
+    node.execute(sql);
+    assert_eq!(node.query("SELECT group_concat(time(v)) FROM t"), [json!(["08:00:00,08:00:00,00:00:00"])]);
+}
+
+#[test]
+fn a_file_that_is_missing_or_damaged_is_named() {
+    let mut rqlite = Rqlite::new();
+    rqlite.run(&["CREATE TABLE t(v)", "INSERT INTO t VALUES(1)"]).checkpoint();
+    let (missing, damaged) = (rqlite.killed(), rqlite.killed());
+    fs::remove_file(missing.data_dir.join("db.sqlite")).unwrap();
+    put(&damaged, &vec![("db.sqlite".into(), [&rqlite.file("db.sqlite").1[..4096], &[0xff; 4096]].concat())]);
+    for node in [missing, damaged] {
+        assert_eq!(take_over(node, "the result can't be compared with rqlite's own db.sqlite", "SELECT v FROM t"), 1);
+    }
+}
+
+/// rqlite is killed at each step of merging a snapshot with a WAL into one with a database.
+#[test]
+fn snapshots_that_are_half_merged_are_taken_over() {
+    let mut rqlite = Rqlite::new();
+    let old = rqlite.run(&["CREATE TABLE t(v)", "INSERT INTO t VALUES(1)"]).checkpoint().file("db.sqlite").1;
+    let wal = rqlite.run(&["UPDATE t SET v = v * 10"]).file("db.sqlite-wal").1;
+    let merged = rqlite.checkpoint().file("db.sqlite").1;
+    rqlite.run(&["UPDATE t SET v = v + 1"]);
+    let (first, second) = ("wsnapshots/2-3-1600000000000", "wsnapshots/2-4-1600000000000");
+    let in_first = |name: &str, bytes: &[u8]| (format!("{first}/{name}"), bytes.to_vec());
+    let steps = [
+        vec![(format!("{second}/1.wal"), wal.clone())],
+        vec![in_first("data.db-wal", &wal)],
+        vec![in_first("data.db-wal", &wal), in_first("data.db", &merged)],
+        vec![in_first("data.db", &merged)],
+    ];
+    for step in steps {
+        let node = rqlite.killed();
+        let members = [("1".to_string(), node.raft(), true)];
+        put(&node, &theirs::snapshot(2, 3, &members, old.clone(), true));
+        put(&node, &vec![theirs::snapshot(2, 4, &members, Vec::new(), true).swap_remove(0)]);
+        put(
+            &node,
+            &vec![(
+                "wsnapshots/REAP_PLAN".into(),
+                json!({"ops": [{"dst": format!("/data/{second}")}]}).to_string().into(),
+            )],
+        );
+        put(&node, &step);
+        assert_eq!(take_over(node, "has the same tables as db.sqlite", "SELECT v FROM t"), 11);
+    }
+}
+
+/// Returns three nodes of rqlite that have drawn different keys, and the key of each. The third was the last leader.
+fn drifted() -> ([Node; 3], Vec<String>) {
+    let nodes = ["1", "2", "3"].map(|id| Node::temporary(&["-node-id", id]));
+    let members: Vec<_> = nodes.iter().zip(1..).map(|(node, id)| (format!("{id}"), node.raft(), true)).collect();
+    let fill = |node: &Node| {
+        let mut rqlite = Rqlite::new();
+        rqlite.run(&[CUSTOMERS, "INSERT INTO customers(name) VALUES('ann')", "CREATE TABLE same AS SELECT 1"]);
+        put(node, &rqlite.files(&members, Some(&members[2].1)));
+        rqlite.value("SELECT id FROM customers")
+    };
+    let keys = nodes.iter().map(fill).collect();
+    (nodes, keys)
+}
+
+#[test]
+fn the_copy_of_the_last_leader_wins_even_if_it_comes_late() {
+    let (mut nodes, keys) = drifted();
+    nodes[..2].iter_mut().for_each(Node::spawn);
+    nodes[0]
+        .wait_until(|node| node.log().contains("for node 3, which was the last leader, since the other copies differ"));
+    nodes[2].spawn();
+    nodes.iter_mut().for_each(Node::wait_until_ready);
+    assert_eq!(nodes[0].query("SELECT id FROM customers"), [json!([keys[2]])]);
+    let report = "WARN: the data of rqlite's nodes differs: node 1 has other data in customers; node 2 has other data in customers. The \
+                  cluster goes on with the data of this node, which was the last leader";
+    assert!(nodes[2].log().contains(report), "{}", nodes[2].log());
+}
