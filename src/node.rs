@@ -156,8 +156,9 @@ async fn run_with(
         Some(node_id) if config.node_id == config.raft_adv => Config { node_id, ..config },
         _ => config,
     };
-    let Inputs { backups, cdc, metrics, reporter, https, nodes, node_rejection, auth, discovery, extensions } =
+    let Inputs { backups, cdc, metrics, reporter, https, nodes, node_rejection, auth, discovery, extensions, warnings } =
         Inputs::read(&world, &config, auto.as_ref())?;
+    warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     if let Some(reporter) = &reporter {
         spawn(reporter.clone().watch());
     }

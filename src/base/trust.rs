@@ -24,8 +24,15 @@ pub use provider::provider;
 pub use version_1::as_version_3;
 
 /// What to do about a certificate whose signature can't be verified here.
-const UNSUPPORTED_SIGNATURE: &str = "the certificate is signed with an algorithm that isn't supported, such as SHA-1; sign it again with \
-                                     `openssl x509 -req -sha256 -in its.csr -CA ca.crt -CAkey ca.key`";
+const UNSUPPORTED_SIGNATURE: &str = "the certificate is signed with SHA-1, or by an authority whose kind of key isn't supported, such as \
+                                     P-224; sign it again with `openssl x509 -req -sha256 -in its.csr -CA ca.crt -CAkey ca.key`, by an \
+                                     authority with an RSA key";
+
+/// What to do about a certificate whose extensions webpki refuses. Go accepts more of them.
+const UNSUPPORTED_EXTENSIONS: &str = "an extension of the certificate or of its authority forbids this use, or isn't supported: CA:TRUE in a \
+                                      server's or client's own certificate, anyExtendedKeyUsage alone, a critical certificatePolicies, or \
+                                      a constraint on other names than hosts and addresses. Make a plain one with `openssl x509 -req -in \
+                                      its.csr -CA ca.crt -CAkey ca.key -extfile <(echo subjectAltName=DNS:HOST)`";
 
 /// Certificates or keys can't be used. Where Go has the same error, the text is Go's.
 #[derive(Debug, thiserror::Error)]
@@ -111,6 +118,25 @@ pub fn client(
     }
 }
 
+/// Fails if a client that trusts `trusted` would refuse a server with the certificates in `chain`, whatever the server's name.
+pub fn check_server(
+    trusted: Vec<CertificateDer<'static>>,
+    chain: &[CertificateDer<'_>],
+    now: UnixTime,
+) -> Result<(), Error> {
+    let (Ok(servers), Some((own, others))) = (ServerVerifier::new(trusted, false), chain.split_first()) else {
+        return Ok(());
+    };
+    // The name is checked last.
+    let any = ServerName::IpAddress(std::net::Ipv4Addr::UNSPECIFIED.into());
+    match servers.verify_server_cert(own, others, &any, &[], now) {
+        Err(Error::InvalidCertificate(
+            CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
+        )) => Ok(()),
+        verified => verified.map(drop),
+    }
+}
+
 /// Returns `trusted` as a set of authorities. Certificates that can't be parsed are left out.
 pub fn roots(trusted: &[CertificateDer<'static>]) -> RootCertStore {
     let mut roots = RootCertStore::empty();
@@ -133,6 +159,11 @@ pub fn describe(error: &Error) -> String {
             CertificateError::UnsupportedSignatureAlgorithmContext { .. }
             | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. },
         ) => UNSUPPORTED_SIGNATURE.into(),
+        Error::InvalidCertificate(
+            CertificateError::Other(_)
+            | CertificateError::InvalidPurposeContext { .. }
+            | CertificateError::UnhandledCriticalExtension,
+        ) => format!("{error} ({UNSUPPORTED_EXTENSIONS})"),
         Error::InvalidMessage(InvalidMessage::InvalidContentType) => "the other side doesn't use TLS".into(),
         other => other.to_string(),
     }

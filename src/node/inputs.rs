@@ -30,6 +30,7 @@ pub(super) struct Inputs {
     pub discovery: Option<Discovery>,
     /// The names of the extensions' files.
     pub extensions: Vec<String>,
+    pub warnings: Vec<String>,
 }
 
 impl Inputs {
@@ -52,11 +53,24 @@ impl Inputs {
         let reporter = reporter.transpose().map_err(reported(Error::Otlp))?.map(Arc::new);
         let https = config.http_tls.as_ref().map(|options| tls::read(world, options));
         let https = https.transpose().map_err(reported(Error::HttpTls))?;
-        let (nodes, node_rejection) = encrypted(world, config, &metrics)?;
+        let mut warnings = Vec::new();
+        let (nodes, node_rejection) = encrypted(world, config, &metrics, &mut warnings)?;
         let auth = Auth::open(world, config.auth.as_deref(), metrics.clone()).map_err(reported(Error::Auth))?;
         let discovery = cluster::form::discovery(world, &config.cluster).map_err(reported(Error::Clustering))?;
         let extensions = extensions::names(&*world.disk, &config.extensions).map_err(reported(Error::Extensions))?;
-        Ok(Self { backups, cdc, metrics, reporter, https, nodes, node_rejection, auth, discovery, extensions })
+        Ok(Self {
+            backups,
+            cdc,
+            metrics,
+            reporter,
+            https,
+            nodes,
+            node_rejection,
+            auth,
+            discovery,
+            extensions,
+            warnings,
+        })
     }
 }
 
@@ -65,9 +79,9 @@ pub(super) fn read_auto(world: &World, config: &Config) -> Result<Option<Auto>, 
     Ok(Auto::read(world, config.auto_backup.as_deref(), config.auto_restore.as_deref())?)
 }
 
-/// Fails as a start would, if a file that the flags name can't be used. Returns the names of the extensions' files.
-pub fn check_inputs(world: &World, config: &Config) -> Result<Vec<String>, Error> {
-    Inputs::read(world, config, read_auto(world, config)?.as_ref()).map(|inputs| inputs.extensions)
+/// Fails as a start would, if a file that the flags name can't be used. Returns the names of the extensions' files, and warnings.
+pub fn check_inputs(world: &World, config: &Config) -> Result<(Vec<String>, Vec<String>), Error> {
+    Inputs::read(world, config, read_auto(world, config)?.as_ref()).map(|inputs| (inputs.extensions, inputs.warnings))
 }
 
 /// Fails as a start would, if a port can't be opened.
@@ -89,7 +103,12 @@ pub(super) async fn listen(
 
 /// Returns the world with the network that the nodes use among themselves: it is encrypted if the flags say so. Also returns what says
 /// whether its certificates can be used.
-fn encrypted(world: &World, config: &Config, metrics: &Arc<Metrics>) -> Result<(World, Option<Rejection>), Error> {
+fn encrypted(
+    world: &World,
+    config: &Config,
+    metrics: &Arc<Metrics>,
+    warnings: &mut Vec<String>,
+) -> Result<(World, Option<Rejection>), Error> {
     let Some(options) = &config.node_tls else { return Ok((world.clone(), None)) };
     let metrics = metrics.clone();
     let net = tls::Encrypted {
@@ -99,6 +118,10 @@ fn encrypted(world: &World, config: &Config, metrics: &Arc<Metrics>) -> Result<(
         plain_answer: peer::refusal("this node uses TLS; set -node-cert and -node-key"),
         count: Arc::new(move || metrics.mux.num_tls_cert_fetched.increment()),
     };
+    if let Some(why) = &net.configs.get().own_refusal {
+        warnings
+            .push(format!("other nodes with the same flags will refuse this node's certificate (-node-cert): {why}"));
+    }
     let rejection = net.configs.rejection();
     Ok((World { net: Arc::new(net), ..world.clone() }, Some(rejection)))
 }

@@ -22,6 +22,8 @@ pub(crate) enum Report {
     Unknown,
     /// It will rebuild its copy as soon as the takeover can go on.
     Pending,
+    /// The cluster is to go on with its copy, but an operator has to choose what that is.
+    Undecided,
     /// A number for each table, with the checksum of its name in the upper half, and that of its content in the lower one. Anybody can
     /// ask for a hello, so it doesn't have the names themselves.
     Tables(Vec<u64>),

@@ -21,10 +21,6 @@ impl Differences {
         Self(served.compare(replayed))
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
     /// Whether all tables have the same definitions and numbers of rows, and only `unstable` columns have other values.
     pub(crate) fn are_only_in(&self, unstable: &Unstable) -> bool {
         self.0.iter().all(|(table, difference)| match (difference, unstable.0.get(table)) {

@@ -19,11 +19,14 @@ mod differences;
 mod election;
 mod entry;
 mod error;
+mod lockstep;
+mod place;
 mod region;
 mod replay;
 mod search;
 mod served;
 mod snapshot;
+mod work;
 
 pub use entry::{Member, Position};
 pub use error::Error;

@@ -4,28 +4,22 @@
 //! computed, but may lack the end of the log. So the question is where in the log `db.sqlite` stands, and the answer must be shown by
 //! the tables of both. `docs/design/takeover.md#the-comparison` explains each kind of evidence.
 
-use std::cell::OnceCell;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use super::Error;
-use super::bolt::Bolt;
-use super::differences::{Differences, Unstable};
-use super::replay::{Failures, Pass, Requests, failed, refused, write_start};
-use super::served::{self, Reading, Served, pages_checksum};
+use super::differences::Differences;
+use super::lockstep;
+use super::place::{self, Stop};
+use super::replay::{Failures, Pass, failed};
+use super::served::{self, Reading, Served};
 use super::snapshot::unfinished_merge;
 use super::survey::Survey;
+use super::work::Work;
 use rqlite_base::world::World;
 use rqlite_base::world::disk::FREE_MIN;
 use rqlite_storage::db::check;
 use rqlite_storage::db::rqlite::{Contents, Replay, Rules};
-
-/// The second replay runs so much later that every time differs, whether it is in seconds or in milliseconds.
-const SHIFT_MS: u64 = 1001;
-
-/// A search for the place of `db.sqlite` reads the whole database after each of the last commits. These bound its work.
-const SEARCH_BYTES: u64 = 256 << 20;
-const SEARCH_COMMITS_MAX: u64 = 500;
 
 /// What an operator can choose where the two accounts differ, and nothing shows which is right (`-takeover-from`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,12 +51,11 @@ pub struct Rebuilt {
 pub fn rebuild(world: &World, survey: &Survey, options: Options, file: &Path) -> Result<Rebuilt, Error> {
     let disk = &*world.disk;
     check_space(world, survey, file.parent().expect("a file has a directory"))?;
-    let rules = Rules { foreign_keys: options.foreign_keys, is_v10: survey.is_v10 };
-    let work = Work { world, survey, bolt: survey.open_log(disk)?, rules, file, start: OnceCell::new() };
-    let Account { evidence, warnings } = match (work.compare()?, options.source) {
+    let comparison = Comparison(Work::new(world, survey, options.foreign_keys, file)?);
+    let Account { evidence, warnings } = match (comparison.run()?, options.source) {
         (Verdict::Proved(account), _) => account,
         (Verdict::Open(why), None) => return Err(Error::Undecided(why)),
-        (Verdict::Open(why), Some(source)) => work.take(source, why)?,
+        (Verdict::Open(why), Some(source)) => comparison.take(source, why)?,
     };
     check::prepare(disk, file).map_err(|error| Error::io(file)(io::Error::other(error)))?;
     Ok(Rebuilt { bytes: disk.stat(file).map_err(Error::io(file))?.size, evidence, warnings })
@@ -108,203 +101,146 @@ struct Account {
     warnings: Vec<String>,
 }
 
-/// All copies are made in the same `file`, one after the other. So a takeover needs the space of only one.
-struct Work<'a> {
-    world: &'a World,
-    survey: &'a Survey,
-    bolt: Bolt,
-    rules: Rules,
-    file: &'a Path,
-    /// Is known after the first pass has begun.
-    start: OnceCell<Start>,
-}
+/// Weighs the evidence. Whatever it returns as proved is in the file.
+struct Comparison<'a>(Work<'a>);
 
-/// The database with which the requests of the log begin.
-struct Start {
-    /// Its [`pages_checksum`].
-    pages: u32,
-    /// What its check has found.
-    warnings: Vec<String>,
-}
-
-/// The state of a replay after some commits.
-struct Stop {
-    commits: u64,
-    requests: u64,
-    contents: Contents,
-}
-
-/// A place in the log at which `db.sqlite` may stand.
-struct Place {
-    commits: u64,
-    requests: u64,
-    differences: Differences,
-}
-
-impl Work<'_> {
-    fn compare(&self) -> Result<Verdict, Error> {
-        let disk = &*self.world.disk;
-        let served = match Served::find(disk, &self.survey.directory) {
+impl Comparison<'_> {
+    fn run(&self) -> Result<Verdict, Error> {
+        let (work, disk) = (&self.0, &*self.0.world.disk);
+        let served = match Served::find(disk, &work.survey.directory) {
             Err(Error::Damaged { why, .. }) => return self.replay_unchecked(&why),
             served => served?,
         };
         // This is the case after an orderly stop, and needs no look at the tables.
-        if !served.has_wal() && self.requests()?.next()?.is_none() {
-            self.begin(0)?.close()?;
-            if self.start().pages == served.pages {
-                let evidence = "the log has no later writes, and db.sqlite has the same pages";
-                return Ok(self.proved(evidence.into(), Vec::new()));
+        if served.wal_path().is_none() && work.requests()?.next()?.is_none() {
+            work.replay()?;
+            if work.starts_like(&served) {
+                return Ok(
+                    self.replayed("the log has no later writes, and db.sqlite has the same pages".into(), Vec::new())
+                );
             }
         }
-        match served.read(disk, self.rules, self.file) {
-            Err(Error::Damaged { why, .. }) => self.replay_unchecked(&why),
-            reading => self.compare_with(&served, &reading?),
+        let theirs = match served.read(disk, work.rules, work.file) {
+            Err(Error::Damaged { why, .. }) => return self.replay_unchecked(&why),
+            reading => reading?,
+        };
+        match self.compare_tables(&served, &theirs) {
+            Err(Error::Damaged { path, why }) if path == served.main.path => Ok(Verdict::Open(format!(
+                "rqlite's db.sqlite differs from a replay of its log, and is damaged ({why})"
+            ))),
+            verdict => verdict,
         }
     }
 
-    fn compare_with(&self, served: &Served, theirs: &Reading) -> Result<Verdict, Error> {
-        let place = |Stop { commits, requests, contents }: &Stop| Place {
-            commits: *commits,
-            requests: *requests,
-            differences: Differences::of(&theirs.contents, contents),
-        };
-        let mut pass = self.begin(0)?;
+    fn compare_tables(&self, served: &Served, theirs: &Reading) -> Result<Verdict, Error> {
+        let work = &self.0;
+        let mut pass = work.begin(0)?;
         // Only if the WAL begins where the replay does, the number of its commits says where it ends.
-        let counted = (self.start().pages == served.pages).then_some(theirs.commits);
-        let at_count = counted.map(|commits| stop(&mut pass, commits)).transpose()?;
-        if let Some(at_count) = at_count.as_ref().filter(|stop| stop.contents == theirs.contents) {
-            return self.replay_rest(pass, at_count.commits);
+        let is_counted = work.starts_like(served);
+        let counted = is_counted.then(|| Stop::after(&mut pass, theirs.commits)).transpose()?;
+        if counted.as_ref().is_some_and(|stop| stop.contents == theirs.contents) {
+            return self.replay_rest(pass);
         }
-        let end = finish(&mut pass, at_count.as_ref())?;
-        if end.contents == theirs.contents {
-            return self.replay_rest(pass, end.commits);
+        let end = Stop::contents_at_end(&mut pass, counted.as_ref())?;
+        if end == theirs.contents {
+            return self.replay_rest(pass);
         }
+        let (commits, idle) = (pass.commits(), std::mem::take(&mut pass.idle));
         drop(pass);
-        if counted.is_none()
-            && let Some(why) = self.why_useless(served)
-        {
+        if let Some(why) = self.why_useless(served).filter(|_| !is_counted) {
             return self.replay_unchecked(why);
         }
 
-        let unstable = self.find_unstable(at_count.as_ref(), &end)?;
-        let fits = |place: &Place| place.differences.are_only_in(&unstable);
-        let found = match at_count.as_ref().map(place).filter(|place| Some(place.commits) == counted && fits(place)) {
-            Some(place) => Some(place),
-            None => self.search(end.commits, place, fits)?,
-        };
-        let differences = place(&end).differences.describe();
-        let taken = match found {
-            Some(Place { commits, differences, .. }) if differences.is_empty() => {
-                let mut pass = self.begin(0)?;
-                pass.advance(commits)?;
-                return self.replay_rest(pass, commits);
-            }
-            Some(place) => self.continue_served(served, &place, &end, &unstable),
-            None if counted == Some(self.commits_max()?) => self.write_served(served).map(|mut warnings| {
-                warnings.push(format!(
-                    "a replay of the log gives other data than rqlite's db.sqlite, which is taken: {differences}. If that has nothing \
-                     to do with time or chance, check that this node has the -fk, the extensions and the time zone that rqlite had"
-                ));
-                let evidence = "db.sqlite is taken, since its WAL has a commit for each write in the log".into();
-                Some(Account { evidence, warnings })
-            }),
-            None => Ok(None),
-        };
-        let open = format!("rqlite's db.sqlite differs from a replay of its log ({differences})");
-        match taken {
-            Ok(Some(account)) => Ok(Verdict::Proved(account)),
-            Ok(None) => Ok(Verdict::Open(open)),
-            Err(Error::Damaged { path, why }) if path == served.main.path => {
-                Ok(Verdict::Open(format!("{open}, and is damaged: {why}")))
-            }
-            Err(error) => Err(error),
+        let counted = counted.filter(|stop| stop.commits == theirs.commits);
+        let place = place::find(work, &theirs.contents, counted, commits, &end)?;
+        if let Some(equal) = place.as_ref().filter(|place| place.contents == theirs.contents) {
+            let mut pass = work.begin(0)?;
+            pass.advance(equal.commits)?;
+            return self.replay_rest(pass);
         }
+        // A request that did nothing in the replay may have done something in rqlite. The place would be a coincidence then.
+        let idle_before = place.as_ref().map_or(&[][..], |place| &idle[..idle.len().min(place.requests as usize)]);
+        let needs_walk = is_counted && (place.is_none() || idle_before.contains(&true));
+        let walk = if needs_walk { lockstep::walk(work, served, theirs.commits)? } else { None };
+        let has_strayed =
+            walk.as_ref().is_some_and(|walk| idle_before.iter().zip(&walk.idle).any(|(ours, theirs)| ours > theirs));
+        if let Some(place) = place.filter(|_| !has_strayed)
+            && let Some(verdict) = self.continue_served(served, &theirs.contents, &place)?
+        {
+            return Ok(verdict);
+        }
+
+        let differences = Differences::of(&theirs.contents, &end).describe();
+        let lacks_from = walk.map(|walk| walk.lacks_from);
+        if lacks_from == Some(None) || (is_counted && theirs.commits == self.commits_max()?) {
+            let mut warnings = work.write_served(served)?;
+            warnings.push(format!(
+                "a replay of the log gives other data than rqlite's db.sqlite, which is taken: {differences}. If that has nothing to do \
+                 with time or chance, check that this node has the -fk, the extensions and the time zone that rqlite had"
+            ));
+            let evidence = "db.sqlite is taken, since its WAL has a commit for each write in the log".into();
+            return Ok(Verdict::Proved(Account { evidence, warnings }));
+        }
+        let end = work.survey.last_write.index;
+        let lacks = lacks_from.flatten().map(|from| format!(" and may lack the writes in entries {from} to {end}"));
+        Ok(Verdict::Open(format!(
+            "rqlite's db.sqlite differs from a replay of its log ({differences}){}",
+            lacks.unwrap_or_default()
+        )))
     }
 
     /// Returns why nothing follows from a `db.sqlite` that differs from the replay, and doesn't begin where that does.
     fn why_useless(&self, served: &Served) -> Option<&'static str> {
-        let is_before_all =
-            served.is_as_recorded == Some(true) || (self.survey.snapshot.is_none() && served.pages == 0);
-        if self.survey.last_load.is_some() && is_before_all {
+        let survey = self.0.survey;
+        let is_before_all = served.is_as_recorded == Some(true) || (survey.snapshot.is_none() && served.pages == 0);
+        if survey.last_load.is_some() && is_before_all {
             return Some("it is from before the last load");
         }
-        let is_snapshot_all = self.survey.writes == 0 && self.is_start_intact();
+        let is_snapshot_all = survey.writes == 0 && self.0.is_start_intact();
         (is_snapshot_all && served.is_as_recorded != Some(true))
             .then_some("it fails its checksum, which the snapshot passes")
     }
 
-    /// Replays the log once more, at other times and with other random numbers. Returns what that changes at the two stops.
-    fn find_unstable(&self, at_count: Option<&Stop>, end: &Stop) -> Result<Unstable, Error> {
-        let (mut pass, mut unstable) = (self.begin(SHIFT_MS)?, Unstable::default());
-        let again = at_count.map(|first| stop(&mut pass, first.commits)).transpose()?;
-        if let Some((first, again)) = at_count.zip(again.as_ref()) {
-            unstable.add(&first.contents, &again.contents);
+    /// Takes `db.sqlite`, which has these `contents` and stands at `place`, and applies the rest of the log to it. That includes requests
+    /// that did nothing in the replay: they may name a random key that only `db.sqlite` has.
+    ///
+    /// Returns `None` if the rest may need something that was left on rqlite's connection, such as a temporary table.
+    fn continue_served(&self, served: &Served, contents: &Contents, place: &Stop) -> Result<Option<Verdict>, Error> {
+        let mut warnings = self.0.write_served(served)?;
+        let mut requests = self.0.requests()?;
+        while requests.count < place.requests && requests.next()?.is_some() {}
+        let mut pass = self.0.open(requests, 0)?;
+        place.session.map(|session| pass.resume(session)).transpose()?;
+        pass.finish()?;
+        if place.session.is_none() && pass.requests() > place.requests {
+            return Ok(None);
         }
-        unstable.add(&end.contents, &finish(&mut pass, again.as_ref())?.contents);
-        Ok(unstable)
-    }
-
-    /// Looks for the place of `db.sqlite` among the last of the log's `commits`. Returns one at which all tables are equal, or else the
-    /// only one that `fits`.
-    fn search(
-        &self,
-        commits: u64,
-        place: impl Fn(&Stop) -> Place,
-        fits: impl Fn(&Place) -> bool,
-    ) -> Result<Option<Place>, Error> {
-        let bytes = self.world.disk.stat(self.file).map_err(Error::io(self.file))?.size;
-        let first = commits.saturating_sub((SEARCH_BYTES / bytes.max(1)).clamp(1, SEARCH_COMMITS_MAX));
-        let (mut pass, mut found) = (self.begin(0)?, Vec::new());
-        for wanted in first..=commits {
-            if wanted == first || pass.commits() < wanted {
-                found.extend(Some(place(&stop(&mut pass, wanted)?)).filter(&fits));
-            }
+        let (more, failures) = (pass.commits(), pass.close()?);
+        if failures.follow_attach {
+            return Ok(None);
         }
-        if let Some(equal) = found.iter().rposition(|place| place.differences.is_empty()) {
-            return Ok(Some(found.swap_remove(equal)));
+        if more > 0 {
+            warnings.extend([unchecked_end(more)].into_iter().chain(failures.warnings()));
         }
-        // If the first place fits, one before it might too.
-        Ok(found.pop().filter(|only| found.is_empty() && (first == 0 || only.commits > first)))
-    }
-
-    /// Takes `db.sqlite`, which stands at `place`, and applies the rest of the log to it. Returns `None` unless that leads to the
-    /// tables of the whole replay, which ended at `end`.
-    fn continue_served(
-        &self,
-        served: &Served,
-        place: &Place,
-        end: &Stop,
-        unstable: &Unstable,
-    ) -> Result<Option<Account>, Error> {
-        let mut warnings = self.write_served(served)?;
-        let differences = place.differences.describe();
+        let differences = Differences::of(contents, &place.contents).describe();
         let evidence = format!(
             "db.sqlite is taken, since a replay differs from it only in what depends on time or chance ({differences})"
         );
-        if place.commits == end.commits {
-            return Ok(Some(Account { evidence, warnings }));
-        }
-        let mut requests = self.requests()?;
-        while requests.count < place.requests && requests.next()?.is_some() {}
-        // The new connection lacks what earlier requests have left on rqlite's, such as temporary tables. That would show here.
-        let mut pass = Pass::open(self.world, self.file, self.rules, requests, 0)?;
-        let is_same = Differences::of(&finish(&mut pass, None)?.contents, &end.contents).are_only_in(unstable);
-        warnings.push(unchecked_end(pass.commits()));
-        warnings.extend(pass.close()?.warnings());
-        Ok(is_same.then_some(Account { evidence, warnings }))
+        Ok(Some(Verdict::Proved(Account { evidence, warnings })))
     }
 
-    /// Ends a `pass` whose tables were those of `db.sqlite` after so many `commits`.
-    fn replay_rest(&self, mut pass: Pass<'_>, commits: u64) -> Result<Verdict, Error> {
+    /// Ends a `pass` that now has the tables of `db.sqlite`.
+    fn replay_rest(&self, mut pass: Pass<'_>) -> Result<Verdict, Error> {
+        let confirmed = pass.commits();
         pass.failures = Failures::default();
         pass.finish()?;
         let evidence = "a replay of the log has the same tables as db.sqlite".to_string();
-        match pass.commits() - commits {
+        match pass.commits() - confirmed {
             0 => {
                 let attached =
                     "the log has an ATTACH of another file; that file isn't taken over, and this server refuses ATTACH";
                 let warnings = Vec::from_iter(pass.has_refused_attach().then(|| attached.into()));
-                pass.close().map(|_| self.proved(evidence, warnings))
+                pass.close().map(|_| self.replayed(evidence, warnings))
             }
             more => Ok(self.unless_attached(
                 format!("{evidence}, as far as that goes"),
@@ -316,12 +252,13 @@ impl Work<'_> {
 
     /// Replays the log when `db.sqlite` is of no use, for the reason `why`.
     fn replay_unchecked(&self, why: &str) -> Result<Verdict, Error> {
-        if self.survey.snapshot.as_ref().is_some_and(|snapshot| snapshot.is_merging) {
-            return Err(unfinished_merge(&self.survey.directory));
+        let Survey { snapshot, directory, .. } = self.0.survey;
+        if snapshot.as_ref().is_some_and(|snapshot| snapshot.is_merging) {
+            return Err(unfinished_merge(directory));
         }
         let mut warnings = vec![format!("the result can't be compared with rqlite's own {}: {why}", served::NAME)];
-        warnings.extend(self.survey.snapshot.iter().filter_map(|snapshot| snapshot.doubt()));
-        Ok(self.unless_attached("the log is replayed, with nothing to compare".into(), warnings, self.replay()?))
+        warnings.extend(snapshot.iter().filter_map(|snapshot| snapshot.doubt()));
+        Ok(self.unless_attached("the log is replayed, with nothing to compare".into(), warnings, self.0.replay()?))
     }
 
     /// Judges a replay whose `failures` `db.sqlite` doesn't confirm.
@@ -332,83 +269,37 @@ impl Work<'_> {
             return Verdict::Open(why.into());
         }
         warnings.extend(failures.warnings());
-        self.proved(evidence, warnings)
+        self.replayed(evidence, warnings)
+    }
+
+    /// Returns the verdict for a replay that the file has.
+    fn replayed(&self, evidence: String, warnings: Vec<String>) -> Verdict {
+        Verdict::Proved(Account { evidence, warnings: [self.0.start_warnings(), warnings].concat() })
     }
 
     /// Takes the `source` that the operator has chosen, since the verdict is open for the reason `why`.
     fn take(&self, source: Source, why: String) -> Result<Account, Error> {
+        let work = &self.0;
         let (evidence, mut warnings) = match source {
             Source::File => {
-                let served = Served::find(&*self.world.disk, &self.survey.directory)?;
-                ("db.sqlite is taken as it is, because of -takeover-from", self.write_served(&served)?)
+                let served = Served::find(&*work.world.disk, &work.survey.directory)?;
+                ("db.sqlite is taken as it is, because of -takeover-from", work.write_served(&served)?)
             }
             Source::Log => {
-                let failures = self.replay()?;
-                let warnings = self.start().warnings.iter().cloned().chain(failures.warnings()).collect();
-                ("the log is replayed, because of -takeover-from", warnings)
+                let failures = work.replay()?;
+                (
+                    "the log is replayed, because of -takeover-from",
+                    work.start_warnings().into_iter().chain(failures.warnings()).collect(),
+                )
             }
         };
         warnings.push(why);
         Ok(Account { evidence: evidence.into(), warnings })
     }
 
-    /// Returns the verdict for a replay that the file has.
-    fn proved(&self, evidence: String, warnings: Vec<String>) -> Verdict {
-        Verdict::Proved(Account { evidence, warnings: [self.start().warnings.clone(), warnings].concat() })
-    }
-
-    /// Writes the replay of the whole log to the file.
-    fn replay(&self) -> Result<Failures, Error> {
-        let mut pass = self.begin(0)?;
-        pass.finish()?;
-        pass.close()
-    }
-
-    /// Begins a replay in the file.
-    fn begin(&self, shift_ms: u64) -> Result<Pass<'_>, Error> {
-        let Self { world, survey, file, .. } = *self;
-        write_start(&*world.disk, survey, &self.bolt, self.rules, file)?;
-        let pages = self.start.get().map_or_else(|| pages_checksum(&*world.disk, file), |start| Ok(start.pages))?;
-        let source = match (survey.last_load, &survey.snapshot) {
-            (None, None) => None,
-            (None, Some(snapshot)) => Some(snapshot.database.path.clone()),
-            (Some(_), _) => Some(survey.log_path()),
-        };
-        let is_intact = self.is_start_intact() || self.start.get().is_some();
-        let adapt = |source: PathBuf| {
-            check::adapt(&*world.disk, file, is_intact).map_err(|error| refused(error, &source, file))
-        };
-        let warnings = source.map(adapt).transpose()?.unwrap_or_default();
-        self.start.get_or_init(|| Start { pages, warnings });
-        Pass::open(world, file, self.rules, self.requests()?, shift_ms)
-    }
-
-    fn start(&self) -> &Start {
-        self.start.get().expect("a pass has begun")
-    }
-
-    /// Whether checksums show that the database with which a replay begins is as rqlite wrote it.
-    fn is_start_intact(&self) -> bool {
-        let snapshot = self.survey.snapshot.as_ref().filter(|_| self.survey.last_load.is_none());
-        snapshot.is_some_and(|snapshot| snapshot.parts().all(|part| part.crc32c.is_some()))
-    }
-
-    /// Writes `db.sqlite` to the file, and checks it. Returns the warnings of the check.
-    fn write_served(&self, served: &Served) -> Result<Vec<String>, Error> {
-        let disk = &*self.world.disk;
-        served.write(disk, self.rules, self.file)?;
-        // The start has been checked then, and each frame of the WAL has a checksum.
-        let is_intact = self.start.get().is_some_and(|start| start.pages == served.pages);
-        check::adapt(disk, self.file, is_intact).map_err(|error| refused(error, &served.main.path, self.file))
-    }
-
-    fn requests(&self) -> Result<Requests<'_>, Error> {
-        Requests::new(self.survey, &self.bolt)
-    }
-
     /// Returns how many commits rqlite can have made for the requests at most.
     fn commits_max(&self) -> Result<u64, Error> {
-        let (mut requests, mut commits) = (self.requests()?, 0);
+        let (mut requests, mut commits) = (self.0.requests()?, 0);
         while let Some(request) = requests.next()? {
             commits += request.commits_max();
         }
@@ -416,24 +307,10 @@ impl Work<'_> {
     }
 }
 
-/// Runs `pass` until it has made so many `commits`, and reads its tables.
-fn stop(pass: &mut Pass<'_>, commits: u64) -> Result<Stop, Error> {
-    pass.advance(commits)?;
-    Ok(Stop { commits: pass.commits(), requests: pass.requests(), contents: pass.contents()? })
-}
-
-/// Runs `pass` to its end, and reads its tables, unless they are still those of its `last` stop.
-fn finish(pass: &mut Pass<'_>, last: Option<&Stop>) -> Result<Stop, Error> {
-    pass.finish()?;
-    match last.filter(|last| last.commits == pass.commits()) {
-        Some(last) => Ok(Stop { commits: last.commits, requests: pass.requests(), contents: last.contents.clone() }),
-        None => stop(pass, u64::MAX),
-    }
-}
-
 fn unchecked_end(commits: u64) -> String {
     format!(
         "transactions at the end of the log that rqlite's db.sqlite lacks: {commits}. That is normal after a kill or a power failure. \
-         They are replayed, as rqlite would at its next start, with nothing to compare"
+         They are replayed, as rqlite would at its next start. Nothing confirms their results, and times and random values in them may \
+         differ from those that clients saw"
     )
 }

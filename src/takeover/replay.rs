@@ -16,18 +16,22 @@ use super::survey::Survey;
 use rqlite_base::escape;
 use rqlite_base::world::{Disk, File, Open, World};
 use rqlite_storage::db::check::CheckError;
-use rqlite_storage::db::rqlite::{self, Contents, Replay, Request, Rules};
+use rqlite_storage::db::rqlite::{self, Contents, Replay, Request, Rules, Session};
 
 /// Errors that rqlite may not have had: a replay can't tell a misspelled name from one that rqlite's SQLite knew.
 const MISSING: [&str; 3] = ["no such function: ", "no such module: ", "no such collation sequence: "];
 const MISSING_SHOWN_MAX: usize = 10;
 
+/// With this shift, every time differs from that of the entry, whether it is in seconds or in milliseconds.
+pub(crate) const SHIFT_MS: u64 = 1001;
+
 /// The requests after the snapshot and after the last load, each [split](Request::split).
 pub(crate) struct Requests<'a> {
     survey: &'a Survey,
     entries: Cursor<'a>,
-    /// What is left of the current entry, and when that was appended.
+    /// What is left of the current entry, its index, and when it was appended.
     parts: vec::IntoIter<Request>,
+    index: u64,
     time_ms: Option<u64>,
     /// How many have been returned.
     pub count: u64,
@@ -42,6 +46,8 @@ pub(crate) struct Pass<'a> {
     /// Is added to the time of each entry.
     shift_ms: u64,
     pub failures: Failures,
+    /// For each request that has run, whether it has failed or found no row.
+    pub idle: Vec<bool>,
 }
 
 /// What has failed in a replay, and may have succeeded in rqlite.
@@ -56,7 +62,7 @@ pub(crate) struct Failures {
 impl<'a> Requests<'a> {
     pub(crate) fn new(survey: &'a Survey, bolt: &'a Bolt) -> Result<Self, Error> {
         let entries = bolt.logs().map_err(Error::reading(&survey.log_path()))?;
-        Ok(Self { survey, entries, parts: Vec::new().into_iter(), time_ms: None, count: 0 })
+        Ok(Self { survey, entries, parts: Vec::new().into_iter(), index: 0, time_ms: None, count: 0 })
     }
 
     pub(crate) fn next(&mut self) -> Result<Option<Request>, Error> {
@@ -72,7 +78,7 @@ impl<'a> Requests<'a> {
                 && let Entry { content: Content::Request(request), time_ms, .. } =
                     Entry::decode(index, value).map_err(&reading)?
             {
-                (self.parts, self.time_ms) = (request.split().into_iter(), time_ms);
+                (self.parts, self.index, self.time_ms) = (request.split().into_iter(), index, time_ms);
             }
         }
     }
@@ -88,7 +94,7 @@ impl<'a> Pass<'a> {
         shift_ms: u64,
     ) -> Result<Self, Error> {
         let replay = Replay::open(&*world.disk, file, rules).map_err(failed(&requests.survey.log_path(), file))?;
-        Ok(Self { world, file, requests, replay, shift_ms, failures: Failures::default() })
+        Ok(Self { world, file, requests, replay, shift_ms, failures: Failures::default(), idle: Vec::new() })
     }
 
     /// Returns how many transactions have changed the database so far.
@@ -99,6 +105,30 @@ impl<'a> Pass<'a> {
     /// Returns how many of the [`Requests`] have run.
     pub(crate) fn requests(&self) -> u64 {
         self.requests.count
+    }
+
+    /// Returns the index of the entry that the last request belongs to.
+    pub(crate) fn index(&self) -> u64 {
+        self.requests.index
+    }
+
+    /// See [`Replay::session`].
+    pub(crate) fn session(&self) -> Option<Session> {
+        self.replay.session()
+    }
+
+    pub(crate) fn resume(&mut self, session: Session) -> Result<(), Error> {
+        self.replay.resume(session).map_err(self.failed())
+    }
+
+    /// See [`Replay::keep_main_file`].
+    pub(crate) fn keep_main_file(&mut self) -> Result<(), Error> {
+        self.replay.keep_main_file().map_err(self.failed())
+    }
+
+    /// Closes the file without a checkpoint, and returns the requests that are left.
+    pub(crate) fn abandon(self) -> Requests<'a> {
+        self.requests
     }
 
     pub(crate) fn has_refused_attach(&self) -> bool {
@@ -114,8 +144,10 @@ impl<'a> Pass<'a> {
             let mut seed = [0; 16];
             self.world.entropy.fill(&mut seed);
             let time_ms = self.requests.time_ms.unwrap_or_else(|| self.world.clock.unix_now().as_millis() as u64);
-            let had_attach = self.has_refused_attach();
-            for error in self.replay.run(&request, time_ms + self.shift_ms, &seed).map_err(self.failed())? {
+            let (had_attach, before) = (self.has_refused_attach(), (self.commits(), self.replay.changes()));
+            let errors = self.replay.run(&request, time_ms + self.shift_ms, &seed).map_err(self.failed())?;
+            self.idle.push(self.commits() == before.0 && (self.replay.changes() == before.1 || !errors.is_empty()));
+            for error in errors {
                 let has_more = request.commits_max() > 1;
                 self.failures.follow_attach |= had_attach || (self.has_refused_attach() && has_more);
                 self.failures.add(&error.message);
@@ -157,6 +189,11 @@ impl Failures {
         if MISSING.iter().any(|start| message.starts_with(start)) && self.missing.len() < MISSING_SHOWN_MAX {
             self.missing.insert(escape::line(message).to_string());
         }
+    }
+
+    /// Whether a statement has failed for a reason that rqlite may not have had with the same flags.
+    pub(crate) fn may_have_succeeded(&self) -> bool {
+        self.follow_attach || !self.missing.is_empty()
     }
 
     /// Returns what an operator has to know if nothing shows that these statements failed in rqlite too.

@@ -149,6 +149,7 @@ fn message(Ballot { position, is_voter, foreign_keys, choice, last_write, vote, 
         write_index: last_write.index,
         vote: vote.unwrap_or_default(),
         is_copy_pending: copy == Report::Pending,
+        is_undecided: copy == Report::Undecided,
         has_tables: matches!(copy, Report::Tables(_)),
         tables: if let Report::Tables(tables) = copy { tables } else { Vec::new() },
     }
@@ -166,6 +167,7 @@ fn ballot(message: proto::Takeover) -> Ballot {
         copy: match (message.has_tables, message.is_copy_pending) {
             (true, _) => Report::Tables(message.tables),
             (false, true) => Report::Pending,
+            (false, false) if message.is_undecided => Report::Undecided,
             (false, false) => Report::Unknown,
         },
     }

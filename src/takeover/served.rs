@@ -60,8 +60,9 @@ impl Served {
         Ok(Self { main, wal, pages, is_as_recorded: record.map(|record| record.crc32 == whole) })
     }
 
-    pub(crate) fn has_wal(&self) -> bool {
-        self.wal.is_some()
+    /// Returns the WAL, unless that is missing or empty.
+    pub(crate) fn wal_path(&self) -> Option<&Path> {
+        self.wal.as_ref().map(|wal| wal.path.as_path())
     }
 
     /// Returns the size of both files together in rqlite's data directory.

@@ -137,11 +137,21 @@ impl Takeover<'_> {
         let mut members = self.survey.members.clone();
         let mut rebuilt: Option<Own> = None;
         let mut may_stand_since = None;
+        // The node that waits for an operator's choice, and the reason if it is this one.
+        let (mut undecided, mut own_doubt): (Option<String>, Option<String>) = (None, None);
         let mut waiting = Waiting { why: String::new(), log_at: Instant::now() };
         loop {
             let seen = self.search.ask_all(&mut members).await;
             let own = self.ballot.lock().clone();
-            let step = election::next(id, &own, &members, &seen);
+            let mut step = election::next(id, &own, &members, &seen);
+            // That node has to be restarted to get its flag. No other may take its place meanwhile.
+            if let Some(away) = undecided.as_ref().filter(|id| !seen.contains_key(*id))
+                && matches!(step, Step::Stand { .. })
+            {
+                step = Step::Wait(format!(
+                    "for node {away} to come back with -takeover-from; to go on without it, restart the other nodes"
+                ));
+            }
             if !matches!(step, Step::Stand { .. }) {
                 may_stand_since = None;
             }
@@ -149,20 +159,35 @@ impl Takeover<'_> {
                 Step::Wait(why) => waiting.report(why, self.options),
                 Step::Defer(best) => {
                     let is_comparable = seen[&best].ballot().is_some_and(|theirs| theirs.has_writes_of(&own));
-                    if own.copy == Report::Pending && is_comparable {
+                    if seen[&best].ballot().is_some_and(|theirs| theirs.copy == Report::Undecided) {
+                        waiting
+                            .report(format!("for node {best}, which needs -takeover-from; see its log"), self.options);
+                        undecided = Some(best);
+                    } else if own.copy == Report::Pending && is_comparable {
                         rebuilt = self.rebuild_to_compare().await;
                         continue;
+                    } else {
+                        waiting.report(format!("for node {best}, which replays the most recent log"), self.options);
                     }
-                    waiting.report(format!("for node {best}, which replays the most recent log"), self.options);
                 }
                 Step::Stand { is_complete: false }
                     if may_stand_since.get_or_insert_with(Instant::now).elapsed() < GRACE_PERIOD =>
                 {
                     waiting.report("a moment for the other voters".into(), self.options);
                 }
+                Step::Stand { .. } | Step::Win if let Some(why) = &own_doubt => {
+                    waiting.report(format!("for a restart with -takeover-from: {why}"), self.options);
+                }
                 // If the rebuild fails, no node has changed anything yet. It may take long, so the others are asked again after it.
                 Step::Stand { .. } | Step::Win if rebuilt.is_none() => {
-                    rebuilt = Some(self.rebuild().await?);
+                    match self.rebuild().await {
+                        // If this node ended, the others would go on with a copy that clients may never have seen.
+                        Err(error @ Error::Undecided(_)) if self.has_other_voters() => {
+                            tracing::error!("{error}");
+                            (self.ballot.lock().copy, own_doubt) = (Report::Undecided, Some(error.to_string()));
+                        }
+                        own => rebuilt = Some(own?),
+                    }
                     continue;
                 }
                 Step::Stand { .. } => match compare_copies(id, &own, rebuilt.as_ref().expect("it is rebuilt"), &seen) {
@@ -182,6 +207,12 @@ impl Takeover<'_> {
                 }
                 Step::Follow { choice, position } => {
                     self.check_is_not_newer(&choice.candidate, position)?;
+                    if own.choice.is_none() && own.vote.as_ref() == Some(id) && own.position >= position {
+                        tracing::warn!(
+                            "this node was rqlite's last leader, but the cluster has gone on without it. Its own data, which may differ, \
+                             wasn't compared, and stays in takeover/rqlite; to use that, undo the takeover on all nodes"
+                        );
+                    }
                     tracing::info!(
                         "the cluster goes on with rqlite's data up to {position}, which this node gets from it"
                     );
@@ -228,7 +259,7 @@ impl Takeover<'_> {
     async fn rebuild(&self) -> Result<Own, Error> {
         (self.options.on_wait)("replaying the log of rqlite".into());
         let (world, options, began) = (self.world.clone(), self.options.rebuild, Instant::now());
-        let has_others = self.survey.members.iter().filter(|member| member.is_voter).count() > 1;
+        let has_others = self.has_other_voters();
         let mut survey = self.survey.clone();
         let rebuilding = self.directory.call(move |directory| {
             let directory = directory.as_ref().expect("it is still there");
@@ -256,6 +287,10 @@ impl Takeover<'_> {
         rebuilt.ok()
     }
 
+    fn has_other_voters(&self) -> bool {
+        self.survey.members.iter().filter(|member| member.is_voter).count() > 1
+    }
+
     fn log(&self, own: &Own) {
         let Rebuilt { bytes, evidence, warnings } = &own.rebuilt;
         warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
@@ -275,11 +310,15 @@ fn compare_copies(id: &str, ballot: &Ballot, own: &Own, seen: &BTreeMap<String, 
         seen.iter().filter_map(|(id, seen)| Some((id.as_str(), seen.ballot().filter(|theirs| theirs.is_voter)?)));
     for (id, theirs) in voters {
         match &theirs.copy {
-            _ if !theirs.has_writes_of(ballot) => unknown.push(format!("node {id} hasn't the same entries")),
+            _ if !theirs.has_writes_of(ballot) => {
+                unknown.push(format!("not compared with node {id}, whose log has other writes"))
+            }
             Report::Pending if own.ended.elapsed() < own.took + COPIES_TIMEOUT => {
                 return Err(format!("for node {id} to compare its data"));
             }
-            Report::Pending | Report::Unknown => unknown.push(format!("node {id} hasn't reported its tables")),
+            Report::Pending | Report::Unknown | Report::Undecided => {
+                unknown.push(format!("not compared with node {id}, which hasn't reported its tables"))
+            }
             Report::Tables(tables) => match copy.differences(tables) {
                 None => same.push(format!("node {id} has the same tables")),
                 Some(names) => other.push(format!("node {id} has other data in {names}")),
@@ -309,8 +348,11 @@ fn compare_copies(id: &str, ballot: &Ballot, own: &Own, seen: &BTreeMap<String, 
             other.join("; ")
         );
     }
-    if !same.is_empty() || !unknown.is_empty() {
-        tracing::info!("compared the voters' data: {}", [same, unknown].concat().join("; "));
+    if !same.is_empty() {
+        tracing::info!("compared the voters' data: {}", same.join("; "));
+    }
+    if !unknown.is_empty() {
+        tracing::warn!("if rqlite's nodes have drifted apart, that may go unnoticed: {}", unknown.join("; "));
     }
     Ok(())
 }

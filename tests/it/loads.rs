@@ -63,7 +63,7 @@ impl Old {
             assert_eq!(self.node.query("SELECT count(*) FROM sqlite_schema"), [json!([1])]);
             wait_until_empty(&self.node);
             let databases = databases(&self.node);
-            assert_eq!(databases, ["1.sqlite", "1.sqlite-wal"]);
+            assert_eq!(databases, ["1.sqlite", "1.sqlite-sums", "1.sqlite-wal"]);
             self.node.kill();
             self.node.start();
         }
@@ -436,12 +436,12 @@ fn s50_nothing_stays_beside_a_loaded_file() {
         old.node.execute("CREATE TABLE IF NOT EXISTS old2(a)");
         assert_eq!(old.node.post("/db/load", file(ROWS)).status, 200);
         let name = format!("{generation}.sqlite");
-        assert_eq!(databases(&old.node), [name.clone(), format!("{name}-wal")]);
+        assert_eq!(databases(&old.node), [name.clone(), format!("{name}-sums"), format!("{name}-wal")]);
         wait_until_empty(&old.node);
         old.node.kill();
         old.node.start();
         assert_eq!(old.node.query("SELECT name FROM sqlite_schema ORDER BY 1"), [json!(["t"]), json!(["ti"])]);
-        assert_eq!(databases(&old.node), [name.clone(), format!("{name}-wal")]);
+        assert_eq!(databases(&old.node), [name.clone(), format!("{name}-sums"), format!("{name}-wal")]);
     }
 }
 

@@ -62,14 +62,16 @@ fn a_running_node_can_be_profiled() {
     let node = Node::started(&[]);
     let profile = |name: &str| get(&node, &format!("/debug/pprof/{name}?seconds=2")).body;
     let (cpu, memory) = std::thread::scope(|scope| {
-        let profiles = scope.spawn(|| (profile("profile"), profile("heap")));
+        // Each profile has its own load: on a busy machine, one `WORK` can take longer than a profile.
+        let under = |name: &'static str, sql: &str| {
+            let taken = scope.spawn(move || profile(name));
+            while !taken.is_finished() {
+                node.query(sql);
+            }
+            taken.join().unwrap()
+        };
         // The node holds the whole statement in memory. What SQLite itself allocates isn't in the profile.
-        let long = format!("SELECT length('{}')", "x".repeat(4_000_000));
-        while !profiles.is_finished() {
-            node.query(WORK);
-            node.query(&long);
-        }
-        profiles.join().unwrap()
+        (under("profile", WORK), under("heap", &format!("SELECT length('{}')", "x".repeat(4_000_000))))
     });
     check(&cpu, &memory);
     assert!(get(&node, "/debug/pprof/").text().contains("/debug/pprof/profile"));

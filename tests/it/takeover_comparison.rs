@@ -91,7 +91,7 @@ fn take_over(mut node: Node, evidence: &str, sql: &str) -> Value {
     node.query(sql)[0][0].clone()
 }
 
-/// In rqlite, the last statement has done something else than it does here.
+/// In rqlite, the last statement has done something else than it does here. After the checkpoint, no WAL shows that the file is complete.
 #[test]
 fn a_wrong_replay_is_refused_until_a_flag_chooses() {
     let mut rqlite = Rqlite::new();
@@ -101,7 +101,7 @@ fn a_wrong_replay_is_refused_until_a_flag_chooses() {
         "INSERT INTO t VALUES(1)",
         "INSERT INTO t VALUES(1)",
     ]);
-    rqlite.log_only("UPDATE t SET v = v + 1").apply_only("UPDATE t SET v = v + 2");
+    rqlite.log_only("UPDATE t SET v = v + 1").apply_only("UPDATE t SET v = v + 2").checkpoint();
     check_refused(
         rqlite.killed(),
         "differs from a replay of its log (t has other values in v), and nothing shows which is right",
@@ -113,7 +113,8 @@ fn a_wrong_replay_is_refused_until_a_flag_chooses() {
     }
     rqlite
         .log_only("CREATE TABLE replayed(v)")
-        .apply_only("BEGIN; CREATE TABLE served(v); INSERT INTO same VALUES(1); COMMIT");
+        .apply_only("BEGIN; CREATE TABLE served(v); INSERT INTO same VALUES(1); COMMIT")
+        .checkpoint();
     let why = "replayed is only in the replay; the rows of same are 1 in db.sqlite and 0 in the replay; served is only in db.sqlite";
     check_refused(rqlite.killed(), why);
 }
@@ -160,15 +161,51 @@ fn a_place_that_is_not_certain_is_refused() {
     check_refused(rqlite.killed(), "customers has other values in at, id");
 }
 
-/// A client has used the random key that rqlite gave it. A replay draws another one, so that its write finds no row.
-#[test]
-fn a_file_with_a_commit_for_each_write_is_complete() {
+/// Returns a node of rqlite with one customer, and a write that names her random key. In a replay, that finds no row.
+fn with_customer() -> (Rqlite, String) {
     let mut rqlite = Rqlite::new();
     rqlite.run(&[CUSTOMERS, "INSERT INTO customers(name) VALUES('ann')"]);
     let visit = format!("{VISIT} WHERE id = '{}'", rqlite.value("SELECT id FROM customers"));
-    rqlite.run(&[&visit, &visit]);
-    assert_eq!(take_over(rqlite.killed(), "has a commit for each write in the log", "SELECT visits FROM customers"), 2);
-    check_refused(rqlite.log_only(&visit).killed(), "customers has other values in at, id, visits");
+    (rqlite, visit)
+}
+
+#[test]
+fn a_file_with_a_commit_for_each_write_is_complete() {
+    let (mut rqlite, visit) = with_customer();
+    let (evidence, visits) = ("has a commit for each write in the log", "SELECT visits FROM customers");
+    assert_eq!(take_over(rqlite.run(&[&visit, &visit]).killed(), evidence, visits), 2);
+    rqlite.run(&["DELETE FROM customers WHERE 0", "INSERT INTO customers(name) VALUES('ann')", &visit]);
+    assert_eq!(take_over(rqlite.killed(), evidence, visits), 3);
+    check_refused(rqlite.log_only(&visit).killed(), "at, id, visits) and may lack the writes in entries 9 to 9");
+}
+
+#[test]
+fn a_write_that_finds_no_row_in_the_replay_is_not_lost() {
+    for has_checkpoint in [false, true] {
+        let (mut rqlite, visit) = with_customer();
+        if has_checkpoint {
+            rqlite.checkpoint();
+        }
+        assert_eq!(
+            take_over(rqlite.log_only(&visit).killed(), "db.sqlite lacks: 1", "SELECT visits FROM customers"),
+            1
+        );
+    }
+    // The file has only the first of two visits, and the replay only the second.
+    let (mut rqlite, visit) = with_customer();
+    check_refused(rqlite.run(&[&visit]).log_only(VISIT).killed(), "may lack the writes in entries 5 to 5");
+}
+
+#[test]
+fn the_rest_of_the_log_has_what_the_connection_had() {
+    let (mut rqlite, _) = with_customer();
+    rqlite.log_only("UPDATE customers SET visits = 10 + last_insert_rowid()");
+    assert_eq!(take_over(rqlite.killed(), "db.sqlite is taken", "SELECT visits FROM customers"), 11);
+    let (mut rqlite, _) = with_customer();
+    rqlite
+        .run(&["CREATE TEMP TABLE seven AS SELECT 7", VISIT])
+        .log_only("UPDATE customers SET visits = (SELECT * FROM seven)");
+    check_refused(rqlite.killed(), "nothing shows which is right");
 }
 
 #[test]
@@ -275,4 +312,31 @@ fn the_copy_of_the_last_leader_wins_even_if_it_comes_late() {
     let report = "WARN: the data of rqlite's nodes differs: node 1 has other data in customers; node 2 has other data in customers. The \
                   cluster goes on with the data of this node, which was the last leader";
     assert!(nodes[2].log().contains(report), "{}", nodes[2].log());
+}
+
+/// The followers could go on, since their files agree with their logs.
+#[test]
+fn the_others_wait_for_a_leader_that_needs_a_choice() {
+    let mut nodes = ["1", "2", "3"].map(|id| Node::temporary(&["-node-id", id]));
+    let members: Vec<_> = nodes.iter().zip(1..).map(|(node, id)| (format!("{id}"), node.raft(), true)).collect();
+    for (node, value) in nodes.iter().zip([1, 1, 2]) {
+        let mut rqlite = Rqlite::new();
+        rqlite
+            .log_only("CREATE TABLE t AS SELECT 1 AS v")
+            .apply_only(&format!("CREATE TABLE t AS SELECT {value} AS v"));
+        put(node, &rqlite.checkpoint().files(&members, Some(&members[2].1)));
+    }
+    // A follower that has met no leader would go on without it.
+    nodes[2].spawn();
+    nodes[2].wait_until(|node| node.log().contains("voters run this program"));
+    nodes[..2].iter_mut().for_each(Node::spawn);
+    nodes[..2]
+        .iter()
+        .for_each(|node| node.wait_until(|node| node.log().contains("for node 3, which needs -takeover-from")));
+    nodes[2].stop();
+    nodes[0].wait_until(|node| node.log().contains("for node 3 to come back with -takeover-from"));
+    nodes[2].add_flags(&["-takeover-from", "file"]);
+    nodes[2].spawn();
+    nodes.iter_mut().for_each(Node::wait_until_ready);
+    assert_eq!(nodes[0].query("SELECT v FROM t"), [json!([2])]);
 }

@@ -163,13 +163,9 @@ fn keys_on_p521_and_certificates_of_version_1_work() {
         ("v1-expired.crt", "certificate expired"),
         ("v1-forged.crt", "it isn't signed by a trusted authority"),
         ("v1-as-authority.crt", "invalid peer certificate"),
-        ("sha1.crt", "sign it again with `openssl x509 -req -sha256"),
     ] {
         let before = node.log().len();
-        assert!(
-            !ask(&node, certificate, "v1.key", &["--ciphers", "DEFAULT@SECLEVEL=0"]).status.success(),
-            "{certificate}"
-        );
+        assert!(!ask(&node, certificate, "v1.key", &[]).status.success(), "{certificate}");
         node.wait_until(|node| node.log()[before..].contains(why));
     }
     node.kill();
@@ -179,7 +175,11 @@ fn keys_on_p521_and_certificates_of_version_1_work() {
     assert!(text(&curl(&node, "/readyz", &["--insecure"])).contains("node ok"));
     let short = Node::temporary(&["-http-cert", &unusual("v1.crt"), "-http-key", &unusual("rsa1024.key")]);
     let said = String::from_utf8(short.command().output().unwrap().stderr).unwrap();
-    assert!(said.contains("RSA with 2048 to 4096 bits") && said.contains("openssl req -newkey"), "{said}");
+    assert!(["RSA with 2048", "openssl req -newkey", "rsa1024.key"].iter().all(|text| said.contains(text)), "{said}");
+    let old =
+        Node::started(&["-node-cert", &unusual("sha1.crt"), "-node-key", &unusual("v1.key"), "-node-ca-cert", &ca]);
+    let warning = "will refuse this node's certificate (-node-cert): the certificate is signed with SHA-1";
+    assert!(old.log().contains(warning) && old.log().contains("openssl x509 -req -sha256"), "{}", old.log());
 }
 
 #[test]
@@ -332,9 +332,13 @@ fn a_node_with_unusable_certificates_does_not_start() {
     assert!(node.log().contains(&no_pem("certificate")), "{}", node.log());
 
     let missing = Pair { certificate: "/nonexistent".into(), key: one.key };
-    let mismatch = "tls: private key does not match public key";
+    let mismatch = format!(
+        "tls: private key does not match public key ({}, {})",
+        mixed.certificate.display(),
+        mixed.key.display()
+    );
     check(&mixed, "http", &format!("failed to start HTTP server: {mismatch}"));
-    check(&mixed, "node", mismatch);
+    check(&mixed, "node", &mismatch);
     check(&missing, "http", "failed to start HTTP server: open /nonexistent: no such file or directory");
     check(&missing, "node", "open /nonexistent: no such file or directory");
 

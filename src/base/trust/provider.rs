@@ -19,9 +19,9 @@ use tokio_rustls::rustls::{Error, SignatureAlgorithm, SignatureScheme};
 use super::version_1::EitherVersion;
 
 /// What to do about a key that neither library takes.
-const UNSUPPORTED_KEY: &str = "the private key must be RSA with 2048 to 4096 bits, ECDSA on P-256, P-384 or P-521, or Ed25519, and not \
-                               encrypted; make a new one with `openssl req -newkey rsa:2048 -nodes -keyout new.key -out new.csr`, and \
-                               have new.csr signed";
+const UNSUPPORTED_KEY: &str = "the private key isn't supported: it must be RSA with 2048, 3072 or 4096 bits, two primes and an exponent of at \
+                               least 65537, or ECDSA on P-256, P-384 or P-521 with its public part, or Ed25519; make a new one with \
+                               `openssl req -newkey rsa:2048 -nodes -keyout new.key -out new.csr`, and have new.csr signed";
 
 type Algorithm = &'static dyn SignatureVerificationAlgorithm;
 

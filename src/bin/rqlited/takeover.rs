@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use rqlite::backup::Cause;
 use rqlite::cluster::form;
-use rqlite::config::Config;
+use rqlite::config::{Config, Profiles};
 use rqlite::takeover::copies::Copy;
 use rqlite::takeover::files::{self, Owner};
 use rqlite::takeover::rebuild::{self, Rebuilt, rebuild};
@@ -21,7 +21,14 @@ use super::recovery::{prepare_sqlite, print, run, work_in};
 pub fn check(config: &Config) -> ExitCode {
     run(async |world| {
         let (disk, path) = (&*world.disk, &config.data_dir);
-        let extensions = node::check_inputs(world, config)?;
+        let (extensions, warnings) = node::check_inputs(world, config)?;
+        warnings.iter().for_each(|warning| print(&format!("Warning: {warning}.")));
+        let Profiles { cpu, memory, trace } = &config.profiles;
+        [cpu, memory, trace]
+            .into_iter()
+            .flatten()
+            .filter_map(|file| file.parent())
+            .try_for_each(|parent| check_writable(parent, &[]))?;
         let source = match (files::owner(disk, path)?, files::kept(disk, path)) {
             (Owner::Rqlite, _) => {
                 data_dir::check_beside_rqlite(disk, path)?;

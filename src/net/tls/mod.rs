@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use client_verifier::ClientVerifier;
-use tokio_rustls::rustls::pki_types::CertificateDer;
+use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
 use tokio_rustls::rustls::server::danger::ClientCertVerifier;
 use tokio_rustls::rustls::server::{NoClientAuth, WebPkiClientVerifier};
 use tokio_rustls::rustls::{ClientConfig, ServerConfig};
@@ -47,6 +47,8 @@ pub struct Options {
 pub struct Configs {
     server: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
+    /// Why a node with the same settings would refuse this one, if it would.
+    pub own_refusal: Option<String>,
 }
 
 /// Why certificates or keys can't be loaded.
@@ -71,7 +73,10 @@ pub fn read(world: &World, options: &Options) -> Result<Reloaded<Configs>, Error
         );
     }
     let options = options.clone();
-    let parse = move |contents: &[Vec<u8>]| configs(&options, contents, &system).map_err(Error::Invalid);
+    let clock = world.clock.clone();
+    let parse = move |contents: &[Vec<u8>]| {
+        configs(&options, contents, &system, UnixTime::since_unix_epoch(clock.unix_now())).map_err(Error::Invalid)
+    };
     let configs = Reloaded::read(&*world.disk, files, parse)?;
     spawn(configs.clone().watch(world.clone()));
     Ok(configs)
@@ -93,6 +98,7 @@ fn configs(
     options: &Options,
     contents: &[Vec<u8>],
     system: &[CertificateDer<'static>],
+    now: UnixTime,
 ) -> Result<Configs, CertificatesError> {
     let in_authorities = |error: CertificatesError| match &options.authorities {
         Some(path) => error.within(path.display()),
@@ -110,12 +116,23 @@ fn configs(
         clients =
             Arc::new(ClientVerifier { signed, trusted: trusted.clone(), common_name: options.common_name.clone() });
     }
+    let resolver = identity.resolver().map_err(|error| {
+        CertificatesError::from(error).within(format!("{}, {}", options.certificate.display(), options.key.display()))
+    })?;
+    let as_server =
+        (!options.no_verify).then(|| trust::check_server(trusted.clone(), &identity.chain, now).err()).flatten();
+    let as_client = || {
+        options
+            .verify_client
+            .then(|| clients.verify_client_cert(&identity.chain[0], &identity.chain[1..], now).err())?
+    };
+    let own_refusal = as_server.or_else(as_client).as_ref().map(trust::describe);
     let mut server = ServerConfig::builder_with_provider(trust::provider())
         .with_safe_default_protocol_versions()
         .expect("ring supports the default versions")
         .with_client_cert_verifier(clients)
-        .with_cert_resolver(identity.resolver()?);
+        .with_cert_resolver(resolver);
     server.alpn_protocols = PROTOCOLS.map(|protocol| protocol.as_bytes().to_vec()).to_vec();
     let client = trust::client(trusted, options.no_verify, Some(identity))?;
-    Ok(Configs { server: Arc::new(server), client: Arc::new(client) })
+    Ok(Configs { server: Arc::new(server), client: Arc::new(client), own_refusal })
 }

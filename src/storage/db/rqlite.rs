@@ -21,6 +21,7 @@ use super::execute::{check_names, too_few_arguments};
 use super::fault::{self, Fault};
 use super::frames::{NOOP, checkpoint};
 use super::statement::{Prepared, Statement};
+pub use super::wal::copy_commit;
 use super::{SqlError, entry, wal};
 use crate::command::Parameter;
 use rqlite_base::sql::{Class, classify, statements};
@@ -41,6 +42,20 @@ const IGNORED_PRAGMAS: [&str; 13] = [
     "temp_store_directory",
     "threads",
     "wal_autocheckpoint",
+];
+
+/// Pragmas whose value leaves nothing on the connection that a [`Session`] doesn't have.
+const CARRIED_PRAGMAS: [&str; 10] = [
+    "application_id",
+    "defer_foreign_keys",
+    "foreign_key_list",
+    "foreign_keys",
+    "index_info",
+    "index_list",
+    "optimize",
+    "table_info",
+    "table_xinfo",
+    "user_version",
 ];
 
 /// rqlite's SQLite lacks these, unless an extension brings them. A write that called one has failed there.
@@ -123,6 +138,13 @@ pub struct Rules {
     pub is_v10: bool,
 }
 
+/// What requests have left on the connection for later ones, so that another connection can go on.
+#[derive(Clone, Copy, Debug)]
+pub struct Session {
+    foreign_keys: bool,
+    last_insert_rowid: i64,
+}
+
 /// rqlite's one connection for writes.
 pub struct Replay {
     connection: Connection,
@@ -130,6 +152,8 @@ pub struct Replay {
     /// Whether the authorizer has refused a file since this was last cleared.
     has_refused_file: Arc<AtomicBool>,
     has_refused_attach: bool,
+    /// Whether a statement was prepared that [`leaves_state`].
+    has_state: Arc<AtomicBool>,
     steps_left: Arc<AtomicU64>,
 }
 
@@ -145,15 +169,7 @@ impl Replay {
         for pragma in ["synchronous=OFF", "journal_mode=wal"] {
             connection.pragma(pragma)?;
         }
-        let commits = connection.commits.clone();
-        connection.raw.wal_hook(Some(move |wal: &mut Wal, frames| {
-            commits.fetch_add(1, Ordering::Relaxed);
-            if frames >= CHECKPOINT_FRAMES {
-                // The transaction has committed all the same, and `close` checkpoints whatever is left.
-                let _ = wal.checkpoint();
-            }
-            Ok(())
-        }))?;
+        count_commits(&mut connection, CHECKPOINT_FRAMES)?;
         if rules.is_v10 {
             remove_math_functions(&connection)?;
         }
@@ -166,10 +182,12 @@ impl Replay {
             unsafe { ffi::sqlite3_limit(connection.handle(), limit, value) };
         }
         let has_refused_file = Arc::<AtomicBool>::default();
-        let refused = has_refused_file.clone();
+        let has_state = Arc::<AtomicBool>::default();
+        let (refused, left_state) = (has_refused_file.clone(), has_state.clone());
         connection.raw.authorizer(Some(move |context: AuthContext<'_>| {
             let verdict = authorize(context.action);
             refused.fetch_or(verdict == Authorization::Deny, Ordering::Relaxed);
+            left_state.fetch_or(leaves_state(context.action), Ordering::Relaxed);
             verdict
         }))?;
         let steps_left = Arc::new(AtomicU64::new(u64::MAX));
@@ -177,7 +195,7 @@ impl Replay {
         let charge = |left: u64| left.checked_sub(STEPS_PER_CALL as u64);
         let is_over = move || left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, charge).is_err();
         connection.raw.progress_handler(STEPS_PER_CALL, Some(is_over))?;
-        Ok(Self { connection, rules, has_refused_file, has_refused_attach: false, steps_left })
+        Ok(Self { connection, rules, has_refused_file, has_refused_attach: false, has_state, steps_left })
     }
 
     /// Runs a request at the time `now_ms`, with random numbers from `seed`. Returns the errors of its texts.
@@ -193,6 +211,32 @@ impl Replay {
     /// rqlite's WAL.
     pub fn commits(&self) -> u64 {
         self.connection.commits.load(Ordering::Relaxed)
+    }
+
+    /// Returns how many rows were written since the database was opened, also with the values that they had.
+    pub fn changes(&self) -> u64 {
+        self.connection.raw.total_changes()
+    }
+
+    /// Returns `None` if later requests may depend on more than a session: on an open transaction, a temporary table or a pragma.
+    pub fn session(&self) -> Option<Session> {
+        let connection = &self.connection;
+        let has_temporary: bool = connection.value("SELECT count(*) > 0 FROM temp.sqlite_schema").ok()?;
+        let foreign_keys = connection.value("PRAGMA foreign_keys").ok()?;
+        let is_plain = connection.is_autocommit() && !has_temporary && !self.has_state.load(Ordering::Relaxed);
+        is_plain.then(|| Session { foreign_keys, last_insert_rowid: connection.raw.last_insert_rowid() })
+    }
+
+    /// Goes on with the `session` of another connection.
+    pub fn resume(&mut self, session: Session) -> Result<(), Error> {
+        // SAFETY: the connection is open.
+        unsafe { ffi::sqlite3_set_last_insert_rowid(self.connection.handle(), session.last_insert_rowid) };
+        self.own(if session.foreign_keys { "PRAGMA foreign_keys=ON" } else { "PRAGMA foreign_keys=OFF" }).map(drop)
+    }
+
+    /// Leaves all changes in the WAL from now on, so that removing that undoes them.
+    pub fn keep_main_file(&mut self) -> Result<(), Error> {
+        Ok(count_commits(&mut self.connection, i32::MAX).map_err(Fault::of)?)
     }
 
     /// Returns the number of transactions in `wal`, which is the WAL that the database was opened with.
@@ -334,6 +378,33 @@ fn fatal(error: &SqlError) -> Option<Error> {
     let is_damage = matches!(error.primary(), ffi::SQLITE_CORRUPT | ffi::SQLITE_NOTADB);
     // A client can make a full-text index disagree with its table.
     (is_damage && error.code != ffi::SQLITE_CORRUPT_VTAB).then(|| Error::Damaged(error.message.clone()))
+}
+
+/// Counts the commits of `connection`, and checkpoints its WAL whenever that has at least `frames_max` frames.
+fn count_commits(connection: &mut Connection, frames_max: i32) -> Result<(), SqlError> {
+    let commits = connection.commits.clone();
+    connection.raw.wal_hook(Some(move |wal: &mut Wal, frames| {
+        commits.fetch_add(1, Ordering::Relaxed);
+        if frames >= frames_max {
+            // The transaction has committed all the same, and `close` checkpoints whatever is left.
+            let _ = wal.checkpoint();
+        }
+        Ok(())
+    }))?;
+    Ok(())
+}
+
+/// Whether this action can change the connection in a way that a [`Session`] doesn't carry.
+fn leaves_state(action: AuthAction<'_>) -> bool {
+    let is_among = |names: &[&str], name: &str| names.iter().any(|one| one.eq_ignore_ascii_case(name));
+    match action {
+        AuthAction::Pragma { pragma_name, .. } if is_among(&["wal_checkpoint"], pragma_name) => true,
+        AuthAction::Pragma { pragma_name, pragma_value: Some(_) } => {
+            !is_among(&IGNORED_PRAGMAS, pragma_name) && !is_among(&CARRIED_PRAGMAS, pragma_name)
+        }
+        AuthAction::Attach { filename: ":memory:" } => true,
+        _ => false,
+    }
 }
 
 /// Takes SQLite's own math functions from the connection. Those that an extension has added stay.

@@ -56,6 +56,22 @@ pub(crate) fn commits(wal: &dyn File, frames: u64) -> io::Result<u64> {
     (1..=frames).try_fold(0, |commits, frame| Ok(commits + u64::from(position(wal, frame)?.pages > 0)))
 }
 
+/// Writes the transaction that follows the first `frames` frames of `wal` to the `main` file. Returns the number of frames up to its
+/// end. SQLite must have found it to be valid.
+pub fn copy_commit(wal: &dyn File, mut frames: u64, main: &dyn File) -> io::Result<u64> {
+    let page_size = read_header(wal)?.map_err(|damage| io::Error::new(io::ErrorKind::InvalidData, damage.0))?.page_size;
+    let mut frame = vec![0; (FRAME_HEADER + page_size) as usize];
+    loop {
+        read_exact(wal, &mut frame, HEADER + frames * (FRAME_HEADER + page_size))?;
+        frames += 1;
+        let (page, pages) = (u64::from(be(&frame)), u64::from(be(&frame[4..])));
+        main.write_at(&frame[FRAME_HEADER as usize..], page.saturating_sub(1) * page_size)?;
+        if pages > 0 {
+            return main.set_len(pages * page_size).map(|()| frames);
+        }
+    }
+}
+
 /// Returns the position after frame number `frames`. The frame isn't verified, because the caller has just written and
 /// synced it.
 pub(crate) fn position(wal: &dyn File, frames: u64) -> io::Result<Position> {

@@ -1,0 +1,69 @@
+//! Goes through the log and rqlite's WAL side by side.
+//!
+//! A replay draws other random keys than rqlite did, so a later write that names such a key finds no row in it. From then on, neither
+//! its tables nor its number of commits say much. Here each request is tried on the state that rqlite really had before it. If it
+//! commits, its result is thrown away, and rqlite's next commit is taken from the WAL instead.
+//!
+//! Requests see a later time than in rqlite. So one that only sets a time always commits here, while in rqlite it may have written the
+//! same second again, and so nothing. The count can therefore run ahead of rqlite's, but doesn't fall behind it.
+
+use super::Error;
+use super::replay::{SHIFT_MS, copy, create};
+use super::served::Served;
+use super::snapshot::with_suffix;
+use super::work::Work;
+use rqlite_base::world::Open;
+use rqlite_storage::db::rqlite::copy_commit;
+
+/// What the WAL says about the log.
+pub(crate) struct Walk {
+    /// Index of the first entry that `db.sqlite` may lack. `None`: it has the whole log.
+    pub lacks_from: Option<u64>,
+    /// For each request that was tried, whether it has failed or found no row.
+    pub idle: Vec<bool>,
+}
+
+/// Returns `None` if the log doesn't explain the WAL of `served`, which has so many `commits`, and begins where the requests do.
+pub(crate) fn walk(work: &Work<'_>, served: &Served, commits: u64) -> Result<Option<Walk>, Error> {
+    match try_requests(work, served, commits) {
+        Err(Error::Damaged { .. }) => Ok(None),
+        walked => walked,
+    }
+}
+
+fn try_requests(work: &Work<'_>, served: &Served, commits: u64) -> Result<Option<Walk>, Error> {
+    let (disk, own_wal) = (&*work.world.disk, with_suffix(work.file, "-wal"));
+    let Some(path) = served.wal_path() else { return Ok(None) };
+    let wal = disk.open(path, Open::Read).map_err(Error::reading(path))?;
+    copy(disk, &served.main, work.file)?;
+    let (mut requests, mut session) = (work.requests()?, None);
+    let (mut used, mut frame, mut idle) = (0, 0, Vec::new());
+    loop {
+        create(disk, &own_wal)?;
+        let mut pass = work.open(requests, SHIFT_MS)?;
+        pass.keep_main_file()?;
+        session.map(|session| pass.resume(session)).transpose()?;
+        pass.advance(1)?;
+        idle.append(&mut pass.idle);
+        let made = pass.commits();
+        if pass.failures.may_have_succeeded() {
+            return Ok(None);
+        }
+        if made == 0 {
+            return Ok((used == commits).then_some(Walk { lacks_from: None, idle }));
+        }
+        if used + made > commits {
+            return Ok(Some(Walk { lacks_from: Some(pass.index()), idle }));
+        }
+        session = pass.session();
+        if session.is_none() {
+            return Ok(None);
+        }
+        requests = pass.abandon();
+        let main = disk.open(work.file, Open::Write).map_err(Error::io(work.file))?;
+        for _ in 0..made {
+            frame = copy_commit(&*wal, frame, &*main).map_err(Error::io(work.file))?;
+        }
+        used += made;
+    }
+}

@@ -1,0 +1,98 @@
+//! The file in which a rebuild works. All copies are made in it, one after the other, so a takeover needs the space of only one.
+
+use std::cell::OnceCell;
+use std::path::{Path, PathBuf};
+
+use super::Error;
+use super::bolt::Bolt;
+use super::replay::{Failures, Pass, Requests, refused, write_start};
+use super::served::{Served, pages_checksum};
+use super::survey::Survey;
+use rqlite_base::world::World;
+use rqlite_storage::db::check;
+use rqlite_storage::db::rqlite::Rules;
+
+pub(crate) struct Work<'a> {
+    pub world: &'a World,
+    pub survey: &'a Survey,
+    pub rules: Rules,
+    pub file: &'a Path,
+    bolt: Bolt,
+    /// Is known once a replay has begun.
+    start: OnceCell<Start>,
+}
+
+/// The database with which the requests of the log begin.
+struct Start {
+    /// Its [`pages_checksum`].
+    pages: u32,
+    /// What its check has found.
+    warnings: Vec<String>,
+}
+
+impl<'a> Work<'a> {
+    pub(crate) fn new(world: &'a World, survey: &'a Survey, foreign_keys: bool, file: &'a Path) -> Result<Self, Error> {
+        let rules = Rules { foreign_keys, is_v10: survey.is_v10 };
+        Ok(Self { world, survey, rules, file, bolt: survey.open_log(&*world.disk)?, start: OnceCell::new() })
+    }
+
+    /// Begins a replay in the file, in which SQL sees times that are `shift_ms` later than those of the entries.
+    pub(crate) fn begin(&self, shift_ms: u64) -> Result<Pass<'_>, Error> {
+        let Self { world, survey, file, .. } = *self;
+        write_start(&*world.disk, survey, &self.bolt, self.rules, file)?;
+        let pages = self.start.get().map_or_else(|| pages_checksum(&*world.disk, file), |start| Ok(start.pages))?;
+        let source = match (survey.last_load, &survey.snapshot) {
+            (None, None) => None,
+            (None, Some(snapshot)) => Some(snapshot.database.path.clone()),
+            (Some(_), _) => Some(survey.log_path()),
+        };
+        let is_intact = self.is_start_intact() || self.start.get().is_some();
+        let adapt = |source: PathBuf| {
+            check::adapt(&*world.disk, file, is_intact).map_err(|error| refused(error, &source, file))
+        };
+        let warnings = source.map(adapt).transpose()?.unwrap_or_default();
+        self.start.get_or_init(|| Start { pages, warnings });
+        self.open(self.requests()?, shift_ms)
+    }
+
+    /// Opens the file as it is, to run the rest of `requests` in it.
+    pub(crate) fn open<'b>(&'b self, requests: Requests<'b>, shift_ms: u64) -> Result<Pass<'b>, Error> {
+        Pass::open(self.world, self.file, self.rules, requests, shift_ms)
+    }
+
+    pub(crate) fn requests(&self) -> Result<Requests<'_>, Error> {
+        Requests::new(self.survey, &self.bolt)
+    }
+
+    /// Writes the replay of the whole log to the file.
+    pub(crate) fn replay(&self) -> Result<Failures, Error> {
+        let mut pass = self.begin(0)?;
+        pass.finish()?;
+        pass.close()
+    }
+
+    /// Returns what the check of the database has found with which a replay has begun.
+    pub(crate) fn start_warnings(&self) -> Vec<String> {
+        self.start.get().map(|start| start.warnings.clone()).unwrap_or_default()
+    }
+
+    /// Whether a replay has begun with the pages of the main file of `served`. Its WAL then begins where the requests do.
+    pub(crate) fn starts_like(&self, served: &Served) -> bool {
+        self.start.get().is_some_and(|start| start.pages == served.pages)
+    }
+
+    /// Whether checksums show that the database with which a replay begins is as rqlite wrote it.
+    pub(crate) fn is_start_intact(&self) -> bool {
+        let snapshot = self.survey.snapshot.as_ref().filter(|_| self.survey.last_load.is_none());
+        snapshot.is_some_and(|snapshot| snapshot.parts().all(|part| part.crc32c.is_some()))
+    }
+
+    /// Writes `db.sqlite` to the file, and checks it. Returns the warnings of the check.
+    pub(crate) fn write_served(&self, served: &Served) -> Result<Vec<String>, Error> {
+        let disk = &*self.world.disk;
+        served.write(disk, self.rules, self.file)?;
+        // The start has been checked, and each frame of the WAL has a checksum.
+        let is_intact = self.starts_like(served);
+        check::adapt(disk, self.file, is_intact).map_err(|error| refused(error, &served.main.path, self.file))
+    }
+}
