@@ -24,6 +24,9 @@ pub type Digest = [u8; 32];
 /// The first format version that has digests.
 pub const FORMAT_VERSION_MIN: u32 = 3;
 
+/// The first format version in which the digest begins anew when a load or a boot replaces the database.
+pub(crate) const FORMAT_VERSION_OF_RESTARTS: u32 = 8;
+
 /// The digest before the first entry that is covered.
 pub const INITIAL_DIGEST: Digest = [0; 32];
 

@@ -65,8 +65,10 @@ fn dead(raft: &Raft, options: &Options, leading: &mut Option<(u64, Instant)>) ->
     // Answers are only known for the present term, which may have begun since the last check.
     leading.take_if(|(term, _)| *term != state.term());
     let led = leading.get_or_insert((state.term(), Instant::now())).1.elapsed();
-    let dead = state.followers().filter_map(|Follower { id, is_voter, answered, .. }| {
-        let (limit, kind) = if is_voter { (options.voters, "voting") } else { (options.others, "non-voting") };
+    let dead = state.followers().filter_map(|Follower { id, node, is_voter, answered, .. }| {
+        // A voter that is still catching up has no vote yet, but is no read replica.
+        let (limit, kind) =
+            if is_voter || node.wants_vote { (options.voters, "voting") } else { (options.others, "non-voting") };
         let silent = answered.map_or(led, |ago| ago.min(led));
         (!limit.is_zero() && silent > limit).then(|| (id.clone(), kind))
     });

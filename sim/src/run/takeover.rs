@@ -78,18 +78,17 @@ impl Rqlite {
             let entries =
                 [&log[..length], &vec![(2, entry(&[schema::inlined(append(OVERRULED))])); overruled]].concat();
             let covered = random.below(length.min(self.acknowledged + 1) as u64);
-            let mut files: Files = if covered < 2 {
-                vec![theirs::log_with_vote(1, &entries, vote)]
+            let files: Files = if covered < 2 {
+                vec![theirs::log_with_vote(1, &entries, vote), ("db.sqlite".into(), b"stale".into())]
             } else {
                 let (term, purged) = (entries[covered as usize - 1].0, random.below(covered + 1));
-                let mut files = theirs::snapshot(term, covered, &members, self.database(covered), is_v10);
+                let database = self.database(covered);
+                let mut files = theirs::snapshot(term, covered, &members, database.clone(), is_v10);
                 files.push(theirs::log_with_vote(purged + 1, &entries[purged as usize..], vote));
+                // The file that rqlite served from, after a power failure has taken its WAL.
+                files.push(("db.sqlite".into(), database));
                 files
             };
-            // The file that rqlite served from lacks the last entries that the node has, or is destroyed.
-            let applied = (length.min(self.acknowledged + 1) as u64).saturating_sub(random.below(3)).max(covered);
-            let served = if applied < 2 || random.chance(1, 3) { b"stale".into() } else { self.database(applied) };
-            files.push(("db.sqlite".into(), served));
             voter.inherit(files);
         }
     }

@@ -83,8 +83,8 @@ impl Machine {
             // These change no row.
             Some(Kind::Inspect(_) | Kind::Vacuum(_)) => return true,
             Some(Kind::LoadCommit(commit)) => {
-                // A follower could take the file too. But its digest lacks the entries that it has left out, so the comparison would call
-                // it wrong. It gets the leader's database instead, with the digest.
+                // A follower could take the file too. But before format version 8, its digest would still lack the entries that it has
+                // left out, so the comparison would call it wrong. It gets the leader's database instead, with the digest.
                 let load = self.load.as_ref().filter(|load| load.id == commit.load_id);
                 let is_own = load.is_some_and(|load| load.spool.is_some() && load.content == LoadContent::Database);
                 if is_own && commit.unchanged_since.is_none() {

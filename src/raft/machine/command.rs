@@ -361,7 +361,12 @@ impl Machine {
         let foreign_keys = self.applied.foreign_keys_default;
         let last_applied = Some(log_id);
         let last_change = Some(log_id);
-        let after = |digest| attestation::after_entry(&digest, log_id.index, &Response::Done, &loaded_sha256);
+        // All nodes have the same database now, whatever they had before. That includes one that has left out entries, being damaged.
+        let begins_anew = self.applied.format_version >= attestation::FORMAT_VERSION_OF_RESTARTS;
+        let after = |digest| {
+            let before = if begins_anew { attestation::INITIAL_DIGEST } else { digest };
+            attestation::after_entry(&before, log_id.index, &Response::Done, &loaded_sha256)
+        };
         let digest = self.applied.digest.map(after);
         Applied {
             last_applied,

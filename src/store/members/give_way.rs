@@ -7,7 +7,7 @@
 //! | gets no answer from a quorum in time | 2, or 5 if it has just been elected |
 //! | has a disk that hangs, while a follower's works | 5 |
 //! | needs more than a heartbeat timeout for each fsync, and a follower far less | three such fsyncs |
-//! | the same, and applies no committed entry meanwhile, as during a checkpoint with many fsyncs | 2, after one such fsync |
+//! | needs a quarter of that, and applies no committed entry, as during a checkpoint with many fsyncs | 2, after one such fsync |
 //! | can't be called by a majority of the voters, so that they can't forward requests | 5 |
 
 use std::sync::Arc;
@@ -29,6 +29,9 @@ const BEFORE_QUORUM_MAX: u32 = 5;
 const DISK_WAIT_MAX: u32 = 5;
 const STALL_MAX: u32 = 2;
 const UNREACHABLE_MAX: u32 = 5;
+
+/// A checkpoint holds up all writes for this many fsyncs.
+const CHECKPOINT_SYNCS: u32 = 8;
 
 /// A follower's disk must be this many times faster. Otherwise leadership would go round and round in a cluster whose disks are all slow.
 const DISK_ADVANTAGE_MIN: u32 = 4;
@@ -96,12 +99,16 @@ impl Members {
     /// If this node's disk hangs or is very slow, returns a voter whose disk is much faster.
     ///
     /// Only the fsyncs of the log are measured, and few of those happen while clients wait for their writes to be applied. So one slow
-    /// fsync is evidence enough if the node `is_stalled`.
+    /// fsync is evidence enough if the node `is_stalled`, provided that a checkpoint with such fsyncs would explain the stall.
     fn voter_with_better_disk(&self, is_stalled: bool) -> Option<NodeId> {
         let (disk, timeout) = (self.disk_speed(), self.options.timing.heartbeat_timeout);
         let syncs = disk.syncs.within(DISK_WAIT_MAX * timeout).unwrap_or_default();
-        let sync_time = if is_stalled { syncs.last() } else { syncs.sustained() };
-        if disk.busy_for < DISK_WAIT_MAX * timeout && sync_time < timeout {
+        let (sync_time, slow) = if is_stalled {
+            (syncs.last(), STALL_MAX * timeout / CHECKPOINT_SYNCS)
+        } else {
+            (syncs.sustained(), timeout)
+        };
+        if disk.busy_for < DISK_WAIT_MAX * timeout && sync_time < slow {
             return None;
         }
         let sync_time_max = disk.busy_for.max(sync_time) / DISK_ADVANTAGE_MIN;
