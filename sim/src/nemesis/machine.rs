@@ -6,7 +6,7 @@ use super::numbered::Numbered;
 use crate::cluster::machine::Machine;
 use crate::cluster::shared::Shared;
 use crate::plan::faults::Fault;
-use crate::plan::options::Options;
+use crate::plan::options::{Options, Origin};
 use crate::random::Random;
 use crate::world::disk::{Counted, Error, Failure, PowerFailure};
 
@@ -49,7 +49,9 @@ impl MachineNemesis {
     pub fn new(options: &Options, machine: Machine, shared: &Shared) -> Self {
         let nodes = options.cluster.names().len() as u64;
         let numbered = Numbered::new(machine.name(), options);
-        let may_rot = options.has_rot && options.cluster.may_rot(machine.name());
+        // After a takeover, one voter has the only copy until it has sent that to the others.
+        let may_be_alone = options.origin == Origin::Rqlite && options.cluster.is_first(machine.name());
+        let may_rot = options.has_rot && options.cluster.may_rot(machine.name()) && !may_be_alone;
         let mut nemesis = Self {
             random: numbered.random(),
             numbered,
