@@ -84,33 +84,36 @@ flag. What the entry writes is lost. Nodes that don&#39;t skip the same entries 
 <p>To report a crash, start the node with <code>RUST_BACKTRACE=1</code>. A panic then prints the functions that led to it.</p>
 <h2 id="help-data-corruption" tabindex="-1">Data corruption</h2>
 <h3 id="help-the-database-file-is-damaged" tabindex="-1">The database file is damaged</h3>
-<p>A statement has failed with <code>database disk image is malformed</code>, or an automatic backup has met a bad page. A restart doesn&#39;t end this.</p>
+<p>Every page of the database has a checksum, and one has failed it: the disk has returned something else than the node wrote. The message names the page. No
+client, no other node and no backup gets that page.
+A query or a write may have met it, or the scrubber, which reads a database of 1 GB about once an hour, and smaller ones more often.</p>
 <p><strong>In a cluster, this heals by itself.</strong> The node hands over leadership, answers <code>/readyz</code> with 503, and forwards its requests.
-The nodes compare their files at once, which takes about half a minute for each gigabyte. If a node differs from most voters, <code>/readyz</code> answers 503 there, and
-the leader answers its requests until the node has taken over the database of another one. Of two nodes, the one that has
-met the damage is replaced.</p>
-<p>The read that meets the damage is answered by another node, unless it is part of a transaction, or 64 KiB of its result were sent. A write that meets it
-gets <code>leadership lost while committing log</code>: the other nodes have probably executed it.</p>
-<p><strong>If no voter has a better file</strong>, as on a single node, SQLite checks it. If pages are destroyed, the node stays unready, but answers what it can. It makes
-no more automatic backups, so the last good one stays. With a log archive it also refuses writes, because a restore would run them again with other results.
-The message names the backup, the recovery point or the read replica to restore:</p>
+It then takes over the database of a sound node, which may also be a read replica.</p>
+<p>The read that meets the page is answered by another node, unless it has the level <code>none</code>, is part of a transaction, or 64 KiB of its result were sent. Then
+it fails with <code>database disk image is malformed</code>; send it again. A write that meets the page gets <code>leadership lost while committing log</code>: the other nodes
+have probably executed it.</p>
+<p><strong>If no node is sound</strong>, as on a single node, you have to restore a backup. Until then the node stays unready, refuses writes, and answers the reads that need
+only sound pages. It makes no more automatic backups, so the last good one stays. It uploads its last writes to the log archive at once, and says that you
+have to wait until the archive has them. Then the message names the backup, or the end of the archive:</p>
 <pre><code>rqlited -restore-from backup.json -at latest good.sqlite
 rqlite &quot;.restore good.sqlite&quot;
 </code></pre>
-<p>A base backup from before the damage was noticed may contain it. Then <code>-restore-from</code> fails: choose an earlier recovery point <small>(docs/guide/point-in-time-recovery.md)</small> with
-<code>-at</code>. Without any backup, download <code>/db/backup</code>, which copies the file as it is, and save what is left with <code>.recover</code> in <code>sqlite3</code>.</p>
-<p>If only an index disagrees with its table, the node stays ready. <code>REINDEX</code> makes them agree, but believes the table: compare the row with a
-backup first.</p>
+<p>Restore before you restart the node. If a write has met the page, the node can&#39;t replay its log after a restart, and then answers no reads at all.</p>
+<p>If only the WAL was damaged, nothing is lost, and nothing needs to be done: the node starts again by itself, and rebuilds the database from its log.</p>
+<p><strong>Without any backup</strong>, save what is left. Queries and <code>.export</code> still read the tables that are sound. For the others, stop the node, delete
+<code>db/N.sqlite-sums</code>, and start it again. It then takes the file as it is, with whatever wrong values that page has. Download <code>/db/backup</code>, and run <code>.recover</code> on
+it in <code>sqlite3</code>. Never do this in a cluster that has a sound node.</p>
 <h3 id="help-the-database-file-is-being-checked" tabindex="-1">The database file is being checked</h3>
-<p>There was a weaker sign: a client&#39;s <code>integrity_check</code> has failed, a backup or a search index was malformed, nodes differ, or the file was copied or touched.
-In the last case, other nodes answer its reads meanwhile. The node stays ready, and nothing needs to be done. The log then says whether it has
-found damage.</p>
+<p>The database has no checksums yet, because an earlier release has written it. The node reads it once to compute them, which takes about five seconds for each
+gigabyte. It stays ready, and nothing needs to be done.</p>
 <h3 id="help-a-node-was-repaired" tabindex="-1">A node was repaired</h3>
-<p>Its data was wrong, and it has taken over that of another node. Check that machine&#39;s disk and memory, and replace it if this happens again. The old file
+<p>Its data was damaged or wrong, and it has taken over that of another node. If a node differs from most voters, <code>/readyz</code> answers 503 there, and
+the leader answers its requests until the node has taken over the database of another one.</p>
+<p>Check that machine&#39;s disk and memory, and replace it if this happens again. The old file
 stays as <code>db/different.sqlite</code>, so that you can investigate; the node reports the repair until you delete that file. If there was no space to keep it, the
 report lasts for a day, or until a restart.</p>
 <h3 id="help-nodes-have-different-data" tabindex="-1">Nodes have different data</h3>
-<p>No data has a majority, as with two nodes, and none has found damage in its own file. All keep running. Compare <code>/db/backup?fmt=sql&amp;noleader</code> of the nodes. Then remove the
+<p>No data has a majority, as with two nodes, and the pages of all nodes pass their checksums. All keep running. Compare <code>/db/backup?fmt=sql&amp;noleader</code> of the nodes. Then remove the
 wrong node, and let it join again with an empty directory. A <code>.restore</code> of a database file ends the difference too.</p>
 <h3 id="help-a-node-refuses-its-files" tabindex="-1">A node refuses its files</h3>
 <p>It doesn&#39;t start, because a file is missing, damaged or changed. Empty its data directory, and start it with <code>-join</code>. If it was the only node,
@@ -136,8 +139,8 @@ slow, or the node keeps a <a href="#/help/the-database-file-is-damaged">damaged 
 look at the load of the machine, and at the bandwidth to the store. If the database has simply grown, choose longer intervals. The problem ends by itself
 when the upload has caught up.</p>
 <h3 id="help-a-backup-is-damaged" tabindex="-1">A backup is damaged</h3>
-<p>The leader has read a backup back, and it was wrong. It uploads the backup once more, and has the nodes compare their files if the damage may have come from
-its own. If it happens again, check the store and whatever else writes to it. A drill <small>(docs/guide/disaster-recovery.md#prove-that-a-recovery-works)</small> shows what can be
+<p>The leader has read a backup back, and it was wrong. It uploads the backup once more. If it happens again, run <code>.attest</code>, and check the store and
+whatever else writes to it. A drill <small>(docs/guide/disaster-recovery.md#prove-that-a-recovery-works)</small> shows what can be
 recovered now. The alert also fires if the store failed while the backup was read.</p>
 <h3 id="help-backups-cant-be-checked" tabindex="-1">Backups can&#39;t be checked</h3>
 <p>Uploads work, but the leader can&#39;t read its backups back, look for gaps, or update the manifest. So damage would go unnoticed. The message has the store&#39;s
@@ -214,7 +217,7 @@ Correct the file; the node reads it within a second.</p>
 </tr>
 <tr>
 <td><code>cannot compare all nodes: no answer from node 3</code></td>
-<td><code>/attest</code> needs all nodes, and gives up on a silent one <small>(docs/design/attestation.md#file-contents-are-scrubbed)</small> after 10 seconds. Start or remove it</td>
+<td><code>/attest</code> needs all nodes, and gives up on a silent one <small>(docs/design/attestation.md#the-files-are-compared)</small> after 10 seconds. Start or remove it</td>
 </tr>
 <tr>
 <td><code>node 2 is running at ADDRESS, but PATH leaves it out</code></td>
