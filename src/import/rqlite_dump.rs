@@ -6,7 +6,7 @@
 //!   everything, such as the rowids of a full-text index. So the virtual table becomes a bare row of the schema, as in other dumps.
 //! - If the definition of a view or an index ends with a comment, the semicolon behind it is a part of the comment.
 //!
-//! Each change applies only to text that would fail without it.
+//! None of this changes the result of a text that would load as it is.
 
 use rqlite_base::sql::{TokenKind, VirtualTable, identifier, literal, tokens, words};
 

@@ -198,7 +198,7 @@ impl Comparison<'_> {
         }
         let is_snapshot_all = survey.writes == 0 && self.0.is_start_intact();
         (is_snapshot_all && served.is_as_recorded != Some(true))
-            .then_some("it fails its checksum, which the snapshot passes")
+            .then_some("it differs from the snapshot, and only that has a checksum which fits")
     }
 
     /// Takes `db.sqlite`, which has these `contents` and stands at `place`, and applies the rest of the log to it. That includes requests

@@ -20,8 +20,8 @@ pub(crate) const NAME: &str = "db.sqlite";
 /// The header of a SQLite file has counters and a journal mode, which differ between copies with the same content.
 const HEADER_BYTES: u64 = 100;
 
-/// Size of the main file before rqlite's first snapshot: one page without tables.
-const EMPTY_BYTES: u64 = 4096;
+/// How the first page goes on after the header if the schema is empty: it is a leaf of a table, with no free block and no cell.
+const EMPTY_SCHEMA: [u8; 5] = [0x0d, 0, 0, 0, 0];
 
 /// The files as they are in rqlite's directory.
 pub(crate) struct Served {
@@ -109,12 +109,12 @@ pub(crate) fn pages_checksum(disk: &dyn Disk, path: &Path) -> Result<u32, Error>
 
 /// Returns the CRC-32C of a whole file, and its [`pages_checksum`].
 fn checksums(disk: &dyn Disk, part: &Part) -> Result<(u32, u32), Error> {
-    let (mut whole, mut pages) = (0, 0);
+    let (mut whole, mut pages, mut is_empty) = (0, 0, true);
     part.read(disk, |piece, offset| {
-        whole = crc32c::crc32c_append(whole, piece);
-        pages =
-            crc32c::crc32c_append(pages, piece.get(HEADER_BYTES.saturating_sub(offset) as usize..).unwrap_or_default());
+        let after_header = piece.get(HEADER_BYTES.saturating_sub(offset) as usize..).unwrap_or_default();
+        is_empty &= offset > 0 || after_header.starts_with(&EMPTY_SCHEMA);
+        (whole, pages) = (crc32c::crc32c_append(whole, piece), crc32c::crc32c_append(pages, after_header));
         Ok(())
     })?;
-    Ok((whole, if part.bytes <= EMPTY_BYTES { 0 } else { pages }))
+    Ok((whole, if is_empty { 0 } else { pages }))
 }

@@ -253,6 +253,20 @@ fn a_file_that_is_missing_or_damaged_is_named() {
     }
 }
 
+/// With pages of 512 bytes, a database with a table is smaller than an empty one usually is.
+#[test]
+fn tiny_databases_are_compared_too() {
+    let file = |value: u32| {
+        let mut rqlite = Rqlite::new();
+        let shrink = "PRAGMA journal_mode=delete; PRAGMA page_size=512; VACUUM";
+        rqlite.apply_only(&format!("{shrink}; CREATE TABLE t AS SELECT {value} AS v")).file("db.sqlite")
+    };
+    let node = Node::temporary(&[]);
+    put(&node, &theirs::snapshot(2, 3, &[("1".into(), node.raft(), true)], file(2).1, false));
+    put(&node, &vec![theirs::log(4, &[(2, Entry::Blank)]), file(3)]);
+    check_refused(node, "t has other values in v");
+}
+
 /// rqlite is killed at each step of merging a snapshot with a WAL into one with a database.
 #[test]
 fn snapshots_that_are_half_merged_are_taken_over() {
