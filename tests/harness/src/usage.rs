@@ -24,7 +24,7 @@ impl Node {
 
     /// How long processors have worked for this run of the node.
     pub fn processor_time(&self) -> Duration {
-        name_and_time(&fs::read_to_string(format!("/proc/{}/stat", self.process_id())).unwrap()).1
+        processor_time(self.process_id())
     }
 
     /// The same for its threads, by their names.
@@ -63,11 +63,33 @@ pub fn memory(process_id: u32, key: &str) -> Option<u64> {
     Some(value.trim().trim_end_matches(" kB").parse::<u64>().unwrap() << 10)
 }
 
+/// Does the same as [`Node::processor_time`] for any process.
+pub fn processor_time(process_id: u32) -> Duration {
+    name_and_time(&fs::read_to_string(format!("/proc/{process_id}/stat")).unwrap()).1
+}
+
+/// Returns the processor time of a process and of its children, whether these still run or have ended.
+pub fn processor_time_with_children(process_id: u32) -> Duration {
+    let stats =
+        fs::read_dir("/proc").unwrap().filter_map(|entry| fs::read_to_string(entry.ok()?.path().join("stat")).ok());
+    let id = process_id.to_string();
+    let is_in_family = |stat: &String| stat.split(' ').next() == Some(&id) || fields_from(stat, 4).next() == Some(&id);
+    stats.filter(is_in_family).map(|stat| sum_of_times(fields_from(&stat, 14).take(4))).sum()
+}
+
 /// Returns the name and the processor time of a process or thread: fields 2, 14 and 15.
 fn name_and_time(stat: &str) -> (&str, Duration) {
+    let name = stat.rsplit_once(')').unwrap().0.split_once('(').unwrap().1;
+    (name, sum_of_times(fields_from(stat, 14).take(2)))
+}
+
+/// Returns the fields of a `stat` file from number `first` on, which comes after the name.
+fn fields_from(stat: &str, first: usize) -> impl Iterator<Item = &str> {
     // The name may contain spaces and parentheses.
-    let (start, fields) = stat.rsplit_once(')').unwrap();
-    // In hundredths of a second.
-    let ticks: u64 = fields.split_whitespace().skip(11).take(2).map(|field| field.parse::<u64>().unwrap()).sum();
-    (start.split_once('(').unwrap().1, Duration::from_millis(10 * ticks))
+    stat.rsplit_once(')').unwrap_or_default().1.split_whitespace().skip(first - 3)
+}
+
+/// The fields are in hundredths of a second.
+fn sum_of_times<'a>(fields: impl Iterator<Item = &'a str>) -> Duration {
+    Duration::from_millis(10 * fields.map(|field| field.parse::<u64>().unwrap()).sum::<u64>())
 }

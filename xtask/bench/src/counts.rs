@@ -1,7 +1,7 @@
-//! `cargo xtask bench counts [--record]`: counts the instructions and allocations of a read and of a write, and fails if
+//! `cargo xtask bench counts [--record]`: counts the instructions and allocations of typical requests, and fails if
 //! they differ from the recorded ones ([`Record::check`]).
 //!
-//! The server runs under callgrind with its default flags, and gets the requests of `speed` over one connection. All its
+//! The server runs under callgrind with its default flags, and gets requests of `speed` and `apps` over one connection. All its
 //! threads are counted, but not the kernel. Two things make the counts independent of the machine's speed and load:
 //!
 //! - The server's clock is slowed down (`counts/slow_clock.c`). So timers and idle work aren't counted.
@@ -16,7 +16,9 @@ use bench::callgrind::{self, Totals};
 use bench::record::Record;
 use harness::node::Node;
 
-use crate::speed::client::{Connection, Request};
+use crate::apps::workloads::{Form, Statement};
+use crate::apps::{Client, Stream};
+use crate::speed::client::Connection;
 use crate::speed::{self, server};
 use crate::{Options, ROOT};
 
@@ -32,6 +34,27 @@ const WARM_UP: u32 = 100;
 /// Number of requests that are counted. Work that only some requests do, such as splitting a page, is part of the mean.
 const REQUESTS: u32 = 1000;
 
+/// The requests that are counted.
+#[derive(Clone, Copy)]
+enum Kind {
+    Read,
+    Write,
+    /// A join of five tables with a parameter. It would cost several times as much if SQLite planned it at each run.
+    Join,
+    /// An update in an open transaction.
+    Step,
+}
+
+const KINDS: [(Kind, &str); 4] =
+    [(Kind::Read, "read"), (Kind::Write, "write"), (Kind::Join, "join"), (Kind::Step, "step")];
+
+const JOINED_TABLES: &str = "CREATE TABLE joined(id INTEGER PRIMARY KEY, parent INTEGER, visits INTEGER); \
+    CREATE INDEX by_parent ON joined(parent); \
+    WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 500) INSERT INTO joined SELECT i, i, 0 FROM n; ANALYZE joined";
+
+const JOIN: &str = "SELECT a.id, e.visits FROM joined a JOIN joined b ON b.id = a.parent JOIN joined c ON c.id = b.parent \
+    JOIN joined d ON d.parent = c.id JOIN joined e ON e.id = d.parent WHERE a.parent = ?";
+
 /// A node under callgrind.
 struct Counted {
     node: Node,
@@ -41,8 +64,7 @@ struct Counted {
 pub fn run(options: &Options) -> anyhow::Result<()> {
     let directory = speed::scratch(&options.directory)?;
     let counted = Counted::start(directory.path())?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let record = Record { build: build_of(&counted.node.program)?, counts: runtime.block_on(count_all(&counted))? };
+    let record = Record { build: build_of(&counted.node.program)?, counts: count_all(&counted)? };
     println!("  the profiles of {REQUESTS} requests are in {PROFILES}, for callgrind_annotate");
 
     let path = Path::new(ROOT).join(RECORDED);
@@ -66,19 +88,34 @@ fn build_of(program: &Path) -> anyhow::Result<String> {
 }
 
 /// Prints the counts for one request of each kind, and returns them with their names.
-async fn count_all(counted: &Counted) -> anyhow::Result<Vec<(String, f64)>> {
+fn count_all(counted: &Counted) -> anyhow::Result<Vec<(String, f64)>> {
     let profiles = Path::new(ROOT).join(PROFILES);
     fs::create_dir_all(&profiles)?;
     server::create(&counted.node);
-    let mut connection = Connection::open(counted.node.http()).await;
-    connection.send_checked(&speed::write()).await;
+    counted.node.execute(JOINED_TABLES);
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let mut connection = runtime.block_on(Connection::open(counted.node.http()));
+    let mut stream = Stream::open(&counted.node);
+    let (read, write) = (speed::read("weak"), speed::write());
+    runtime.block_on(connection.send_checked(&write));
     counted.tell("instrumentation on")?;
 
+    let mut send = |kind: Kind, number: u32| {
+        let id = 2 + i64::from(number % 100);
+        match kind {
+            Kind::Read => runtime.block_on(connection.send_checked(&read)),
+            Kind::Write => runtime.block_on(connection.send_checked(&write)),
+            Kind::Join => stream.run(Form::Queries, &[Statement { sql: JOIN, arguments: vec![id] }]).unwrap(),
+            Kind::Step if number == 0 => stream.execute("BEGIN CONCURRENT", &[]).unwrap(),
+            Kind::Step => stream.execute("UPDATE joined SET visits = visits + ? WHERE id = ?", &[1, id]).unwrap(),
+        }
+        counted.node.wait_until(Node::is_asleep);
+    };
     let mut counts = Vec::new();
-    for (number, (kind, request)) in (1..).zip([("read", speed::read("weak")), ("write", speed::write())]) {
-        counted.repeat(&mut connection, &request, WARM_UP).await;
+    for (number, (request, kind)) in (1..).zip(KINDS) {
+        (0..WARM_UP).for_each(|number| send(request, number));
         counted.tell("zero")?;
-        counted.repeat(&mut connection, &request, REQUESTS).await;
+        (WARM_UP..WARM_UP + REQUESTS).for_each(|number| send(request, number));
         counted.tell("dump")?;
 
         let profile = fs::read_to_string(counted.directory.join(format!("profile.{number}")))?;
@@ -121,13 +158,6 @@ impl Counted {
         let process = format!("--pid={}", self.node.process_id());
         let arguments = ["--cmd-time-out=60", &vgdb_prefix(&self.directory), &process, command];
         execute(Command::new("vgdb").args(arguments)).map(drop)
-    }
-
-    async fn repeat(&self, connection: &mut Connection, request: &Request, times: u32) {
-        for _ in 0..times {
-            connection.send_checked(request).await;
-            self.node.wait_until(Node::is_asleep);
-        }
     }
 }
 

@@ -13,6 +13,7 @@ use anyhow::ensure;
 use harness::cluster::Cluster;
 use harness::node::{Node, free_address, get};
 use harness::wait::eventually;
+use tempfile::TempDir;
 
 use crate::table::{median, timed};
 use crate::{Options, ROOT};
@@ -31,7 +32,7 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
     );
     println!("|---|---|---|---|---|---|");
     for round_trip_ms in ROUND_TRIPS_MS {
-        let mut cluster = form(Duration::from_millis(round_trip_ms))?;
+        let mut cluster = form(tempfile::tempdir()?, 3, Duration::from_millis(round_trip_ms), use_tls)?;
         cluster.nodes[0].execute("CREATE TABLE t(v)");
         let (leader, follower) = (&cluster.nodes[cluster.leader(0)], cluster.follower());
         let [write, forwarded, read] =
@@ -50,21 +51,38 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Starts three nodes with this round trip between each two of them.
-fn form(round_trip: Duration) -> anyhow::Result<Cluster> {
-    let advertised = [(); 3].map(|()| free_address());
+/// Starts `count` nodes with default timeouts, and with this round trip between each two of them. `prepare` can change each node before it starts.
+pub fn form(
+    directory: TempDir,
+    count: usize,
+    round_trip: Duration,
+    prepare: impl Fn(&mut Node),
+) -> anyhow::Result<Cluster> {
+    let advertised: Vec<String> = (0..count).map(|_| free_address()).collect();
     let mut listeners =
         advertised.iter().map(TcpListener::bind).collect::<Result<Vec<_>, _>>()?.into_iter().zip(&advertised);
-    let [certificate, key] = ["crt", "key"].map(|kind| format!("{ROOT}/fixtures/tls/node.{kind}"));
-    Ok(Cluster::form_in(tempfile::tempdir()?, 3, |node| {
+    Ok(Cluster::form_in(directory, count, |node| {
         let (listener, address) = listeners.next().expect("each node has a relay");
         let target = node.raft();
         thread::spawn(move || relay(&listener, &target, round_trip));
         node.use_default_timeouts();
         node.add_flags(&["-raft-adv-addr", address, "-join", &advertised.join(",")]);
-        node.add_flags(&["-node-cert", &certificate, "-node-key", &key, "-node-ca-cert", &certificate]);
-        node.add_flags(&["-node-verify-server-name", "node"]);
+        prepare(node);
     }))
+}
+
+fn use_tls(node: &mut Node) {
+    let [certificate, key] = ["crt", "key"].map(|kind| format!("{ROOT}/fixtures/tls/node.{kind}"));
+    node.add_flags(&["-node-cert", &certificate, "-node-key", &key, "-node-ca-cert", &certificate]);
+    node.add_flags(&["-node-verify-server-name", "node"]);
+}
+
+/// Returns an address at which `target` is this round trip away.
+pub fn relay_to(target: String, round_trip: Duration) -> anyhow::Result<String> {
+    let address = free_address();
+    let listener = TcpListener::bind(&address)?;
+    thread::spawn(move || relay(&listener, &target, round_trip));
+    Ok(address)
 }
 
 fn latency_ms((node, path, body): (&Node, &str, &str)) -> anyhow::Result<f64> {

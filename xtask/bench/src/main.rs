@@ -3,20 +3,22 @@
 //!
 //! Each comparison has a baseline, such as `cp`. In each round both are measured in turn, and our time is divided by
 //! the baseline's. A line shows the median of these ratios, the smallest, the largest, and the bound. Machines are
-//! noisy, so bounds are printed but not enforced. The times only show the order of magnitude. `speed` also draws the plot
+//! noisy, so bounds are printed but not enforced. The times only show the order of magnitude. `apps` also draws the plot
 //! in the README. [`counts`] is different: it measures no time, and enforces its bounds.
 //!
-//! The server is the one that the variable `RQLITED` names, or else that of the same build. `speed` has two more options:
+//! The server is the one that the variable `RQLITED` names, or else that of the same build. `apps` and `speed` have two more options:
 //! `--only PART` runs the lines whose names contain `PART`, and can be repeated; `--against SERVER` takes another `rqlited`
 //! as the baseline. With `--train`, nothing is measured: the server only gets a load, for `cargo xtask dist`.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
+mod apps;
 mod backup;
 mod bases;
 mod counts;
 mod distance;
 mod large;
 mod node;
+mod postgres;
 mod server;
 mod speed;
 mod table;
@@ -38,9 +40,10 @@ const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 type Bench = (&'static str, &'static str, fn(&Options) -> anyhow::Result<()>);
 
 const BENCHES: &[Bench] = &[
+    ("apps", "transactions and joins, compared with PostgreSQL and stock SQLite", apps::run),
     ("backup", "backups, loads and dumps compared with cp, sync and the sqlite3 shell; their memory", backup::run),
     ("bases", "what base backups and queries of the past cost at two sizes, beside Litestream", bases::run),
-    (COUNTS, "instructions and allocations of a read and a write; only if it is named", counts::run),
+    (COUNTS, "instructions and allocations of typical requests; only if it is named", counts::run),
     (
         "distance",
         "failover and latency of three nodes at several round trips, with default flags and TLS",
@@ -119,8 +122,11 @@ fn run(arguments: &[String], directory: PathBuf) -> anyhow::Result<()> {
     for name in &names {
         ensure!(BENCHES.iter().any(|(known, _, _)| known == name), "no such bench: {name}");
     }
-    let is_for_speed = !options.only.is_empty() || options.against.is_some();
-    ensure!(!is_for_speed || names == ["speed"], "--only and --against belong to the bench speed");
+    let chooses = !options.only.is_empty() || options.against.is_some();
+    ensure!(
+        !chooses || names == ["apps"] || names == ["speed"],
+        "--only and --against belong to the benches apps and speed"
+    );
     ensure!(!options.should_record || names == [COUNTS], "--record belongs to the bench counts");
     for (name, what, bench) in BENCHES {
         if names.contains(name) || names.is_empty() && ![COUNTS, LARGE].contains(name) {

@@ -2,7 +2,7 @@
 //!
 //! Both are measured in turn, in the same run. The result is the ratio of their rates, because machines are noisy. The
 //! server's CPU time for each response is also shown, because it is less noisy. Client and server share the machine's
-//! cores, in both cases. After a whole run, the results are also drawn ([`plot`]).
+//! cores, in both cases.
 
 mod alone;
 mod archive;
@@ -11,13 +11,10 @@ pub mod baseline;
 pub mod client;
 mod cluster;
 mod distance;
-mod plot;
-mod postgres;
 mod recent_past;
 pub mod server;
 mod tls;
 mod training;
-mod transactions;
 
 use std::path::Path;
 use std::time::Duration;
@@ -28,10 +25,9 @@ use harness::node::Node;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
+use crate::Options;
 use crate::table::{Ratio, median};
-use crate::{Options, ROOT};
 use client::Request;
-use plot::{Bar, Group};
 
 /// The ratio that a server should reach if another build of it is the baseline (`--against`).
 const REGRESSION_RATIO_MIN: f64 = 0.95;
@@ -39,6 +35,7 @@ const REGRESSION_RATIO_MIN: f64 = 0.95;
 const MANY: usize = 64;
 
 /// A comparison of rqlited with the baseline.
+#[derive(Clone)]
 struct Comparison {
     name: &'static str,
     /// The request to rqlited.
@@ -64,14 +61,16 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
             target: REGRESSION_RATIO_MIN,
             ..comparison
         });
-        let bars = runtime.block_on(compare(directory, chosen, &other, options.rounds));
-        ensure!(!bars.is_empty(), "--only chooses none of the lines that have a server as their baseline");
+        ensure!(
+            chosen.clone().next().is_some(),
+            "--only chooses none of the lines that have a server as their baseline"
+        );
+        runtime.block_on(compare(directory, chosen, &other, options.rounds));
         return Ok(());
     }
     attestation::run(&directory.join("attestation"), options);
     runtime.block_on(cluster::run(directory, options));
-    let beside_postgres = runtime.block_on(alone::run(&directory.join("alone"), options));
-    runtime.block_on(transactions::run(&directory.join("transactions"), options));
+    runtime.block_on(alone::run(&directory.join("alone"), options));
     runtime.block_on(tls::run(&directory.join("tls"), options));
     runtime.block_on(archive::run(&directory.join("history"), options));
     runtime.block_on(recent_past::run(&directory.join("recent"), options));
@@ -79,14 +78,7 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
     let mut baseline = server::prepare(&directory.join("floor"), &[baseline::FLAG]);
     baseline.program = env::current_exe()?;
     baseline.start();
-    let bars = runtime.block_on(compare(directory, chosen, &baseline, options.rounds));
-    if options.only.is_empty() {
-        let mut groups = vec![Group { other: "a minimal server without Raft", bars }];
-        if !beside_postgres.is_empty() {
-            groups.push(Group { other: "PostgreSQL, each write durable", bars: beside_postgres });
-        }
-        fs::write(Path::new(ROOT).join("docs/speed.svg"), plot::draw(&groups))?;
-    }
+    runtime.block_on(compare(directory, chosen, &baseline, options.rounds));
     Ok(())
 }
 
@@ -103,23 +95,16 @@ pub fn scratch(directory: &Path) -> anyhow::Result<TempDir> {
 }
 
 /// Starts a node, and compares it with `baseline`, whose table is empty.
-async fn compare(
-    directory: &Path,
-    chosen: impl Iterator<Item = Comparison>,
-    baseline: &Node,
-    rounds: usize,
-) -> Vec<Bar> {
+async fn compare(directory: &Path, chosen: impl Iterator<Item = Comparison>, baseline: &Node, rounds: usize) {
     let ours = server::start(&directory.join("node"), &[]);
     server::create(&ours);
     for server in [baseline, &ours] {
         let insert = Request::post("/db/execute", inserts(100));
         client::rate(server.http(), 1, &insert, Duration::from_nanos(1)).await;
     }
-    let mut bars = Vec::new();
     for comparison in chosen {
-        bars.push(comparison.run(&ours, baseline, rounds).await);
+        comparison.run(&ours, baseline, rounds).await;
     }
-    bars
 }
 
 fn comparisons() -> Vec<Comparison> {
@@ -164,7 +149,7 @@ fn inserts(count: usize) -> String {
 }
 
 impl Comparison {
-    async fn run(&self, ours: &Node, baseline: &Node, count: usize) -> Bar {
+    async fn run(&self, ours: &Node, baseline: &Node, count: usize) {
         let mut rounds = Vec::new();
         let mut cpu = [Vec::new(), Vec::new()];
         for _ in 0..count {
@@ -181,6 +166,5 @@ impl Comparison {
             self.target,
             verdict(ratio >= self.target),
         );
-        Bar { name: self.name, rate: ours, ratio }
     }
 }

@@ -1,5 +1,5 @@
-//! Write latency for a client that sends one request at a time, as most applications do. It is compared with that of
-//! PostgreSQL, and with a bare write and fsync on the same file system.
+//! Write latency for a client that sends one request at a time, as most applications do. It is compared with a bare write and fsync on
+//! the same file system. `apps` compares it with PostgreSQL's.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -9,10 +9,8 @@ use std::time::Instant;
 use harness::node::Node;
 
 use super::client::{self, Request};
-use super::plot::Bar;
-use super::postgres::Postgres;
 use super::server::{self, TIME, create, leader_first, three};
-use super::{MANY, inserts, verdict};
+use super::{inserts, verdict};
 use crate::Options;
 use crate::table::median;
 
@@ -23,34 +21,19 @@ const OVER_SYNCS_OF_THREE_US: f64 = 300.0;
 /// How many context switches a write may cause in the server.
 const SWITCHES: f64 = 5.0;
 
-/// How many times as many writes as PostgreSQL there should be over many connections.
-const MANY_RATIO: f64 = 2.2;
-
-/// What PostgreSQL writes.
-const INSERT: &str = "INSERT INTO foo(name) VALUES('fiona');\n";
-
 /// What is measured in one round. Times are in microseconds.
 struct Round {
     sync_us: f64,
     ours_us: f64,
     switches: f64,
     of_three_us: f64,
-    postgres_us: f64,
-    /// Rates over many connections.
-    ours: f64,
-    postgres: f64,
 }
 
-/// Runs the benchmark if it is chosen, and returns the comparisons with PostgreSQL.
-pub async fn run(directory: &Path, options: &Options) -> Vec<Bar> {
+/// Runs the benchmark if it is chosen.
+pub async fn run(directory: &Path, options: &Options) {
     if !options.is_chosen("write alone") {
-        return Vec::new();
+        return;
     }
-    let Some(postgres) = Postgres::start(&directory.join("postgres")) else {
-        println!("write alone              left out, because PostgreSQL isn't installed (`apt install postgresql`)");
-        return Vec::new();
-    };
-    postgres.execute("CREATE TABLE foo(id BIGSERIAL PRIMARY KEY, name TEXT)");
     let node = server::start(&directory.join("node"), &[]);
     create(&node);
     let cluster = three(&directory.join("three"));
@@ -63,27 +46,13 @@ pub async fn run(directory: &Path, options: &Options) -> Vec<Bar> {
         let before = node.switches();
         let ours_us = took(&node).await;
         let switches = (node.switches() - before) as f64 * ours_us / TIME.as_micros() as f64;
-        rounds.push(Round {
-            sync_us,
-            ours_us,
-            switches,
-            of_three_us: took(leader).await,
-            postgres_us: 1e6 / postgres.rate(1, INSERT),
-            ours: client::rate(node.http(), MANY, &write, TIME).await,
-            postgres: postgres.rate(MANY, INSERT),
-        });
+        rounds.push(Round { sync_us, ours_us, switches, of_three_us: took(leader).await });
     }
     let median = |of: fn(&Round) -> f64| median(rounds.iter().map(of));
     let sync = median(|round| round.sync_us);
-    let alone = median(|round| round.postgres_us / round.ours_us);
     let over = median(|round| round.ours_us - round.sync_us);
     let switches = median(|round| round.switches);
-    println!(
-        "write alone              {:.0} us   PostgreSQL {:.0} us   bare sync {sync:.0} us",
-        median(|round| round.ours_us),
-        median(|round| round.postgres_us),
-    );
-    println!("  compared with PostgreSQL      {alone:>5.2}, at least 1  {}", verdict(alone >= 1.0));
+    println!("write alone              {:.0} us   bare sync {sync:.0} us", median(|round| round.ours_us));
     println!(
         "  over the bare sync            {over:>5.0} us, at most {OVER_SYNC_US}  {}",
         verdict(over <= OVER_SYNC_US)
@@ -95,15 +64,6 @@ pub async fn run(directory: &Path, options: &Options) -> Vec<Bar> {
         "  three nodes, over two syncs   {over:>5.0} us, at most {OVER_SYNCS_OF_THREE_US}  {}",
         verdict(is_reached)
     );
-    let ratio = median(|round| round.ours / round.postgres);
-    println!(
-        "  {MANY} connections, PostgreSQL    {ratio:>5.2}, at least {MANY_RATIO}  {}",
-        verdict(ratio >= MANY_RATIO)
-    );
-    vec![
-        Bar { name: "write, 1 connection", rate: 1e6 / median(|round| round.ours_us), ratio: alone },
-        Bar { name: "write, 64 connections", rate: median(|round| round.ours), ratio },
-    ]
 }
 
 /// Returns how long a small write and its sync take, in a file whose blocks were written before.

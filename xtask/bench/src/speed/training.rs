@@ -6,7 +6,7 @@
 use std::fs;
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use age::secrecy::ExposeSecret;
 use harness::node::Node;
@@ -15,7 +15,8 @@ use serde_json::json;
 
 use super::client::{self, Connection, Request};
 use super::server::{self, create, leader_first, three};
-use super::{MANY, archive, comparisons, inserts, tls, transactions};
+use super::{MANY, archive, comparisons, inserts, tls};
+use crate::apps::{self, Ours, workloads};
 
 /// How long each kind of request is sent.
 const TIME: Duration = Duration::from_millis(700);
@@ -30,9 +31,15 @@ pub async fn run(directory: &Path) {
     let mut alone = server::start(&directory.join("alone"), &[]);
     create(&alone);
     requests(&alone).await;
-    transactions::create(&alone);
-    transactions::transact(alone.http().to_owned(), transactions::Form::Steps("BEGIN"), 0, Instant::now() + TIME).await;
     alone.stop();
+
+    let applications = Ours::start(&directory.join("apps"), 1, None).unwrap();
+    for workload in workloads::ALL {
+        for clients in workload.clients {
+            apps::measure(&applications, workload.work, workload.form, clients, TIME / 2);
+        }
+    }
+    applications.stop();
 
     let mut cluster = three(&directory.join("three"));
     for node in &leader_first(&cluster)[..2] {

@@ -4,8 +4,8 @@ use std::fmt::Write;
 
 /// The median of a comparison's rounds.
 pub struct Bar {
-    pub name: &'static str,
-    /// Requests per second.
+    pub name: String,
+    /// Transactions per second.
     pub rate: f64,
     /// The rate divided by that of the other program.
     pub ratio: f64,
@@ -20,7 +20,7 @@ pub struct Group {
 
 const ROW: usize = 30;
 /// Where bars begin, and where the longest one may end.
-const LEFT: f64 = 190.0;
+const LEFT: f64 = 230.0;
 const RIGHT: f64 = 600.0;
 
 /// Returns the picture.
@@ -46,10 +46,9 @@ pub fn draw(groups: &[Group]) -> String {
                 svg,
                 r#"<text x="{}" y="{text}" text-anchor="end">{name}</text>
 <rect x="{LEFT}" y="{top}" width="{width:.0}" height="20" rx="2"/>
-<text x="{}" y="{text}">{ratio:.2} ({:.1}k/s)</text>"#,
+<text x="{}" y="{text}">{ratio:.2} ({rate:.0}/s)</text>"#,
                 LEFT - 10.0,
                 RIGHT + 8.0,
-                rate / 1000.0,
             )
             .unwrap();
             top += ROW;
