@@ -23,6 +23,10 @@ pub use arguments::show_arguments;
 pub use host::{end_now, keep_files_private, raise_descriptors};
 pub use lanes::runtime;
 
+use parking_lot::Mutex;
+use rand_chacha::ChaCha20Rng;
+use rand_chacha::rand_core::{RngCore, SeedableRng};
+
 use rqlite_base::world::{Chaos, Clock, Entropy, World};
 
 /// Returns the world of a production node.
@@ -31,7 +35,7 @@ pub fn world() -> World {
         clock: Arc::new(SystemClock),
         net: Arc::<net::Tcp>::default(),
         disk: Arc::new(disk::FileSystem),
-        entropy: Arc::new(SystemEntropy),
+        entropy: Arc::new(SystemEntropy::new()),
         lanes: Arc::new(lanes::Threads::new()),
         host: Arc::new(host::Machine),
         chaos: Arc::new(NoChaos),
@@ -46,11 +50,21 @@ impl Clock for SystemClock {
     }
 }
 
-struct SystemEntropy;
+/// A cryptographic generator with a key from the operating system. Each write and each request of a stream needs random bytes, and asking the
+/// system for them would be a system call each time.
+struct SystemEntropy(Mutex<ChaCha20Rng>);
+
+impl SystemEntropy {
+    fn new() -> Self {
+        let mut key = [0; 32];
+        getrandom::fill(&mut key).expect("the operating system has no randomness");
+        Self(Mutex::new(ChaCha20Rng::from_seed(key)))
+    }
+}
 
 impl Entropy for SystemEntropy {
     fn fill(&self, bytes: &mut [u8]) {
-        getrandom::fill(bytes).expect("the operating system has no randomness");
+        self.0.lock().fill_bytes(bytes);
     }
 }
 

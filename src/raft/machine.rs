@@ -37,6 +37,7 @@ pub use super::response::{Refusal, Response};
 use super::types::LogId;
 use abandoned::Abandoned;
 pub use attempt::{Attempt, Suspect};
+use batch::Undone;
 use passed_over::PassedOver;
 use rqlite_base::metrics::Metrics;
 use rqlite_base::world::{Look, Origin, World};
@@ -151,9 +152,8 @@ pub struct Machine {
     written: u64,
     /// Bytes of the commands that this process has applied.
     command_bytes: u64,
-    /// Number of entries that are still to be applied each by itself, because no other entry could share their
-    /// transaction, or a shared one was undone recently.
-    alone: usize,
+    /// The shared transaction that was undone last.
+    undone: Option<Undone>,
     /// Index of the last request that is in the metrics. If its shared transaction is undone, it is applied again, but
     /// counts once.
     counted: u64,
@@ -175,10 +175,7 @@ impl Machine {
 
     fn with(world: &World, paths: &Paths, mut database: Database, metrics: Arc<Metrics>) -> Result<Self, StartError> {
         let applied = Applied::decode(database.applied())?;
-        database
-            .writer()
-            .set_foreign_keys(applied.foreign_keys)
-            .map_err(|fault| OpenError::Fault { path: paths.main(database.generation()), fault })?;
+        database.writer().set_foreign_keys(applied.foreign_keys);
         database.writer().set_next_auto_vacuum(applied.next_auto_vacuum);
         let current = CurrentDatabase::new(database.generation(), database.snapshots().clone());
         let current = Arc::new(current.with_damage_report(database.damage().clone()));
@@ -218,7 +215,7 @@ impl Machine {
             growth_bytes: 0,
             written: 0,
             command_bytes: 0,
-            alone: 0,
+            undone: None,
             counted: 0,
             fault: None,
         };
@@ -703,10 +700,10 @@ impl Machine {
         synced.map_err(Fault::io("cannot sync the recorded changes"))
     }
 
-    fn set_foreign_keys(&mut self, on: bool) -> Result<(), Fault> {
+    fn set_foreign_keys(&mut self, on: bool) {
         self.applied.foreign_keys = on;
         self.current.set_foreign_keys(on);
-        self.database.writer().set_foreign_keys(on)
+        self.database.writer().set_foreign_keys(on);
     }
 
     /// Makes the writer follow the rules that the next entries were written under.
@@ -732,7 +729,7 @@ impl Machine {
         self.assert_checkpoint_is_stored();
         self.wal_bytes = 0;
         self.cluster.set(self.applied.cluster_info());
-        self.set_foreign_keys(self.applied.foreign_keys)?;
+        self.set_foreign_keys(self.applied.foreign_keys);
         self.database.writer().set_next_auto_vacuum(self.applied.next_auto_vacuum);
         self.follow_rules()?;
         self.set_capture()?;

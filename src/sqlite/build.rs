@@ -33,7 +33,9 @@ fn main() {
         "LIBSQLITE3_SYS_USE_PKG_CONFIG asks for the system's SQLite, which may compute something else than other nodes: \
          remove it from the environment"
     );
-    for file in ["build.rs", "changes.rs", "depth.c", "depth.h", "pages.c", "scans.c", "schema.c", "sqlite.c"] {
+    let own_c =
+        ["depth.c", "depth.h", "pages.c", "rowids.c", "scans.c", "schema.c", "sqlite.c", "statements.c", "switches.c"];
+    for file in ["build.rs", "changes.rs"].into_iter().chain(own_c) {
         println!("cargo::rerun-if-changed={file}");
     }
     // Clippy links nothing, and has its own copy of what this script makes.

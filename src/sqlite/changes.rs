@@ -81,10 +81,44 @@ const CHANGES: &[(&str, &str)] = &[
     ),
     // A connection that reads a snapshot has no WAL of its own. `PRAGMA journal_mode` names the mode of the database behind it.
     ("sqlite3JournalModename(eNew);", "sqlite3JournalModename(shownJournalMode(pPager, eNew));"),
-    // A free page that is used again may have to be saved first: see `restoresFreePages` in `sqlite.c`.
+    // A free page that is used again may have to be saved first: see `restoresFreePages` in `switches.c`.
     (
         "noContent = !btreeGetHasContent(pBt, *pPgno)? PAGER",
         "noContent = !btreeGetHasContent(pBt, *pPgno) && !restoresFreePages(pBt) ? PAGER",
+    ),
+    // Under secure_delete, a page is filled with zeros when it is used again, and not when it is freed: see `switches.c`.
+    (
+        "  if( pBt->btsFlags & BTS_SECURE_DELETE ){\n    /* If the secure_delete",
+        "  if( clearsFreedPages(pBt) ){\n    /* If the secure_delete",
+    ),
+    ("            rc = sqlite3PagerWrite((*ppPage)->pDbPage);", "            rc = reuseFreePage(pBt, *ppPage);"),
+    // The pager counts changes of pages. That shows whether a statement that has failed had begun to write.
+    (
+        "  u32 aStat[4];               /* Total cache",
+        "  u32 nPageChange;\n  u32 aStat[4];               /* Total cache",
+    ),
+    (
+        "  if( (pPg->flags & PGHDR_WRITEABLE)!=0 && pPager->dbSize>=pPg->pgno ){",
+        "  pPager->nPageChange++;\n  if( (pPg->flags & PGHDR_WRITEABLE)!=0 && pPager->dbSize>=pPg->pgno ){",
+    ),
+    // A new value of a parameter doesn't need a new plan just because there are statistics: see `samplesParameters` in `switches.c`.
+    (
+        "  }else if( pExpr->op==TK_VARIABLE && (db->flags & SQLITE_EnableQPSG)==0 ){",
+        "  }else if( pExpr->op==TK_VARIABLE && samplesParameters(db) ){",
+    ),
+    // A statement remembers on which parameters its plans have depended, and for which of them it only matters whether they are 0 or 1.
+    // SQLite puts a parameter into the second group if any plan did, and may then keep a plan that was made for another value.
+    (
+        "  pB->expmask |= pA->expmask;\n  pB->smimask |= pA->smimask;",
+        "  pB->smimask = (pA->smimask | pB->smimask) & ~(pA->expmask ^ pA->smimask) & ~(pB->expmask ^ pB->smimask);\n  \
+         pB->expmask |= pA->expmask;",
+    ),
+    // The server may choose the rowid of a new row: see `rowids.c`.
+    (
+        "#ifndef SQLITE_OMIT_AUTOINCREMENT\n    if( pOp->p3 ){\n      /* Assert that P3",
+        "    if( (rc = chooseRowid(p, pOp, pC, &v))!=SQLITE_NOTFOUND ){\n      if( rc ) goto abort_due_to_error;\n      \
+         pOut->u.i = v;\n      break;\n    }\n    rc = SQLITE_OK;\n\
+         #ifndef SQLITE_OMIT_AUTOINCREMENT\n    if( pOp->p3 ){\n      /* Assert that P3",
     ),
     // The VFS may ask that journals in memory move to temporary files when they grow: see `journalMemory` in `pages.c`.
     (

@@ -104,16 +104,24 @@ double rqlite_trunc(double);
 #undef __VERSION__
 #undef __clang_major__
 
-/* The changed source uses these. The functions are in `pages.c` and further down in this file. */
+/* The changed source uses these. The functions are in `pages.c`, `rowids.c` and `switches.c`. */
 struct BtShared;
+struct MemPage;
 struct Pager;
 struct Parse;
 struct SrcList;
 struct Table;
+struct Vdbe;
+struct VdbeCursor;
+struct VdbeOp;
 struct sqlite3;
 static int shownJournalMode(struct Pager*, int);
 static int journalMemory(struct Pager*);
 static int restoresFreePages(struct BtShared*);
+static int clearsFreedPages(struct BtShared*);
+static int reuseFreePage(struct BtShared*, struct MemPage*);
+static int samplesParameters(struct sqlite3*);
+static int chooseRowid(struct Vdbe*, const struct VdbeOp*, struct VdbeCursor*, long long*);
 static int sparesChildren(struct sqlite3*);
 static void deleteRowsBeforeDrop(struct Parse*, struct SrcList*, struct Table*);
 #define RQLITE_OPEN_JOURNAL (SQLITE_OPEN_TEMP_JOURNAL | SQLITE_OPEN_READWRITE | SQLITE_OPEN_CREATE | SQLITE_OPEN_EXCLUSIVE \
@@ -126,6 +134,9 @@ static void deleteRowsBeforeDrop(struct Parse*, struct SrcList*, struct Table*);
 #include "schema.c"
 #include "scans.c"
 #include "pages.c"
+#include "rowids.c"
+#include "statements.c"
+#include "switches.c"
 
 /* Sets what changes() and total_changes() return. SQLite itself has such a function only for last_insert_rowid(). */
 void rqlite_set_changes(sqlite3 *db, sqlite3_int64 nChange, sqlite3_int64 nTotal){
@@ -149,52 +160,6 @@ unsigned char *rqlite_result_blob_to_fill(sqlite3_context *pCtx, int n){
   pOut->enc = pCtx->enc;
   memset(pOut->z, 0, n);
   return (unsigned char*)pOut->z;
-}
-
-/* The name of a connection's client data that is set while DROP TABLE leaves the rows of other tables alone. */
-#define RQLITE_SPARES_CHILDREN "rqlite: DROP TABLE spares children"
-
-/* Decides for the statements that are prepared from now on whether DROP TABLE leaves the rows of other tables alone. */
-int rqlite_set_drop_spares_children(sqlite3 *db, int spares){
-  return sqlite3_set_clientdata(db, RQLITE_SPARES_CHILDREN, spares ? db : 0, 0);
-}
-
-static int sparesChildren(sqlite3 *db){
-  return sqlite3_get_clientdata(db, RQLITE_SPARES_CHILDREN)!=0;
-}
-
-/*
-** While foreign keys are enforced, SQLite deletes all rows of a table before it drops it. That has two effects. Rows of other tables that
-** refer to these rows are deleted or changed, or the statement fails because of them. And deferred violations by the table's own rows are
-** resolved. To leave out only the first effect, the index of the foreign keys by their parent table is hidden meanwhile.
-*/
-static void deleteRowsBeforeDrop(Parse *pParse, SrcList *pName, Table *pTab){
-  Hash *pByParent = &pTab->pSchema->fkeyHash;
-  Hash hidden = *pByParent;
-  int spares = sparesChildren(pParse->db);
-  if( spares ) sqlite3HashInit(pByParent);
-  sqlite3FkDropTable(pParse, pName, pTab);
-  if( spares ) *pByParent = hidden;
-}
-
-/* The name of a connection's client data that is set while it doesn't restore free pages, like an unchanged SQLite. */
-#define RQLITE_LEAVES_FREE_PAGES "rqlite: a rollback leaves free pages"
-
-/* Decides whether restoresFreePages() may be true. At first it may. */
-int rqlite_set_restores_free_pages(sqlite3 *db, int restores){
-  return sqlite3_set_clientdata(db, RQLITE_LEAVES_FREE_PAGES, restores ? 0 : db, 0);
-}
-
-/*
-** Whether a free page must be saved in the journal before it is used again.
-**
-** SQLite doesn't save it, because the content of a free page doesn't matter to it. After the rollback of a savepoint or a statement, such
-** a page has its old content if it had left the cache meanwhile, and otherwise the new one. Nodes compare all bytes of their files, and
-** their caches differ. Only connections with secure_delete write files that are compared.
-*/
-static int restoresFreePages(BtShared *pBt){
-  return (pBt->btsFlags & BTS_SECURE_DELETE) && pBt->pPager->nSavepoint>0
-      && sqlite3_get_clientdata(pBt->db, RQLITE_LEAVES_FREE_PAGES)==0;
 }
 
 /* Returns the value of the last `PRAGMA auto_vacuum`, which the next VACUUM gives the database, or -1 if there was none. */

@@ -282,15 +282,18 @@ impl Loads {
         let failed = Error::io("reading the file to load");
         let lane = Lane::start(&*self.world.lanes, "send", None::<Box<dyn File>>);
         lane.call(move |file| disk.open(&path, Open::Read).map(|opened| *file = Some(opened))).await.map_err(failed)?;
+        let read = |offset: u64, window: usize| {
+            lane.begin(move |file| read_chunks(&**file.as_ref().expect("opened above"), load_id, offset..size, window))
+        };
         let mut offset = 0;
         let mut window = WINDOW;
+        let mut reading = read(offset, window);
         while offset < size {
             let began = Instant::now();
-            let chunks = lane
-                .call(move |file| read_chunks(&**file.as_ref().expect("opened above"), load_id, offset..size, window))
-                .await
-                .map_err(failed)?;
+            let chunks = reading.await.expect("a lane's job panicked").map_err(failed)?;
             offset = chunks.last().map_or(size, |chunk| chunk.offset + chunk.data.len() as u64);
+            // The next window is read while the nodes sync this one.
+            reading = read(offset, window);
             let payloads = chunks
                 .into_iter()
                 .map(|chunk| Payload::from(&self.proposer.command(self.author.as_ref(), Kind::LoadChunk(chunk))));

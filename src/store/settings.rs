@@ -20,6 +20,7 @@ use super::{Error, Store, memory};
 use rqlite_base::{format_version, go};
 use rqlite_raft::observed::Observed;
 use rqlite_storage::command::{Kind, Settings};
+use rqlite_storage::db::current::SchemaChanges;
 use rqlite_storage::db::readers::Readers;
 
 /// How often a node compares itself with the others.
@@ -83,7 +84,7 @@ pub(crate) struct ClusterSettings {
 #[derive(Clone, Copy)]
 pub(crate) struct SeenSchema {
     generation: u64,
-    changes: u64,
+    changes: SchemaChanges,
     has_foreign_keys: bool,
 }
 

@@ -41,6 +41,9 @@ const FORWARDING_ROUND_TRIPS: u32 = 4;
 /// The first format version in which the order of a step's rows counts.
 const ROW_ORDER_FORMAT_VERSION: u32 = 4;
 
+/// The first format version in which a step can have reserved rowids.
+const RESERVED_ROWIDS_FORMAT_VERSION: u32 = 8;
+
 /// A running transaction. Dropping it ends it.
 pub struct Transaction {
     transactions: Arc<Transactions>,
@@ -162,7 +165,10 @@ impl Transactions {
         };
         let foreign_keys = stream.map_or_else(|| self.observed.lock().foreign_keys, |stream| stream.foreign_keys);
         let start = Start { foreign_keys, stream };
-        let session = self.readers.begin(SessionOptions { time_ms: self.now_ms(), seed, limits, start, memory });
+        let reserves_rowids =
+            locking == Locking::Never && self.format_version.current() >= RESERVED_ROWIDS_FORMAT_VERSION;
+        let session =
+            self.readers.begin(SessionOptions { time_ms: self.now_ms(), seed, limits, start, reserves_rowids, memory });
         Ok(Transaction {
             transactions: self.clone(),
             session,
@@ -288,13 +294,14 @@ impl Transaction {
         self.hold.iter().for_each(Hold::release);
     }
 
-    /// Runs a statement. If it needs to write, it fails with `refusal`, or waits for the write lock.
+    /// Runs a statement. If it needs to write, it fails with `refusal`, or waits for the write lock. `looks_like_write` only saves time.
     ///
     /// After the inner error, the statement has done nothing. After the outer one, the transaction is over, and nothing of it has
     /// happened.
     pub async fn run(
         &mut self,
         mut step: Step,
+        looks_like_write: bool,
         refusal: Option<SqlError>,
         busy_timeout: Option<Duration>,
     ) -> Result<Result<StepResponse, SqlError>, Error> {
@@ -303,9 +310,12 @@ impl Transaction {
             // Older versions would ignore these.
             (step.hides_rows, step.hides_counts) = (false, false);
         }
+        // Otherwise SQLite stops the first write when it asks for its lock, and the statement runs a second time.
+        let mut may_write = looks_like_write && refusal.is_none() && self.locking != Locking::AtFirstWrite;
         loop {
             step.time_ms = self.stream.map_or(0, |_| self.transactions.now_ms());
-            let stepped = self.reading(async |session, last_change| session.run(step, last_change).await).await?;
+            let stepped =
+                self.reading(async |session, last_change| session.run(step, may_write, last_change).await).await?;
             step = match stepped {
                 Stepped::Ran(response) => {
                     (self.has_read, self.has_written) = (response.has_read, response.has_written);
@@ -325,7 +335,7 @@ impl Transaction {
             {
                 return Ok(Err(busy));
             }
-            self.session.allow_writes();
+            may_write = true;
         }
     }
 
@@ -367,11 +377,12 @@ impl Transaction {
         writes: &RequestWrites,
     ) -> Result<Option<RowCounts>, CommitError> {
         let has_lock = self.hold.as_ref().is_some_and(Hold::keep);
-        let transaction = match self.session.finish(self.transactions.last_change()).await.map_err(Error::from)? {
+        let mut transaction = match self.session.finish(self.transactions.last_change()).await.map_err(Error::from)? {
             Err(error) => return Err(CommitError { error: error.into(), open: Some(self) }),
             Ok(None) => return Ok(None),
             Ok(Some(transaction)) => transaction,
         };
+        let _committing = self.session.begin_commit(&mut transaction).await;
         let _turn = if has_lock { None } else { self.transactions.proposer.write_lock.share().await };
         let stream = self.stream.map(|stream| StreamState { request, ..stream });
         let sender = Sender { stream, writes: Some(writes), ..Some(&author).into() };

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
+use tokio::sync::oneshot;
 
 use super::fatal::Fatal;
 use super::free_space::FreeSpace;
@@ -112,6 +113,14 @@ impl Uploads {
         // The beginning of the body.
         let mut head = Vec::new();
         let mut length = 0;
+        // The next piece is received while the one before it is written.
+        let mut writing = None;
+        let written = async |writing: Option<oneshot::Receiver<io::Result<()>>>, length: u64| match writing {
+            Some(job) => {
+                job.await.expect("a lane's job panicked").map_err(|error| self.spool_error(error, length, announced))
+            }
+            None => Ok(()),
+        };
         while let Some(bytes) = body.next().await {
             let bytes = bytes.map_err(|_| Error::ClientGone)?;
             length += bytes.len() as u64;
@@ -122,9 +131,10 @@ impl Uploads {
             if head.len() < HEADER {
                 head.extend_from_slice(&bytes[..bytes.len().min(HEADER)]);
             }
-            let written = lane.call(move |receiver| receiver.as_mut().expect("opened above").write(&bytes)).await;
-            written.map_err(|error| self.spool_error(error, length, announced))?;
+            let job = lane.begin(move |receiver| receiver.as_mut().expect("opened above").write(&bytes));
+            written(writing.replace(job), length).await?;
         }
+        written(writing, length).await?;
         if head.is_empty() {
             return Ok(None);
         }

@@ -142,7 +142,7 @@ proptest::proptest! {
     }
 }
 
-/// The second entry needs another setting for foreign keys, so the first one is committed. The third undoes the shared transaction.
+/// The second entry needs another setting for foreign keys. The third undoes the shared transaction.
 #[test]
 fn a_switch_of_foreign_keys_lets_no_entry_run_twice() {
     let mut node = Node::new();

@@ -1,7 +1,7 @@
 //! The step budget ends a statement at the same point on every node, whatever the connection did before
 //! (`docs/design/hazards.md#h9`).
 
-use rqlite::command::{Command, Limits, LoadContent};
+use rqlite::command::{Command, Limits, LoadContent, Parameter, Value};
 use rqlite::db::budget::STEPS_PER_CALL;
 use rqlite::raft::machine::Response;
 
@@ -167,4 +167,21 @@ fn an_endless_statement_of_a_loaded_text_has_an_end() {
     };
     assert_eq!(show(&executed), "interrupted");
     assert_eq!(node.value("SELECT count(*) FROM sqlite_schema WHERE name = 'u'"), "0");
+}
+
+/// The planner copies the value of a parameter, and a large copy is charged. Whether the statement is planned depends on its last run.
+#[test]
+fn planning_for_new_values_is_not_charged() {
+    const SQL: &str = "INSERT INTO t SELECT a.v FROM t a JOIN t b ON a.v = b.v WHERE a.rowid < 0 AND a.v = ?";
+    let mut node = node();
+    let large = Parameter { value: Some(Value::Blob(vec![0; 3 << 20].into())), name: String::new() };
+    let mut run = |value: Parameter| {
+        show(
+            &node
+                .apply(Command { limits: Some(steps(2)), ..from_statements(vec![statement(SQL, vec![value])], false) }),
+        )
+    };
+    // A change from 1 to any other value needs a new plan.
+    let answers = [large.clone(), large.clone(), integer(1), large].map(&mut run);
+    assert!(answers.iter().all(|answer| *answer == answers[2]), "{answers:?}");
 }

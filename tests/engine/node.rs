@@ -139,6 +139,11 @@ impl Node {
 
     /// Appends commands to the log and applies them together, as openraft hands them over.
     pub fn apply_together(&mut self, commands: Vec<Command>) -> Vec<Executed> {
+        self.respond_together(commands).into_iter().map(executed).collect()
+    }
+
+    /// Does the same for commands that may have other responses.
+    pub fn respond_together(&mut self, commands: Vec<Command>) -> Vec<Response> {
         let first = self.log.len() as u64;
         self.log.extend(commands);
         let entries: Vec<_> = (first..self.log.len() as u64).map(|n| (self.entry(n), true)).collect();
@@ -146,7 +151,7 @@ impl Node {
         while responses.len() < entries.len() {
             responses.extend(self.machine().apply_some(&entries[responses.len()..]).unwrap());
         }
-        responses.into_iter().map(executed).collect()
+        responses
     }
 
     /// Lets the node keep a digest of its results from now on (`docs/design/attestation.md`).

@@ -126,7 +126,7 @@ fn it_is_lost_when_too_much_has_changed() {
         Readers::new(&world, &paths, current, PoolLimits { readers: 1, kept_bytes: 1 << 20, memory: ReadLimits::NONE });
     node.run("CREATE TABLE large AS SELECT zeroblob(7000000) AS v");
     let mut client = Client::begin(&mut node);
-    node.run("DELETE FROM large");
+    node.run("UPDATE large SET v = randomblob(7000000)");
     node.checkpoint();
     assert_eq!(client.run("SELECT count(*) FROM t"), "SnapshotLost");
 }

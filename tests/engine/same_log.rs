@@ -30,6 +30,7 @@ const FULL_TEXT: &[&str] = &[
     "CREATE VIRTUAL TABLE f USING fts5(t)",
     "CREATE TRIGGER tf AFTER INSERT ON a BEGIN INSERT INTO f VALUES (new.v || ' ' || new.r); END",
 ];
+const FULL_TEXT_APART: &[&str] = &["CREATE VIRTUAL TABLE f USING fts5(t)"];
 const AUTO_VACUUM: &[&str] = &["PRAGMA auto_vacuum=1", "VACUUM"];
 
 /// `#` stands for a small number.
@@ -52,6 +53,11 @@ const STATEMENTS: &[&str] = &[
     "INSERT INTO f VALUES ('some words ' || # || ' ' || hex(randomblob(8)))",
     "DELETE FROM f WHERE rowid = #",
     "INSERT INTO f(f) VALUES ('optimize')",
+    "INSERT INTO l SELECT rowid, t FROM f WHERE f MATCH 'words' LIMIT #",
+    "INSERT INTO l VALUES ('long', randomblob(3001 * #))",
+    "DELETE FROM l WHERE what = 'long' AND rowid % 2 = # % 2",
+    "DELETE FROM l",
+    "INSERT OR FAIL INTO a(v) VALUES (# + 300), (#)",
     "INSERT INTO l VALUES (changes(), total_changes() + last_insert_rowid())",
     "INSERT INTO p VALUES (#)",
     "INSERT INTO c VALUES (#)",
@@ -72,6 +78,7 @@ const STATEMENTS: &[&str] = &[
     "VACUUM",
     "BEGIN",
     "SAVEPOINT s",
+    "ROLLBACK TO s",
     "COMMIT",
     "ROLLBACK",
     "SELECT *, random() FROM a ORDER BY id",
@@ -98,7 +105,7 @@ fn statement() -> impl Strategy<Value = String> {
 }
 
 fn request() -> impl Strategy<Value = (Vec<String>, bool, bool)> {
-    let transaction = prop::bool::weighted(0.2);
+    let transaction = prop::bool::weighted(0.4);
     prop_oneof![
         (prop::collection::vec(statement(), 1..5), transaction, any::<bool>()),
         // Most requests are one plain write.
@@ -166,7 +173,7 @@ proptest! {
 
     #[test]
     fn one_log_makes_one_content_and_one_file(
-        more in prop::sample::select(&[&[], &[], FULL_TEXT, AUTO_VACUUM][..]),
+        more in prop::sample::select(&[&[], FULL_TEXT_APART, FULL_TEXT, AUTO_VACUUM][..]),
         steps in prop::collection::vec(step(), 5..30),
     ) {
         let (mut a, mut b) = (Side::new(Node::new(), more), Side::new(Node::with_cache(5), more));

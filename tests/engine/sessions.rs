@@ -28,7 +28,14 @@ fn run(work: impl AsyncFnOnce(&mut Node, Readers)) {
 fn begin(readers: &Readers) -> Session {
     let start = Start { foreign_keys: false, stream: Some(StreamState::default()) };
     let memory = readers.memory();
-    readers.begin(SessionOptions { time_ms: TIME_MS, seed: [3; 16], limits: Limits::default(), start, memory })
+    readers.begin(SessionOptions {
+        time_ms: TIME_MS,
+        seed: [3; 16],
+        limits: Limits::default(),
+        start,
+        reserves_rowids: false,
+        memory,
+    })
 }
 
 fn last_change(node: &mut Node) -> u64 {
@@ -37,7 +44,7 @@ fn last_change(node: &mut Node) -> u64 {
 
 /// Runs a statement, and returns its first value. `None`: it wants to write.
 async fn value(node: &mut Node, session: &Session, sql: &str) -> Result<Option<Value>, AbortReason> {
-    Ok(match session.run(step(sql), last_change(node)).await? {
+    Ok(match session.run(step(sql), false, last_change(node)).await? {
         Stepped::WantsToWrite(_) => None,
         Stepped::Ran(response) => match response.ran.result {
             StatementResult::Rows { rows, .. } if !rows.is_empty() => Some(rows[0][0].clone()),
@@ -54,9 +61,8 @@ async fn finish(
     meanwhile: &str,
 ) -> Result<Transaction, AbortReason> {
     let session = begin(readers);
-    session.allow_writes();
     for sql in steps {
-        value(node, &session, sql).await.unwrap();
+        session.run(step(sql), true, last_change(node)).await.unwrap();
     }
     node.run(meanwhile);
     Ok(session.finish(last_change(node)).await?.unwrap().expect("it has written"))

@@ -242,3 +242,35 @@ proptest::proptest! {
         assert_equal(&mut one, &mut other);
     }
 }
+
+/// A conflict undoes the transaction that the entries share. Those before it must then have their effect exactly once.
+#[test]
+fn transactions_that_are_applied_together_end_as_they_would_alone() {
+    let [mut alone, mut together] = [Node::new(), Node::with_cache(5)];
+    let schema = "CREATE TABLE n(v); INSERT INTO n VALUES (0); CREATE VIRTUAL TABLE words USING fts5(text)";
+    for node in [&mut alone, &mut together] {
+        node.begin_digest();
+        node.run(schema);
+    }
+    let increment = "UPDATE n SET v = v + 1";
+    let commands = [
+        &[increment][..],
+        &[increment, "SAVEPOINT s", increment, "ROLLBACK TO s"],
+        &[increment],
+        &["SELECT v FROM n", increment],
+        &[increment, "INSERT INTO words VALUES ('one')"],
+        &[increment],
+        &[increment, "CREATE TABLE other(v)"],
+        &[increment],
+    ]
+    .map(|steps| {
+        let mut client = Client::begin(&mut alone);
+        steps.iter().for_each(|sql| drop(client.run(sql)));
+        client.command()
+    });
+    let want = commands.clone().map(|command| alone.respond(command));
+    assert_eq!(together.respond_together(commands.into()), want);
+    assert_eq!(want.map(ending).iter().position(|ending| ending != "committed"), Some(3));
+    assert_eq!((together.value("SELECT v FROM n"), together.digest()), ("7".into(), alone.digest()));
+    crate::node::assert_equal(&mut alone, &mut together);
+}

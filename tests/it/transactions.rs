@@ -1,5 +1,6 @@
 //! Transactions over Hrana (`docs/design/transactions.md`), against real nodes.
 
+mod concurrent;
 mod connection;
 mod locks;
 mod migrations;
@@ -424,4 +425,24 @@ fn no_money_is_lost_when_leaders_are_killed() {
         is_over.store(true, Ordering::Relaxed);
     });
     assert_eq!(cluster.nodes[1].query("SELECT sum(balance), count(*) FROM account"), [json!([1000, 10])]);
+}
+
+#[test]
+fn readers_and_transactions_plan_with_new_statistics() {
+    const PLAN: &str = "EXPLAIN QUERY PLAN SELECT * FROM e WHERE customer = 7 AND state = 1";
+    let node = Node::started(&[]);
+    node.execute(
+        "CREATE TABLE e(customer, state); CREATE INDEX by_customer ON e(customer); CREATE INDEX by_state ON e(state)",
+    );
+    let mut stream = Stream::new(&node);
+    for (values, command, want) in [("7, i", "ANALYZE", "by_state"), ("i, 1", "ANALYZE e", "by_customer")] {
+        let numbers = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 500)";
+        node.execute(&format!("DELETE FROM e; {numbers} INSERT INTO e SELECT {values} FROM n"));
+        node.execute(command);
+        stream.run("BEGIN").unwrap();
+        for plan in [node.query(PLAN)[0][3].clone(), stream.run(PLAN).unwrap()[0][3].clone()] {
+            assert!(plan.as_str().unwrap().contains(want), "{plan}");
+        }
+        stream.run("COMMIT").unwrap();
+    }
 }

@@ -105,6 +105,11 @@ impl History {
         id
     }
 
+    /// Replaces what an operation does, before its client asks for the commit.
+    pub fn amend(&mut self, id: OpId, work: Work) {
+        self.operation(id).work = work;
+    }
+
     pub fn next_id(&self) -> OpId {
         self.first_id + self.operations.by_id.len() as OpId + 1
     }

@@ -4,6 +4,7 @@
 //! one has a place in the log between its beginning and its answer, and there plain SQLite gives the answers that its client got,
 //! also to reads. One that only reads sees a single state, which is no older than what was seen before.
 
+mod concurrent;
 mod habits;
 
 use std::time::Duration;
@@ -24,13 +25,8 @@ use crate::database::{generated, schema};
 use crate::random::Random;
 
 /// The statements that begin a transaction, and those that commit it.
-const FORMS: [(&str, &str); 5] = [
-    ("BEGIN IMMEDIATE", "COMMIT"),
-    ("BEGIN IMMEDIATE", "END"),
-    ("BEGIN", "COMMIT"),
-    ("BEGIN CONCURRENT", "COMMIT"),
-    ("SAVEPOINT s", "RELEASE s"),
-];
+const FORMS: [(&str, &str); 4] =
+    [("BEGIN IMMEDIATE", "COMMIT"), ("BEGIN IMMEDIATE", "END"), ("BEGIN", "COMMIT"), ("SAVEPOINT s", "RELEASE s")];
 
 /// How often a client sends a request that commits, until it knows the outcome.
 const TRIES: usize = 3;
@@ -60,10 +56,11 @@ pub async fn call(
         let Some(ran) = caller.run(&format!("PRAGMA {pragma}")).await else { return false };
         caller.foreign_keys = pragma.strip_prefix("foreign_keys=").filter(|_| ran.is_ok()).map(|value| value == "ON");
     }
-    let kind = caller.random.below(7);
+    let kind = caller.random.below(9);
     match kind {
         0 => return caller.report().await.is_some(),
         6 => return caller.habit().await.is_some(),
+        7 | 8 => return caller.concurrent().await,
         _ => {}
     }
     let op = shared.history().next_id();
@@ -162,6 +159,11 @@ impl Caller<'_> {
                 seen,
             });
         }
+        self.end(op, is_ready, commit, results).await
+    }
+
+    /// Mostly commits a transaction that `is_ready`, and otherwise gives it up. Returns whether it has ended with an answer.
+    async fn end(&mut self, op: OpId, is_ready: bool, commit: &str, results: Vec<Value>) -> bool {
         if !is_ready || self.random.chance(1, 10) {
             self.shared.history().reached.note("transactions: not committed");
             self.shared.history().refuse(op);

@@ -69,7 +69,7 @@ pub fn write(op: OpId, random: &mut Random, value_bytes: u64) -> (Vec<Statement>
 }
 
 /// Reads whose answers other writes change, some more often than others.
-const READS: [&str; 5] = [
+pub const READS: [&str; 5] = [
     "SELECT n FROM counter",
     "SELECT id, balance FROM account ORDER BY id",
     "SELECT id FROM account ORDER BY balance DESC, id",

@@ -61,6 +61,29 @@ fn spawn_boxed<T: Send + 'static>(future: Pin<Box<dyn Future<Output = T> + Send>
     })
 }
 
+/// Runs `future` in the task that awaits the result. If that task stops waiting, the future goes on in a task of its own.
+///
+/// Unlike [`spawn`], this wakes no other thread in the usual case.
+pub fn run_to_its_end<T: Send + 'static>(future: impl Future<Output = T> + Send + 'static) -> impl Future<Output = T> {
+    struct Unfinished<T: Send + 'static>(Option<Pin<Box<dyn Future<Output = T> + Send>>>);
+    impl<T: Send + 'static> Drop for Unfinished<T> {
+        fn drop(&mut self) {
+            // Without a seed or a runtime, the node has ended.
+            let can_spawn = || SEED.try_with(|_| ()).is_ok() && tokio::runtime::Handle::try_current().is_ok();
+            if let Some(future) = self.0.take().filter(|_| can_spawn() && !std::thread::panicking()) {
+                spawn_boxed(future);
+            }
+        }
+    }
+    let mut unfinished = Unfinished(Some(Box::pin(future)));
+    poll_fn(move |cx| {
+        let Unfinished(future) = &mut unfinished;
+        let result = ready!(future.as_mut().expect("a future isn't polled after its end").as_mut().poll(cx));
+        *future = None;
+        Poll::Ready(result)
+    })
+}
+
 /// Returns the next seed of the current task.
 pub fn draw_seed() -> u64 {
     SEED.with(|seed| seed.replace(mix(seed.get(), 0x6a09_e667_f3bc_c908)))

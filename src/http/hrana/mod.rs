@@ -187,7 +187,7 @@ fn user(call: &Call) -> Option<&str> {
 
 impl Work {
     /// Runs the requests on the stream that this node has `kept`, or that the baton describes. Also returns whether the whole
-    /// response is an error. Only a request that runs in a task of its own has `waiters`.
+    /// response is an error. Only a request that can outlive its client has `waiters`.
     async fn run(
         self,
         kept: Option<Stream>,

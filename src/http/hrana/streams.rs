@@ -6,13 +6,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::join_all;
+use futures::future::{Either, join_all};
 use parking_lot::Mutex;
+use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
 use super::responses::{RequestKey, ResponseBody, ResponseCache, SharedResponse, Waiter, Waiters};
 use super::state::Stream;
 use crate::error::{Failure, cause};
+use rqlite_base::world::runtime::run_to_its_end;
 use rqlite_base::world::spawn;
 use rqlite_store::stream::RequestWrites;
 
@@ -76,15 +78,18 @@ impl Streams {
     /// The client counts among the request's [`Waiters`] for as long as the caller keeps the [`Waiter`]. When all are gone, the request
     /// is cancelled, and its transaction ends. But that never happens while an entry of the request is on its way: a retry relies on the
     /// log to tell what the request has done.
-    pub(crate) fn run_once<F: Future<Output = Result<Completed, Failure>> + Send>(
+    pub(crate) fn run_once<F: Future<Output = Result<Completed, Failure>> + Send, W>(
         &self,
         request: RequestKey,
         user: Option<&str>,
-        work: impl FnOnce(Option<Stream>, Waiters, Arc<RequestWrites>) -> F + Send + 'static,
-    ) -> (SharedResponse, Waiter) {
+        work: W,
+    ) -> (impl Future<Output = Result<ResponseBody, Failure>> + use<F, W>, Waiter)
+    where
+        W: FnOnce(Option<Stream>, Waiters, Arc<RequestWrites>) -> F + Send + 'static,
+    {
         let mut registry = self.0.lock();
         if let Some((response, waiters)) = registry.responses.get(request) {
-            return (response, waiters.add());
+            return (Either::Left(response), waiters.add());
         }
         let (kept, earlier) = registry.take(request.baton, user);
         // A retry of a cancelled request takes its place.
@@ -94,7 +99,8 @@ impl Streams {
         let waiters = Waiters::default();
         let waiter = waiters.add();
         let watched = waiters.clone();
-        let running = spawn(async move {
+        let (for_retries, response) = oneshot::channel();
+        let running = run_to_its_end(async move {
             let writes = Arc::<RequestWrites>::default();
             let working = async {
                 join_all(earlier).await;
@@ -103,16 +109,21 @@ impl Streams {
             let done = tokio::select! {
                 biased;
                 done = working => done,
-                () = streams.forget_when_abandoned(request, &watched, &writes, Start { has_stream, has_written }) => return Err(Failure::TooBusy),
+                () = streams.forget_when_abandoned(request, &watched, &writes, Start { has_stream, has_written }) => {
+                    let _ = for_retries.send(Err(Failure::TooBusy));
+                    return Err(Failure::TooBusy);
+                }
             };
             let length = done.as_ref().ok().filter(|done| done.is_final).and_then(|done| done.body.length());
             streams.0.lock().responses.completed(request, length);
-            done.map(|done| done.body)
+            let body = done.map(|done| done.body);
+            // Nobody receives it if the response isn't kept and no retry waits.
+            let _ = for_retries.send(body.clone());
+            body
         });
-        let response = async { running.await.unwrap_or_else(|error| Err(Failure::Internal(cause(error)))) };
-        let response = response.boxed().shared();
-        registry.responses.insert(request, response.clone(), waiters);
-        (response, waiter)
+        let response = async { response.await.unwrap_or_else(|error| Err(Failure::Internal(cause(error)))) };
+        registry.responses.insert(request, response.boxed().shared(), waiters);
+        (Either::Right(running), waiter)
     }
 
     /// Waits until a request may be cancelled, and removes it from the cache. A later retry is then a new request.

@@ -191,7 +191,9 @@ impl Runner<'_> {
             (_, Some(refusal)) if TemporaryObjects::are_created_by(sql) => return Err(refusal.into()),
             // After the first write, SQLite doesn't ask again.
             (Class::Write(..), Some(refusal)) if open.transaction.has_written() => return Err(refusal.into()),
-            (_, refusal) => open.transaction.run(logged, refusal, busy_timeout).await,
+            (class, refusal) => {
+                open.transaction.run(logged, matches!(class, Class::Write(..)), refusal, busy_timeout).await
+            }
         };
         let response = match ran {
             Ok(response) => response?,

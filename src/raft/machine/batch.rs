@@ -1,6 +1,6 @@
 //! Applies entries in batches. The requests of a batch share transactions where this can't be noticed: `db/shared` tells
 //! how, and when a shared transaction is undone. What its requests have changed here is then rolled back too, and they
-//! are applied again, each by itself.
+//! are applied again: the entry that has caused it by itself, and those before it together.
 //!
 //! No answer is sent before the entry's transaction is committed. Batches differ from node to node, so they must not
 //! influence any result.
@@ -26,9 +26,23 @@ use rqlite_storage::db::growth;
 const BATCH_TIME: Duration = Duration::from_millis(1);
 const BATCH_BYTES: usize = 1 << 20;
 
-/// After a shared transaction was undone, this many further entries are applied each by itself. Otherwise one client
-/// whose writes keep failing would make the writes of all other clients run twice.
-const APPLY_ALONE_COUNT: usize = 256;
+/// The entries of a shared transaction that was undone.
+#[derive(Clone, Copy)]
+pub(super) struct Undone {
+    first: u64,
+    /// The entry that was being applied then, or the one after the batch if the commit has failed.
+    cause: u64,
+    /// Whether a transaction that began with the same entry was undone before. Then the cause isn't known.
+    is_repeated: bool,
+}
+
+impl Undone {
+    /// Whether the entry at `index` must have a transaction of its own. An entry thus runs at most three times, and a client whose writes keep
+    /// failing doesn't keep those of others from sharing.
+    fn singles_out(self, index: u64) -> bool {
+        index == self.cause || self.is_repeated && index < self.cause
+    }
+}
 
 /// A batch that is being applied.
 #[derive(Default)]
@@ -105,6 +119,7 @@ impl Machine {
             !self.database.writer().is_sharing(),
             "entries would be answered before their transaction is committed"
         );
+        self.database.writer().report_passed_over(self.current.rowids());
         if let Some((last, _)) = entries[..batch.responses.len()].last() {
             assert_eq!(self.applied.last_applied, Some(last.log_id), "other entries were applied than answered");
         }
@@ -139,15 +154,12 @@ impl Machine {
                     time_ms: self.applied.time_ms,
                     digest: self.applied.digest,
                 };
-                if n + 1 == entries.len() {
-                    // No other entry follows that could share the transaction.
-                    self.alone = self.alone.max(1);
-                }
             }
-            let Some(response) = self.apply_entry(entry, *wants_rows, batch)? else {
+            let has_company = self.database.writer().is_sharing() || n + 1 < entries.len();
+            let shares = has_company && !self.undone.is_some_and(|undone| undone.singles_out(entry.log_id.index));
+            let Some(response) = self.apply_entry(entry, *wants_rows, shares, batch)? else {
                 return Ok(false);
             };
-            self.alone = self.alone.saturating_sub(1);
             if let Response::Executed(executed) = &response {
                 bytes += executed.rows_bytes;
             }
@@ -162,19 +174,26 @@ impl Machine {
     /// Restores the state of the last commit, after the database has rolled back the shared transaction.
     fn roll_back(&mut self, batch: &mut Batch) {
         let Committed { responses, last_command, last_applied, last_change, time_ms, digest } = batch.committed;
-        let undone = batch.responses.len() + 1 - responses;
+        let first = last_applied.map_or(0, |id| id.index + 1);
+        let cause = first + (batch.responses.len() - responses) as u64;
+        self.undone =
+            Some(Undone { first, cause, is_repeated: self.undone.is_some_and(|before| before.first == first) });
         batch.responses.truncate(responses);
         batch.marks.retain(|mark| last_applied.is_some_and(|last| mark.index <= last.index));
         batch.last_command = last_command;
         (self.applied.last_applied, self.applied.last_change) = (last_applied, last_change);
         (self.applied.time_ms, self.applied.digest) = (time_ms, digest);
         self.count_changes();
-        let shares_soon = self.world.chaos.should_inject("apply: shares a transaction soon after one was undone");
-        self.alone = undone + if shares_soon { 0 } else { APPLY_ALONE_COUNT };
     }
 
-    /// Applies an entry. Returns `None` if the transaction that it shared with other entries was undone.
-    fn apply_entry(&mut self, entry: &Entry, wants_rows: bool, batch: &mut Batch) -> Result<Option<Response>, Fault> {
+    /// Applies an entry. Returns `None` if the transaction that it `shares` with other entries was undone.
+    fn apply_entry(
+        &mut self,
+        entry: &Entry,
+        wants_rows: bool,
+        shares: bool,
+        batch: &mut Batch,
+    ) -> Result<Option<Response>, Fault> {
         let log_id = entry.log_id;
         if let Some(last) = self.last_index() {
             assert_eq!(log_id.index, last + 1, "an entry would be left out or applied twice");
@@ -202,7 +221,7 @@ impl Machine {
                 let command = Command::decode(payload.0.clone())
                     .map_err(|error| at(Fault(format!("it can't be decoded ({error}); is this rqlited too old?"))))?;
                 let time = Duration::from_millis(command.time_ms);
-                let Some(response) = self.command(log_id, command, wants_rows).map_err(at)? else {
+                let Some(response) = self.command(log_id, command, wants_rows, shares).map_err(at)? else {
                     return Ok(None);
                 };
                 self.metrics.times.apply.end(began);

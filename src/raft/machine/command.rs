@@ -19,12 +19,13 @@ use rqlite_storage::db::undo::PlanSource;
 use rqlite_storage::db::value::StatementResult;
 
 impl Machine {
-    /// Applies a command. Returns `None` if the transaction that it shared with other entries was undone.
+    /// Applies a command. Returns `None` if the transaction that it `shares` with other entries was undone.
     pub(super) fn command(
         &mut self,
         log_id: LogId,
         command: Command,
         wants_rows: bool,
+        shares: bool,
     ) -> Result<Option<Response>, Fault> {
         let Command { time_ms, seed, limits, stream, kind, author: _ } = command;
         if let Some(request) = stream.map(|stream| stream.request).filter(|request| *request != 0) {
@@ -41,18 +42,21 @@ impl Machine {
         if let Some(capture) = &self.capture {
             capture.begin_entry(log_id.index, time_ms);
         }
-        let is_request = matches!(kind, Some(Kind::Execute(_) | Kind::Request(_)));
-        if !is_request && !self.database.writer().commit_shared()? {
+        let can_share = matches!(kind, Some(Kind::Execute(_) | Kind::Request(_) | Kind::Transaction(_)));
+        if !can_share && !self.database.writer().commit_shared()? {
             return Ok(None);
         }
         let mut execute = |request: &Execute, reads: Reads| {
-            let options = Options { limits: &limits, reads, wants_rows, shares: self.alone == 0, stream };
+            let options = Options { limits: &limits, reads, wants_rows, shares, stream };
             let executed = entry::scope(time_ms, &seed, || self.execute(log_id, request, &options))?;
             Ok(executed.map(Response::Executed))
         };
         let response = match kind {
             Some(Kind::Execute(request)) => return execute(&request, Reads::Counts),
             Some(Kind::Request(request)) => return execute(&request, Reads::Rows),
+            Some(Kind::Transaction(transaction)) => {
+                return self.transact(log_id, &transaction, stream, &limits, shares);
+            }
             Some(Kind::Barrier(_)) => Ok(Response::Done),
             Some(Kind::Settings(settings)) => self.settings(log_id, settings),
             Some(Kind::Capture(capture)) => self.capture(capture.on),
@@ -61,7 +65,6 @@ impl Machine {
             Some(Kind::Distrust(_)) => Ok(Response::Done),
             Some(Kind::Inspect(inspect)) => self.inspect(&inspect),
             Some(Kind::Vacuum(part)) => self.vacuum(log_id, &part),
-            Some(Kind::Transaction(transaction)) => self.transact(log_id, &transaction, stream, &limits),
             Some(Kind::Undo(undo)) => {
                 entry::scope(time_ms, &seed, || self.undo(log_id, PlanSource::Entry(&undo.plan), undo.outline, &limits))
             }
@@ -122,7 +125,7 @@ impl Machine {
     }
 
     /// Called after SQL has run, which may have set the pragmas that are replicated state.
-    fn follow_pragmas(&mut self) {
+    pub(super) fn follow_pragmas(&mut self) {
         let writer = self.database.writer();
         self.applied.foreign_keys = writer.foreign_keys();
         self.applied.next_auto_vacuum = writer.next_auto_vacuum();
@@ -174,7 +177,7 @@ impl Machine {
         }
         if let Some(on) = settings.foreign_keys_default {
             self.applied.foreign_keys_default = on;
-            self.set_foreign_keys(on)?;
+            self.set_foreign_keys(on);
         }
         if let Some(on) = settings.stream_foreign_keys {
             self.applied.stream_foreign_keys = on;

@@ -5,6 +5,7 @@ use crate::types::LogId;
 use rqlite_storage::command::{Limits, StreamState, Transaction};
 use rqlite_storage::db::database::Fault;
 use rqlite_storage::db::entry;
+use rqlite_storage::db::execute::step::Replay;
 use rqlite_storage::db::outcome::Precision;
 use rqlite_storage::db::transaction::TransactionOutcome;
 
@@ -12,23 +13,26 @@ use rqlite_storage::db::transaction::TransactionOutcome;
 pub const FORMAT_VERSION_MIN: u32 = 3;
 
 impl Machine {
-    /// Commits a transaction, unless what its client has seen was changed since.
+    /// Commits a transaction, unless what its client has seen was changed since. Returns `None` if the transaction that it `shares`
+    /// with other entries was undone.
     pub(super) fn transact(
         &mut self,
         log_id: LogId,
         transaction: &Transaction,
         stream: Option<StreamState>,
         limits: &Limits,
-    ) -> Result<Response, Fault> {
+        shares: bool,
+    ) -> Result<Option<Response>, Fault> {
         let Transaction { time_ms, seed, foreign_keys, unchanged_since, steps } = transaction;
         if stream.is_none() && *foreign_keys != self.applied.foreign_keys {
-            return Ok(Response::Conflict);
+            return Ok(Some(Response::Conflict));
         }
-        let is_unchanged = *unchanged_since == self.last_change();
-        let precision = self.precision();
+        let skips_reads = *unchanged_since == self.last_change();
+        let replay = Replay { steps, skips_reads, precision: self.precision(), limits, rowids: self.current.rowids() };
         let writer = self.database.writer();
-        let ending = entry::scope(*time_ms, seed, || writer.transact(steps, stream, is_unchanged, precision, limits))?;
-        Ok(match ending {
+        let ending = entry::scope(*time_ms, seed, || writer.transact(replay, stream, shares))?;
+        self.follow_pragmas();
+        Ok(ending.map(|ending| match ending {
             TransactionOutcome::Conflict(_) => Response::Conflict,
             TransactionOutcome::Done(executed) => {
                 if executed.changed {
@@ -36,7 +40,7 @@ impl Machine {
                 }
                 Response::Executed(executed)
             }
-        })
+        }))
     }
 
     /// How exactly this node can compute what the entry's client has seen. If it applies entries that belong to another SQLite,

@@ -8,7 +8,9 @@
 
 mod math;
 pub mod pages;
+pub mod rowids;
 pub mod scans;
+pub mod statements;
 
 use std::ffi::{CStr, c_char, c_int, c_uint};
 
@@ -18,8 +20,6 @@ unsafe extern "C" {
     /// In `sqlite.c`.
     fn rqlite_set_changes(db: *mut ffi::sqlite3, changes: i64, total: i64);
     fn rqlite_result_blob_to_fill(context: *mut ffi::sqlite3_context, length: c_int) -> *mut u8;
-    fn rqlite_set_drop_spares_children(db: *mut ffi::sqlite3, spares: c_int) -> c_int;
-    fn rqlite_set_restores_free_pages(db: *mut ffi::sqlite3, restores: c_int) -> c_int;
     fn rqlite_next_auto_vacuum(db: *mut ffi::sqlite3) -> c_int;
     fn rqlite_set_next_auto_vacuum(db: *mut ffi::sqlite3, mode: c_int);
     fn rqlite_changed_column(db: *mut ffi::sqlite3, n: c_int, is_virtual: *mut c_int) -> *const c_char;
@@ -28,6 +28,8 @@ unsafe extern "C" {
     fn rqlite_write_page(db: *mut ffi::sqlite3, n: c_uint, data: *const u8, length: c_uint) -> c_int;
     fn rqlite_cut_pages(db: *mut ffi::sqlite3, pages: c_uint);
     fn rqlite_is_connecting(db: *mut ffi::sqlite3) -> c_int;
+    /// In `switches.c`.
+    fn rqlite_set_switch(db: *mut ffi::sqlite3, bit: c_int, is_on: c_int) -> c_int;
     /// In `schema.c`.
     fn rqlite_settle_schema(db: *mut ffi::sqlite3, is_disordered: c_int) -> c_int;
     fn rqlite_describe_schema(db: *mut ffi::sqlite3) -> *mut c_char;
@@ -60,19 +62,24 @@ pub unsafe fn result_blob_with(
     }
 }
 
-/// Decides for the statements that are prepared from now on whether `DROP TABLE` leaves the rows of other tables alone, although foreign
-/// keys are enforced. A rename under `legacy_alter_table` then leaves their definitions alone too.
-pub fn set_drop_spares_children(connection: &Connection, spares: bool) -> Result<()> {
-    // SAFETY: the connection is open.
-    let code = unsafe { rqlite_set_drop_spares_children(connection.handle(), spares.into()) };
-    if code == ffi::SQLITE_OK { Ok(()) } else { Err(Error::SqliteFailure(ffi::Error::new(code), None)) }
+/// Behaviour that a connection can choose (`switches.c`). All are off at first.
+#[derive(Clone, Copy, Debug)]
+pub enum Switch {
+    /// `DROP TABLE` leaves the rows of other tables alone, although foreign keys are enforced. A rename under `legacy_alter_table` leaves their
+    /// definitions alone too.
+    DropSparesChildren = 1,
+    /// The rollback of a savepoint or a statement doesn't restore the content of free pages, as in an unchanged SQLite.
+    LeavesFreePages = 2,
+    /// `secure_delete` fills a page with zeros when it is freed, as in an unchanged SQLite, and not when it is used again.
+    ClearsFreedPages = 4,
+    /// The planner compares the values of parameters with the samples in `sqlite_stat4`, as in an unchanged SQLite.
+    SamplesParameters = 8,
 }
 
-/// Decides whether the rollback of a savepoint or a statement also restores the content of free pages, under `secure_delete`. At first it
-/// does.
-pub fn set_restores_free_pages(connection: &Connection, restores: bool) -> Result<()> {
+/// Sets a switch. Statements that are prepared already may not notice that.
+pub fn set_switch(connection: &Connection, switch: Switch, is_on: bool) -> Result<()> {
     // SAFETY: the connection is open.
-    let code = unsafe { rqlite_set_restores_free_pages(connection.handle(), restores.into()) };
+    let code = unsafe { rqlite_set_switch(connection.handle(), switch as c_int, is_on.into()) };
     if code == ffi::SQLITE_OK { Ok(()) } else { Err(Error::SqliteFailure(ffi::Error::new(code), None)) }
 }
 

@@ -20,7 +20,7 @@ pub use generated::{
     Author, Barrier, Boot, Capture, Command, Distrust, Inspect, Limits, LoadAbort, LoadBegin, LoadChunk, LoadCommit,
     LoadContent, Parameter, Recompute, RowCounts, Settings, Statement, Step, StreamState, Transaction,
 };
-pub use generated::{Outline, Undo, Vacuum, VacuumPlace, command::Kind, parameter::Value};
+pub use generated::{Outline, Rowids, Undo, Vacuum, VacuumPlace, command::Kind, parameter::Value};
 pub use statements::{Borrowed, Execute, Statements};
 
 /// Maximum size in bytes of a request's body with SQL statements. It is here because limits in several modules depend

@@ -1,6 +1,7 @@
-//! A cache of prepared statements. The key is the statement's SQL text.
+//! A cache of prepared statements. The key is the statement's SQL text, and the pragmas under which SQLite has compiled it.
 
 use hashlink::LruCache;
+use rusqlite::statements::Pragmas;
 
 use super::authorizer::seen;
 use super::statement::Statement;
@@ -9,13 +10,23 @@ use super::statement::Statement;
 /// rarely comes again.
 pub(super) const TEXT_MAX: usize = 4 << 10;
 
+/// Number of statements that a connection keeps. That is enough for most applications.
+const STATEMENTS_MAX: usize = 256;
+
 /// A prepared statement, and what the authorizer saw when it was prepared (bits of [`super::authorizer::seen`]).
 pub(super) struct Cached {
     pub statement: Statement,
     pub seen: u32,
+    /// The pragmas under which it was prepared. They don't matter on a reader.
+    pub pragmas: Pragmas,
 }
 
 impl Cached {
+    /// Wraps a statement of a reader.
+    pub(super) fn of_read(statement: Statement, seen: u32) -> Self {
+        Self { statement, seen, pragmas: Pragmas::default() }
+    }
+
     /// Whether /db/request treats the statement as a read. SQLite takes the question `PRAGMA journal_mode` for a write.
     pub(super) fn is_read(&self) -> bool {
         self.statement.is_read() || self.seen & seen::LOCAL_QUESTION != 0
@@ -27,22 +38,31 @@ impl Cached {
 pub(super) struct StatementCache {
     /// The last statement used, which is most often also the next one: finding it needs no hash and no allocation.
     /// `None`: it is running.
-    recent: (String, Option<Cached>),
-    others: LruCache<String, Cached>,
+    recent: (Vec<u8>, Option<Cached>),
+    others: LruCache<Vec<u8>, Cached>,
+    /// The memory of the `others`, and its limit.
+    bytes: usize,
+    bytes_max: usize,
+    /// A buffer for the key that is looked up.
+    key: Vec<u8>,
 }
 
 impl StatementCache {
-    /// Creates a cache for `count` statements, and the last one used.
-    pub(crate) fn new(count: usize) -> Self {
-        Self { recent: Default::default(), others: LruCache::new(count) }
+    /// Creates a cache for the last statement used, and for others that take up to `bytes_max` together.
+    pub(crate) fn new(bytes_max: usize) -> Self {
+        Self { recent: Default::default(), others: LruCache::new_unbounded(), bytes: 0, bytes_max, key: Vec::new() }
     }
 
-    /// Removes and returns the statement whose text is `sql`.
-    pub(crate) fn take(&mut self, sql: &str) -> Option<Cached> {
-        if self.recent.0 == sql {
+    /// Removes and returns the statement whose text is `sql`, and that was prepared under these `pragmas`.
+    pub(crate) fn take(&mut self, sql: &str, pragmas: Pragmas) -> Option<Cached> {
+        if sql.len() > TEXT_MAX {
+            return None;
+        }
+        self.set_key(sql, pragmas);
+        if self.recent.0 == self.key {
             return self.recent.1.take();
         }
-        self.others.remove(sql)
+        self.others.remove(&self.key).inspect(|cached| self.bytes -= cached.statement.bytes())
     }
 
     /// Stores the statement whose text is `sql`, unless it is an EXPLAIN. An EXPLAIN uses names from the schema in
@@ -51,13 +71,19 @@ impl StatementCache {
         if cached.statement.is_explain() {
             return;
         }
-        if self.recent.0 == sql {
+        self.set_key(sql, cached.pragmas);
+        if self.recent.0 == self.key {
             self.recent.1 = Some(cached);
             return;
         }
-        let (text, before) = std::mem::replace(&mut self.recent, (sql.to_owned(), Some(cached)));
-        if let Some(before) = before {
-            self.others.insert(text, before);
+        let (key, Some(before)) = std::mem::replace(&mut self.recent, (self.key.clone(), Some(cached))) else { return };
+        self.bytes += before.statement.bytes();
+        let replaced = self.others.insert(key, before);
+        self.bytes -= replaced.map_or(0, |replaced| replaced.statement.bytes());
+        while (self.bytes > self.bytes_max || self.others.len() > STATEMENTS_MAX)
+            && let Some((_, oldest)) = self.others.remove_lru()
+        {
+            self.bytes -= oldest.statement.bytes();
         }
     }
 
@@ -65,5 +91,12 @@ impl StatementCache {
     pub(crate) fn clear(&mut self) {
         self.recent = Default::default();
         self.others.clear();
+        self.bytes = 0;
+    }
+
+    fn set_key(&mut self, sql: &str, pragmas: Pragmas) {
+        self.key.clear();
+        self.key.push(pragmas.bits());
+        self.key.extend_from_slice(sql.as_bytes());
     }
 }

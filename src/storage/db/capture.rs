@@ -92,8 +92,9 @@ impl Capture {
         state.statement = state.queue.mark();
     }
 
-    /// Called after a statement has run on `connection`. `seen` is what the authorizer saw in it.
-    pub(super) fn end_statement(&self, connection: &Connection, seen: u32, has_failed: bool, is_sharing: bool) {
+    /// Called after a statement has run on `connection`. `seen` is what the authorizer saw in it. `is_transaction`: to its client, the statement
+    /// is a transaction, although it is a part of the shared one.
+    pub(super) fn end_statement(&self, connection: &Connection, seen: u32, has_failed: bool, is_transaction: bool) {
         let is_over = connection.is_autocommit();
         // SAFETY: the connection is open.
         let has_effect = unsafe { ffi::sqlite3_changes64(connection.handle()) } != 0;
@@ -106,14 +107,14 @@ impl Capture {
         if seen & seen::SAVEPOINT != 0 && !has_failed {
             state.follow(connection.authorizer.take_savepoint());
         }
-        if is_over || is_sharing {
+        if is_over || is_transaction {
             state.end_transaction(is_over);
         }
     }
 
-    /// Called after a commit of our own.
-    pub(super) fn end_transaction(&self) {
-        self.state().end_transaction(true);
+    /// Called at the end of a request's transaction. It isn't committed yet if it is a part of the shared one.
+    pub(super) fn end_transaction(&self, is_committed: bool) {
+        self.state().end_transaction(is_committed);
     }
 }
 

@@ -9,6 +9,7 @@ use rusqlite::config::DbConfig;
 use rusqlite::ffi;
 use rusqlite::hooks::Wal;
 use rusqlite::pages::PageReader;
+use rusqlite::statements::{self, Pragmas};
 use rusqlite::types::FromSql;
 
 use super::authorizer::{Authorizer, Role, seen};
@@ -23,9 +24,9 @@ use rqlite_import::own_dump::TextEncoding;
 /// Size in bytes of a connection's page cache.
 pub(super) const CACHE_BYTES: i64 = 8 << 20;
 
-/// Number of prepared statements that are cached on the writer, and on each of the readers, of which there are many.
-const WRITER_STATEMENTS: usize = 256;
-const READER_STATEMENTS: usize = 32;
+/// Bytes of prepared statements that are cached on the writer, and on each reader and overlay, of which there are many.
+const WRITER_STATEMENT_BYTES: usize = 16 << 20;
+const READER_STATEMENT_BYTES: usize = 1 << 20;
 
 /// All of SQLite's limits. They are set explicitly, so that the defaults of a build can't decide whether a statement
 /// succeeds. ATTACHED isn't 0 because VACUUM attaches a database. LIKE compares the whole pattern at each character of
@@ -123,7 +124,7 @@ impl Connection {
                 let message = format!("cannot switch the database to WAL mode: its journal mode is {mode:?}");
                 return Err(SqlError::generic(message));
             }
-            // With this, the files of two nodes are equal to the byte, except for the change counters.
+            // This clears the unused parts of pages. The files of two nodes are then equal to the byte, except for the change counters.
             set("secure_delete=ON")?;
         }
         if role == Role::Overlay {
@@ -145,7 +146,8 @@ impl Connection {
         }
         let authorizer = Authorizer::install(&raw, role);
         let budget = Budget::install(&mut raw)?;
-        let statements = StatementCache::new(if role == Role::Writer { WRITER_STATEMENTS } else { READER_STATEMENTS });
+        let statements =
+            StatementCache::new(if role == Role::Writer { WRITER_STATEMENT_BYTES } else { READER_STATEMENT_BYTES });
         Ok(Self { statements, raw, authorizer, budget, total_before, total_carried: AtomicI64::new(0), commits })
     }
 
@@ -184,15 +186,24 @@ impl Connection {
         Ok(TextEncoding::named(&self.value::<String>("PRAGMA encoding")?).expect("SQLite has three encodings"))
     }
 
+    /// Returns the pragmas that decide how SQLite compiles a write.
+    pub(super) fn pragmas(&self) -> Pragmas {
+        statements::pragmas(&self.raw)
+    }
+
+    /// Sets these pragmas. The cached statements stay valid, each for the pragmas under which it was prepared.
+    pub(super) fn set_pragmas(&self, pragmas: Pragmas) {
+        statements::set_pragmas(&self.raw, pragmas);
+    }
+
     /// Whether foreign keys are enforced.
-    pub(crate) fn foreign_keys(&self) -> Result<bool, SqlError> {
-        Ok(self.raw.db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY)?)
+    pub(crate) fn foreign_keys(&self) -> bool {
+        self.pragmas().foreign_keys
     }
 
     /// Sets whether foreign keys are enforced.
-    pub(crate) fn set_foreign_keys(&self, on: bool) -> Result<(), SqlError> {
-        self.raw.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, on)?;
-        Ok(())
+    pub(crate) fn set_foreign_keys(&self, foreign_keys: bool) {
+        self.set_pragmas(Pragmas { foreign_keys, ..self.pragmas() });
     }
 
     /// Whether SQLite refuses statements that could damage the database. A client could otherwise write to the tables in which

@@ -1,16 +1,30 @@
 //! What the writer tells readers and overlays about the database.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use parking_lot::Mutex;
 
 use super::damage::DamageReport;
 use super::read_snapshot::ReadSnapshots;
+use super::rowids::RowidReservations;
+
+/// Counts the requests after which a connection has to read the schema again.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SchemaChanges {
+    /// Those that may have changed the schema or the statistics.
+    pub(super) all: u64,
+    /// Those that may have changed the statistics. SQLite notices a new schema by itself, but not new statistics.
+    pub(super) of_statistics: u64,
+}
 
 /// The database that readers open. The writer sets it.
 pub struct CurrentDatabase {
     generation: AtomicU64,
     foreign_keys: AtomicBool,
     is_faulty: AtomicBool,
-    schema_changes: AtomicU64,
+    schema_changes: Mutex<SchemaChanges>,
+    rowids: Arc<RowidReservations>,
     snapshots: ReadSnapshots,
     damage: DamageReport,
 }
@@ -22,7 +36,8 @@ impl CurrentDatabase {
             generation: AtomicU64::new(generation),
             foreign_keys: AtomicBool::new(false),
             is_faulty: AtomicBool::new(false),
-            schema_changes: AtomicU64::new(0),
+            schema_changes: Mutex::default(),
+            rowids: Arc::default(),
             snapshots,
             damage: DamageReport::default(),
         }
@@ -41,13 +56,16 @@ impl CurrentDatabase {
         &self.damage
     }
 
-    /// Sets a number that changes with the schema and the statistics.
-    pub fn set_schema_changes(&self, count: u64) {
-        self.schema_changes.store(count, Ordering::Release);
+    pub fn rowids(&self) -> &Arc<RowidReservations> {
+        &self.rowids
     }
 
-    pub fn schema_changes(&self) -> u64 {
-        self.schema_changes.load(Ordering::Acquire)
+    pub fn set_schema_changes(&self, changes: SchemaChanges) {
+        *self.schema_changes.lock() = changes;
+    }
+
+    pub fn schema_changes(&self) -> SchemaChanges {
+        *self.schema_changes.lock()
     }
 
     /// Stops all reads, after the writer failed in the middle of an entry. The database may then contain half an entry,

@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use rusqlite::ffi;
+use rusqlite::statements::page_changes;
 use tokio::time::Instant;
 
 use super::authorizer::seen;
@@ -112,6 +113,8 @@ struct Run<'a> {
     began: Instant,
     /// Whether the last statement that failed while it ran has violated a constraint.
     violated_constraint: bool,
+    /// Whether it has done so before it changed anything, so that the shared transaction can go on.
+    has_failed_cleanly: bool,
     /// Whether SQLite couldn't prepare the last statement.
     is_unprepared: bool,
 }
@@ -131,13 +134,14 @@ impl<'a> Run<'a> {
             is_only: false,
             began: Instant::now(),
             violated_constraint: false,
+            has_failed_cleanly: false,
             is_unprepared: false,
         }
     }
 
     fn request(&mut self) -> Result<(), Failure> {
         let is_transaction = self.request.transaction;
-        if is_transaction {
+        if is_transaction && !self.writer.is_in_joined_transaction() {
             self.writer.internal("BEGIN")?;
         }
         let separates = !is_transaction && self.writer.rules.separates_queued_requests;
@@ -151,10 +155,11 @@ impl<'a> Run<'a> {
             }
             let result = self.text(statement.sql, &statement.parameters);
             self.note_row_counts();
+            let may_go_on = std::mem::take(&mut self.has_failed_cleanly) && !is_transaction;
             match result {
                 Ok(result) => self.executed.results.push(result),
                 // By itself, the statement would undo nothing else, and might even succeed.
-                Err(Failure::Result(_)) if self.writer.is_sharing() => return Err(Failure::Undo),
+                Err(Failure::Result(_)) if self.writer.is_sharing() && !may_go_on => return Err(Failure::Undo),
                 Err(Failure::Result(error)) => {
                     let result = if self.is_read { StatementResult::ReadError } else { StatementResult::Error };
                     self.executed.results.push(result(error));
@@ -193,6 +198,9 @@ impl<'a> Run<'a> {
 
     /// Commits the request's transaction.
     fn commit(&mut self) -> Result<(), Failure> {
+        if self.writer.is_in_joined_transaction() {
+            return self.writer.end_joined_transaction();
+        }
         match self.writer.commit() {
             Err(Failure::Result(error)) => {
                 // If the client's statements contained a COMMIT, what ran before it stays in the database.
@@ -282,6 +290,9 @@ impl<'a> Run<'a> {
     /// Binds the values that `statement` needs from `parameters[start..]`, and returns their number.
     fn bind(&self, statement: &mut Statement, parameters: &[Parameter], start: usize) -> Result<usize, Failure> {
         let wanted = statement.parameter_count();
+        if !self.writer.rules.keeps_plans {
+            statement.forget_plan();
+        }
         if self.writer.stream.is_some() {
             statement.bind_exactly(parameters)?;
             return Ok(wanted);
@@ -303,7 +314,12 @@ impl<'a> Run<'a> {
 
     /// Runs a statement of `text`, and caches it.
     fn statement(&mut self, text: &str, mut cached: Cached) -> Result<StatementResult, Failure> {
-        self.writer.join_or_stop_sharing(cached.seen)?;
+        self.writer.join_or_stop_sharing(&cached)?;
+        if self.writer.rules.keeps_plans {
+            // Whether the statement needs a new plan depends on its last run on this node. So planning must not count for its budget.
+            self.writer.connection.authorizer.stepping(cached.seen, || cached.statement.plan())?;
+        }
+        let pages_before = page_changes(&self.writer.connection.raw);
         let deletion = self.writer.connection.begin_deletion(cached.seen);
         let is_autocommit = self.writer.connection.is_autocommit();
         let result = if is_autocommit { self.run_by_itself(&mut cached)? } else { self.run_within(&mut cached) };
@@ -319,6 +335,11 @@ impl<'a> Run<'a> {
         }
         let result = result.map_err(|error| {
             self.violated_constraint = error.primary() == ffi::SQLITE_CONSTRAINT;
+            self.has_failed_cleanly = self.violated_constraint
+                && self.writer.rules.shares_after_violations
+                && page_changes(&self.writer.connection.raw) == pages_before
+                && !cached.statement.uses_virtual_table()
+                && self.writer.check_sharing().is_ok();
             self.failure(error)
         })?;
         self.writer.check_sharing()?;

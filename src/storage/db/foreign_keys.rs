@@ -1,8 +1,8 @@
 //! Decides how the writer treats foreign keys in each request.
 //!
 //! A request of a stream brings its own setting. All others have the cluster's, which is replicated state, and which their
-//! `PRAGMA foreign_keys` changes. SQLite's flag is switched only when a request needs another value than the one before it, because each
-//! switch ends the shared transaction and empties the cache of statements.
+//! `PRAGMA foreign_keys` changes. Switching SQLite's flag between two requests costs nothing: they can still share a transaction, and the
+//! cache keeps the statements for each value.
 //!
 //! Migration tools rebuild a table like this: switch off foreign keys, fill a new table, drop the old one, and rename the new one. If the
 //! pragma is lost, `DROP TABLE` deletes the rows that refer to the old table, and nobody is told. It can be lost in two ways:
@@ -13,9 +13,10 @@
 //!   pragma before the transaction of their request begins, so for them foreign keys are off until the transaction ends, or until they
 //!   switch them on again.
 
+use rusqlite::Switch;
+
 use super::fault::Fault;
 use super::writer::Writer;
-use crate::command::StreamState;
 use rqlite_import::foreign_keys::is_on;
 
 impl Writer {
@@ -25,21 +26,17 @@ impl Writer {
     }
 
     /// Sets whether foreign keys are enforced in requests that come from no stream.
-    pub fn set_foreign_keys(&mut self, on: bool) -> Result<(), Fault> {
+    pub fn set_foreign_keys(&mut self, on: bool) {
         self.foreign_keys.are_on_in_cluster = on;
-        self.enforce(on)
-    }
-
-    /// Whether a request of `stream` needs another value of SQLite's flag than it has now.
-    pub(super) fn must_switch_foreign_keys_for(&self, stream: Option<StreamState>) -> Result<bool, Fault> {
-        Ok(self.is_enforcing()? != self.are_foreign_keys_on_for(stream))
+        self.connection.set_foreign_keys(on);
     }
 
     /// Gives the connection the setting of the running request.
     pub(super) fn reset_foreign_keys(&mut self) -> Result<(), Fault> {
         self.foreign_keys.are_off_in_transaction = false;
         self.spare_children(self.stream.is_some_and(|stream| stream.drop_spares_children))?;
-        self.enforce(self.are_foreign_keys_on_for(self.stream))
+        self.connection.set_foreign_keys(self.wants_foreign_keys());
+        Ok(())
     }
 
     /// Called before each statement. It ends the effect of a pragma in a transaction that is over.
@@ -55,7 +52,7 @@ impl Writer {
         let Some(value) = self.connection.authorizer.take_foreign_keys() else { return Ok(()) };
         if self.connection.is_autocommit() {
             if self.stream.is_none() {
-                self.foreign_keys.are_on_in_cluster = self.is_enforcing()?;
+                self.foreign_keys.are_on_in_cluster = self.connection.foreign_keys();
             }
             return Ok(());
         }
@@ -68,32 +65,20 @@ impl Writer {
             self.spare_children(true)?;
         }
         if self.stream.is_none_or(|stream| stream.obeys_late_foreign_keys_off) {
-            self.enforce(self.are_foreign_keys_on_for(self.stream) && is_on(&value))?;
+            self.connection.set_foreign_keys(self.wants_foreign_keys() && is_on(&value));
         }
         Ok(())
     }
 
-    fn are_foreign_keys_on_for(&self, stream: Option<StreamState>) -> bool {
-        stream.map_or(self.foreign_keys.are_on_in_cluster, |stream| stream.foreign_keys)
-    }
-
-    fn is_enforcing(&self) -> Result<bool, Fault> {
-        self.connection.foreign_keys().map_err(Fault::of)
-    }
-
-    fn enforce(&mut self, on: bool) -> Result<(), Fault> {
-        if self.is_enforcing()? != on {
-            // SQLite would prepare the cached statements again while they run.
-            self.connection.statements.clear();
-            self.connection.set_foreign_keys(on).map_err(Fault::of)?;
-        }
-        Ok(())
+    /// Whether the running request begins with foreign keys on.
+    fn wants_foreign_keys(&self) -> bool {
+        self.stream.map_or(self.foreign_keys.are_on_in_cluster, |stream| stream.foreign_keys)
     }
 
     /// This needn't empty the cache of statements, because that never has a DROP.
     fn spare_children(&mut self, spares: bool) -> Result<(), Fault> {
         if std::mem::replace(&mut self.foreign_keys.drop_spares_children, spares) != spares {
-            rusqlite::set_drop_spares_children(&self.connection.raw, spares).map_err(Fault::of)?;
+            rusqlite::set_switch(&self.connection.raw, Switch::DropSparesChildren, spares).map_err(Fault::of)?;
         }
         Ok(())
     }

@@ -106,7 +106,7 @@ impl Writer {
         }
         executed.counts = self.connection.counts();
         self.connection.authorizer.set_loading(false);
-        self.set_foreign_keys(foreign_keys)?;
+        self.set_foreign_keys(foreign_keys);
         self.set_defensive(is_defensive)?;
         self.end()?;
         Ok(executed)
@@ -130,7 +130,7 @@ pub fn build(disk: &dyn Disk, path: &Path, size: u64, target: &Path, context: &C
     // file the journal stays empty, but savepoints need one.
     connection.pragma("journal_mode=memory").map_err(Fault::of)?;
     let mut writer = Writer::new(connection);
-    writer.set_foreign_keys(context.foreign_keys)?;
+    writer.set_foreign_keys(context.foreign_keys);
     let built = entry::scope(context.time_ms, &context.seed, || writer.load_text(&*text, size, &context.limits));
     growth::end();
     built
@@ -223,7 +223,7 @@ impl Script<'_> {
         if let Some(value) = self.writer.connection.authorizer.take_foreign_keys()
             && self.is_preamble
         {
-            self.writer.set_foreign_keys(is_on_in_load(&value))?;
+            self.writer.set_foreign_keys(is_on_in_load(&value));
         }
         self.writer.begin_recording();
         let connection = &self.writer.connection;

@@ -11,6 +11,8 @@ pub mod check;
 pub mod checkpoint;
 pub mod checksums;
 pub mod connection;
+#[cfg(test)]
+mod costs_tests;
 pub mod current;
 pub mod damage;
 pub mod database;
@@ -41,6 +43,7 @@ pub mod query;
 pub mod read_memory;
 pub mod read_snapshot;
 pub mod readers;
+pub mod rowids;
 pub mod rqlite;
 pub mod rules;
 mod schema;

@@ -41,8 +41,8 @@ impl Outcome {
         head.update(counts.map(i64::to_le_bytes).as_flattened());
         let mut exact = 0_u128;
         let mut rough = 0_u128;
-        let mut exact_order = Sha256::new();
-        let mut rough_order = Sha256::new();
+        let has_order = matches!(result, StatementResult::Rows { rows, .. } if rows.len() > 1);
+        let mut order = has_order.then(|| (Sha256::new(), Sha256::new()));
         match result {
             StatementResult::Write { .. } => head.update(b"w"),
             StatementResult::Rows { columns, rows, .. } => {
@@ -58,8 +58,10 @@ impl Outcome {
                     let has_reals = row.iter().any(|value| matches!(value, Value::Real(_)));
                     let roughly = if has_reals { digest_row(row, Precision::Rough) } else { of_row };
                     rough = rough.wrapping_add(roughly);
-                    exact_order.update(of_row.to_le_bytes());
-                    rough_order.update(roughly.to_le_bytes());
+                    if let Some((exact_order, rough_order)) = &mut order {
+                        exact_order.update(of_row.to_le_bytes());
+                        rough_order.update(roughly.to_le_bytes());
+                    }
                 }
             }
             StatementResult::Error(_) | StatementResult::ReadError(_) => {
@@ -67,15 +69,15 @@ impl Outcome {
                 head.update(error.unwrap_or_default());
             }
         }
-        let digests = [
-            &head.clone().chain_update(exact.to_le_bytes()).chain_update(details).finalize()[..EXACT],
-            &head.chain_update(rough.to_le_bytes()).finalize()[..ROUGH],
-            &exact_order.finalize()[..ORDER],
-            &rough_order.finalize()[..ORDER],
-        ]
-        .concat();
-        let has_order = matches!(result, StatementResult::Rows { rows, .. } if rows.len() > 1);
-        Self { bytes: digests.try_into().expect("the lengths add up"), has_order }
+        let mut bytes = [0; UNORDERED + 2 * ORDER];
+        let exact = head.clone().chain_update(exact.to_le_bytes()).chain_update(details).finalize();
+        bytes[..EXACT].copy_from_slice(&exact[..EXACT]);
+        bytes[EXACT..UNORDERED].copy_from_slice(&head.chain_update(rough.to_le_bytes()).finalize()[..ROUGH]);
+        if let Some((exact_order, rough_order)) = order {
+            bytes[UNORDERED..UNORDERED + ORDER].copy_from_slice(&exact_order.finalize()[..ORDER]);
+            bytes[UNORDERED + ORDER..].copy_from_slice(&rough_order.finalize()[..ORDER]);
+        }
+        Self { bytes, has_order }
     }
 
     /// Returns the digests as a log entry stores them.

@@ -19,6 +19,7 @@ use super::image::vfs;
 use super::outcome::Precision;
 use super::read_memory::{Account, Held, Refusal, Share};
 use super::read_snapshot::{ReadSnapshots, SnapshotSource};
+use super::rowids::RowidReservations;
 use super::scratch::Scratch;
 use super::statement::{Prepared, Statement};
 use super::value::{Columns, StatementResult};
@@ -104,10 +105,10 @@ impl Overlay {
         self.share = memory.clone();
         self.memory = Some(Account::new(memory.clone()));
         self.writer.stream = start.stream;
-        self.writer.set_foreign_keys(start.foreign_keys).map_err(failed)?;
+        self.writer.set_foreign_keys(start.foreign_keys);
         self.writer.connection.begin_request();
         self.writer.reset_foreign_keys().map_err(failed)?;
-        self.writer.resume_stream().map_err(failed)?;
+        self.writer.resume_stream();
         self.writer.connection.budget.begin_request(0);
         self.writer.connection.run("BEGIN")?;
         Ok(self)
@@ -124,6 +125,11 @@ impl Overlay {
         Some(self)
     }
 
+    /// Empties the page cache.
+    pub(super) fn release_memory(&self) {
+        self.writer.connection.release_memory();
+    }
+
     /// Lets the following steps write.
     pub fn allow_writes(&self) {
         self.file.lock().allow_writes(&self.share, &self.scratch);
@@ -134,7 +140,7 @@ impl Overlay {
         let raw = &self.writer.connection.raw;
         let (changes, total) = (raw.changes() as i64, raw.total_changes() as i64);
         let ran = self.charged(|writer| {
-            let ran = step::run(writer, number, step, limits)?;
+            let ran = step::run(writer, number, step, limits)?.expect("an overlay shares no transaction");
             Ok(exceeded_limit(&ran).map_or(Ok(ran), Err))
         });
         if matches!(ran, Err(Stop::WantsToWrite)) {
@@ -145,8 +151,9 @@ impl Overlay {
     }
 
     /// Runs `steps` again, within an entry's time and randomness. Returns whether each returns the same as before.
-    pub(super) fn replay(&mut self, steps: &[Step], limits: &Limits) -> Result<bool, Stop> {
-        let replayed = self.charged(|writer| step::replay(writer, steps, Replay::All, Precision::Exact, limits));
+    pub(super) fn replay(&mut self, steps: &[Step], limits: &Limits, rowids: &RowidReservations) -> Result<bool, Stop> {
+        let replay = Replay { steps, skips_reads: false, precision: Precision::Exact, limits, rowids };
+        let replayed = self.charged(|writer| replay.run(writer));
         self.memory.as_mut().and_then(Account::take_rows);
         Ok(replayed?.is_ok())
     }

@@ -1,5 +1,6 @@
-//! The overlays in which no step runs. Those of open transactions wait for their next step; if they are too many, the one that has
-//! waited longest is dropped. A few closed ones wait for new transactions, so that these needn't read the schema.
+//! The overlays in which no step runs. Those of open transactions are *parked*: they wait for their next step, and if they are too many, the
+//! one that has waited longest is dropped. Closed ones are *spare*: they wait for new transactions, so that these needn't read the schema.
+//! Both kinds share one limit, so there are as many spare ones as transactions have overlapped before.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,14 +15,14 @@ use super::read_memory::Share;
 use super::scratch::Scratch;
 use rqlite_base::world::World;
 
-/// Number of closed overlays that are kept. At least as many open ones are.
-const SPARE_MAX: usize = 8;
+/// So many overlays are kept, however few readers there may be. Only this many spare ones keep their cached pages.
+const KEPT_MIN: usize = 8;
 
 pub(super) struct Overlays {
     scratch: Arc<Scratch>,
     paths: Paths,
     current: Arc<CurrentDatabase>,
-    parked_max: usize,
+    kept_max: usize,
     idle: Mutex<Idle>,
 }
 
@@ -45,16 +46,16 @@ pub(super) struct Ticket(u64);
 
 impl Overlays {
     pub(super) fn new(world: &World, paths: &Paths, current: Arc<CurrentDatabase>, readers: usize) -> Self {
-        let parked_max = (readers / 2).max(SPARE_MAX);
+        let kept_max = (readers / 2).max(KEPT_MIN);
         let scratch = Scratch::new(world.disk.clone(), paths.temporary());
-        Self { scratch, paths: paths.clone(), current, parked_max, idle: Mutex::default() }
+        Self { scratch, paths: paths.clone(), current, kept_max, idle: Mutex::default() }
     }
 
     /// Opens an overlay of the current state.
     pub(super) fn open(&self, start: Start, memory: &Arc<Share>) -> Result<Opened, SqlError> {
         let snapshots = self.current.snapshots();
         loop {
-            let (generation, schema_changes) = (self.current.generation(), self.current.schema_changes());
+            let (generation, schema_changes) = (self.current.generation(), self.current.schema_changes().all);
             let spare = self.idle.lock().spare.pop();
             let opened = match spare {
                 Some(spare) if (spare.generation, spare.schema_changes) != (generation, schema_changes) => continue,
@@ -74,9 +75,10 @@ impl Overlays {
         idle.tickets += 1;
         let ticket = idle.tickets;
         idle.parked.insert(ticket, opened);
-        let oldest = (idle.parked.len() > self.parked_max).then(|| idle.parked.pop_first());
+        let oldest = (idle.parked.len() > self.kept_max).then(|| idle.parked.pop_first());
+        let unused = (idle.parked.len() + idle.spare.len() > self.kept_max).then(|| idle.spare.pop());
         drop(idle);
-        drop(oldest);
+        drop((oldest, unused));
         Ticket(ticket)
     }
 
@@ -91,7 +93,10 @@ impl Overlays {
         let Some(overlay) = opened.overlay.close() else { return };
         let closed = Opened { overlay, ..opened };
         let mut idle = self.idle.lock();
-        if idle.spare.len() < SPARE_MAX && self.is_current(&closed) {
+        if idle.parked.len() + idle.spare.len() < self.kept_max && self.is_current(&closed) {
+            if idle.spare.len() >= KEPT_MIN {
+                closed.overlay.release_memory();
+            }
             idle.spare.push(closed);
         }
     }
@@ -105,5 +110,29 @@ impl Overlays {
 
     fn is_current(&self, opened: &Opened) -> bool {
         opened.generation == self.current.generation()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::db::read_memory::{Limits, ReadMemory};
+    use crate::db::testing;
+
+    #[test]
+    fn as_many_are_kept_as_have_overlapped_up_to_the_limit() {
+        let (directory, world) = (tempfile::tempdir().unwrap(), rqlite_os::world());
+        testing::initialize();
+        let paths = Paths::new(directory.path());
+        std::fs::create_dir(paths.directory()).unwrap();
+        let database = crate::db::database::Database::open(&world, &paths).unwrap();
+        let current = Arc::new(CurrentDatabase::new(database.generation(), database.snapshots().clone()));
+        let overlays = Overlays::new(&world, &paths, current, 80);
+        let memory = ReadMemory::new(Limits::NONE, &world.host).share();
+        let open = |_| overlays.open(Start { foreign_keys: false, stream: None }, &memory).unwrap();
+        for (overlapping, kept) in [(32, 32), (50, 40)] {
+            (0..overlapping).map(open).collect::<Vec<_>>().into_iter().for_each(|opened| overlays.close(opened));
+            assert_eq!(overlays.idle.lock().spare.len(), kept);
+        }
     }
 }

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use rusqlite::ffi;
+use rusqlite::statements::Pragmas;
 use tokio::time::Instant;
 
 use super::SqlError;
@@ -130,8 +131,7 @@ impl Cursor {
             self.options.foreign_keys = stream.foreign_keys;
             self.connection.set_row_counts(stream.counts.unwrap_or_default());
         }
-        // This only sets a flag of the connection, so it can't fail.
-        let _ = self.connection.set_foreign_keys(self.options.foreign_keys);
+        self.connection.set_foreign_keys(self.options.foreign_keys);
         if self.options.transaction {
             self.options.metrics.db.query_transactions.increment();
             // This can't fail, because no transaction is open. BEGIN is deferred: the first read decides which state of
@@ -149,10 +149,10 @@ impl Cursor {
             sink.error("query timeout");
             return;
         }
-        let had_foreign_keys = self.has_foreign_keys();
+        let had_foreign_keys = self.connection.foreign_keys();
         match take_prepared(&mut self.connection, statement, self.options.stream.is_some()) {
             // What comes next is probably a change that must not delete rows of other tables.
-            Ok(Some(_)) if had_foreign_keys && !self.has_foreign_keys() && self.is_at_end() => {
+            Ok(Some(_)) if had_foreign_keys && !self.connection.foreign_keys() && self.is_at_end() => {
                 db.query_errors.increment();
                 sink.error("a read can't turn foreign keys off; send this pragma to /db/execute");
             }
@@ -170,11 +170,6 @@ impl Cursor {
         }
     }
 
-    fn has_foreign_keys(&self) -> bool {
-        // This only reads a flag of the connection, so it can't fail.
-        self.connection.foreign_keys().unwrap_or(false)
-    }
-
     fn is_at_end(&self) -> bool {
         self.statements.next_at(&mut self.at.clone()).is_none()
     }
@@ -184,7 +179,7 @@ impl Cursor {
         if let Some(Running { mut statement, text: Some(text), .. }) = self.current.take()
             && statement.reset().is_ok()
         {
-            self.connection.statements.put(&text, Cached { statement, seen: 0 });
+            self.connection.statements.put(&text, Cached::of_read(statement, 0));
         }
     }
 }
@@ -248,7 +243,7 @@ fn take_prepared(
     if !is_of_stream {
         check_names(&parameters)?;
     }
-    if let Some(cached) = connection.statements.take(&sql) {
+    if let Some(cached) = connection.statements.take(&sql, Pragmas::default()) {
         let mut statement = cached.statement;
         bind(&mut statement, &parameters, 0)?;
         return Ok(Some((statement, Some(sql))));
@@ -306,7 +301,7 @@ pub(crate) fn classify(connection: &Connection, sql: &str) -> Result<Class, SqlE
         // SQLite takes a pragma like `foreign_keys=ON` for a read, and the question `journal_mode` for a write. Even an `auto_vacuum` that
         // holds already is for the writer, because it cancels an earlier one that waits for a VACUUM.
         let is_setting = seen & (seen::READER_SETTING | seen::AUTO_VACUUM) != 0;
-        if is_setting || prepared.statement.is_some_and(|statement| !Cached { statement, seen }.is_read()) {
+        if is_setting || prepared.statement.is_some_and(|statement| !Cached::of_read(statement, seen).is_read()) {
             return Ok(Class::Write);
         }
         rest = rest[prepared.tail..].trim_start();

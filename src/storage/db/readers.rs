@@ -93,18 +93,25 @@ struct Reader {
     paths: Paths,
     current: Arc<CurrentDatabase>,
     cache: i64,
-    /// The connection, and the generation that it has open.
-    connection: Option<(u64, Box<Connection>)>,
+    connection: Option<(Version, Box<Connection>)>,
     /// The file of the connection that was opened last.
     file: Weak<Mutex<PrivateFile>>,
     work: Work,
 }
 
+/// What a connection was opened for. It is replaced when either number changes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Version {
+    generation: u64,
+    /// SQLite reads the statistics for its query plans only together with the schema, and a second `ANALYZE` doesn't change that.
+    statistics: u64,
+}
+
 /// What a reader is doing.
 enum Work {
     Idle,
-    /// A read transaction is open. The number is the generation of the connection.
-    Reads(u64, Box<Cursor>),
+    /// A read transaction is open.
+    Reads(Version, Box<Cursor>),
     /// There are no results, or no more, for this reason.
     Failed(String),
 }
@@ -173,9 +180,9 @@ impl Readers {
     pub async fn classify(&self, statements: Statements) -> Option<(Statements, Classes)> {
         let reading = self.reading(Some(self.permit().await?), self.memory.share());
         let classified = reading.claim.lane.call_cancellable(move |reader| {
-            let classes = reader.connect().map(|(generation, connection)| {
+            let classes = reader.connect().map(|(version, connection)| {
                 let classes = statements.texts().map(|sql| classify(&connection, sql)).collect();
-                reader.connection = (!connection.has_reader_settings()).then_some((generation, connection));
+                reader.connection = (!connection.has_reader_settings()).then_some((version, connection));
                 classes
             });
             (statements, classes)
@@ -303,20 +310,21 @@ impl Reader {
             Ok(connected)
         });
         self.work = match connected {
-            Ok((generation, connection)) => {
+            Ok((version, connection)) => {
                 // This can't fail: the handle is set only here.
                 let _ = interrupt.set(connection.interrupt_handle());
-                Work::Reads(generation, Box::new(Cursor::new(connection, statements, options)))
+                Work::Reads(version, Box::new(Cursor::new(connection, statements, options)))
             }
             Err(error) => Work::Failed(error.message),
         };
     }
 
-    fn connect(&mut self) -> Result<(u64, Box<Connection>), SqlError> {
+    fn connect(&mut self) -> Result<(Version, Box<Connection>), SqlError> {
         loop {
             let generation = self.current.generation();
+            let version = Version { generation, statistics: self.current.schema_changes().of_statistics };
             match self.connection.take() {
-                Some((opened, connection)) if opened == generation => return Ok((opened, connection)),
+                Some((opened, connection)) if opened == version => return Ok((opened, connection)),
                 _ => {}
             }
             match self.open(generation) {
@@ -324,7 +332,7 @@ impl Reader {
                     if self.cache < CACHE_BYTES {
                         connection.run(&format!("PRAGMA cache_size={}", -self.cache / 1024))?;
                     }
-                    return Ok((generation, Box::new(connection)));
+                    return Ok((version, Box::new(connection)));
                 }
                 // A load replaced the file after `generation` was read.
                 Err(_) if self.current.generation() != generation => {}
@@ -341,25 +349,25 @@ impl Reader {
     }
 
     fn pages(&mut self) -> Vec<(&'static str, i64)> {
-        let Ok((generation, connection)) = self.connect() else { return Vec::new() };
+        let Ok((version, connection)) = self.connect() else { return Vec::new() };
         let value = |name: &'static str| Some((name, connection.pragma(name).ok()??));
         let pages = PAGES.into_iter().filter_map(value).collect();
-        self.connection = Some((generation, connection));
+        self.connection = Some((version, connection));
         pages
     }
 
     fn schema_has_foreign_keys(&mut self) -> Option<bool> {
         const SQL: &str =
             "SELECT EXISTS(SELECT 1 FROM sqlite_schema t, pragma_foreign_key_list(t.name) WHERE t.type = 'table')";
-        let (generation, connection) = self.connect().ok()?;
+        let (version, connection) = self.connect().ok()?;
         let found = connection.value(SQL).ok();
-        self.connection = Some((generation, connection));
+        self.connection = Some((version, connection));
         found
     }
 
     fn close_if_stale(&mut self) {
         let current = self.current.generation();
-        self.connection.take_if(|(opened, _)| *opened != current);
+        self.connection.take_if(|(opened, _)| opened.generation != current);
     }
 
     fn advance(&mut self, sink: &mut dyn RowSink, enough: usize) -> Progress {
@@ -388,11 +396,11 @@ impl Reader {
 
     /// Ends the read transaction. The connection is kept for the next request.
     fn finish(&mut self) {
-        if let Work::Reads(generation, cursor) = std::mem::replace(&mut self.work, Work::Idle)
+        if let Work::Reads(version, cursor) = std::mem::replace(&mut self.work, Work::Idle)
             && let Ok(Some(connection)) = cursor.into_connection()
         {
             self.file.upgrade().inspect(|file| file.lock().let_go());
-            self.connection = Some((generation, connection));
+            self.connection = Some((version, connection));
         }
     }
 }

@@ -173,7 +173,7 @@ impl Replay {
         if rules.is_v10 {
             remove_math_functions(&connection)?;
         }
-        connection.set_foreign_keys(rules.foreign_keys)?;
+        connection.set_foreign_keys(rules.foreign_keys);
         // These are SQLite's defaults, and ours are lower.
         for (limit, value) in
             [(ffi::SQLITE_LIMIT_LENGTH, 1_000_000_000), (ffi::SQLITE_LIMIT_LIKE_PATTERN_LENGTH, 50_000)]

@@ -6,7 +6,7 @@
 ///
 /// An entry of older rules must still have its result, since a node may have to apply it again with this program: see
 /// [`Rules`].
-pub(crate) const RULES_VERSION: u32 = 11;
+pub(crate) const RULES_VERSION: u32 = 12;
 
 /// What comes before the version of our own rules in a fingerprint.
 pub(super) const RULES: &str = " rules ";
@@ -19,6 +19,9 @@ const UNKNOWN_FUNCTIONS: u32 = 10;
 
 /// The first rules under which the SQL of ordinary migrations runs, and missing arguments are always an error.
 const MIGRATIONS: u32 = 11;
+
+/// The first rules under which the writer leaves out work that no client has asked for.
+const LESS_WORK: u32 = 12;
 
 /// What has changed between versions of our own rules. An entry must have the same result whenever it is applied, so the writer follows the
 /// rules that the entry was written under.
@@ -44,6 +47,14 @@ pub struct Rules {
     /// Whether a partial rollback restores the free pages that were used meanwhile. Before, their content depended on the node's cache.
     /// Restoring them takes temporary space, which an older entry may not have.
     pub restores_free_pages: bool,
+    /// Whether a page keeps its content when it is freed. Before, it was filled with zeros, which counted for the entry's limit on disk space.
+    pub keeps_freed_pages: bool,
+    /// Whether a statement keeps its plan for other values of its parameters, if these don't matter to the planner. Before, it was planned
+    /// again at each run, which counted for its budget, and the planner compared the values with the samples in `sqlite_stat4`.
+    pub keeps_plans: bool,
+    /// Whether the writes of a request go on sharing a transaction after one has violated a constraint without changing anything. Before, each
+    /// got a transaction of its own, which took more space and left a full-text index in more pieces.
+    pub shares_after_violations: bool,
 }
 
 impl Rules {
@@ -66,6 +77,9 @@ impl Rules {
             requires_all_arguments: version >= MIGRATIONS,
             separates_queued_requests: version >= MIGRATIONS,
             restores_free_pages: version >= MIGRATIONS,
+            keeps_freed_pages: version >= LESS_WORK,
+            keeps_plans: version >= LESS_WORK,
+            shares_after_violations: version >= LESS_WORK,
         }
     }
 }

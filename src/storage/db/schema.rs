@@ -8,12 +8,17 @@
 //! To read it again is always right, but takes as long as the schema is large. After the usual changes, SQLite's copy only
 //! has to be normalised: see `sqlite/schema.c`.
 
+use rusqlite::statements::page_changes;
+
 use super::authorizer::seen;
 use super::fault::Fault;
 use super::writer::Writer;
 
 /// Kinds of statements (bits of [`seen`]) after which the schema or the statistics may have changed.
 const CHANGES: u32 = seen::SCHEMA | seen::STATISTICS | seen::OPTIMIZE;
+
+/// Kinds of statements that may change the statistics without changing the schema. `ANALYZE` is among the unusual ones.
+const CHANGES_STATISTICS: u32 = seen::STATISTICS | seen::OPTIMIZE | seen::UNUSUAL_SCHEMA;
 
 /// Kinds of statements that may leave the tables in another order than a start gives them. The module of a virtual table
 /// creates tables that the authorizer doesn't see.
@@ -33,7 +38,11 @@ impl Writer {
         if seen & CHANGES == 0 {
             return Ok(());
         }
-        self.schema_changes += 1;
+        // Applications send `CREATE TABLE IF NOT EXISTS` and `PRAGMA optimize` again and again, and these mostly write nothing.
+        if page_changes(&self.connection.raw) != self.page_changes_before {
+            self.schema_changes.all += 1;
+            self.schema_changes.of_statistics += u64::from(seen & CHANGES_STATISTICS != 0);
+        }
         // A table that is renamed leaves its statistics behind.
         self.are_statistics_owned &= seen & seen::ALTER == 0;
         let indexes = self.connection.authorizer.take_indexes();
@@ -189,19 +198,6 @@ mod tests {
         check(&mut pair, LISTING, LISTING_STEPS);
         for sql in ["ANALYZE t0", "ALTER TABLE t0 ADD COLUMN c AS (1)", "CREATE INDEX j ON t0(a); DROP INDEX j"] {
             assert!(pair.extra_steps(sql) > LISTING_STEPS, "{sql}");
-        }
-    }
-
-    #[test]
-    fn requests_share_transactions_only_while_there_is_no_virtual_table() {
-        let directory = TempDir::new().unwrap();
-        let mut writer = writer(&directory.path().join("db"));
-        for (sql, shares) in
-            [("CREATE TABLE t(a)", true), ("CREATE VIRTUAL TABLE f USING fts5(a)", false), ("DROP TABLE f", true)]
-        {
-            execute(&mut writer, &[sql], true).unwrap();
-            execute(&mut writer, &["INSERT INTO t VALUES (1)"], true).unwrap();
-            assert_eq!(writer.is_sharing(), shares, "{sql}");
         }
     }
 }

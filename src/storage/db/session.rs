@@ -9,10 +9,12 @@
 //! one, and runs all steps before it again. If one of them returns something else than before, the transaction couldn't be committed
 //! either, and ends.
 
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use prost::Message;
+use rusqlite::rowids::choosing;
 use rusqlite::{InterruptHandle, ffi};
 
 use super::SqlError;
@@ -26,8 +28,9 @@ use super::overlays::{Opened, Overlays, Ticket};
 use super::pragmas::{is_local_question, only_asks};
 use super::read_memory::{Held, Refusal, Share};
 use super::readers::Readers;
+use super::rowids::{Committing, Reserver, StepReserver};
 use super::value::StatementResult;
-use crate::command::{Limits, Step, Transaction};
+use crate::command::{Limits, Rowids, Step, Transaction};
 use rqlite_base::sql::{Class, Pragma, classify};
 use rqlite_base::world::Lane;
 
@@ -48,6 +51,8 @@ pub struct SessionOptions {
     pub seed: [u8; 16],
     pub limits: Limits,
     pub start: Start,
+    /// Whether new rows get [reserved rowids](super::rowids).
+    pub reserves_rowids: bool,
     /// Everything that the session holds is charged to this.
     pub memory: Arc<Share>,
 }
@@ -71,7 +76,7 @@ pub enum AbortReason {
 /// What has become of a step.
 pub enum Stepped {
     Ran(StepResponse),
-    /// It has done nothing, because it needs [`Session::allow_writes`] first.
+    /// It has done nothing, because it wasn't allowed to write.
     WantsToWrite(Step),
 }
 
@@ -94,6 +99,9 @@ pub struct Session {
     readers: Readers,
     lane: Lane<SessionState>,
     running: Interrupter,
+    reserver: Option<Arc<Reserver>>,
+    /// Whether the lane is known to have no overlay and no job.
+    is_closed: AtomicBool,
 }
 
 /// Interrupts the overlay's current step.
@@ -104,6 +112,8 @@ struct SessionState {
     overlays: Arc<Overlays>,
     current: Arc<CurrentDatabase>,
     options: SessionOptions,
+    /// It ends with the [`Session`], and not with the last job on this lane.
+    reserver: Weak<Reserver>,
     steps: Vec<Step>,
     /// Memory for `steps`.
     ledger: Ledger,
@@ -124,7 +134,9 @@ impl Readers {
     /// Begins a transaction. It sees what is applied when it first reads.
     pub fn begin(&self, options: SessionOptions) -> Session {
         let running = Interrupter::default();
+        let reserver = options.reserves_rowids.then(|| Arc::new(self.current.rowids().begin()));
         let state = SessionState {
+            reserver: reserver.as_ref().map_or_else(Weak::new, Arc::downgrade),
             overlays: self.overlays.clone(),
             current: self.current.clone(),
             ledger: Ledger::new(&options.memory),
@@ -139,19 +151,19 @@ impl Readers {
             parked: None,
             running: running.clone(),
         };
-        Session { readers: self.clone(), lane: Lane::serial_queue(&*self.world.lanes, "reader", state), running }
+        let lane = Lane::serial_queue(&*self.world.lanes, "reader", state);
+        Session { readers: self.clone(), lane, running, reserver, is_closed: AtomicBool::new(false) }
     }
 }
 
 impl Session {
-    /// Runs the next step.
-    pub async fn run(&self, step: Step, last_change: u64) -> Result<Stepped, AbortReason> {
-        self.call(move |state| state.run(step, last_change)).await
-    }
-
-    /// Lets the following steps write.
-    pub fn allow_writes(&self) {
-        self.lane.submit_quick(|state| state.may_write = true);
+    /// Runs the next step. Once a step `may_write`, all later ones may.
+    pub async fn run(&self, step: Step, may_write: bool, last_change: u64) -> Result<Stepped, AbortReason> {
+        self.call(move |state| {
+            state.may_write |= may_write;
+            state.run(step, last_change)
+        })
+        .await
     }
 
     /// Moves the transaction to the current state of the database. Returns false if a step would return something else there. The
@@ -163,7 +175,14 @@ impl Session {
     /// Returns the entry that commits the transaction. `None`: it has only read, so there is nothing to commit. After an error of SQL,
     /// the transaction is still open.
     pub async fn finish(&self, last_change: u64) -> Result<Result<Option<Transaction>, SqlError>, AbortReason> {
-        self.lane.call_quick_cancellable(move |state| state.finish(last_change)).await
+        let finished = self.lane.call_quick_cancellable(move |state| state.finish(last_change)).await;
+        self.is_closed.store(matches!(finished, Ok(Ok(_))), Ordering::Relaxed);
+        finished
+    }
+
+    /// Waits until the entry from [`Session::finish`] may be proposed with its reserved rowids. The result must be kept until it is applied.
+    pub async fn begin_commit(&self, transaction: &mut Transaction) -> Option<Committing> {
+        Some(self.reserver.as_ref()?.begin_commit(&mut transaction.steps).await)
     }
 
     /// Describes a statement. `is_read`: it would run on a reader, which allows more than a transaction does.
@@ -198,11 +217,14 @@ impl Session {
 
 impl Drop for Session {
     fn drop(&mut self) {
+        if *self.is_closed.get_mut() {
+            return;
+        }
         // Nobody wants the result of a step that may still be running.
         if let Some(running) = &*self.running.lock() {
             running.interrupt();
         }
-        self.lane.submit(SessionState::close);
+        self.lane.submit_quick(SessionState::close);
     }
 }
 
@@ -238,13 +260,15 @@ impl SessionState {
 
     /// Opens an overlay of the current state, and runs all steps in it. `None`: one of them returns something else than before.
     fn open(&mut self, last_change: u64) -> Result<Option<Opened>, AbortReason> {
-        let SessionOptions { time_ms, seed, limits, start, memory } = &self.options;
+        let SessionOptions { time_ms, seed, limits, start, memory, .. } = &self.options;
+        self.reserver.upgrade().inspect(|reserver| reserver.mark_passed_over(&mut self.steps));
         let mut opened = self.overlays.open(*start, memory).map_err(|error| AbortReason::Other(error.message))?;
         if self.has_written {
             opened.overlay.allow_writes();
         }
         *self.running.lock() = Some(opened.overlay.interrupt_handle());
-        let replayed = entry::scope(*time_ms, seed, || opened.overlay.replay(&self.steps, limits));
+        let replayed =
+            entry::scope(*time_ms, seed, || opened.overlay.replay(&self.steps, limits, self.current.rowids()));
         *self.running.lock() = None;
         match replayed {
             Ok(true) => {
@@ -268,8 +292,8 @@ impl SessionState {
     }
 
     fn run(&mut self, mut step: Step, last_change: u64) -> Result<Stepped, AbortReason> {
-        let bytes = step.encoded_len() + size_of::<Step>();
-        if self.ledger.used() / STEP_COPIES + bytes > STEPS_BYTES_MAX {
+        let bytes = |step: &Step| step.encoded_len() + size_of::<Step>() + step.rowids.len() * size_of::<Rowids>();
+        if self.ledger.used() / STEP_COPIES + bytes(&step) > STEPS_BYTES_MAX {
             let message = format!("the statements of the transaction have more than {} MiB", STEPS_BYTES_MAX >> 20);
             return Err(AbortReason::Limit(SqlError::new(ffi::SQLITE_TOOBIG, message)));
         }
@@ -279,7 +303,11 @@ impl SessionState {
         }
         let (SessionOptions { time_ms, seed, limits, .. }, number) = (&self.options, self.steps.len());
         let overlay = &mut opened.overlay;
-        let (mut ran, held) = match entry::scope(*time_ms, seed, || overlay.run(number, &step, limits)) {
+        let reserver = self.reserver.upgrade();
+        let mut rowids = reserver.as_deref().map(Reserver::for_step);
+        let ran = entry::scope(*time_ms, seed, || choosing(rowids.as_mut(), || overlay.run(number, &step, limits)));
+        step.rowids = rowids.map_or_else(Vec::new, StepReserver::finish);
+        let (mut ran, held) = match ran {
             Ok(ran) => ran,
             Err(Stop::WantsToWrite) => {
                 self.park(opened);
@@ -299,7 +327,7 @@ impl SessionState {
         // SQLite says of an EXPLAIN what holds for the statement that it explains.
         ran.is_write &= effect == Effect::Acts;
         if effect != Effect::Nothing {
-            self.ledger.add(STEP_COPIES * bytes)?;
+            self.ledger.add(STEP_COPIES * bytes(&step))?;
             (step.is_read, step.outcome) = (effect == Effect::Reads, ran.outcome.as_bytes().to_vec().into());
             self.steps.push(step);
         }

@@ -14,46 +14,58 @@
 //! The first writes of a request share a transaction. If the caller has more requests, they join it: the transaction
 //! stays open until [`Writer::commit_shared`]. If it is undone, that concerns all these requests, and only the caller
 //! can run them again. So no answer may leave before the commit.
+//!
+//! A request that is a transaction joins as a whole, with its reads. If it fails in any way, the shared transaction is undone.
+//!
+//! A full-text index writes what it has collected when its transaction is committed, so its pages depend on which statements share that
+//! transaction. Nodes group requests differently. So a request that uses a virtual table is the last one in the shared transaction, which then
+//! ends exactly where it would if the request had come alone.
 
 use std::sync::atomic::Ordering;
 
+use rusqlite::statements::has_deferred_counts;
+
 use super::authorizer::seen;
+use super::cache::Cached;
 use super::entry;
 use super::execute::{Executed, Options, run};
 use super::fault::{Failure, Fault};
 use super::growth::{self, Count};
-use super::writer::{Scope, Writer};
-use crate::command::Execute;
+use super::writer::{DatabaseKind, Scope, Writer};
+use crate::command::{Execute, Limits};
+
+/// What the authorizer sees in a plain INSERT, UPDATE or DELETE.
+const PLAIN_WRITE: u32 = seen::WRITE | seen::INSERT | seen::DELETE;
 
 impl Writer {
     /// Runs a request. `None`: its shared transaction was undone. All requests since the last commit must then run again,
     /// each by itself.
     pub fn execute(&mut self, request: &Execute, options: &Options<'_>) -> Result<Option<Executed>, Fault> {
-        // A request that has to end the shared transaction doesn't begin the next one. If that were undone, the caller would also run
-        // the requests again that are committed by then.
-        let differs = options.stream.is_some_and(|stream| stream.has_pragmas())
-            || (self.is_sharing() && self.must_switch_foreign_keys_for(options.stream)?);
-        let may_share = options.shares && !request.transaction && !differs;
-        self.for_stream(options.stream, |writer| writer.run_request(request, options, may_share))
+        self.for_stream(options.stream, |writer| writer.run_request(request, options))
     }
 
-    fn run_request(
-        &mut self,
-        request: &Execute,
-        options: &Options<'_>,
-        may_share: bool,
-    ) -> Result<Option<Executed>, Fault> {
-        if may_share && self.is_limited_to(options.limits.max_bytes)? && self.is_sharing_allowed()? {
-            return self.attempt(request, options, Scope::Requests, Count::Loose);
+    fn run_request(&mut self, request: &Execute, options: &Options<'_>) -> Result<Option<Executed>, Fault> {
+        let has_several = !request.transaction && request.statements.len() > 1;
+        let attempt = |writer: &mut Self, scope, count| {
+            writer.attempt(options.limits, scope, count, |writer| run(writer, request, options, count))
+        };
+        if options.shares && self.may_share(options.limits)? {
+            let scope = if request.transaction {
+                Scope::Transaction { is_last: false }
+            } else {
+                Scope::Requests { has_several }
+            };
+            return attempt(self, scope, Count::Loose);
         }
+        // A request that has to end the shared transaction doesn't begin the next one. If that were undone, the caller would also run
+        // the requests again that are committed by then.
         if !self.commit_shared()? {
             return Ok(None);
         }
-        let has_several = !request.transaction && request.statements.len() > 1;
         let mut scope = if has_several { Scope::Statements } else { Scope::Unshared };
         let mut count = Count::Loose;
         loop {
-            if let Some(executed) = self.attempt(request, options, scope, count)? {
+            if let Some(executed) = attempt(self, scope, count)? {
                 return Ok(Some(executed));
             }
             (scope, count) = match count {
@@ -77,6 +89,7 @@ impl Writer {
         // If this fails, the transaction stays open, and nobody sees what it has written.
         let _ = self.roll_back();
         self.shared = Default::default();
+        self.passed_over.clear();
     }
 
     /// Lets each of the next statements have a transaction of its own, or be in one that was begun for it.
@@ -96,36 +109,42 @@ impl Writer {
         Ok(self.undo_if_failed(committed)?.is_some())
     }
 
-    /// Whether requests may share transactions in this database. They may not if a commit changes data itself: FTS5
-    /// writes what it has collected, and auto-vacuum moves pages. The nodes divide entries into transactions differently,
-    /// so their databases would differ.
-    fn is_sharing_allowed(&mut self) -> Result<bool, Fault> {
-        const SQL: &str = "SELECT auto_vacuum = 0 AND NOT EXISTS(SELECT 1 FROM sqlite_schema WHERE type = 'table' AND \
-             rootpage = 0) FROM pragma_auto_vacuum";
-        if let Some(is_allowed) = self.shared.is_allowed {
-            return Ok(is_allowed);
+    /// Whether a request with these `limits` may share a transaction with others. None may under auto-vacuum, where a commit moves pages.
+    /// The nodes divide entries into transactions differently, so their files would differ.
+    pub(super) fn may_share(&mut self, limits: &Limits) -> Result<bool, Fault> {
+        const AUTO_VACUUM: &str = "SELECT auto_vacuum != 0 FROM pragma_auto_vacuum";
+        const VIRTUAL_TABLES: &str = "SELECT EXISTS(SELECT 1 FROM sqlite_schema WHERE type = 'table' AND rootpage = 0)";
+        if !self.is_limited_to(limits.max_bytes)? {
+            return Ok(false);
         }
-        let is_allowed = self.connection.value(SQL).map_err(Fault::of)?;
-        self.shared.is_allowed = Some(is_allowed);
-        Ok(is_allowed)
+        if self.shared.database.is_none() {
+            self.shared.database = Some(DatabaseKind {
+                has_auto_vacuum: self.connection.value(AUTO_VACUUM).map_err(Fault::of)?,
+                has_virtual_tables: self.connection.value(VIRTUAL_TABLES).map_err(Fault::of)?,
+            });
+        }
+        Ok(self.shared.database.is_some_and(|database| !database.has_auto_vacuum))
     }
 
-    /// Runs a request once. `None`: it was undone.
-    fn attempt(
+    /// Runs the request in `work` once. `None`: it was undone.
+    pub(super) fn attempt(
         &mut self,
-        request: &Execute,
-        options: &Options<'_>,
+        limits: &Limits,
         scope: Scope,
         count: Count,
+        work: impl FnOnce(&mut Self) -> Result<Executed, Failure>,
     ) -> Result<Option<Executed>, Fault> {
         self.shared.scope = scope;
         if !self.shared.is_open {
-            self.shared.before = self.counters;
+            self.shared.before = (self.counters, self.passed_over.len());
         }
-        self.begin(options.limits, count)?;
+        self.begin(limits, count)?;
+        if matches!(scope, Scope::Transaction { .. }) {
+            self.open_shared()?;
+        }
         let committed = self.connection.commits.load(Ordering::Relaxed);
-        let mut ran = run(self, request, options, count);
-        if scope == Scope::Statements && ran.is_ok() {
+        let mut ran = work(self);
+        if self.shared.scope == Scope::Statements && ran.is_ok() {
             ran = self.close_shared().and(ran);
         }
         let is_fault = matches!(ran, Err(Failure::Fault(_)));
@@ -135,33 +154,71 @@ impl Writer {
         Ok(executed)
     }
 
-    /// Called before each statement. A plain write joins the transaction, or begins it; anything else ends it. `seen` is
-    /// what the authorizer saw in the statement.
-    pub(super) fn join_or_stop_sharing(&mut self, seen: u32) -> Result<(), Failure> {
-        let is_plain_write = seen & seen::WRITE != 0 && seen & !(seen::WRITE | seen::INSERT | seen::DELETE) == 0;
-        if self.shared.scope == Scope::Unshared {
-            return Ok(());
+    /// Called before each statement. A plain write joins the transaction, or begins it. Anything else ends it, or undoes it if the request is a
+    /// transaction.
+    pub(super) fn join_or_stop_sharing(&mut self, Cached { statement, seen, .. }: &Cached) -> Result<(), Failure> {
+        let is_plain = seen & !PLAIN_WRITE == 0;
+        let uses_virtual_table = || {
+            self.shared.database.is_none_or(|database| database.has_virtual_tables) && statement.uses_virtual_table()
+        };
+        match self.shared.scope {
+            Scope::Unshared => return Ok(()),
+            // The commit also releases the savepoints that are left.
+            Scope::Transaction { .. } if *seen == seen::SAVEPOINT || is_plain && uses_virtual_table() => {
+                self.shared.scope = Scope::Transaction { is_last: true };
+            }
+            // A VACUUM shows nothing to the authorizer.
+            Scope::Transaction { .. } if is_plain && (*seen != 0 || statement.is_readonly()) => {}
+            _ if !is_plain || seen & seen::WRITE == 0 => return self.stop_sharing(),
+            Scope::Requests { has_several: true } if uses_virtual_table() => self.shared.scope = Scope::Statements,
+            Scope::Requests { has_several: false } if uses_virtual_table() => return self.stop_sharing(),
+            _ => {}
         }
-        if !is_plain_write {
-            return self.stop_sharing();
-        }
-        if !self.shared.is_open {
+        Ok(self.open_shared()?)
+    }
+
+    fn open_shared(&mut self) -> Result<(), Fault> {
+        if !std::mem::replace(&mut self.shared.is_open, true) {
             self.internal("BEGIN")?;
-            self.shared.is_open = true;
         }
         Ok(())
     }
 
     /// Called after each statement. Fails if a write in the transaction would have ended differently in one of its own.
     pub(super) fn check_sharing(&self) -> Result<(), Failure> {
-        let connection = &self.connection;
-        let differs = self.shared.is_open && (connection.is_autocommit() || connection.has_deferred_violations());
-        if differs { Err(Failure::Undo) } else { Ok(()) }
+        let would_commit = !self.is_in_joined_transaction();
+        let differs = || self.connection.is_autocommit() || would_commit && has_deferred_counts(&self.connection.raw);
+        if self.shared.is_open && differs() { Err(Failure::Undo) } else { Ok(()) }
+    }
+
+    /// Whether the running request is a transaction that is a part of the shared one.
+    pub(super) fn is_in_joined_transaction(&self) -> bool {
+        matches!(self.shared.scope, Scope::Transaction { .. })
+    }
+
+    /// Takes the place of the commit of such a request. Fails if that commit might have failed, or if the request has had an effect on the
+    /// connection: a pragma can have one although it couldn't be prepared.
+    pub(super) fn end_joined_transaction(&mut self) -> Result<(), Failure> {
+        let is_plain = self.connection.authorizer.seen_in_request() & !(PLAIN_WRITE | seen::SAVEPOINT) == 0;
+        if !is_plain || has_deferred_counts(&self.connection.raw) {
+            return Err(Failure::Undo);
+        }
+        if self.shared.scope == (Scope::Transaction { is_last: true }) {
+            return self.close_shared().map_err(|failure| match failure {
+                Failure::Result(_) => Failure::Undo,
+                other => other,
+            });
+        }
+        self.end_recorded_transaction();
+        Ok(())
     }
 
     /// Commits the transaction in the middle of a request. The statements that follow can't be undone together with it,
     /// so they don't share. The disk space that it took doesn't count for them, so it must be little.
     pub(super) fn stop_sharing(&mut self) -> Result<(), Failure> {
+        if self.is_in_joined_transaction() {
+            return Err(Failure::Undo);
+        }
         self.shared.scope = Scope::Unshared;
         if self.shared.is_open {
             growth::require_exact();
@@ -184,7 +241,9 @@ impl Writer {
             Err(Failure::Fault(fault)) => Err(fault),
             Err(Failure::Result(_) | Failure::Undo) => {
                 self.roll_back()?;
-                self.counters = self.shared.before;
+                let (counters, passed_over) = self.shared.before;
+                self.counters = counters;
+                self.passed_over.truncate(passed_over);
                 self.shared.is_open = false;
                 Ok(None)
             }
@@ -201,9 +260,10 @@ mod tests {
 
     fn writer(directory: &TempDir) -> Writer {
         let mut writer = testing::writer(&directory.path().join("db"));
-        writer.set_foreign_keys(true).unwrap();
+        writer.set_foreign_keys(true);
         let schema = [
             "CREATE TABLE t(v UNIQUE)",
+            "CREATE VIRTUAL TABLE words USING fts5(text)",
             "CREATE TABLE parent(id INTEGER PRIMARY KEY)",
             "CREATE TABLE child(parent REFERENCES parent(id) DEFERRABLE INITIALLY DEFERRED)",
         ];
@@ -220,7 +280,10 @@ mod tests {
         check(&["PRAGMA foreign_keys=0"], "ends");
         check(&["CREATE TABLE u(v)", "INSERT INTO t VALUES (1)"], "ends");
         check(&["BEGIN", "INSERT INTO t VALUES (2)", "COMMIT"], "ends");
-        check(&["INSERT INTO t VALUES (1)"], "undoes");
+        check(&["INSERT INTO words VALUES ('one')"], "ends");
+        check(&["INSERT INTO t VALUES (2)", "INSERT INTO t SELECT text FROM words"], "ends");
+        check(&["INSERT INTO t VALUES (1)"], "joins");
+        check(&["INSERT INTO t VALUES (2), (1)"], "undoes");
         check(&["INSERT OR ROLLBACK INTO t VALUES (1)"], "undoes");
         check(&["INSERT INTO nowhere VALUES (1)"], "undoes");
         check(&["INSERT INTO child VALUES (1)", "INSERT INTO parent VALUES (1)"], "undoes");

@@ -4,12 +4,12 @@
 //! from one job of a lane to the next, because a result is read in pieces while it is sent. They also split a text with
 //! several statements in the same way as rqlite.
 
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 use std::collections::BTreeSet;
 use std::ffi::{CStr, CString, c_int};
 use std::ptr::NonNull;
 
-use rusqlite::ffi;
+use rusqlite::{ffi, statements};
 
 use super::SqlError;
 use super::authorizer::seen;
@@ -30,6 +30,8 @@ pub(super) struct Statement {
     raw: NonNull<ffi::sqlite3_stmt>,
     /// The columns, and how often SQLite had prepared the statement again when they were read.
     columns: Option<Box<(c_int, Columns)>>,
+    /// See [`Statement::bytes`].
+    bytes: OnceCell<usize>,
 }
 
 // SAFETY: SQLite is built as thread-safe, and one lane at a time owns a connection and its statements.
@@ -67,7 +69,10 @@ impl Statement {
         let tail = if tail.is_null() { sql.len() } else { unsafe { tail.offset_from(start) as usize } };
         // A zero byte ends the text, as in rqlite.
         let tail = if sql.get(tail) == Some(&0) { sql.len() } else { tail };
-        Ok(Prepared { statement: NonNull::new(raw).map(|raw| Self { raw, columns: None }), tail })
+        Ok(Prepared {
+            statement: NonNull::new(raw).map(|raw| Self { raw, columns: None, bytes: OnceCell::new() }),
+            tail,
+        })
     }
 
     fn raw(&self) -> *mut ffi::sqlite3_stmt {
@@ -95,6 +100,38 @@ impl Statement {
     pub(crate) fn is_explain(&self) -> bool {
         // SAFETY: live.
         unsafe { ffi::sqlite3_stmt_isexplain(self.raw()) != 0 }
+    }
+
+    /// Whether the statement or one of its triggers uses a virtual table that can be written, such as a full-text index.
+    pub(crate) fn uses_virtual_table(&self) -> bool {
+        // SAFETY: live.
+        unsafe { statements::rqlite_uses_virtual_table(self.raw()) != 0 }
+    }
+
+    /// Returns how much memory the statement took at the first call. Measuring that takes longer than a short run.
+    pub(crate) fn bytes(&self) -> usize {
+        // SAFETY: live.
+        *self
+            .bytes
+            .get_or_init(|| unsafe { ffi::sqlite3_stmt_status(self.raw(), ffi::SQLITE_STMTSTATUS_MEMUSED, 0) } as usize)
+    }
+
+    /// Promises that the statement runs only under the pragmas of this moment. It then stays valid while the connection has others.
+    pub(crate) fn keep_for_its_pragmas(&mut self) {
+        // SAFETY: live.
+        unsafe { statements::rqlite_keep_statement(self.raw()) }
+    }
+
+    /// Makes SQLite plan the statement again at its next run, if the plan depends on any parameter at all.
+    pub(crate) fn forget_plan(&mut self) {
+        // SAFETY: live, and not running.
+        unsafe { ffi::sqlite3_clear_bindings(self.raw()) };
+    }
+
+    /// Plans the statement again now, if the values that were bound call for that. Its first step would do it otherwise.
+    pub(crate) fn plan(&mut self) -> Result<(), SqlError> {
+        // SAFETY: live, and not running.
+        self.check(unsafe { statements::rqlite_plan_statement(self.raw()) })
     }
 
     /// Returns the number of columns of the result. 0: the statement returns no rows.
@@ -154,14 +191,16 @@ impl Statement {
     ///
     /// Source: go-sqlite3's `exec` and `query` loops and `bind`; `docs/reference/http.md`.
     pub(crate) fn bind(&mut self, arguments: &[Parameter], start: usize) -> Result<(), SqlError> {
-        // SAFETY: live, and not running.
-        unsafe { ffi::sqlite3_clear_bindings(self.raw()) };
-        let end = (start + self.parameter_count()).min(arguments.len());
+        let count = self.parameter_count();
+        let end = (start + count).min(arguments.len());
+        let is_positional = end == start + count && arguments[start..end].iter().all(|one| one.name.is_empty());
+        let mut missing: BTreeSet<c_int> = if is_positional { BTreeSet::new() } else { (1..=count as c_int).collect() };
         for (n, argument) in arguments.iter().enumerate() {
             let own = (start..end).contains(&n);
             if argument.name.is_empty() {
                 if own {
                     self.bind_value((n - start + 1) as c_int, argument)?;
+                    missing.remove(&((n - start + 1) as c_int));
                 }
                 continue;
             }
@@ -172,10 +211,12 @@ impl Statement {
                 let index = unsafe { ffi::sqlite3_bind_parameter_index(self.raw(), name.as_ptr().cast()) };
                 if index > 0 {
                     self.bind_value(index, argument)?;
+                    missing.remove(&index);
                 }
             }
         }
-        Ok(())
+        // `sqlite3_clear_bindings` would make SQLite plan a join again at each run.
+        missing.into_iter().try_for_each(|index| self.bind_value(index, &Parameter::default()))
     }
 
     /// Binds the arguments of a stream's statement: first those without a name by their positions, then the others. Each argument
@@ -185,8 +226,6 @@ impl Statement {
     pub(crate) fn bind_exactly(&mut self, arguments: &[Parameter]) -> Result<(), SqlError> {
         const PREFIXES: [char; 4] = [':', '@', '$', '?'];
         let mismatch = |message: String| Err(SqlError::new(ffi::SQLITE_RANGE, message));
-        // SAFETY: live, and not running.
-        unsafe { ffi::sqlite3_clear_bindings(self.raw()) };
         let count = self.parameter_count();
         let (positional, named) = arguments.split_at(arguments.iter().take_while(|one| one.name.is_empty()).count());
         if positional.len() > count {
@@ -242,6 +281,10 @@ impl Statement {
                 }
             }
         };
+        self.check(code)
+    }
+
+    fn check(&self, code: c_int) -> Result<(), SqlError> {
         match code {
             ffi::SQLITE_OK => Ok(()),
             // SAFETY: the connection outlives the statement.
@@ -271,11 +314,7 @@ impl Statement {
     /// end itself, such as a deferred constraint that fails when the statement commits.
     pub(crate) fn reset(&mut self) -> Result<(), SqlError> {
         // SAFETY: live.
-        match unsafe { ffi::sqlite3_reset(self.raw()) } {
-            ffi::SQLITE_OK => Ok(()),
-            // SAFETY: the connection outlives the statement.
-            code => Err(unsafe { SqlError::of(self.db(), code) }),
-        }
+        self.check(unsafe { ffi::sqlite3_reset(self.raw()) })
     }
 
     /// Sets the counter of VM steps to 0. Otherwise it would survive a reset, and the calls of the progress handler

@@ -3,12 +3,12 @@
 
 use super::SqlError;
 use super::execute::Executed;
-use super::execute::step::{Replay, replay};
+use super::execute::step::{Replay, Replayed};
 use super::fault::{Failure, Fault};
 use super::growth::{self, Count};
-use super::outcome::Precision;
-use super::writer::Writer;
-use crate::command::{Limits, Step, StreamState};
+use super::rowids::RowidReservations;
+use super::writer::{Scope, Writer};
+use crate::command::StreamState;
 
 /// How a transaction has ended.
 #[derive(Clone, Debug, PartialEq)]
@@ -20,60 +20,62 @@ pub enum TransactionOutcome {
 }
 
 impl Writer {
-    /// Runs `steps` in one transaction. `is_unchanged`: nothing has changed since the client has run them. No shared transaction
-    /// may be open.
+    /// Runs the steps of `replay` in one transaction. If it `shares`, that is the shared transaction; the result is then `None` if it was undone,
+    /// as in [`Writer::execute`].
     pub fn transact(
         &mut self,
-        steps: &[Step],
+        replay: Replay<'_>,
         stream: Option<StreamState>,
-        is_unchanged: bool,
-        precision: Precision,
-        limits: &Limits,
-    ) -> Result<TransactionOutcome, Fault> {
-        self.for_stream(stream, |writer| writer.run_steps(steps, is_unchanged, precision, limits))
+        shares: bool,
+    ) -> Result<Option<TransactionOutcome>, Fault> {
+        self.for_stream(stream, |writer| {
+            if shares && writer.may_share(replay.limits)? {
+                return Ok(writer.join_with_steps(replay)?.map(TransactionOutcome::Done));
+            }
+            if writer.commit_shared()? { writer.run_steps(replay).map(Some) } else { Ok(None) }
+        })
     }
 
-    fn run_steps(
-        &mut self,
-        steps: &[Step],
-        is_unchanged: bool,
-        precision: Precision,
-        limits: &Limits,
-    ) -> Result<TransactionOutcome, Fault> {
-        assert!(!self.is_sharing(), "a transaction is shared with nobody");
-        let again = if is_unchanged { Replay::Writes } else { Replay::All };
+    /// Tells `reservations` which rowids the committed transactions have passed over since the last call.
+    pub fn report_passed_over(&mut self, reservations: &RowidReservations) {
+        assert!(!self.is_sharing(), "the shared transaction may still be undone");
+        for passed in self.passed_over.drain(..) {
+            reservations.note_passed_over(&passed.table, passed.rowids);
+        }
+    }
+
+    /// A conflict undoes the shared transaction too. The steps then run by themselves, and find it again.
+    fn join_with_steps(&mut self, replay: Replay<'_>) -> Result<Option<Executed>, Fault> {
+        self.attempt(replay.limits, Scope::Transaction { is_last: false }, Count::Loose, |writer| {
+            let replayed = replay.run(writer)?.map_err(|_| Failure::Undo)?;
+            writer.end_joined_transaction()?;
+            if growth::is_over() { Err(Failure::Undo) } else { Ok(writer.committed(replayed)) }
+        })
+    }
+
+    fn run_steps(&mut self, replay: Replay<'_>) -> Result<TransactionOutcome, Fault> {
         let before = self.counters;
         for count in [Count::Loose, Count::Exact] {
             self.disable_sharing();
-            self.begin(limits, count)?;
-            let ran = self.attempt_transaction(steps, again, precision, limits);
+            self.begin(replay.limits, count)?;
+            let ran = self.attempt_transaction(replay);
             let is_full = growth::is_over();
             self.roll_back()?;
-            let counts = self.connection.counts();
-            let row_counts = self.stream.map(|_| self.connection.row_counts()).into_iter().collect();
-            self.end()?;
+            let failed =
+                |error| Executed { error: Some(error), counts: self.connection.counts(), ..Executed::default() };
             let ending = match ran {
-                Err(Failure::Fault(fault)) => return Err(fault),
+                Err(Failure::Fault(fault)) => Err(fault),
                 // The transaction came close to its limit on disk space, and must be counted exactly.
-                _ if is_full && count == Count::Loose => None,
-                Ok(Ok(rows_deleted)) => Some(TransactionOutcome::Done(Executed {
-                    changed: true,
-                    counts,
-                    row_counts,
-                    rows_deleted,
-                    ..Executed::default()
-                })),
+                _ if is_full && count == Count::Loose => Ok(None),
+                Ok(Ok(replayed)) => Ok(Some(TransactionOutcome::Done(self.committed(replayed)))),
                 // Another attempt wouldn't need less space.
-                Ok(Err(_)) if is_full => {
-                    let error = Some(SqlError::full());
-                    Some(TransactionOutcome::Done(Executed { error, counts, ..Executed::default() }))
-                }
-                Ok(Err(step)) => Some(TransactionOutcome::Conflict(step)),
-                Err(Failure::Result(error)) => {
-                    Some(TransactionOutcome::Done(Executed { error: Some(error), counts, ..Executed::default() }))
-                }
+                Ok(Err(_)) if is_full => Ok(Some(TransactionOutcome::Done(failed(SqlError::full())))),
+                Ok(Err(step)) => Ok(Some(TransactionOutcome::Conflict(step))),
+                Err(Failure::Result(error)) => Ok(Some(TransactionOutcome::Done(failed(error)))),
                 Err(Failure::Undo) => unreachable!("the transaction is shared with nobody"),
             };
+            self.end()?;
+            let ending = ending?;
             if !matches!(ending, Some(TransactionOutcome::Done(Executed { changed: true, .. }))) {
                 self.counters = before;
             }
@@ -84,19 +86,20 @@ impl Writer {
         unreachable!("an exact count is never repeated")
     }
 
-    /// Returns the same as [`replay`]. Without an inner error, the transaction is committed.
-    fn attempt_transaction(
-        &mut self,
-        steps: &[Step],
-        again: Replay,
-        precision: Precision,
-        limits: &Limits,
-    ) -> Result<Result<u64, usize>, Failure> {
+    /// Returns the same as [`Replay::run`]. Without an inner error, the transaction is committed.
+    fn attempt_transaction(&mut self, replay: Replay<'_>) -> Result<Result<Replayed, usize>, Failure> {
         self.internal("BEGIN")?;
-        let ran = replay(self, steps, again, precision, limits)?;
+        let ran = replay.run(self)?;
         if ran.is_ok() {
             self.commit()?;
         }
         Ok(ran)
+    }
+
+    /// Returns the result of a transaction whose steps have all returned the same as before.
+    fn committed(&mut self, Replayed { rows_deleted, passed_over }: Replayed) -> Executed {
+        self.passed_over.extend(passed_over);
+        let row_counts = self.stream.map(|_| self.connection.row_counts()).into_iter().collect();
+        Executed { changed: true, counts: self.connection.counts(), row_counts, rows_deleted, ..Executed::default() }
     }
 }

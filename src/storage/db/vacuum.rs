@@ -82,7 +82,7 @@ impl Writer {
             // The schema says where each table begins.
             self.connection.statements.clear();
             self.renew_schema(seen::STATISTICS)?;
-            self.shared.is_allowed = None;
+            self.shared.database = None;
         }
         match fault::take() {
             Some(recorded) => Err(Fault(recorded)),

@@ -4,18 +4,22 @@
 
 use std::time::Duration;
 
-use rusqlite::{PAGE_BYTES_MAX, ffi};
+use rusqlite::statements::page_changes;
+use rusqlite::{PAGE_BYTES_MAX, Switch, ffi};
 
 use super::authorizer::seen;
 use super::cache::Cached;
 use super::capture::Capture;
 use super::connection::Connection;
+use super::current::SchemaChanges;
 use super::determinism::NO_ROWID;
 use super::fault::{self, Failure, Fault};
 use super::growth::{self, Count};
 use super::main_file::COUNTERS;
 use super::pragmas::PAGES_MAX;
+use super::rowids::replay::PassedOver;
 use super::rules::Rules;
+use super::statement::Statement;
 use super::value::StatementResult;
 use super::{budget, extensions};
 use crate::command::{Limits, StreamState};
@@ -41,8 +45,11 @@ pub struct Writer {
     pub(super) are_statistics_owned: bool,
     /// The stream whose request is running.
     pub(super) stream: Option<StreamState>,
-    /// Number of requests that may have changed the schema or the statistics.
-    pub(super) schema_changes: u64,
+    pub(super) schema_changes: SchemaChanges,
+    /// What [`page_changes`] returned when the running request began.
+    pub(super) page_changes_before: u32,
+    /// See [`Writer::report_passed_over`]. It includes those of the shared transaction.
+    pub(super) passed_over: Vec<PassedOver>,
     /// Page size of the database. 0: not known yet.
     page_size: u64,
     /// Number of pages of the database. 0: not known yet.
@@ -76,12 +83,19 @@ pub(super) struct ForeignKeys {
 pub(super) struct Shared {
     pub(super) scope: Scope,
     pub(super) is_open: bool,
-    /// The writer's counters as they were before the transaction.
-    pub(super) before: Counters,
-    /// Whether requests may share a transaction in this database. `None`: not checked since its virtual tables may have changed.
-    pub is_allowed: Option<bool>,
+    /// The writer's counters as they were before the transaction, and the length of its list of rowids that were passed over.
+    pub(super) before: (Counters, usize),
+    /// `None`: not checked since the virtual tables or the mode of auto-vacuum may have changed.
+    pub(super) database: Option<DatabaseKind>,
     /// Whether a fault has ended a request after some of its statements were committed.
     pub(super) is_partly_applied: bool,
+}
+
+/// What in a database makes a commit do more than save the changes.
+#[derive(Clone, Copy)]
+pub(super) struct DatabaseKind {
+    pub(super) has_auto_vacuum: bool,
+    pub(super) has_virtual_tables: bool,
 }
 
 /// Which statements may join the shared transaction.
@@ -92,8 +106,10 @@ pub(super) enum Scope {
     Unshared,
     /// The statements of this request.
     Statements,
-    /// Also the requests that follow.
-    Requests,
+    /// Also the requests that follow. `has_several`: the running request has several statements, so it would share a transaction by itself too.
+    Requests { has_several: bool },
+    /// The running request is a transaction, and all of it is a part of the shared one. `is_last`: no other request may follow it there.
+    Transaction { is_last: bool },
 }
 
 impl Writer {
@@ -108,7 +124,9 @@ impl Writer {
             capture: None,
             are_statistics_owned: false,
             stream: None,
-            schema_changes: 0,
+            schema_changes: SchemaChanges::default(),
+            page_changes_before: 0,
+            passed_over: Vec::new(),
             page_size: 0,
             pages: 0,
             max_page_count: 0,
@@ -120,8 +138,7 @@ impl Writer {
         &self.connection
     }
 
-    /// Returns a number that changes whenever the schema or the statistics may have.
-    pub fn schema_changes(&self) -> u64 {
+    pub fn schema_changes(&self) -> SchemaChanges {
         self.schema_changes
     }
 
@@ -140,7 +157,13 @@ impl Writer {
     pub fn follow(&mut self, rules: Rules) -> Result<(), Fault> {
         if std::mem::replace(&mut self.rules, rules) != rules {
             self.connection.authorizer.follow(rules);
-            rusqlite::set_restores_free_pages(&self.connection.raw, rules.restores_free_pages).map_err(Fault::of)?;
+            for (switch, is_on) in [
+                (Switch::LeavesFreePages, !rules.restores_free_pages),
+                (Switch::ClearsFreedPages, !rules.keeps_freed_pages),
+                (Switch::SamplesParameters, !rules.keeps_plans),
+            ] {
+                rusqlite::set_switch(&self.connection.raw, switch, is_on).map_err(Fault::of)?;
+            }
             // The authorizer is asked only when a statement is prepared.
             self.connection.statements.clear();
         }
@@ -203,18 +226,18 @@ impl Writer {
 
     /// Prepares the connection for a request.
     pub(super) fn begin(&mut self, limits: &Limits, count: Count) -> Result<(), Fault> {
-        // Requests share transactions only if there are no virtual tables. Then all statements are clients' ones, whose
-        // counters are set to 0 before each run, unless an extension has some.
-        if self.shared.is_allowed != Some(true) || extensions::checksum().is_some() {
+        // Without virtual tables, all statements are clients' ones, whose counters are set to 0 before each run, unless an extension has some.
+        if self.shared.database.is_none_or(|database| database.has_virtual_tables) || extensions::checksum().is_some() {
             budget::restart_step_counts(&self.connection.raw);
         }
         let is_open = !self.connection.is_autocommit();
         assert_eq!(is_open, self.is_sharing(), "a request begins outside of a transaction, or in the shared one");
         fault::clear();
+        self.page_changes_before = page_changes(&self.connection.raw);
         self.limit_size(limits.max_bytes)?;
         self.connection.begin_request();
         self.reset_foreign_keys()?;
-        self.resume_stream()?;
+        self.resume_stream();
         self.connection.budget.begin_request(limits.request_steps);
         if is_open {
             growth::join(growth::max_bytes(limits));
@@ -264,7 +287,7 @@ impl Writer {
             self.connection.statements.clear();
         }
         if seen & (seen::CREATE_VIRTUAL | seen::UNUSUAL_SCHEMA | seen::WRITABLE_SCHEMA) != 0 {
-            self.shared.is_allowed = None;
+            self.shared.database = None;
         }
         Ok(())
     }
@@ -313,7 +336,7 @@ impl Writer {
     /// at which the rest of the text begins.
     pub(super) fn prepare(&mut self, sql: &str) -> Result<(Option<Cached>, usize), Failure> {
         self.reset_foreign_keys_after_transaction()?;
-        if let Some(cached) = self.connection.statements.take(sql) {
+        if let Some(cached) = self.connection.statements.take(sql, self.connection.pragmas()) {
             return Ok((Some(cached), sql.len()));
         }
         // A value from an earlier statement must not count for this one.
@@ -335,7 +358,9 @@ impl Writer {
         if seen & seen::OPTIMIZE != 0 {
             prepared.statement = self.connection.prepare(OPTIMIZE, 0)?.0.statement;
         }
-        Ok((prepared.statement.map(|statement| Cached { statement, seen }), prepared.tail))
+        prepared.statement.iter_mut().for_each(Statement::keep_for_its_pragmas);
+        let pragmas = self.connection.pragmas();
+        Ok((prepared.statement.map(|statement| Cached { statement, seen, pragmas }), prepared.tail))
     }
 
     /// Returns the numbers that rqlite's JSON shows for a statement that ran. `seen` is what the authorizer saw while
@@ -381,14 +406,15 @@ impl Writer {
     /// Called after a statement has run. `seen` is what the authorizer saw in it.
     pub(super) fn end_recording(&self, seen: u32, has_failed: bool) {
         if let Some(capture) = &self.capture {
-            capture.end_statement(&self.connection, seen, has_failed, self.is_sharing());
+            let is_transaction = self.is_sharing() && !self.is_in_joined_transaction();
+            capture.end_statement(&self.connection, seen, has_failed, is_transaction);
         }
     }
 
-    /// Called after a commit of our own.
+    /// Called after a commit of our own, or in its place if the shared transaction stays open.
     pub(super) fn end_recorded_transaction(&self) {
         if let Some(capture) = &self.capture {
-            capture.end_transaction();
+            capture.end_transaction(self.connection.is_autocommit());
         }
     }
 

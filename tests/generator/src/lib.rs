@@ -13,7 +13,7 @@
 pub mod lines;
 mod mistakes;
 mod names;
-mod random;
+pub mod random;
 pub mod random_sql;
 pub mod rqlite;
 mod schema;

@@ -2,12 +2,15 @@
 //! times it is the same code, so a step returns the same if nothing has changed that it depends on.
 
 use rusqlite::ffi;
+use rusqlite::rowids::choosing;
 
 use super::{Count, Executed, Options, Reads, Run};
 use crate::command::{Execute, Limits, RowCounts, Step};
 use crate::db::entry;
 use crate::db::fault::{Failure, Fault};
 use crate::db::outcome::{Outcome, Precision};
+use crate::db::rowids::RowidReservations;
+use crate::db::rowids::replay::{PassedOver, ReservedRowids};
 use crate::db::value::StatementResult;
 use crate::db::writer::Writer;
 
@@ -23,13 +26,14 @@ pub struct StepResult {
     pub(crate) rows_deleted: u64,
 }
 
-/// Runs step number `number` of the transaction that is open on `writer`, within an entry's time and randomness.
+/// Runs step number `number` of the transaction that is open on `writer`, within an entry's time and randomness. `None`: the step
+/// can't be a part of the shared transaction, which has to be undone.
 pub(in crate::db) fn run(
     writer: &mut Writer,
     number: usize,
     step: &Step,
     limits: &Limits,
-) -> Result<StepResult, Fault> {
+) -> Result<Option<StepResult>, Fault> {
     entry::begin_statement(number as u64);
     if step.time_ms > 0 {
         entry::set_now_ms(step.time_ms);
@@ -42,7 +46,7 @@ pub(in crate::db) fn run(
         Ok(result) => result,
         Err(Failure::Result(error)) => StatementResult::Error(error),
         Err(Failure::Fault(fault)) => return Err(fault),
-        Err(Failure::Undo) => unreachable!("the transaction is shared with nobody"),
+        Err(Failure::Undo) => return Ok(None),
     };
     let Run { executed: Executed { changed: is_write, rows_deleted, .. }, violated_constraint, is_unprepared, .. } =
         run;
@@ -60,7 +64,7 @@ pub(in crate::db) fn run(
     } else {
         Outcome::of(&result, error, writer.connection.counts(), "")
     };
-    Ok(StepResult { result, is_write, counts, outcome, rows_deleted })
+    Ok(Some(StepResult { result, is_write, counts, outcome, rows_deleted }))
 }
 
 /// Returns what else a client learns from a result: the types of the columns, or the code of an error. If SQLite couldn't prepare
@@ -74,33 +78,43 @@ fn details(result: &StatementResult, is_unprepared: bool) -> String {
     }
 }
 
-/// Which steps are replayed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::db) enum Replay {
-    All,
-    /// Nothing has changed since the transaction began, so those that only read would return the same.
-    Writes,
+/// The steps of a transaction, and how they run again.
+#[derive(Clone, Copy)]
+pub struct Replay<'a> {
+    pub steps: &'a [Step],
+    /// Whether nothing has changed since the transaction began, so that the steps that only read would return the same.
+    pub skips_reads: bool,
+    pub precision: Precision,
+    pub limits: &'a Limits,
+    /// Learns about reserved rowids that other writes have taken.
+    pub rowids: &'a RowidReservations,
 }
 
-/// Runs `steps` again, in the transaction that is open on `writer`. Returns how many rows they have deleted. The inner error is the
-/// number of the first step that returns something else than before.
-pub(in crate::db) fn replay(
-    writer: &mut Writer,
-    steps: &[Step],
-    again: Replay,
-    precision: Precision,
-    limits: &Limits,
-) -> Result<Result<u64, usize>, Fault> {
-    let mut rows_deleted = 0;
-    for (number, step) in steps.iter().enumerate() {
-        if again == Replay::Writes && step.is_read {
-            continue;
+/// What the steps have done, if each has returned the same as before.
+pub(in crate::db) struct Replayed {
+    pub rows_deleted: u64,
+    pub passed_over: Vec<PassedOver>,
+}
+
+impl Replay<'_> {
+    /// Runs the steps in the transaction that is open on `writer`. The inner error is the number of the first step that returns something else
+    /// than before, or that can't be a part of the shared transaction.
+    pub(in crate::db) fn run(self, writer: &mut Writer) -> Result<Result<Replayed, usize>, Fault> {
+        let mut rowids = ReservedRowids::of(self.steps, self.rowids);
+        let mut rows_deleted = 0;
+        for (number, step) in self.steps.iter().enumerate().filter(|(_, step)| !(self.skips_reads && step.is_read)) {
+            rowids.iter_mut().for_each(|rowids| rowids.begin_step(step));
+            match choosing(rowids.as_mut(), || run(writer, number, step, self.limits))? {
+                Some(ran)
+                    if !writer.connection.is_autocommit()
+                        && ran.outcome.is(&step.outcome, &step.sql, self.precision) =>
+                {
+                    rows_deleted += ran.rows_deleted;
+                }
+                _ => return Ok(Err(number)),
+            }
         }
-        let ran = run(writer, number, step, limits)?;
-        if writer.connection.is_autocommit() || !ran.outcome.is(&step.outcome, &step.sql, precision) {
-            return Ok(Err(number));
-        }
-        rows_deleted += ran.rows_deleted;
+        let passed_over = rowids.map_or_else(Vec::new, |rowids| rowids.passed_over(&writer.connection));
+        Ok(Ok(Replayed { rows_deleted, passed_over }))
     }
-    Ok(Ok(rows_deleted))
 }

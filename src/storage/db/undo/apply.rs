@@ -110,7 +110,7 @@ impl Writer {
         self.disable_sharing();
         self.begin(limits, Count::Exact)?;
         let (foreign_keys, is_defensive) = (self.foreign_keys(), self.set_defensive(false)?);
-        self.set_foreign_keys(false)?;
+        self.set_foreign_keys(false);
         self.set_triggers(false)?;
         let ran = match self.attach(plan) {
             Ok(()) => {
@@ -129,7 +129,7 @@ impl Writer {
             Err(Failure::Undo) => unreachable!("a plan shares no transaction"),
         };
         self.set_triggers(true)?;
-        self.set_foreign_keys(foreign_keys)?;
+        self.set_foreign_keys(foreign_keys);
         self.set_defensive(is_defensive)?;
         // Virtual tables forget what they have cached, too.
         self.connection.authorizer.see(seen::PRAGMA | seen::SCHEMA | seen::UNUSUAL_SCHEMA | seen::ALTER);

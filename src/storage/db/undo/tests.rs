@@ -53,7 +53,7 @@ impl Fixture {
     fn new(setup: &str, write: &str, later: Option<&str>) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let mut writer = testing::writer(&directory.path().join("now"));
-        writer.set_foreign_keys(true).unwrap();
+        writer.set_foreign_keys(true);
         let mut fixture = Self { directory, writer, has_after: later.is_some() };
         for (sql, name) in [(setup, "before"), (write, "after")] {
             fixture.execute(sql);
@@ -488,9 +488,7 @@ fn a_plan_does_nothing_if_what_it_relies_on_has_changed() {
         let before = fs::read(fixture.path("now")).unwrap();
         assert_eq!(fixture.apply(PlanSource::File(&plan)), fits, "{write}; {meanwhile}");
         assert!(fits || fs::read(fixture.path("now")).unwrap() == before, "{write}; {meanwhile}");
-        assert!(
-            fixture.writer.connection().foreign_keys().unwrap() && fixture.writer.connection().is_defensive().unwrap()
-        );
+        assert!(fixture.writer.connection().foreign_keys() && fixture.writer.connection().is_defensive().unwrap());
     }
 }
 

@@ -6,6 +6,7 @@ use tempfile::TempDir;
 
 use super::file::end_of;
 use super::*;
+use crate::db::rules::Rules;
 use crate::db::testing::{self, initialize};
 
 const SCHEMA: &str = "
@@ -126,6 +127,8 @@ fn the_file_becomes_as_small_as_with_sqlite_s_own_vacuum() {
 fn parts_write_the_same_bytes_as_in_earlier_versions() {
     let directory = TempDir::new().unwrap();
     let mut writer = open(&directory, "db", 1024);
+    // The checksums are those of release 0.3.0, which filled freed pages with zeros.
+    writer.follow(Rules { keeps_freed_pages: false, ..Rules::CURRENT }).unwrap();
     run(&mut writer, SCHEMA, 0);
     run(&mut writer, ROWS, 0);
     assert_eq!(checksum(&writer), 2_947_760_785, "SQLite itself makes another file, so all numbers here must change");

@@ -1,0 +1,62 @@
+/*
+** Lets the server choose the rowid of a new row, where SQLite would take the next one. The chooser is in `src/rowids.rs`.
+*/
+
+int rqlite_has_rowid_chooser(void);
+sqlite3_int64 rqlite_choose_rowid(const char *zTable, sqlite3_int64 iUsual, const sqlite3_int64 *piCounter);
+void rqlite_rowid_is_taken(const char *zTable);
+
+/*
+** Returns the table for whose new row the OP_NewRowid at pOp finds a rowid. The OP_Insert that follows names it. Returns 0 for the rows of
+** SQLite's own tables, and for those of CREATE TABLE ... AS.
+*/
+static const Table *tableOfNewRow(const Vdbe *p, const Op *pOp){
+  const Op *pNext;
+  for(pNext=pOp+1; pNext<p->aOp+p->nOp; pNext++){
+    if( pNext->opcode==OP_Insert && pNext->p1==pOp->p1 ) return pNext->p4type==P4_TABLE ? pNext->p4.pTab : 0;
+  }
+  return 0;
+}
+
+/* Returns the register with the largest rowid that the table has ever had, or 0 if the table has no AUTOINCREMENT. */
+static Mem *counterOfNewRow(const Vdbe *p, const Op *pOp){
+  const VdbeFrame *pFrame = p->pFrame;
+  Mem *pCounter;
+  if( pOp->p3==0 ) return 0;
+  /* A trigger uses the registers of the statement that has fired it. */
+  while( pFrame && pFrame->pParent ) pFrame = pFrame->pParent;
+  pCounter = pFrame ? &pFrame->aMem[pOp->p3] : &p->aMem[pOp->p3];
+  sqlite3VdbeMemIntegerify(pCounter);
+  return pCounter;
+}
+
+/*
+** Called by OP_NewRowid. *piRowid is one more than the largest rowid in the table. If the chooser names another one that no row has, this
+** stores it there, and returns SQLITE_OK. It returns SQLITE_NOTFOUND if SQLite is to go on as usual.
+*/
+static int chooseRowid(Vdbe *p, const Op *pOp, VdbeCursor *pC, i64 *piRowid){
+  const Table *pTab;
+  Mem *pCounter;
+  i64 iChosen;
+  if( pC->isEphemeral || pC->iDb!=0 || pC->useRandomRowid || !rqlite_has_rowid_chooser() ) return SQLITE_NOTFOUND;
+  if( (pTab = tableOfNewRow(p, pOp))==0 ) return SQLITE_NOTFOUND;
+  pCounter = counterOfNewRow(p, pOp);
+  iChosen = rqlite_choose_rowid(pTab->zName, *piRowid, pCounter ? &pCounter->u.i : 0);
+  if( iChosen==0 ) return SQLITE_NOTFOUND;
+  if( iChosen<*piRowid ){
+    /* SQLite doesn't check a rowid of its own choice, and would overwrite the row that has it. */
+    int isMissing = 0;
+    int rc = sqlite3BtreeTableMoveto(pC->uc.pCursor, iChosen, 0, &isMissing);
+    if( rc!=SQLITE_OK ) return rc;
+    if( !isMissing ){
+      rqlite_rowid_is_taken(pTab->zName);
+      return SQLITE_NOTFOUND;
+    }
+  }
+  if( pCounter ) pCounter->u.i = MAX(pCounter->u.i, iChosen);
+  pC->seekResult = 0;
+  pC->deferredMoveto = 0;
+  pC->cacheStatus = CACHE_STALE;
+  *piRowid = iChosen;
+  return SQLITE_OK;
+}
