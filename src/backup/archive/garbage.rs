@@ -59,6 +59,9 @@ pub(crate) struct Scope<'a> {
 /// Applies the retention settings. It remembers what it has read, and since when it knows each root.
 #[derive(Default)]
 pub(crate) struct Collector {
+    /// Roots that this process has removed, and that the manifest still names because a full store has refused it. They must not be taken
+    /// for lost ones, which protect all older pages.
+    removed: BTreeSet<String>,
     /// The listings of the other timelines, each with the roots that the manifest had then.
     listings: BTreeMap<String, (BTreeSet<String>, Timeline)>,
     needed: Needed,
@@ -199,6 +202,7 @@ impl Collector {
         let all = &scope.manifest.lines;
         let mut listings = std::mem::take(&mut self.listings);
         let mut lines = Vec::new();
+        let removed = std::mem::take(&mut self.removed);
         for (at, line) in all.iter().enumerate() {
             let is_over = matches!(line.standing, Standing::Former | Standing::Answered) && !line.may_be_successor;
             let is_tended = at == scope.own || scope.tends_others && line.is_managed && is_over;
@@ -223,6 +227,7 @@ impl Collector {
                 }
                 match scope.bucket.head(&root.name).await? {
                     Some(found) => timeline.add(ListedObject { size: found.size, ..root.clone() }),
+                    None if removed.contains(&root.name) => _ = self.removed.insert(root.name.clone()),
                     None => missing.push((*index, root.clone())),
                 }
             }
@@ -337,6 +342,7 @@ impl Collector {
             for (_, root) in surveyed.moved.iter().chain(offered) {
                 bucket.remove(&root.name).await?;
             }
+            self.removed.extend(surveyed.due.iter().map(|(_, root)| root.name.clone()));
             self.expire_log(scope, surveyed, pass).await?;
             for (object, _) in released.objects() {
                 // The roots of a timeline that wasn't surveyed may need the object.
@@ -355,7 +361,7 @@ impl Collector {
             let mut lines = scope.manifest.lines.iter().filter(|line| line.cluster == *cluster).peekable();
             gone.ended_clusters.extend((lines.peek().is_some() && lines.all(has_ended)).then(|| cluster.clone()));
         }
-        if self.swept_at.is_none_or(|at| at.elapsed() >= scope.grace()) {
+        if pass.is_urgent || self.swept_at.is_none_or(|at| at.elapsed() >= scope.grace()) {
             gone.lines = self.sweep(scope, pass).await?;
             self.swept_at = Some(Instant::now());
         }
@@ -405,8 +411,11 @@ impl Collector {
             let mut is_empty = *has_ended && timeline.roots().next().is_none();
             let listed =
                 if line.timeline.is_empty() { BTreeMap::new() } else { list_objects(bucket, directory, 0).await? };
+            // A full store gets no new base backups, so its time stands still. What is older than all that are offered has expired in any case.
+            let expired_before = timeline.bases.first().filter(|_| pass.is_urgent).map_or(0, |(index, _)| *index);
             for (id, object) in listed {
-                if id.index <= newest && object.written + GRACE <= pass.store_now && !self.needed.has(directory, &id) {
+                let is_old = object.written + GRACE <= pass.store_now || id.index < expired_before;
+                if id.index <= newest && is_old && !self.needed.has(directory, &id) {
                     bucket.remove(&object.name).await?;
                 } else {
                     is_empty = false;
