@@ -105,6 +105,7 @@ pub const ALL: &[&str] = &[
     "loads: unknown",
     "loads: begun",
     "loads: commit proposed",
+    "undo: settled",
     "loads: refused",
     "loads: aborted",
     "loads: garbage refused",

@@ -56,6 +56,9 @@ pub enum Error {
     Busy,
     #[error("{0}")]
     Unknown(String),
+    /// It is older than the node's recent past, which begins as the text says, and there is no log archive.
+    #[error("this node doesn't have this recovery point: its recent past begins with {0}")]
+    TooOld(String),
     #[error("cannot restore this recovery point: {0}")]
     Failed(#[source] Arc<dyn std::error::Error + Send + Sync>),
 }
@@ -297,10 +300,7 @@ impl CopySource {
             return Error::Unknown("this recovery point is before the cluster's first write".into());
         }
         let time = rfc3339(Some(time));
-        Error::Unknown(format!(
-            "this node doesn't have this recovery point: its recent past begins with {time} ({RECENT}/{index}). To reach further back, \
-             raise -recent-past, or set `history` in the file of -auto-backup"
-        ))
+        Error::TooOld(format!("{time} ({RECENT}/{index})"))
     }
 
     /// Returns a recovery point with the same state in this cluster's own timelines, and its timeline; other clusters may use the same

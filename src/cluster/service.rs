@@ -105,6 +105,8 @@ impl ClusterService {
             Kind::Describe(_) => {
                 self.metrics.cluster.num_get_node_api_resp.increment();
                 let (members, is_leader) = (self.store.members().list(), self.store.is_leader());
+                let time_travel = self.store.time_travel();
+                let begins = time_travel.recent_past_begins().filter(|_| time_travel.has_recent_past());
                 Answer::Description(Description {
                     commit_index: self.store.consistency().acknowledged_index(),
                     leader_raft_addr: self.leader_address(),
@@ -114,6 +116,8 @@ impl ClusterService {
                     is_empty: is_leader
                         && !self.store.consistency().was_written()
                         && !self.store.consistency().awaits_backup(),
+                    recent_past: begins
+                        .map(|(index, time)| proto::RecentPast { index, time_ms: time.as_millis() as u64 }),
                 })
             }
             Kind::Join(join) => self.join(join).await,

@@ -44,11 +44,13 @@ use rqlite_base::world::{Look, Origin, World};
 use rqlite_import::own_dump::TextEncoding;
 use rqlite_peer::Cluster;
 use rqlite_storage::changes::{self, Queue};
+use rqlite_storage::db::SqlError;
 use rqlite_storage::db::capture::Capture;
 use rqlite_storage::db::checkpoint::{Background, Outcome};
 use rqlite_storage::db::current::CurrentDatabase;
 use rqlite_storage::db::database::{Condition, Database, Fault, OpenError, Paths, Replacement};
 use rqlite_storage::db::fingerprint;
+use rqlite_storage::db::image::Image;
 use rqlite_storage::db::past::RecentPast;
 use rqlite_storage::db::pin::{FilePin, Pins};
 use rqlite_storage::db::rules::Rules;
@@ -408,6 +410,11 @@ impl Machine {
         }
         let frames = self.database.frames()?;
         Ok(frames.log - frames.checkpointed)
+    }
+
+    /// Returns the applied state without making a checkpoint. `checkpointed` is the newest state in the recent past.
+    pub fn present(&self, checkpointed: Option<Arc<dyn Image>>) -> Result<Arc<dyn Image>, SqlError> {
+        self.database.present(checkpointed)
     }
 
     /// Makes a checkpoint: copies the WAL into the main file, which then holds the applied state.

@@ -1,10 +1,12 @@
 //! The outcomes of the last writes on this node. They aren't in the log: each node computes them as it applies entries.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
 
 use super::response::Response;
 use rqlite_storage::command::Outline;
+use rqlite_storage::command::undone::Undone;
+use rqlite_storage::db::table_set::TableSet;
 use rqlite_storage::db::value::StatementResult;
 
 /// Number of entries whose outcome is remembered. So many requests of streams are, too. Together they take less than 2 MiB.
@@ -37,8 +39,17 @@ pub struct Outcomes {
     first: u64,
     /// The index of the last entries that have a `StreamState::request`, with that number.
     requests: VecDeque<(u64, u64)>,
-    /// The last undos of a write: their index, what they have undone, and whether completely.
-    undos: VecDeque<(u64, String, bool)>,
+    /// The last undos of writes.
+    undos: VecDeque<AppliedUndo>,
+    /// For each group of a [`TableSet`], the last entry that may have deleted rows from one of its tables.
+    last_deletions: BTreeMap<usize, u64>,
+}
+
+#[derive(Debug)]
+struct AppliedUndo {
+    index: u64,
+    undone: Undone,
+    is_complete: bool,
 }
 
 impl Outcomes {
@@ -70,24 +81,41 @@ impl Outcomes {
 
     /// Notes that the entry at `index` has undone what its `outline` says.
     pub(crate) fn note_undo(&mut self, index: u64, outline: Outline) {
-        if outline.undone.starts_with("write=") {
+        if let Some(undone) = Undone::parse(&outline.undone) {
             self.undos.drain(..self.undos.len().saturating_sub(UNDOS_MAX - 1));
-            self.undos.push_back((index, outline.undone, outline.is_complete));
+            self.undos.push_back(AppliedUndo { index, undone, is_complete: outline.is_complete });
         }
     }
 
-    /// Returns the index of the entry that has completely undone `write`, unless that was undone in turn.
-    pub fn undone_by(&self, write: &str) -> Option<u64> {
-        let mut reverted = Vec::new();
-        for (index, undone, is_complete) in self.undos.iter().rev() {
-            if !reverted.contains(&&format!("write={index}")) {
-                if undone == write && *is_complete {
-                    return Some(*index);
+    /// Returns the index of the entry that has completely undone `writes`, unless that was undone in turn.
+    pub fn undone_by(&self, writes: &Undone) -> Option<u64> {
+        let mut later: Vec<&Undone> = Vec::new();
+        for undo in self.undos.iter().rev() {
+            let own = Undone::entry(undo.index);
+            if !later.iter().any(|later| later.writes.covers(&own.writes)) {
+                if undo.is_complete && undo.undone.covers(writes) {
+                    return Some(undo.index);
                 }
-                reverted.push(undone);
+                later.push(&undo.undone);
             }
         }
         None
+    }
+
+    /// Notes that the entry at `index` may have deleted rows from these `tables`.
+    pub(crate) fn note_deletions(&mut self, index: u64, tables: TableSet) {
+        let groups = (0..TableSet::GROUPS).filter(|group| tables.overlaps(TableSet::of_group(*group)));
+        self.last_deletions.extend(groups.map(|group| (group, index)));
+    }
+
+    /// Returns the tables from which the entries from `first` on may have deleted rows.
+    pub fn deleted_from(&self, first: u64) -> TableSet {
+        let mut tables =
+            if self.first().is_some_and(|known| known <= first) { TableSet::default() } else { TableSet::ALL };
+        for (group, _) in self.last_deletions.iter().filter(|(_, last)| **last >= first) {
+            tables |= TableSet::of_group(*group);
+        }
+        tables
     }
 
     /// Whether one of these entries may have deleted rows.

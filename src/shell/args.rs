@@ -29,7 +29,7 @@ pub(crate) struct Options {
     pub sql: Vec<String>,
     /// Whether a script continues after an error.
     pub keep_going: bool,
-    /// Whether a database is replaced without confirmation.
+    /// Whether data is replaced without confirmation.
     pub yes: bool,
 }
 
@@ -96,7 +96,7 @@ struct Arguments {
     /// Continue after an error. Without this flag, a script stops at the first one
     #[arg(long)]
     keep_going: bool,
-    /// Replace a database without asking. Scripts are never asked
+    /// Replace a database, or write to all rows of a table, without asking. Scripts are never asked
     #[arg(short, long)]
     yes: bool,
     /// Address of the node [default: 127.0.0.1]

@@ -36,12 +36,18 @@ struct Comparison {
     /// Older nodes don't say.
     complete: Option<bool>,
     refusal: Option<String>,
-    /// Identifies the rows that stay.
-    conflicts: Option<String>,
+    kept_schema: Option<KeptSchema>,
     #[serde(default)]
     schema: Vec<SchemaChange>,
     #[serde(default)]
     tables: Vec<Table>,
+}
+
+/// Changes of the schema that can't go back.
+#[derive(Deserialize)]
+struct KeptSchema {
+    reason: String,
+    changes: Vec<SchemaChange>,
 }
 
 #[derive(Deserialize)]
@@ -86,6 +92,7 @@ struct Sample {
 struct Restored {
     /// The request that undoes the restore. `None`: the restore changed nothing.
     undo: Option<String>,
+    kept_schema: Option<KeptSchema>,
     #[serde(default)]
     schema: Vec<SchemaChange>,
     #[serde(default)]
@@ -110,12 +117,12 @@ struct RestoreTarget {
 }
 
 impl RestoreTarget {
-    /// Parses `--write INDEX`, or the names of tables. The names may follow `--at POINT`, `--file FILE` or `--backup NAME`;
+    /// Parses the names of tables, if there are any. They may follow `--write INDEX`, `--at POINT`, `--file FILE` or `--backup NAME`;
     /// the default is the recovery point of `.at`. A file or a backup is opened on the node right away. `--beside NAME` may stand anywhere.
     async fn parse(session: &mut Session, argument: &str) -> Result<RestoreTarget, Error> {
         let (first, rest) = split_at_option(argument, "--beside");
         let (beside, rest) = names::option(rest, "--beside");
-        let mut target = Self::parse_source(session, format!("{first} {rest}").trim()).await?;
+        let mut target = Self::parse_source(session, format!("{first} {rest}").trim(), beside.is_some()).await?;
         if let Some(name) = beside {
             target.parameters += &format!("&beside={}", escape(&name));
             target.description += &format!(" as {name}");
@@ -123,15 +130,20 @@ impl RestoreTarget {
         Ok(target)
     }
 
-    async fn parse_source(session: &mut Session, argument: &str) -> Result<RestoreTarget, Error> {
+    async fn parse_source(session: &mut Session, argument: &str, is_beside: bool) -> Result<RestoreTarget, Error> {
         let parameters =
             |tables: &[String]| tables.iter().map(|table| format!("&table={}", escape(table))).collect::<String>();
         let (write, argument) = names::option(argument, "--write");
         if let Some(write) = write {
             let tables = names::list(argument);
-            let what = if tables.is_empty() { String::new() } else { format!("{} from before ", tables.join(", ")) };
+            let writes = if write.contains("..") { format!("all writes {write}") } else { format!("write {write}") };
+            let description = match tables.join(", ") {
+                names if names.is_empty() => writes,
+                names if is_beside => format!("{names} from before {writes}"),
+                names => format!("{writes} in {names}"),
+            };
             let parameters = format!("write={}{}", escape(&write), parameters(&tables));
-            return Ok(RestoreTarget { parameters, description: format!("{what}write {write}") });
+            return Ok(RestoreTarget { parameters, description });
         }
         let (point, tables) = match ["--at", "--file", "--backup"].map(|name| names::option(argument, name)) {
             [(Some(at), tables), ..] => (Some(RecoveryPoint::parse(&at, &Local::now())?), tables),
@@ -184,7 +196,8 @@ pub(crate) async fn compare(session: &mut Session, argument: Option<&str>) -> Re
     comparison.refusal.map_or(Ok(()), |why| session.print(&format!("It would be refused: {}\n", for_shell(&why))))
 }
 
-/// Restores earlier data, as one write. Rows stay as they are only if a person has seen them and agreed, or with `--partial`.
+/// Restores earlier data, as one write. It is all or nothing, unless a person agrees that what has changed since stays, or `--partial`
+/// says so. That then also holds for what changes while the person reads.
 pub(crate) async fn restore(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     session.refuse_in_transaction(".restore")?;
     let (first, rest) = split_at_option(argument.unwrap_or_default(), "--partial");
@@ -192,46 +205,46 @@ pub(crate) async fn restore(session: &mut Session, argument: Option<&str>) -> Re
     let target = RestoreTarget::parse(session, &format!("{first} {}", rest.trim_start_matches("--partial"))).await?;
     let comparison = show(session, &target).await?;
     let refuse = |why: &str| Err(Error::Request(format!("nothing was changed: {why}")));
-    let kept: u64 = comparison.tables.iter().map(|table| table.kept).sum();
+    let staying = staying(&comparison.tables, comparison.kept_schema.is_some());
     let changes_something = !comparison.schema.is_empty() || comparison.tables.iter().any(Table::changes);
     let warning = format!("This changes the database of {}.", session.client.host());
-    match (&comparison.refusal, kept) {
+    match (&comparison.refusal, &staying) {
         (Some(why), _) => return refuse(&for_shell(why)),
-        (None, 0) if !changes_something => return Ok(()),
+        (None, None) if !changes_something => return Ok(()),
         (None, _) if !changes_something => return refuse(&format!("no row can go back. {WAY_OUT}")),
-        (None, 0) if session.behaviour.confirms => confirm_by_word(&warning, CONFIRMATION)?,
-        (None, 1..) if session.behaviour.confirms => {
-            confirm_by_word(&format!("{warning} {}.", staying(kept)), PARTIAL)?
+        (None, None) if session.behaviour.confirms => confirm_by_word(&warning, CONFIRMATION)?,
+        (None, Some(staying)) if session.behaviour.confirms => {
+            confirm_by_word(&format!("{warning} {staying}, and neither can what changes meanwhile."), PARTIAL)?
         }
-        (None, 1..) if !allows_part => {
-            return refuse(&format!("{}. With --partial, the others go back. {WAY_OUT}", staying(kept)));
+        (None, Some(staying)) if !allows_part => {
+            return refuse(&format!("{staying}. With --partial, the others go back. {WAY_OUT}"));
         }
         (None, _) => {}
     }
-    let limit = match &comparison.conflicts {
-        Some(conflicts) => format!("&accept={}", escape(conflicts)),
-        None => comparison.complete.map_or(String::new(), |_| "&complete".into()),
-    };
-    let request = Request::post(format!("db/restore?{}{limit}", target.parameters)).without_timeout();
-    let Restored { undo, schema, tables } = match accepted(session.client.send(request).await?).await {
+    let is_all_or_nothing = comparison.complete.is_some() && !allows_part && staying.is_none();
+    let rule = if is_all_or_nothing { "&complete" } else { "" };
+    let request = Request::post(format!("db/restore?{}{rule}", target.parameters)).without_timeout();
+    let Restored { undo, kept_schema, schema, tables } = match accepted(session.client.send(request).await?).await {
+        Err(Error::Request(why)) if why.contains(NODES_COMPARISON) => {
+            let why = why.split(NODES_COMPARISON).next().unwrap_or_default();
+            return Err(Error::Request(format!("{}. With --partial, the others go back", escape::line(why))));
+        }
         Err(Error::Request(why)) if why.contains(NODES_WAY_OUT) => return Err(Error::Request(for_shell(&why))),
         response => response?.json().await?,
     };
     // Time travel ends, so that the next query shows the result of the restore.
     session.settings.recovery_point = None;
-    let kept: u64 = tables.iter().map(|table| table.kept).sum();
-    let lines =
-        schema.iter().map(SchemaChange::describe).chain(tables.iter().map(|table| format!("  {}\n", table.describe())));
-    match (undo, kept) {
-        (None, 0) => session.print("Nothing was left to restore\n"),
-        (None, _) => refuse("no row can go back any more"),
-        (Some(undo), 0) => session.print(&format!("Restored.\n{}{}", lines.collect::<String>(), undo_hint(&undo))),
-        (Some(undo), _) => {
-            session.print(&format!("Restored in part.\n{}{}", lines.collect::<String>(), undo_hint(&undo)))
-        }
+    let is_partial = kept_schema.is_some() || tables.iter().any(|table| table.kept > 0);
+    let lines = describe(&schema, kept_schema.as_ref(), &tables);
+    match (undo, is_partial) {
+        (None, false) => session.print("Nothing was left to restore\n"),
+        (None, true) => refuse("no row can go back any more"),
+        (Some(undo), false) => session.print(&format!("Restored.\n{lines}{}", undo_hint(&undo))),
+        (Some(undo), true) => session.print(&format!("Restored in part.\n{lines}{}", undo_hint(&undo))),
     }
 }
 
+const NODES_COMPARISON: &str = "; /db/compare shows";
 const NODES_WAY_OUT: &str = ". Any table can";
 const WAY_OUT: &str = "Any table can still be restored beside the present one: add TABLE --beside OTHER_NAME";
 
@@ -241,8 +254,16 @@ fn for_shell(refusal: &str) -> String {
     format!("{}. {WAY_OUT}", escape::line(why))
 }
 
-fn staying(count: u64) -> String {
-    if count == 1 { "1 row can't go back".into() } else { format!("{count} rows can't go back") }
+/// Says what can't go back, if anything can't.
+fn staying(tables: &[Table], has_kept_schema: bool) -> Option<String> {
+    let what = match (tables.iter().map(|table| table.kept).sum::<u64>(), has_kept_schema) {
+        (0, false) => return None,
+        (0, true) => "The schema".into(),
+        (1, false) => "1 row".into(),
+        (count, false) => format!("{count} rows"),
+        (count, true) => format!("The schema and {count} of the rows"),
+    };
+    Some(format!("{what} can't go back"))
 }
 
 /// Returns the command that does the same as the request `undo`, such as `/db/restore?write=57`.
@@ -273,21 +294,26 @@ async fn show(session: &mut Session, target: &RestoreTarget) -> Result<Compariso
 impl Comparison {
     /// Returns a line for each difference, or an empty text.
     fn describe(&self) -> String {
-        let mut lines: String = self.schema.iter().map(SchemaChange::describe).collect();
-        for table in self.tables.iter().filter(|table| table.changes() || table.kept > 0) {
-            lines += &format!("  {}\n", table.describe());
-            let kept = &table.kept_rows[..table.kept_rows.len().min(KEPT_ROWS_MAX)];
-            table
-                .samples
-                .iter()
-                .chain(kept)
-                .for_each(|row| lines += &format!("    {}\n", row.describe(&table.columns)));
-            if let more @ 1.. = table.kept.saturating_sub(kept.len() as u64) {
-                lines += &format!("    ! and {more} more\n");
-            }
-        }
-        lines
+        describe(&self.schema, self.kept_schema.as_ref(), &self.tables)
     }
+}
+
+/// Returns the lines for what a restore changes, and for what it leaves as it is.
+fn describe(schema: &[SchemaChange], kept_schema: Option<&KeptSchema>, tables: &[Table]) -> String {
+    let mut lines: String = schema.iter().map(SchemaChange::describe).collect();
+    if let Some(KeptSchema { reason, changes }) = kept_schema {
+        let names = changes.iter().map(|change| format!("{} {}", change.r#type, change.name)).collect::<Vec<_>>();
+        lines += &format!("  ! {}\n", escape::line(&format!("{}: left as it is, because {reason}", names.join(", "))));
+    }
+    for table in tables.iter().filter(|table| table.changes() || table.kept > 0) {
+        lines += &format!("  {}\n", table.describe());
+        let kept = &table.kept_rows[..table.kept_rows.len().min(KEPT_ROWS_MAX)];
+        table.samples.iter().chain(kept).for_each(|row| lines += &format!("    {}\n", row.describe(&table.columns)));
+        if let more @ 1.. = table.kept.saturating_sub(kept.len() as u64) {
+            lines += &format!("    ! and {more} more\n");
+        }
+    }
+    lines
 }
 
 impl SchemaChange {

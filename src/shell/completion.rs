@@ -1,8 +1,9 @@
 //! Tab completion of commands, files, SQL keywords, and the names of tables and columns, which come from the node.
 
+use std::path::Path;
 use std::time::Duration;
 
-use rustyline::completion::{Completer, FilenameCompleter, Pair};
+use rustyline::completion::{Completer, Pair};
 use tokio::runtime::Handle;
 use tokio::task::block_in_place;
 
@@ -11,6 +12,7 @@ use super::command::COMMANDS;
 use super::query_string::escape;
 use super::results::{Names, Spool};
 use rqlite_base::sql::identifier;
+use rqlite_import::words::{first, in_quotes};
 
 /// How long Tab waits for the node's names.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -26,12 +28,11 @@ pub(crate) const KEYWORDS: &str = "ALTER TABLE ANALYZE AND AS ASC BEGIN BETWEEN 
 
 pub(crate) struct Completion {
     client: Client,
-    files: FilenameCompleter,
 }
 
 impl Completion {
     pub(crate) fn new(client: Client) -> Completion {
-        Completion { client, files: FilenameCompleter::new() }
+        Completion { client }
     }
 
     /// Asks the node for tables and columns that begin with `prefix`. There are none if it doesn't answer soon.
@@ -68,8 +69,9 @@ impl Completer for Completion {
                 return Ok((0, pairs(names.filter(|it| it.starts_with(before)))));
             };
             let takes = |what| COMMANDS.iter().any(|it| it.name == name && it.arguments.contains(what));
-            if takes("FILE") && !(takes("TABLE") && argument.contains(' ')) {
-                return self.files.complete_path(line, at);
+            let (start, word) = last_word(argument);
+            if takes("FILE") && (start == 0 || !takes("TABLE") || argument[..start].trim_end() == "--file") {
+                return Ok((name.len() + 1 + start, files(&word)));
             }
             if !takes("TABLE") {
                 return Ok((at, Vec::new()));
@@ -86,6 +88,43 @@ impl Completer for Completion {
         }
         Ok((start, pairs(found.into_iter())))
     }
+}
+
+/// Returns where the last word of an argument begins, and that word without its quotes. The closing one may be missing.
+fn last_word(argument: &str) -> (usize, String) {
+    let mut start = 0;
+    loop {
+        let rest = &argument[start..];
+        let end = match (in_quotes(rest), rest.starts_with(['"', '\''])) {
+            (Some((word, "")), _) => return (start, word),
+            (Some((_, after)), _) => rest.len() - after.len(),
+            (None, true) => return (start, first(&format!("{rest}{}", &rest[..1])).0),
+            (None, false) => match rest.find(' ') {
+                Some(space) => space + 1,
+                None => return (start, rest.into()),
+            },
+        };
+        start += end;
+    }
+}
+
+/// Returns the files whose paths begin with `prefix`, as commands take them: in quotes, if one of them needs that. A directory's quote stays
+/// open for the rest of the path.
+fn files(prefix: &str) -> Vec<Pair> {
+    let (directory, begin) = prefix.split_at(prefix.rfind('/').map_or(0, |slash| slash + 1));
+    let entries = Path::new(".").join(directory).read_dir().into_iter().flatten().flatten();
+    let named = entries.filter_map(|entry| {
+        let name = entry.file_name().into_string().ok().filter(|name| name.starts_with(begin))?;
+        Some(if entry.path().is_dir() { name + "/" } else { name })
+    });
+    let mut names: Vec<String> = named.filter(|name| rqlite_base::escape::line(name) == name.as_str()).collect();
+    names.sort();
+    let needs_quotes = names.iter().map(String::as_str).chain([directory]).any(|name| name.contains([' ', '"', '\'']));
+    let typed = |name: &str| match format!("{directory}{name}") {
+        path if !needs_quotes => path,
+        path => format!("\"{}{}", path.replace('"', "\"\""), if path.ends_with('/') { "" } else { "\"" }),
+    };
+    names.into_iter().map(|name| Pair { replacement: typed(&name), display: name }).collect()
 }
 
 /// Returns the keywords that begin with `prefix`, in the same case as `prefix`.
@@ -109,7 +148,22 @@ fn pairs(texts: impl Iterator<Item = String>) -> Vec<Pair> {
 
 #[cfg(test)]
 mod tests {
-    use super::keywords;
+    use super::*;
+
+    #[test]
+    fn a_completed_file_is_the_word_that_commands_read() {
+        let directory = tempfile::tempdir().unwrap();
+        let root = directory.path().display();
+        std::fs::create_dir(directory.path().join("my files")).unwrap();
+        for name in ["plain.csv", "sales 2026.csv", "it's \"so\".csv", "my files/a.csv"] {
+            let path = format!("{root}/{name}");
+            std::fs::write(&path, "").unwrap();
+            // The second Tab goes on in a directory.
+            let complete = |typed: &str| files(&last_word(typed).1).remove(0).replacement;
+            let completed = complete(&complete(&format!("--skip 1 {root}/{}", &name[..2])));
+            assert_eq!(first(&format!("{completed} table")), (path, "table"));
+        }
+    }
 
     #[test]
     fn words_keep_their_case() {

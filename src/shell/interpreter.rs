@@ -58,6 +58,7 @@ impl Session {
 
     async fn run_sql(&mut self, line: &str) -> Result<(), Error> {
         self.script.push(line)?;
+        self.script.confirms = self.behaviour.confirms && self.is_typed() && self.settings.recovery_point.is_none();
         while let Some(runnable) = self.script.next() {
             let ran = match runnable {
                 Ok(runnable) => sql::run(self, runnable).await,

@@ -36,14 +36,24 @@ pub(crate) async fn log(session: &mut Session, argument: Option<&str>) -> Result
     session.print(if shown.is_empty() { "nothing found\n" } else { &shown })
 }
 
-/// Returns what an argument adds to the query string.
+/// Returns what an argument adds to the query string. Options may stand before the text and after it.
 fn parameters(mut argument: &str) -> Result<String, Error> {
-    let mut parameters = String::new();
-    let option = |argument, name| match names::option(argument, &format!("--{name}")) {
-        (Some(value), rest) => Some((name, value, rest)),
-        (None, _) => None,
-    };
-    while let Some((name, value, rest)) = OPTIONS.into_iter().find_map(|name| option(argument, name)) {
+    let (mut parameters, mut text) = (String::new(), String::new());
+    while !argument.is_empty() {
+        let option = |name| match names::option(argument, &format!("--{name}")) {
+            (Some(value), rest) => Some((name, value, rest)),
+            (None, _) => None,
+        };
+        let Some((name, value, rest)) = OPTIONS.into_iter().find_map(option) else {
+            let (word, rest) = argument.split_at(argument.find(' ').map_or(argument.len(), |at| at + 1));
+            if word.strip_prefix("--").is_some_and(|name| name.starts_with(char::is_alphabetic)) {
+                let known = OPTIONS.map(|name| format!("--{name}")).join(", ");
+                return Err(Error::Usage(format!("{} is no option with a value. These are: {known}", word.trim())));
+            }
+            text += word;
+            argument = rest;
+            continue;
+        };
         let value = match name {
             "from" | "until" => RecoveryPoint::parse(&value, &Local::now())?.value,
             "changed" | "deleted" if value.parse::<u32>().is_err() => {
@@ -54,8 +64,8 @@ fn parameters(mut argument: &str) -> Result<String, Error> {
         parameters += &format!("&{name}={}", query_string::escape(&value));
         argument = rest.trim_start();
     }
-    if !argument.is_empty() {
-        parameters += &format!("&text={}", query_string::escape(argument));
+    if !text.trim().is_empty() {
+        parameters += &format!("&text={}", query_string::escape(text.trim()));
     }
     Ok(parameters)
 }
@@ -72,7 +82,9 @@ fn describe(write: &Value) -> String {
     // `.restore --write` takes the number.
     let mut lines = format!("write {}  {}  {}", write["index"], local(text("time")), text("kind"));
     if !text("undone").is_empty() {
-        let undone = text("undone").replacen("write=", "write ", 1).replacen("at=", "all since ", 1);
+        // The tables follow below.
+        let undone = text("undone").split("&table=").next().unwrap_or_default();
+        let undone = undone.replacen("write=", "write ", 1).replacen("at=", "all since ", 1);
         lines += &format!(" of {}", escape::line(&undone));
     }
     if matches!(text("kind"), "undo" | "load")
@@ -106,4 +118,22 @@ fn describe(write: &Value) -> String {
         lines += &format!("    {request}{}\n", escape::line(&format!("{sql}{parameters}")));
     }
     lines
+}
+
+#[cfg(test)]
+mod tests {
+    use super::parameters;
+
+    #[test]
+    fn options_stand_anywhere() {
+        for argument in [
+            "--table t --deleted 5 delete from",
+            "delete from --table t --deleted=5",
+            "delete --table t from --deleted 5",
+        ] {
+            assert_eq!(parameters(argument).unwrap(), parameters("--table t --deleted 5 delete from").unwrap());
+        }
+        assert_eq!(parameters("delete --table t").unwrap(), "&table=t&text=delete");
+        assert!(parameters("delete --form 10m").is_err() && parameters("-- a comment").is_ok());
+    }
 }

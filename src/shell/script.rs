@@ -4,6 +4,7 @@
 //! The statements after `BEGIN` are buffered, and `COMMIT` sends them together, which is the fastest way for a dump. If a
 //! result is needed earlier, `transaction` sends them to a node, which then keeps the transaction open.
 
+use super::confirm::confirm_all_rows;
 use super::error::{Error, LENGTH_MAX};
 
 use super::pending::{Stage, Transaction};
@@ -18,11 +19,13 @@ pub(crate) struct Script {
     transaction: Option<Transaction>,
     /// Where the current statement begins. `None`: it is typed.
     pub position: Option<Position>,
+    /// Whether a person is asked before a statement writes to all rows of a table.
+    pub confirms: bool,
 }
 
 impl Default for Script {
     fn default() -> Self {
-        Script { splitter: Splitter::for_input(), transaction: None, position: None }
+        Script { splitter: Splitter::for_input(), transaction: None, position: None, confirms: false }
     }
 }
 
@@ -91,6 +94,9 @@ impl Script {
             class if self.transaction.as_mut().is_some_and(|open| open.is_ended_by(&class)) => Class::Commit,
             class => class,
         };
+        if self.confirms && self.stage() != Some(Stage::Aborted) {
+            confirm_all_rows(&statement)?;
+        }
         let position = self.position.clone();
         match (class, &mut self.transaction) {
             (Class::Begin, None | Some(Transaction { stage: Stage::Aborted, .. })) => {

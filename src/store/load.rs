@@ -27,6 +27,7 @@ use super::proposer::Proposer;
 use super::role::Leadership;
 use super::temporaries::Temporaries;
 use super::upload::{CHUNK_SIZE, Received, Uploads};
+use super::write_lock::Hold;
 use rqlite_base::world::{File, Lane, Open, World, spawn};
 use rqlite_import::own_dump::TextEncoding;
 use rqlite_raft::Raft;
@@ -214,14 +215,19 @@ impl Loads {
         received: Received,
         unchanged_since: Option<u64>,
     ) -> Result<(Option<Executed>, u64), Error> {
+        let load_id = self.stage(file, &received).await?;
+        self.commit(LoadCommit { unchanged_since, ..received.into_commit(load_id) }, None).await
+    }
+
+    /// Sends a file to the nodes, and returns the id of that load once a majority has it. The caller has to commit or abort the load.
+    pub(crate) async fn stage(&self, file: TemporaryFile, received: &Received) -> Result<u64, Error> {
         let size = received.length;
-        let content = received.content;
         let id = self.world.entropy.next_u64();
         let path = file.path().to_path_buf();
         self.raft.machine.call(move |machine| machine.add_spool(Spool { id, file })).await;
-        let begin = Kind::LoadBegin(LoadBegin { size, spool: id, content: content.into() });
+        let begin = Kind::LoadBegin(LoadBegin { size, spool: id, content: received.content.into() });
         let answer = match self.propose(begin, Limits::default()).await {
-            Ok(Proposed { index, response: Response::Done }) => self.send(index, path, received, unchanged_since).await,
+            Ok(Proposed { index, response: Response::Done }) => self.send(index, path, size).await.map(|()| index),
             Ok(_) => Err(Error::LoadAlreadyInProgress),
             // The load may still begin, but it is never committed. So the client may try again.
             Err(Error::LeadershipLost) => Err(Error::LeaderNotFound),
@@ -233,15 +239,8 @@ impl Loads {
         answer
     }
 
-    /// Sends the chunks of the load `load_id`, which has begun, and commits it.
-    async fn send(
-        &self,
-        load_id: u64,
-        path: PathBuf,
-        received: Received,
-        unchanged_since: Option<u64>,
-    ) -> Result<(Option<Executed>, u64), Error> {
-        let Received { length: size, crc32c, sha256, outline, .. } = received;
+    /// Sends the chunks of the load `load_id`, which has begun.
+    async fn send(&self, load_id: u64, path: PathBuf, size: u64) -> Result<(), Error> {
         if let Err(error) = self.send_chunks(load_id, path, size).await {
             return Err(self.abort(load_id, error).await);
         }
@@ -253,12 +252,20 @@ impl Loads {
         if let Err(error) = try_join(staged_here, self.staged_elsewhere(load_id, index)).await {
             return Err(self.abort(load_id, error).await);
         }
-        let commit = Kind::LoadCommit(LoadCommit { load_id, size, crc32c, unchanged_since, sha256, outline });
+        Ok(())
+    }
+
+    /// Commits a staged load, and returns the index of that entry. The caller may `hold` the write lock until then.
+    pub(crate) async fn commit(
+        &self,
+        commit: LoadCommit,
+        hold: Option<Hold>,
+    ) -> Result<(Option<Executed>, u64), Error> {
         let limits = self.proposer.load_limits();
         self.world.chaos.reached("loads: commit proposed");
-        let committed = async {
-            let _turn = self.proposer.write_lock.share().await;
-            self.propose(commit, limits).await
+        let committed = async move {
+            let _turn = if hold.is_some() { None } else { self.proposer.write_lock.share().await };
+            self.propose(Kind::LoadCommit(commit), limits).await
         };
         let answer = match committed.await {
             Ok(Proposed { response: Response::Done, index }) => (None, index),
@@ -332,7 +339,7 @@ impl Loads {
     }
 
     /// Aborts an open load, and returns the error for the client. If this fails, a leader aborts the load later.
-    async fn abort(&self, load_id: u64, error: Error) -> Error {
+    pub(crate) async fn abort(&self, load_id: u64, error: Error) -> Error {
         let abort = Kind::LoadAbort(LoadAbort { load_id, reason: error.to_string() });
         match self.propose(abort, Limits::default()).await {
             Ok(_) => error,

@@ -25,7 +25,7 @@ use rqlite_base::world::{Disk, File, Lane, Open, World};
 use rqlite_import::own_dump::TextEncoding;
 use rqlite_raft::machine::Machine;
 use rqlite_raft::observed::Observed;
-use rqlite_storage::command::{LoadContent, Outline};
+use rqlite_storage::command::{LoadCommit, LoadContent, Outline};
 use rqlite_storage::db::check::{MAGIC, prepare};
 use rqlite_storage::db::execute::Executed;
 use rqlite_storage::db::load_text::{self, Context};
@@ -64,6 +64,14 @@ pub(crate) struct Received {
     pub(crate) outline: Option<Outline>,
     /// Whether a SQL text has values that would change in a database with another encoding.
     depends_on_encoding: bool,
+}
+
+impl Received {
+    /// Returns the entry that commits the load of this file.
+    pub(crate) fn into_commit(self, load_id: u64) -> LoadCommit {
+        let Self { length: size, crc32c, sha256, outline, .. } = self;
+        LoadCommit { load_id, size, crc32c, sha256, outline, ..LoadCommit::default() }
+    }
 }
 
 /// A body that is being written to `tmp/`.

@@ -86,6 +86,8 @@ enum Activity {
     Running,
     /// The request that is running also ends the transaction. Like a single write, it keeps the lock for as long as it takes.
     Ending,
+    /// The node itself holds the lock, for work that can't succeed without it. Other writes wait as they do for a long statement.
+    Own,
 }
 
 /// Counts a write as waiting.
@@ -141,7 +143,23 @@ impl WriteLock {
     /// Waits until a single write may go ahead. It keeps the result until it is applied. However many transactions are before it, it
     /// waits at most twice as long as one of them may hold the lock.
     pub(crate) async fn share(&self) -> Option<RwLockReadGuard<'_, ()>> {
-        self.share_within(self.timeouts.hold.saturating_mul(2)).await
+        loop {
+            let shared = self.share_within(self.timeouts.hold.saturating_mul(2)).await;
+            if shared.is_some() || !self.is_held_by_node() {
+                return shared;
+            }
+        }
+    }
+
+    fn is_held_by_node(&self) -> bool {
+        self.holder.lock().upgrade().is_some_and(|holder| matches!(holder.lock().activity, Activity::Own))
+    }
+
+    /// Takes the lock for the node's own work, which keeps it until that has ended. `None`: it wasn't free within `limit`.
+    pub(crate) async fn hold_for_node(&self, limit: Duration) -> Option<Hold> {
+        let hold = self.hold(limit).await.ok()?;
+        hold.holder.lock().activity = Activity::Own;
+        Some(hold)
     }
 
     /// Does the same as [`WriteLock::share`], but fails after `busy_timeout` if there is one.
@@ -208,9 +226,9 @@ impl WriteLock {
                 idle.saturating_add(travel).saturating_sub(since.waited_until(now)).min(hold.saturating_sub(waited))
             }
             Activity::Running => hold.saturating_sub(waited),
-            Activity::Ending => shortest,
+            Activity::Ending | Activity::Own => shortest,
         };
-        if !left.is_zero() || matches!(holder.activity, Activity::Ending) {
+        if !left.is_zero() || matches!(holder.activity, Activity::Ending | Activity::Own) {
             return left.min(shortest);
         }
         if holder.guard.take().is_some() {
@@ -282,6 +300,13 @@ mod tests {
         let ending = lock.hold(LONG).await.unwrap();
         ending.keep();
         assert_eq!((seconds_of_a_write(&lock).await, ending.keep()), (20, true));
+        drop(ending);
+        let own = lock.hold_for_node(LONG).await;
+        let work = async move {
+            sleep(Duration::from_secs(50)).await;
+            drop(own);
+        };
+        assert_eq!(tokio::join!(seconds_of_a_write(&lock), work).0, 50);
     }
 
     #[tokio::test(start_paused = true)]

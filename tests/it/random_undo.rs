@@ -4,6 +4,7 @@
 //! `SEEDS=0..5000 cargo test --workspace --test it -- random_undo:: --nocapture` tries more of them. The files of a seed that fails are kept.
 
 mod content;
+mod live;
 
 use std::path::PathBuf;
 use std::{env, fs};

@@ -186,9 +186,9 @@ fn some_tables_or_all_go_back_to_a_recovery_point() {
 fn wishes_that_mean_nothing_are_refused() {
     let directory = tempfile::tempdir().unwrap();
     let (node, before) = shop(&directory);
-    node.execute("DELETE FROM items");
-    let columns = format!("write={}", write(&node, "delete"));
     node.execute("ALTER TABLE items ADD COLUMN price");
+    let columns = format!("write={}", write(&node, "price"));
+    node.execute("ALTER TABLE items ADD COLUMN weight");
     let unknown = format!("at={before}&table=other");
     for (query, why) in [
         ("", "either at or write must say what to restore"),
@@ -199,7 +199,7 @@ fn wishes_that_mean_nothing_are_refused() {
         ("write=last", "write must be the index of a write, as in /db/log"),
         ("write=0", "write: there is no entry 0 in the log"),
         ("write=999999", "write: there is no entry 999999 in the log"),
-        ("write=3&table=orders", "write and table exclude each other"),
+        ("write=3&table=other", "there is no table other"),
         (&unknown, "there is no table other, neither now nor at this recovery point"),
     ] {
         for answer in [compare(&node, query), restore(&node, query)] {
@@ -214,7 +214,7 @@ fn wishes_that_mean_nothing_are_refused() {
     let refused = restore(&node, &columns);
     assert!(
         refused.status == 400
-            && refused.text().starts_with("nothing was changed: the columns of items have changed since"),
+            && refused.text().starts_with("nothing was changed: the table items has been changed since"),
         "{}",
         refused.text()
     );

@@ -1,5 +1,8 @@
 //! What an undo says about itself, and how it meets queued writes, the list of writes and other nodes. All nodes run without flags for it.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+
 use harness::cluster::Cluster;
 use harness::node::{Node, get};
 use serde_json::{Value, json};
@@ -44,7 +47,7 @@ fn a_part_is_never_undone_in_silence() {
     node.execute("UPDATE accounts SET balance = 12 - balance");
     assert_eq!(balances(), "5,7");
     let done = restore(&node, &agreed).unwrap();
-    let kept = json!([{"change": "changed", "row": ["Bo", 0], "now": ["Bo", 7], "reason": "it was changed since"}]);
+    let kept = json!([{"change": "changed", "row": ["Bo", 0], "now": ["Bo", 7], "reason": "it was changed since", "columns": ["balance"]}]);
     for answer in [shown, done] {
         assert_eq!((&answer["complete"], &answer["tables"][0]["kept_rows"]), (&json!(false), &kept));
     }
@@ -54,11 +57,11 @@ fn a_part_is_never_undone_in_silence() {
 #[test]
 fn a_table_is_restored_beside_one_that_cannot_go_back() {
     let node = Node::started(&[]);
-    node.execute("CREATE TABLE people(name, phone); INSERT INTO people VALUES('Ada', '0123')");
+    node.execute("CREATE TABLE people(name, phone NOT NULL); INSERT INTO people VALUES('Ada', '0123')");
     let dropped = mistake(&node, "ALTER TABLE people DROP COLUMN phone");
     node.execute("INSERT INTO people VALUES('Bo')");
     let refusal = restore(&node, &format!("write={dropped}")).unwrap_err();
-    assert!(refusal.contains("people has been written to since") && refusal.contains("beside="), "{refusal}");
+    assert!(refusal.contains("later rows of people don't fit") && refusal.contains("beside="), "{refusal}");
     let shown = get(&node, &format!("/db/compare?write={dropped}")).json();
     assert!(shown["complete"] == false && refusal.contains(shown["refusal"].as_str().unwrap()), "{shown}");
 
@@ -85,7 +88,14 @@ fn a_request_that_comes_again_leaves_newer_rows_alone() {
     restore(&node, &format!("write={undo}")).unwrap();
     let undo = restore(&node, &request).unwrap()["index"].take();
     node.execute("INSERT INTO t(a) VALUES('x')");
-    assert!(restore(&node, &request).unwrap_err().contains(&format!("write {undo} has undone this write already")));
+    for name in
+        [request.clone(), request.replace('=', "=recent/"), format!("{request}.1"), format!("{request}&table=t")]
+    {
+        assert!(
+            restore(&node, &name).unwrap_err().contains(&format!("write {undo} has undone this write already")),
+            "{name}"
+        );
+    }
 }
 
 #[test]
@@ -102,9 +112,10 @@ fn the_way_back_from_a_rollback_outlasts_further_ones() {
 /// The states alone can't tell a new row with the old number from a changed one.
 #[test]
 fn rows_only_come_back_to_a_changed_parent_if_nothing_was_deleted() {
-    for (later, is_complete) in
-        [("UPDATE p SET name = 'Eve'", true), ("DELETE FROM p; INSERT INTO p(name) VALUES('Eve')", false)]
-    {
+    for (later, is_complete) in [
+        ("UPDATE p SET name = 'Eve'; DELETE FROM c", true),
+        ("DELETE FROM p; INSERT INTO p(name) VALUES('Eve')", false),
+    ] {
         let node = Node::started(&[]);
         node.execute("CREATE TABLE p(id INTEGER PRIMARY KEY, name); CREATE TABLE c(p REFERENCES p)");
         node.execute("INSERT INTO p VALUES(1, 'Ada'); INSERT INTO c VALUES(1)");
@@ -164,7 +175,7 @@ fn the_answer_says_how_a_time_was_read() {
     assert!(time[..19] >= node.status("store.recent_past.from").as_str().unwrap()[..19], "{time}");
 }
 
-/// A plan of more than 4 MiB takes another way through the log.
+/// A plan of more than 2 MiB takes another way through the log.
 #[test]
 fn all_nodes_and_the_consumers_of_changes_see_an_undo() {
     let endpoint = Endpoint::start();
@@ -186,4 +197,94 @@ fn all_nodes_and_the_consumers_of_changes_see_an_undo() {
         let event = events().unwrap()["events"][0].take();
         assert_eq!([&event["op"], &event["table"], &event["new_row_id"]], [&json!("INSERT"), &json!("t"), &json!(id)]);
     }
+}
+
+#[test]
+fn a_range_of_writes_is_undone_in_the_named_tables() {
+    let node = Node::started(&[]);
+    node.execute(
+        "CREATE TABLE t(id INTEGER PRIMARY KEY); CREATE TABLE visits(a); INSERT INTO t VALUES(1), (2), (3), (4), (5)",
+    );
+    let deletes = [1, 2, 3, 4, 5].map(|id| {
+        node.execute("INSERT INTO visits VALUES(1)");
+        mistake(&node, &format!("DELETE FROM t WHERE id = {id}"))
+    });
+    let range = format!("write={}..{}&table=t", deletes[1], deletes[3]);
+    assert_eq!(restore(&node, &range).unwrap()["complete"], true);
+    assert_eq!(last_write(&node)["undone"], range);
+    assert_eq!(node.query("SELECT group_concat(id), (SELECT count(*) FROM visits) FROM t"), [json!(["2,3,4", 5])]);
+    for wrong in [format!("{}..{}", deletes[3], deletes[1]), format!("{}..999", deletes[1]), "5-7".into()] {
+        assert!(restore(&node, &format!("write={wrong}")).unwrap_err().starts_with("write"), "{wrong}");
+    }
+}
+
+/// The plan is large enough to travel as a load, and each of the other writes changes one of its rows.
+#[test]
+fn a_large_undo_finishes_while_others_write_the_same_values() {
+    let cluster = Cluster::form(3);
+    let leader = &cluster.nodes[cluster.leader(0)];
+    leader.execute(
+        "CREATE TABLE t(id INTEGER PRIMARY KEY, body, views);
+         WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 10000) INSERT INTO t SELECT i, randomblob(500), 0 FROM n",
+    );
+    let (drafted, is_over) = (mistake(leader, "UPDATE t SET body = 'draft'"), AtomicBool::new(false));
+    let (answer, writes) = thread::scope(|scope| {
+        let others = scope.spawn(|| {
+            let ids = (1..5000).take_while(|_| !is_over.load(Ordering::Relaxed));
+            ids.map(|id| {
+                leader.execute(&format!(
+                    "UPDATE t SET body = 'new' WHERE id = {id}; UPDATE t SET views = 1 WHERE id = 10001 - {id}"
+                ))
+            })
+            .count()
+        });
+        let answer = restore(leader, &format!("write={drafted}"));
+        is_over.store(true, Ordering::Relaxed);
+        (answer.unwrap(), others.join().unwrap())
+    });
+    let earlier =
+        get(leader, &format!("/db/query?at=recent/{}&q=SELECT+sum(body='new')+FROM+t", answer["index"])).json();
+    let kept = earlier["results"][0]["values"][0][0].as_u64().unwrap();
+    assert_eq!((&answer["tables"][0]["kept"], &answer["tables"][0]["changed"]), (&json!(kept), &json!(10_000 - kept)));
+    let path = "/db/query?level=none&q=SELECT+sum(body='new'),sum(views),sum(length(body)=500)+FROM+t";
+    let has_all =
+        |node: &Node| get(node, path).json()["results"][0]["values"] == json!([[writes, writes, 10_000 - writes]]);
+    cluster.nodes.iter().for_each(|node| node.wait_until(has_all));
+}
+
+#[test]
+fn a_search_for_lost_rows_finds_what_was_dropped() {
+    let node = Node::started(&[]);
+    node.execute("CREATE TABLE t(a, b); CREATE INDEX i ON t(a); INSERT INTO t VALUES(1, 1), (2, 2)");
+    let writes =
+        ["DROP INDEX i", "ALTER TABLE t DROP b", "ALTER TABLE t ADD c", "DROP TABLE t"].map(|sql| mistake(&node, sql));
+    for filter in ["deleted", "changed"] {
+        let found = get(&node, &format!("/db/log?{filter}=2")).json();
+        let found = Vec::from_iter(found["writes"].as_array().unwrap().iter().map(|write| &write["index"]));
+        assert_eq!(found, [&writes[3], &writes[1]], "{filter}");
+    }
+}
+
+#[test]
+fn a_leader_without_the_past_names_a_node_that_has_it() {
+    let mut cluster = Cluster::form(1);
+    let old = &cluster.nodes[0];
+    old.execute("CREATE TABLE t(a); INSERT INTO t VALUES(1)");
+    let (deleted, id) = (mistake(old, "DELETE FROM t"), old.status("store.node_id"));
+    // A node that joins after this gets a snapshot.
+    (0..3).for_each(|number| old.execute(&format!("CREATE TABLE other{number}(a)")));
+    assert_eq!(old.post("/snapshot?trailing_logs=1", "").status, 200);
+    cluster.join(&[]);
+    cluster.wait_until_ready();
+    let lead = |node: &Node| {
+        node.wait_until(|node| {
+            node.post("/leader?wait", json!({"id": node.status("store.node_id")}).to_string());
+            node.status("store.raft.state") == "Leader"
+        });
+    };
+    lead(&cluster.nodes[1]);
+    let refusal = restore(&cluster.nodes[1], &format!("write={deleted}")).unwrap_err();
+    assert!(refusal.contains(&format!("node {} has it", id.as_str().unwrap())), "{refusal}");
+    lead(&cluster.nodes[0]);
+    assert_eq!(restore(&cluster.nodes[1], &format!("write={deleted}")).unwrap()["complete"], true);
 }

@@ -102,7 +102,7 @@ fn a_session_at_a_terminal() {
     terminal.types("INSERT INTO t\nVALUES (1), (2);", "2 rows affected");
     terminal.types("SELEC;", "syntax error");
     terminal.types("BEGIN;", &open);
-    terminal.types("DELETE FROM t;", "2 rows affected");
+    terminal.types("DELETE FROM t WHERE TRUE;", "2 rows affected");
     terminal.types("SELECT count(*) AS n FROM t;", " 0 ");
     terminal.runs("COMMIT;");
     terminal.types("CREATE TABLE holidays(destination TEXT);", "affected");
@@ -230,7 +230,10 @@ fn ctrl_c_ends_a_statement() {
     terminal.shows("interrupted");
     // The stub answers one request after the other.
     drop(release);
-    terminal.types("DELETE FROM t;", "7 rows affected");
+    for (answer, want) in [("n", "nothing was changed"), ("y", "7 rows affected")] {
+        terminal.types("DELETE FROM t;", "This has no WHERE, so it deletes all rows of t. Continue? [y/N]");
+        terminal.types(answer, want);
+    }
     terminal.exits();
 }
 

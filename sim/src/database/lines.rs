@@ -15,6 +15,8 @@ pub struct Table {
     pub rowid: &'static str,
     /// The columns that are stored. Those of `noise` that hold an entry's time and randomness are left out: the model doesn't know them.
     pub columns: Vec<String>,
+    /// For each of them, whether it is generated.
+    are_generated: Vec<bool>,
     sql: String,
 }
 
@@ -25,16 +27,17 @@ pub fn tables(connection: &Connection) -> Result<Vec<Table>> {
     )?;
     let table = |row: &rusqlite::Row<'_>| {
         let (name, is_without_rowid): (String, bool) = (row.get(0)?, row.get(2)?);
-        let mut columns = connection.prepare_cached("SELECT name, hidden IN (0, 3) FROM pragma_table_xinfo(?)")?;
-        let columns = columns.query_map([&name], |row| Ok((row.get::<_, String>(0)?, row.get::<_, bool>(1)?)))?;
+        let mut columns = connection.prepare_cached("SELECT name, hidden FROM pragma_table_xinfo(?)")?;
+        let columns = columns.query_map([&name], |row| Ok((row.get::<_, String>(0)?, row.get::<_, u8>(1)?)))?;
         // An index whose content table is gone may not even tell its columns.
         let columns: Vec<_> = columns.map_while(Result::ok).collect();
         let is_free = |rowid: &&str| !is_without_rowid && !columns.iter().any(|(name, _)| name == rowid);
         let rowid = ["rowid", "oid", "_rowid_"].into_iter().find(is_free).unwrap_or("0");
-        let columns =
-            columns.into_iter().filter(|(column, is_stored)| *is_stored && (name != "noise" || column == "op"));
-        let columns = columns.map(|(column, _)| column).collect();
-        Ok(Table { name, is_virtual: row.get(1)?, rowid, columns, sql: row.get(3)? })
+        let columns = columns
+            .into_iter()
+            .filter(|(column, hidden)| [0, 3].contains(hidden) && (name != "noise" || column == "op"));
+        let (columns, are_generated) = columns.map(|(column, hidden)| (column, hidden == 3)).unzip();
+        Ok(Table { name, is_virtual: row.get(1)?, rowid, columns, are_generated, sql: row.get(3)? })
     };
     listed.query_map([], table)?.collect()
 }
@@ -59,7 +62,7 @@ pub fn of(connection: &Connection) -> Result<Lines> {
     for table in tables(connection)? {
         let (Table { name, sql, .. }, quoted) = (&table, identifier(&table.name));
         if !table.is_virtual {
-            reader.add(&format!("row|{name}"), &table.query());
+            reader.add_marked(&format!("row|{name}"), &table.query(), &table.are_generated);
         } else if !sql.contains("content=") && !sql.contains("content =") {
             reader.add(&format!("row|{name}"), &format!("SELECT *, rowid, 0 FROM {quoted}"));
         }
@@ -108,6 +111,11 @@ struct Reader<'a> {
 impl Reader<'_> {
     /// Adds a line for each row of the query. If a migration has broken the query, these lines are missing.
     fn add(&mut self, start: &str, sql: &str) {
+        self.add_marked(start, sql, &[]);
+    }
+
+    /// Does the same, and begins the values of generated columns with `=`.
+    fn add_marked(&mut self, start: &str, sql: &str, are_generated: &[bool]) {
         let Ok(mut query) = self.connection.prepare(sql) else { return };
         let last = query.column_count() - 1;
         let mut rows = query.raw_query();
@@ -115,6 +123,7 @@ impl Reader<'_> {
             let mut line = start.to_string();
             for column in 0..=last {
                 line.push(if column == last { '@' } else { '|' });
+                line.extend((are_generated.get(column) == Some(&true)).then_some('='));
                 line += &shown(row.get_ref_unwrap(column));
             }
             self.lines.push((line, 1));

@@ -18,6 +18,8 @@ export interface Result {
   error?: string;
   /** Whether dates or booleans may differ from the stored values, because an older node has answered. */
   isConverted?: boolean;
+  /** The log entry of the request that the statement was a part of. */
+  index?: number;
 }
 
 /** A node of the cluster, as `/nodes` shows it. */
@@ -108,7 +110,7 @@ const CONVERTED_TYPES = /^(boolean|date|datetime|timestamp)$/;
 export function run(statements: string[], options = '', signal?: AbortSignal): Promise<Result[]> {
   // Some users may only read.
   const isRead = statements.every((statement) => /^(SELECT|VALUES|EXPLAIN)\b/i.test(statement));
-  return post(isRead ? 'db/query' : 'db/request', statements, options, signal);
+  return isRead ? post('db/query', statements, options, signal) : post('db/request', statements, `raft_index&${options}`, signal);
 }
 
 /** Runs time-travel queries at the recovery point `at`. */
@@ -129,10 +131,10 @@ async function post(
   const body = JSON.stringify(statements);
   const headers = { 'Content-Type': 'application/json' };
   const response = await send(`${path}?timings&stored&${options}`, { method: 'POST', headers, body, signal }, onProgress);
-  const { results, error, stored } = parse(await read(response)) as Results;
+  const { results, error, stored, raft_index: index } = parse(await read(response)) as Results;
   if (error) throw new Error(error);
   const isConverted = ({ types = [] }: Result) => !stored && types.some((type) => CONVERTED_TYPES.test(type));
-  return results.map((result) => ({ ...result, isConverted: isConverted(result) }));
+  return results.map((result) => ({ ...result, index, isConverted: isConverted(result) }));
 }
 
 interface Results {
@@ -140,6 +142,7 @@ interface Results {
   error?: string;
   /** Whether the values are as stored. Older nodes ignore the parameter `stored`. */
   stored?: true;
+  raft_index?: number;
 }
 
 /** Which database a read uses, and how the caller follows it. */

@@ -5,6 +5,7 @@ import { type Editor, type Names, SqlEditor } from './editor';
 import { type Polled, useStored } from './hooks';
 import { Banner, type RecoveryPoint, PointPicker } from './recovery-point';
 import { ResultView } from './results';
+import { writesAllRows } from './statements';
 import { TableList } from './tables';
 
 /** The outcome of a click on Run. Without a `point`, it comes from the current database. */
@@ -12,6 +13,9 @@ type Outcome = { point?: RecoveryPoint } & ({ statements: string[]; results: Res
 
 /** Number of entries in the query history. */
 const HISTORY_MAX = 100;
+
+/** Number of characters of a statement that a question repeats. */
+const QUOTED_MAX = 300;
 
 /** Delay between typing a time and restoring it, which is expensive. */
 const DEBOUNCE_MS = 1000;
@@ -94,6 +98,8 @@ export function Query({ hidden, point, onPoint, mayTimeTravel }: Props) {
 
   const execute = async (statements: string[]) => {
     if (!statements.length || jobRef.current) return;
+    const unlimited = point ? undefined : statements.find(writesAllRows);
+    if (unlimited && !confirm(`This has no WHERE, so it writes to all rows of its table. Run it?\n\n${unlimited.slice(0, QUOTED_MAX)}`)) return;
     const controller = new AbortController();
     const own = { controller, at: point?.at };
     jobRef.current = own;
@@ -216,7 +222,7 @@ export function Query({ hidden, point, onPoint, mayTimeTravel }: Props) {
             {outcome &&
               'results' in outcome &&
               outcome.results.map((result, at) => (
-                <ResultView key={at} statement={outcome.statements[at]!} result={result} />
+                <ResultView key={at} statement={outcome.statements[at]!} result={result} hasCompany={outcome.statements.length > 1} />
               ))}
           </div>
         </div>

@@ -7,7 +7,7 @@ import { useEffectEvent } from './hooks';
 import { restoreUrl } from './recovery-point';
 import { plain, Table } from './table';
 import { Sql } from './write';
-import type { Write } from './writes';
+import { describeWrites, type Write } from './writes';
 
 /** How many rows of a table a restore changes. */
 interface Counts {
@@ -38,6 +38,12 @@ interface SchemaChange {
   change: Change;
 }
 
+/** Changes of the schema that can't go back. */
+interface KeptSchema {
+  reason: string;
+  changes: SchemaChange[];
+}
+
 /** What a restore would change. */
 interface Comparison {
   /** The time of the recovery point. A file has none. */
@@ -45,7 +51,7 @@ interface Comparison {
   seconds: number;
   /** Why nothing can be restored. */
   refusal?: string;
-  conflicts?: string;
+  kept_schema?: KeptSchema;
   schema: SchemaChange[];
   tables: (Counts & { columns: string[]; samples: Sample[] })[];
 }
@@ -53,6 +59,7 @@ interface Comparison {
 /** What a restore has changed. */
 interface Restored {
   schema?: SchemaChange[];
+  kept_schema?: KeptSchema;
   tables: Counts[];
   /** The path of the request that undoes the restore, if it has changed something. */
   undo?: string;
@@ -92,10 +99,10 @@ export function Restore({ target, write }: Props) {
   };
   const compare = () =>
     run(async (onProgress) => ({ is: 'compared', comparison: await get(`db/compare?${target}`, { signal: onLeave.signal }, onProgress) }));
-  const restore = (query: string, conflicts?: string) =>
+  const restore = (query: string, leavesConflicts = false) =>
     run(async (onProgress) => {
-      const limit = conflicts ? `accept=${conflicts}` : 'complete';
-      return { is: 'done', restored: await get(`db/restore?${query}&${limit}`, { method: 'POST' }, onProgress) };
+      const rule = leavesConflicts ? '' : '&complete';
+      return { is: 'done', restored: await get(`db/restore?${query}${rule}`, { method: 'POST' }, onProgress) };
     }, query);
   const undo = (path: string) => {
     // Restoring a recovery point discards later writes, so it needs a preview and a confirmation.
@@ -114,7 +121,7 @@ export function Restore({ target, write }: Props) {
       <p>
         <a href="#/past">All writes</a>
       </p>
-      {write && <Sql write={write} />}
+      {write ? <Sql write={write} /> : target.startsWith('write=') && <h2>{describeWrites(new URLSearchParams(target))}</h2>}
       <div role="status">
         {state.is === 'busy' && (
           <p>
@@ -157,10 +164,11 @@ export function Restore({ target, write }: Props) {
 }
 
 /** The node names its parameters, but this page has a form for them. */
-const withoutWayOut = (refusal: string) => refusal.replace(/\. Any table can still be restored.*/, '.');
+const withoutWayOut = (refusal: string) => refusal.replace(/(; \/db\/compare shows.*)?\. Any table can still be restored.*/, '.');
 
-function Done({ restored: { schema = [], tables, undo }, onUndo }: { restored: Restored; onUndo: (path: string) => void }) {
-  const isPartial = tables.some(({ kept }) => kept);
+function Done({ restored, onUndo }: { restored: Restored; onUndo: (path: string) => void }) {
+  const { schema = [], kept_schema: keptSchema, tables, undo } = restored;
+  const isPartial = !!keptSchema || tables.some(({ kept }) => kept);
   return (
     <>
       {!undo ? <h2>Nothing has changed</h2> : isPartial ? <h2 class="warning">Done in part</h2> : <h2 class="good">Done</h2>}
@@ -177,6 +185,7 @@ function Done({ restored: { schema = [], tables, undo }, onUndo }: { restored: R
           Undo this
         </button>
       )}
+      {keptSchema && <SchemaStays {...keptSchema} />}
       <KeptRows tables={tables} />
     </>
   );
@@ -185,13 +194,13 @@ function Done({ restored: { schema = [], tables, undo }, onUndo }: { restored: R
 interface FormProps {
   target: string;
   comparison: Comparison;
-  /** `conflicts` identifies the rows that may stay as they are. */
-  onRestore: (query: string, conflicts?: string) => void;
+  /** Unless it `leavesConflicts`, the restore is all or nothing. */
+  onRestore: (query: string, leavesConflicts?: boolean) => void;
 }
 
 /** Shows the comparison, and asks what to restore. */
 function RestoreForm({ target, comparison, onRestore }: FormProps) {
-  const { time, seconds, refusal } = comparison;
+  const { time, seconds, refusal, kept_schema: keptSchema } = comparison;
   const query = new URLSearchParams(target);
   const isPoint = query.has('at') && !query.has('table');
   const changes = ({ added, removed, changed }: Counts) => added + removed + changed > 0;
@@ -208,13 +217,13 @@ function RestoreForm({ target, comparison, onRestore }: FormProps) {
   const isNothing = !comparison.schema.length && !tables.length;
   if (isPoint && !isWhole) for (const { name } of chosen) query.append('table', name);
   const isPossible = !refusal && (comparison.schema.length > 0 || tables.some(changes));
-  const isChosen = isPoint ? isWhole || chosen.length > 0 : isPossible && (!kept || acceptsPart);
+  const isChosen = isPoint ? isWhole || chosen.length > 0 : isPossible && ((!kept && !keptSchema) || acceptsPart);
   const confirmation = !query.has('at') ? '' : isWhole ? 'database' : chosen.length === 1 ? chosen[0]!.name : `${chosen.length} tables`;
   return (
     <form
       onSubmit={(event) => {
         event.preventDefault();
-        onRestore(query.toString(), comparison.conflicts);
+        onRestore(query.toString(), acceptsPart);
       }}
     >
       {refusal && <p class="bad">This can't be undone: {withoutWayOut(refusal)}</p>}
@@ -238,7 +247,10 @@ function RestoreForm({ target, comparison, onRestore }: FormProps) {
             ) : (
               <b>{table.name}</b>
             )}
-            : {summary(table, 0)}
+            : {summary(table, 0)}{' '}
+            {query.has('write') && tables.length > 1 && (
+              <a href={restoreUrl(new URLSearchParams({ write: query.get('write')!, table: table.name }).toString())}>Only this table …</a>
+            )}
           </li>
         ))}
         {isPoint && (
@@ -251,12 +263,13 @@ function RestoreForm({ target, comparison, onRestore }: FormProps) {
         )}
       </ul>
       {isPoint && !isNothing && !isChosen && <p>Choose what to restore.</p>}
+      {keptSchema && <SchemaStays {...keptSchema} />}
       <KeptRows tables={tables} />
-      {kept > 0 && isPossible && (
-        <p class="warning">
+      {isPossible && (query.has('write') || kept > 0 || keptSchema) && (
+        <p class={kept || keptSchema ? 'warning' : undefined}>
           <label>
-            <input type="checkbox" checked={acceptsPart} onChange={() => setAcceptsPart(!acceptsPart)} /> Leave{' '}
-            {kept === 1 ? 'this row as it is' : `these ${plural(kept, 'row')} as they are`}, and restore only the rest
+            <input type="checkbox" checked={acceptsPart} onChange={() => setAcceptsPart(!acceptsPart)} /> {leaving(kept, !!keptSchema)}, and
+            restore only the rest
           </label>
         </p>
       )}
@@ -279,9 +292,23 @@ function RestoreForm({ target, comparison, onRestore }: FormProps) {
   );
 }
 
+/** Words the rule that what has changed since stays. It also covers what others write from now on. */
+function leaving(kept: number, hasKeptSchema: boolean): string {
+  if (!kept) return hasKeptSchema ? 'Leave the schema as it is, and what changes meanwhile' : 'If values change meanwhile, leave them';
+  return `Leave ${kept === 1 ? 'this row as it is' : `these ${plural(kept, 'row')} as they are`}, and what changes meanwhile`;
+}
+
+function SchemaStays({ reason, changes }: KeptSchema) {
+  return (
+    <p class="warning">
+      The schema can't go back, because {reason}. It stays as it is for: {changes.map(({ type, name }) => `${type} ${name}`).join(', ')}.
+    </p>
+  );
+}
+
 /** Offers to copy a table as it was to a new one. That works whatever has happened since. */
-function Beside({ target, comparison: { schema, tables, refusal }, onRestore }: FormProps) {
-  const changed = schema.filter(({ type }) => type === 'table');
+function Beside({ target, comparison: { schema, kept_schema: keptSchema, tables, refusal }, onRestore }: FormProps) {
+  const changed = [...schema, ...(keptSchema?.changes ?? [])].filter(({ type }) => type === 'table');
   const isNew = (table: string) => changed.some(({ name, change }) => name === table && change === 'removed');
   const names = [...new Set([...tables, ...changed].map(({ name }) => name))].filter((name) => !isNew(name));
   const [table = '', setTable] = useState(names[0]);
@@ -292,7 +319,7 @@ function Beside({ target, comparison: { schema, tables, refusal }, onRestore }: 
   query.set('table', table);
   query.set('beside', name);
   return (
-    <details open={!!refusal || tables.some(({ kept }) => kept)}>
+    <details open={!!refusal || !!keptSchema || tables.some(({ kept }) => kept)}>
       <summary>Restore a table beside the present one</summary>
       <form
         class="bar"

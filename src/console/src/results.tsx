@@ -1,10 +1,18 @@
 import type { Result, Value } from './api';
 import { plural } from './format';
+import { restoreUrl } from './recovery-point';
 import { Table } from './table';
 
+interface Props {
+  statement: string;
+  result: Result;
+  /** Whether other statements were sent with it. They are one write, and are undone together. */
+  hasCompany: boolean;
+}
+
 /** Shows what a statement has returned. */
-export function ResultView({ statement, result }: { statement: string; result: Result }) {
-  const { columns, types, values = [], error, time, rows_affected, last_insert_id, isConverted } = result;
+export function ResultView({ statement, result, hasCompany }: Props) {
+  const { columns, types, values = [], error, time, rows_affected, last_insert_id, isConverted, index } = result;
   const took = time === undefined ? '' : `, ${(time * 1000).toLocaleString('en', { maximumSignificantDigits: 3 })} ms`;
   const isPlan = /^EXPLAIN\s+QUERY\s+PLAN\b/i.test(statement);
   // For other statements, SQLite repeats the numbers of the last one that changed rows.
@@ -40,9 +48,9 @@ export function ResultView({ statement, result }: { statement: string; result: R
           {changesRows ? `${plural(rows_affected ?? 0, 'row')} changed` : 'Done'}
           {took}
           {changesRows && last_insert_id ? `, last row id ${last_insert_id}` : ''}
-          {changesRows && !!rows_affected && (
+          {index !== undefined && (changesRows ? !!rows_affected : /^(DROP|ALTER)\b/i.test(statement)) && (
             <>
-              . <a href="#/past">Undo …</a>
+              . <a href={restoreUrl(`write=${index}`)}>{hasCompany ? 'Undo all these statements …' : 'Undo …'}</a>
             </>
           )}
         </p>

@@ -29,3 +29,20 @@ export function statements(state: EditorState, from: number, to: number): string
   end(to);
   return found.map((text) => text.trim());
 }
+
+/** Matches a comment, a string, a quoted name, a word or a parenthesis. */
+const TOKEN = /--.*|\/\*[^]*?(?:\*\/|$)|'[^']*'|"[^"]*"|`[^`]*`|\[[^\]]*\]|[\p{L}\p{N}_$:@]+|[()]/gu;
+
+/** Whether a statement is an UPDATE or a DELETE without a WHERE of its own. */
+export function writesAllRows(statement: string): boolean {
+  if (!/^(UPDATE|DELETE|WITH)\b/i.test(statement)) return false;
+  const outermost: string[] = [];
+  let depth = 0;
+  for (const [token] of statement.matchAll(TOKEN)) {
+    if (token === '(') depth++;
+    else if (token === ')') depth--;
+    else if (!depth) outermost.push(token.toUpperCase());
+  }
+  const verb = outermost.find((word) => ['SELECT', 'INSERT', 'REPLACE', 'UPDATE', 'DELETE'].includes(word));
+  return (verb === 'UPDATE' || verb === 'DELETE') && !outermost.includes('WHERE');
+}

@@ -2,10 +2,10 @@ import { useEffect, useRef, useState } from 'preact/hooks';
 import type { MissingPermissions } from './api';
 import { local } from './format';
 import { useEffectEvent } from './hooks';
-import { type RecoveryPoint, TimeInput } from './recovery-point';
+import { type RecoveryPoint, restoreUrl, TimeInput } from './recovery-point';
 import { Restore } from './restore';
 import { Item } from './write';
-import { chosenWrite, find, type Found, type Filter } from './writes';
+import { chosenWrite, find, type Found, type Filter, rangeTarget } from './writes';
 
 const NO_FILTER: Filter = { text: '', table: '', rows: '', counted: 'changed' };
 
@@ -54,6 +54,8 @@ export function WriteList({ hidden, chosen, missing, onTimeTravel }: Props) {
 
   const change = (changes: Partial<Filter>) => setFilter({ ...filter, ...changes });
   const needed = missing?.['/db/restore'];
+  const isFiltered = !!(filter.text || filter.table || filter.from);
+  const range = isFiltered && !needed && !isSearching && found && rangeTarget(found.writes, filter);
   return (
     <main hidden={hidden}>
       <h1>Recent writes</h1>
@@ -71,6 +73,11 @@ export function WriteList({ hidden, chosen, missing, onTimeTravel }: Props) {
         </p>
         <FilterForm filter={filter} onChange={change} />
         {found?.writes.some(({ before }) => !before) && <TooOld />}
+        {range && (
+          <p>
+            <a href={restoreUrl(range)}>Take back these {found.writes.length} writes, and all between them …</a>
+          </p>
+        )}
         <ol class="writes" aria-busy={isSearching}>
           {found?.writes.map((write) => (
             <Item

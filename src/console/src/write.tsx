@@ -2,7 +2,7 @@ import type { Value } from './api';
 import { browseUrl } from './browse/view';
 import { bytes, local, plural } from './format';
 import { type RecoveryPoint, restoreUrl } from './recovery-point';
-import { part, requests, target, type Write } from './writes';
+import { describeWrites, part, requests, target, type Write } from './writes';
 
 interface Props {
   write: Write;
@@ -84,9 +84,9 @@ export function Sql({ write }: { write: Write }) {
   }
   if (kind === 'load') return <p>A file was loaded{size}.</p>;
   if (kind === 'undo') {
-    const [how, what] = (write.undone ?? '').split('=');
-    if (how === 'write') return <p>Write {what?.replace(/.*\//, '')} was undone.</p>;
-    return <p>{write.tables ? 'Tables were' : 'The whole database was'} restored from {what}.</p>;
+    const undone = new URLSearchParams(write.undone);
+    if (undone.has('write')) return <p>{describeWrites(undone)} {undone.get('write')?.includes('..') ? 'were' : 'was'} undone.</p>;
+    return <p>{write.tables ? 'Tables were' : 'The whole database was'} restored from {undone.get('at')}.</p>;
   }
   if (kind === 'boot') return <p>A file has replaced the whole database.</p>;
   if (kind === 'vacuum') return <p>VACUUM compacted the database. No row changed.</p>;

@@ -51,6 +51,21 @@ export function target({ index, kind, before, requests }: Write, request?: numbe
   return new URLSearchParams({ write: `${timeline}/${index}${requests ? `.${request ?? 'all'}` : ''}` }).toString();
 }
 
+/** Returns the query string that undoes the listed writes, and all between them. It is limited to the `table` of the filter, if that has one. */
+export function rangeTarget(writes: Write[], { table }: Filter): string | undefined {
+  const timeline = ({ before = '' }: Write) => before.slice(0, before.lastIndexOf('/'));
+  const [newest, oldest] = [writes[0], writes.at(-1)];
+  if (!newest || !oldest?.before || newest === oldest || timeline(newest) !== timeline(oldest)) return undefined;
+  return new URLSearchParams({ write: `${timeline(oldest)}/${oldest.index}..${newest.index}`, ...(table && { table }) }).toString();
+}
+
+/** Says which writes the parameters of an undo name. */
+export function describeWrites(query: URLSearchParams): string {
+  const [first, last] = (query.get('write') ?? '').replace(/.*\//, '').split('..');
+  const tables = query.getAll('table').join(', ');
+  return (last ? `All writes from ${first} to ${last}` : `Write ${first}`) + (tables && ` in ${tables}`);
+}
+
 /** Returns one of the queued requests that share a write. */
 export function part(write: Write, request: number): Write {
   const statements = write.statements?.filter((statement) => statement.request === request);

@@ -4,7 +4,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { SQLite, sql } from '@codemirror/lang-sql';
 import { EditorState } from '@codemirror/state';
-import { statements } from '../src/statements.ts';
+import { statements, writesAllRows } from '../src/statements.ts';
 
 /** Splits `doc` in a new editor, which has parsed only the beginning of a long text. */
 function split(doc: string, from: number = 0): string[] {
@@ -23,4 +23,10 @@ test('a long script is split to its end', () => {
 test('a selection at the end of a long script has its statements', () => {
   const trigger = 'CREATE TRIGGER g AFTER INSERT ON t BEGIN SELECT 1; SELECT 2; END';
   assert.deepEqual(split(`${SCRIPT}${trigger}; SELECT 3`, SCRIPT.length), [trigger, 'SELECT 3']);
+});
+
+test("only a statement's own WHERE limits it", () => {
+  const unlimited = ['delete from t', "UPDATE t SET a = (SELECT 1 WHERE b), c = 'where' -- WHERE", 'WITH o AS (SELECT 1 WHERE 1) DELETE FROM t'];
+  const others = ['UPDATE t SET a = (1) where b', 'WITH o AS (SELECT 1) INSERT INTO t SELECT 1 ON CONFLICT DO UPDATE SET a = 2', 'EXPLAIN DELETE FROM t'];
+  assert.deepEqual([...unlimited, ...others].filter(writesAllRows), unlimited);
 });

@@ -35,8 +35,17 @@ async function choose(text: string): Promise<void> {
   await page.getByRole('listitem').filter({ hasText: text }).first().getByRole('link', { name: 'Undo …' }).click();
 }
 
+/** Saves pictures at a desktop's width and at a phone's, if `PICTURES` names a directory. The page must fit both. */
+async function look(name: string): Promise<void> {
+  for (const width of [390, 1280]) {
+    await page.setViewportSize({ width, height: 800 });
+    assert.ok(await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth), `${name} is wider than ${width}`);
+    if (process.env.PICTURES) await page.screenshot({ path: `${process.env.PICTURES}/${name}-${width}.png`, fullPage: true });
+  }
+}
+
 const NAMES = "SELECT group_concat(name, ' ' ORDER BY id) FROM users";
-await execute(url, 'CREATE TABLE users(id INTEGER PRIMARY KEY, name, email)', "INSERT INTO users VALUES(1, 'Ada', 'a@x'), (2, 'Bo', 'b@x')");
+await execute(url, 'CREATE TABLE users(id INTEGER PRIMARY KEY, name, email NOT NULL)', "INSERT INTO users VALUES(1, 'Ada', 'a@x'), (2, 'Bo', 'b@x')");
 
 await step('the first page says how far back one can go, and a dropped column comes back', async () => {
   await execute(url, 'ALTER TABLE users DROP COLUMN email');
@@ -65,7 +74,7 @@ await step('after a refusal, the table is restored beside the present one', asyn
   await execute(url, 'ALTER TABLE users DROP COLUMN email');
   await execute(url, "INSERT INTO users VALUES(3, 'Cleo')");
   await choose('DROP COLUMN');
-  await page.getByText("This can't be undone: the table users has been written to since.").waitFor();
+  await page.getByText("This can't be undone: later rows of users don't fit its old definition.").waitFor();
   await page.getByRole('button', { name: 'Copy the table' }).click();
   await page.getByText('2 rows came back.').waitFor();
   assert.equal(await value('SELECT email FROM users_before'), 'a@x');
@@ -85,6 +94,49 @@ await step('one of several queued requests is undone, and the list shows that', 
   assert.equal(await value(NAMES), 'Ada Bob Cleo Dan');
   await page.getByRole('link', { name: 'All writes' }).click();
   await page.getByRole('listitem').first().getByText(/^Write [\d.]+ was undone\.$/).waitFor();
+});
+
+await step('wrong prices are undone at the first try, while the shop sells ten products a second', async () => {
+  await execute(
+    url,
+    'CREATE TABLE products(id INTEGER PRIMARY KEY, name, price, stock)',
+    "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 40) INSERT INTO products SELECT i, 'tea ' || i, 100 + i, 9999 FROM n",
+  );
+  const sales: Promise<unknown>[] = [];
+  const shop = setInterval(() => sales.push(execute(url, `UPDATE products SET stock = stock - 1 WHERE id = ${1 + (sales.length % 40)}`)), 100);
+  await page.getByRole('link', { name: 'Query', exact: true }).click();
+  await page.getByRole('textbox', { name: 'SQL' }).fill('UPDATE products SET price = 0');
+  for (const isMeant of [false, true]) {
+    assert.equal(await value('SELECT min(price) FROM products'), 101);
+    const asked = page.waitForEvent('dialog').then((dialog) => (isMeant ? dialog.accept() : dialog.dismiss()));
+    await Promise.all([asked, page.getByRole('button', { name: 'Run', exact: true }).click()]);
+  }
+  await page.getByText('40 rows changed').waitFor();
+  await execute(url, 'UPDATE products SET price = 5 WHERE id = 7');
+  await page.getByRole('link', { name: 'Undo …' }).click();
+  await page.getByText('39 rows will change back').waitFor();
+  await look('prices-compared');
+  await execute(url, 'UPDATE products SET price = 5 WHERE id = 8');
+  await page.getByRole('checkbox', { name: 'Leave this row as it is' }).check();
+  await page.getByRole('button', { name: 'Undo the write' }).click();
+  await page.getByText("38 rows changed back. 2 rows couldn't go back.").waitFor();
+  await look('prices-undone');
+  clearInterval(shop);
+  await Promise.all(sales);
+  assert.equal(await value('SELECT sum(price = 100 + id) FROM products'), 38);
+  assert.equal(await value('SELECT sum(9999 - stock) FROM products'), sales.length);
+});
+
+await step('a loop of deletes is undone at once', async () => {
+  for (const id of [1, 2, 3]) await execute(url, `DELETE FROM products WHERE id = ${id}`, `UPDATE users SET email = ${id}`);
+  await page.getByRole('link', { name: 'All writes' }).click();
+  await page.getByRole('button', { name: 'DELETE', exact: true }).click();
+  await page.getByRole('textbox', { name: 'Table' }).fill('products');
+  await page.getByRole('link', { name: 'Take back these 3 writes' }).click();
+  await page.getByRole('button', { name: 'Undo the write' }).click();
+  await page.getByText('3 rows came back.').waitFor();
+  assert.equal(await value('SELECT min(email) FROM users'), 3);
+  await page.getByRole('link', { name: 'All writes' }).click();
 });
 
 await step("a time is read as it is typed, in the browser's zone", async () => {

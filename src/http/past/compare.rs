@@ -16,7 +16,8 @@ use rqlite_backup::archive::restore::RecoveryPoint;
 use rqlite_backup::time_travel::own_timeline;
 use rqlite_base::go::time::rfc3339;
 use rqlite_base::world::disk::is_full;
-use rqlite_storage::db::undo::{self, Change, Counts, KeptRow, Report, Sample, TableReport};
+use rqlite_storage::command::undone::Writes;
+use rqlite_storage::db::undo::{self, Change, Counts, KeptRow, Report, Sample, SchemaChange, TableReport};
 use rqlite_storage::db::value;
 use rqlite_store::replay::PartOfEntry;
 use rqlite_store::time_travel::RECENT;
@@ -29,7 +30,8 @@ parameters! {
     pub(crate) struct Undo {
         /// The recovery point to go back to: a time, `TIMELINE/INDEX`, or a name from `/db/open`.
         at: Option<String>,
-        /// The write to undo, by its index in `/db/log`. `57.2` is the second of the queued requests in write 57.
+        /// The write to undo, by its index in `/db/log`. `57.2` is the second of the queued requests in write 57, and `57..90` means
+        /// all writes from 57 to 90.
         write: Option<String>,
         /// Only this table. May be repeated; without it, the whole database is meant.
         table: Vec<String>,
@@ -60,7 +62,8 @@ pub(crate) async fn handle(call: Call, Params(params): Params<Undo>, body: Body)
     if let Some(conflicts) = &report.conflicts {
         json["conflicts"] = conflicts.as_str().into();
     }
-    json["schema"] = schema(&report);
+    json["schema"] = schema(&report.schema);
+    add_kept_schema(&mut json, &report);
     json["tables"] = report.tables.iter().map(table).collect();
     Ok(time_travel::with_time(response::json(params.layout, &json), understood))
 }
@@ -69,22 +72,25 @@ pub(crate) async fn handle(call: Call, Params(params): Params<Undo>, body: Body)
 pub(crate) async fn requested_step(call: &Call, params: &Undo) -> Result<(UndoStep, Option<String>), Failure> {
     let refuse = |why: &str| Err(Failure::invalid(why));
     let (tables, beside, timeout) = (params.table.clone(), params.beside.clone(), params.forwarding.timeout);
+    let mut writes = None;
     let (before, after) = match (&params.at, &params.write) {
         _ if beside.is_some() && tables.len() != 1 => return refuse("beside needs one table"),
         (Some(at), None) => ((time_travel::parse_point(call, at)?, None), None),
-        (None, Some(_)) if !tables.is_empty() && beside.is_none() => {
-            return refuse("write and table exclude each other, unless beside names a copy of the table");
+        (None, Some(write)) if beside.is_some() => (find_writes(call, write, true).await?.1, None),
+        (None, Some(write)) => {
+            let (found, before, after) = find_writes(call, write, false).await?;
+            writes = Some(found);
+            (before, Some(after))
         }
-        (None, Some(write)) => around(call, write, beside.is_some()).await?,
         _ => return refuse("either at or write must say what to restore"),
     };
     let understood = time_travel::understood(&before.0);
     let open = |(point, part)| time_travel::database_within(call, point, part, timeout);
     let (before, after) = join(open(before), OptionFuture::from(after.map(open))).await;
     let (before, after) = (before?, after.transpose()?);
-    let description = match &params.write {
-        Some(write) if beside.is_none() => format!("write={write}"),
-        _ => {
+    let description = match writes {
+        Some(writes) => format!("write={writes}{}", table_parameters(&tables)),
+        None => {
             let beside = beside.as_ref().map(|name| format!("{}&beside={name}", table_parameters(&tables)));
             format!("at={}{}", before.point.name(), beside.unwrap_or_default())
         }
@@ -95,38 +101,51 @@ pub(crate) async fn requested_step(call: &Call, params: &Undo) -> Result<(UndoSt
 /// A recovery point, which may lie between two requests of its entry.
 type Moment = (RecoveryPoint, Option<PartOfEntry>);
 
-/// Returns the moments before and after a write: `INDEX`, `INDEX.REQUEST` or `INDEX.all`, each perhaps after `TIMELINE/`.
-async fn around(call: &Call, write: &str, is_only_before: bool) -> Result<(Moment, Option<Moment>), Failure> {
+/// Returns the writes that the parameter `write` names, in their one spelling, with the moments before and after them. A write that
+/// queued requests share must say which of them is meant, unless it is in a range, or `is_only_before` counts.
+async fn find_writes(call: &Call, text: &str, is_only_before: bool) -> Result<(Writes, Moment, Moment), Failure> {
     let refuse = |why: &str| Err(Failure::invalid(why));
+    let Some(mut writes) = Writes::parse(text) else {
+        return refuse("write must be the index of a write, as in /db/log, or a range such as 57..90");
+    };
     let end = call.store()?.log().applied_end();
-    // A write of an older timeline is TIMELINE/INDEX, like `before` in /db/log.
-    let (timeline, index) = write.split_once('/').unwrap_or((own_timeline(&end.timeline), write));
-    let (index, request) = index.split_once('.').map_or((index, None), |(index, request)| (index, Some(request)));
-    let is_own = timeline == end.timeline || timeline == RECENT;
-    let is_name = timeline.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
-    let index = match index.parse::<u64>().ok().filter(|index| is_name && *index < u64::MAX) {
-        Some(index) if index > 0 && (!is_own || index < end.next) => index,
-        Some(index) => return refuse(&format!("write: there is no entry {index} in the log")),
-        None => return refuse("write must be the index of a write, as in /db/log"),
-    };
-    let count = log::requests(call, if is_own { &end.timeline } else { timeline }, index).await?;
-    let requests = match request.map(|request| (request, request.parse::<usize>())) {
-        None if count == 1 || is_only_before => 0..count,
-        Some(("all", _)) => 0..count,
-        Some((_, Ok(number))) if (1..=count).contains(&number) => number - 1..number,
-        _ if count == 1 => return refuse(&format!("write: entry {index} has only one request")),
-        _ => {
-            return refuse(&format!(
-                "write: {count} queued requests share entry {index}, perhaps from several clients. Name one as /db/log numbers them, from \
-                 {index}.1 to {index}.{count}, or {index}.all"
-            ));
+    writes.timeline.take_if(|timeline| *timeline == end.timeline || timeline == RECENT);
+    let [first, last] = writes.bounds();
+    if first > last {
+        return refuse("write: a range begins with its earliest write");
+    }
+    // A node that has begun with a snapshot doesn't know which of its entries was the last write.
+    let next = if end.next == 0 { call.store()?.consistency().acknowledged_index() + 1 } else { end.next };
+    let is_missing = |index: &u64| *index == 0 || writes.timeline.is_none() && *index >= next;
+    if let Some(index) = [first.0, last.0].into_iter().find(is_missing) {
+        return refuse(&format!("write: there is no entry {index} in the log"));
+    }
+    let timeline = writes.timeline.as_deref().unwrap_or(&end.timeline);
+    let first_count = log::requests(call, timeline, first.0).await?;
+    let last_count = if last.0 == first.0 { first_count } else { log::requests(call, timeline, last.0).await? };
+    let is_explicit = is_only_before || text.contains("..") || text.ends_with(".all");
+    for (write, count) in [(&mut writes.first, first_count), (&mut writes.last, last_count)] {
+        let index = write.index;
+        match write.request {
+            None if count == 1 || is_explicit => {}
+            Some(1) if count == 1 => write.request = None,
+            Some(request) if (1..=count).contains(&request) => {}
+            _ if count == 1 => return refuse(&format!("write: entry {index} has only one request")),
+            _ => {
+                return refuse(&format!(
+                    "write: {count} queued requests share entry {index}, perhaps from several clients. Name one as /db/log numbers them, \
+                     from {index}.1 to {index}.{count}, or {index}.all"
+                ));
+            }
         }
-    };
-    let after = |requests| {
+    }
+    let timeline = writes.timeline.as_deref().unwrap_or(own_timeline(&end.timeline));
+    let after = |index: u64, requests: usize, count: usize| {
         let entry = RecoveryPoint::Entry { timeline: timeline.into(), index: index - u64::from(requests == 0) };
         (entry, (1..count).contains(&requests).then_some(PartOfEntry { index, requests }))
     };
-    Ok((after(requests.start), (!is_only_before).then(|| after(requests.end))))
+    let moments = (after(first.0, first.1 - 1, first_count), after(last.0, last.1.min(last_count), last_count));
+    Ok((writes, moments.0, moments.1))
 }
 
 /// Adds the way out to the reason for a refusal.
@@ -150,9 +169,12 @@ pub(super) fn counts(table: &TableReport) -> Value {
     let Counts { added, removed, changed, kept } = table.counts;
     let mut json = json!({"name": table.name, "added": added, "removed": removed, "changed": changed, "kept": kept});
     if kept > 0 {
-        let kept = |KeptRow { sample: row, reason }: &KeptRow| {
+        let kept = |KeptRow { sample: row, reason, columns }: &KeptRow| {
             let mut json = sample(row);
             json["reason"] = (*reason).into();
+            if !columns.is_empty() {
+                json["columns"] = columns.clone().into();
+            }
             json
         };
         json["columns"] = table.columns.clone().into();
@@ -161,12 +183,16 @@ pub(super) fn counts(table: &TableReport) -> Value {
     json
 }
 
-pub(super) fn schema(report: &Report) -> Value {
-    report
-        .schema
-        .iter()
-        .map(|(change, kind, name)| json!({"type": kind, "name": name, "change": change_name(*change)}))
-        .collect()
+pub(super) fn schema(changes: &[SchemaChange]) -> Value {
+    let describe = |it: &SchemaChange| json!({"type": it.kind, "name": it.name, "change": change_name(it.change)});
+    changes.iter().map(describe).collect()
+}
+
+/// Adds to an answer which changes of the schema don't go back, if there are any.
+pub(super) fn add_kept_schema(json: &mut Value, report: &Report) {
+    if let Some(kept) = &report.kept_schema {
+        json["kept_schema"] = json!({"reason": kept.reason, "changes": schema(&kept.changes)});
+    }
 }
 
 fn table(table: &TableReport) -> Value {

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use serde_json::json;
 
-use super::compare::{NO_BODY, Undo, counts, explain, requested_step, schema, table_parameters};
+use super::compare::{NO_BODY, Undo, add_kept_schema, counts, explain, requested_step, schema, table_parameters};
 use super::time_travel;
 use crate::api::{Body, Call, Failure, Params, Response};
 use crate::params::parameters;
@@ -12,7 +12,7 @@ use crate::{proxy, receive, response};
 use rqlite_backup::archive::archiver::has_begun;
 use rqlite_storage::db::undo::{self, Report};
 use rqlite_store::time_travel::RECENT;
-use rqlite_store::time_travel::undo::{ENTRY_BYTES_MAX, UndoResult};
+use rqlite_store::time_travel::undo::{ENTRY_BYTES_MAX, Rule, UndoResult};
 
 /// Memory that a plan takes until it is applied, as a multiple of its size.
 const MEMORY_FACTOR: usize = 3;
@@ -20,7 +20,7 @@ const MEMORY_FACTOR: usize = 3;
 parameters! {
     pub(crate) struct Restore {
         target: Undo,
-        /// All or nothing: refuses the restore if a row would stay as it is.
+        /// All or nothing: refuses the restore if anything would stay as it is. Without it, what has changed since stays, and the rest goes back.
         complete: bool,
         /// Refuses the restore if other rows would stay than in the comparison that had this value as `conflicts`.
         accept: Option<String>,
@@ -50,11 +50,9 @@ pub(crate) async fn handle(call: Call, Params(params): Params<Restore>, body: Bo
         (Some(index), report, format!("at={timeline}/{}", index - 1))
     } else {
         let held = call.api.memory.reserve(MEMORY_FACTOR * ENTRY_BYTES_MAX as usize)?;
-        let is_accepted = |report: &Report| {
-            report.conflicts.is_none() || !complete && (accept.is_none() || accept == report.conflicts)
-        };
-        let UndoResult { index, report } = store.undo().apply(&step, is_accepted, (permit, held)).await??;
-        if let Some(why) = report.refusal.clone().or_else(|| (!is_accepted(&report)).then(|| kept_rows(&report))) {
+        let rule = if complete { Rule::AllOrNothing } else { accept.map_or(Rule::LeaveConflicts, Rule::Only) };
+        let UndoResult { index, report } = store.undo().apply(&step, &rule, (permit, held)).await??;
+        if let Some(why) = report.refusal.clone().or_else(|| (!rule.accepts(&report)).then(|| kept_rows(&report))) {
             let why =
                 if complete || report.refusal.is_some() { why } else { format!("the conflicts are others now: {why}") };
             return Err(undo::Error::Refused(explain(&why)).into());
@@ -72,8 +70,9 @@ pub(crate) async fn handle(call: Call, Params(params): Params<Restore>, body: Bo
     let mut json = index.map_or(json!({}), |index| json!({"index": index}));
     json["complete"] = report.is_complete().into();
     if !report.schema.is_empty() {
-        json["schema"] = schema(&report);
+        json["schema"] = schema(&report.schema);
     }
+    add_kept_schema(&mut json, &report);
     json["tables"] = report.tables.iter().map(counts).collect();
     if index.is_some() {
         json["undo"] = format!("/db/restore?{undo}").into();
@@ -83,6 +82,9 @@ pub(crate) async fn handle(call: Call, Params(params): Params<Restore>, body: Bo
 
 /// Says how many rows would stay, and why the first one would.
 fn kept_rows(report: &Report) -> String {
+    if let Some(kept) = &report.kept_schema {
+        return format!("the schema would stay as it is, because {}; /db/compare shows what can go back", kept.reason);
+    }
     let first = report.tables.iter().find_map(|table| Some((&table.name, table.kept.first()?.reason)));
     let (table, reason) = first.unwrap_or((&report.tables[0].name, ""));
     match report.kept() {

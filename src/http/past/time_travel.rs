@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join_all;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 
 use crate::api::{Body, Call, Failure, Params, Response};
@@ -19,6 +20,9 @@ use rqlite_store::time_travel::{DatabaseCopy, FILE, RECENT};
 
 /// Says how a time in `at` was understood.
 const AT_HEADER: &str = "x-rqlite-at-time";
+
+/// How long a refusal waits for other nodes to say how far back they reach.
+const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 const BEHIND: &str = "this node doesn't have the latest writes yet; retry later";
 
@@ -151,7 +155,13 @@ pub(super) async fn database_within(
     }
     let (mut source, time) = (CopySource::new(&call.api.world, store, archiver), understood(&point));
     source.part = part;
-    match (call.api.time_travel.get(source, point, timeout).await, time) {
+    let copy = match call.api.time_travel.get(source, point.clone(), timeout).await {
+        Err(error @ Error::TooOld(_)) => {
+            Err(Error::Unknown(format!("{error}. {}", way_further_back(call, &point).await?)))
+        }
+        copy => copy,
+    };
+    match (copy, time) {
         (Err(Error::Unknown(why)), Some(time)) => Err(Failure::invalid(format!("{why}\nThe time was read as {time}"))),
         // An age would mean a later time in the next request.
         (Err(Error::Preparing(progress)), Some(time)) => {
@@ -159,6 +169,28 @@ pub(super) async fn database_within(
         }
         (copy, _) => Ok(copy?),
     }
+}
+
+/// Says how to reach a recovery point that is older than this node's recent past. That begins anew with a snapshot, so other nodes may
+/// have more of it.
+async fn way_further_back(call: &Call, point: &RecoveryPoint) -> Result<String, Failure> {
+    let (cluster, members) = (&call.open()?.cluster, call.store()?.members().list());
+    let voters = members.iter().filter(|member| member.is_voter && member.id != call.api.config.node_id);
+    let asked = voters.map(async |member| {
+        let begins = cluster.describe(&member.node.raft_addr, DESCRIBE_TIMEOUT).await.ok()?.recent_past?;
+        let has_it = match point {
+            RecoveryPoint::Entry { index, .. } => begins.index <= *index,
+            RecoveryPoint::Time { time, .. } => Duration::from_millis(begins.time_ms) <= *time,
+        };
+        has_it.then_some(&member.id)
+    });
+    Ok(match join_all(asked).await.into_iter().flatten().next() {
+        Some(id) => format!(
+            "But node {id} has it. Let that node lead, with POST /leader and the body {}, and then ask again",
+            serde_json::json!({"id": id})
+        ),
+        None => "To reach further back, raise -recent-past, or set `history` in the file of -auto-backup".into(),
+    })
 }
 
 /// Waits until this node has applied the entry at `index`, which is after its last write. Refuses an entry that the cluster doesn't
@@ -199,7 +231,7 @@ async fn catch_up(call: &Call, timeout: Duration) -> Result<(), Failure> {
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         match error {
-            Error::Unknown(_) => Failure::invalid(error),
+            Error::Unknown(_) | Error::TooOld(_) => Failure::invalid(error),
             Error::Preparing(_) | Error::Busy => Failure::RetryLater(cause(error)),
             Error::Failed(_) => Failure::Internal(cause(error)),
         }

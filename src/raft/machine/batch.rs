@@ -225,6 +225,10 @@ impl Machine {
                     return Ok(None);
                 };
                 self.metrics.times.apply.end(began);
+                let deleted_from = self.database.writer().take_deleted_from();
+                if !deleted_from.is_empty() {
+                    self.outcomes.lock().note_deletions(log_id.index, deleted_from);
+                }
                 self.metrics.store.fsm_apply_duration_us.set(began.elapsed().as_micros() as i64);
                 batch.last_command = Some((log_id, time));
                 response

@@ -15,6 +15,7 @@ use rqlite_storage::command::{
 use rqlite_storage::db::database::{Fault, Replacement};
 use rqlite_storage::db::entry;
 use rqlite_storage::db::execute::{Executed, Options, Reads};
+use rqlite_storage::db::table_set::TableSet;
 use rqlite_storage::db::undo::PlanSource;
 use rqlite_storage::db::value::StatementResult;
 
@@ -46,6 +47,11 @@ impl Machine {
         if !can_share && !self.database.writer().commit_shared()? {
             return Ok(None);
         }
+        if matches!(kind, Some(Kind::Boot(_)))
+            || matches!(kind, Some(Kind::LoadCommit(_))) && self.is_loading_database()
+        {
+            self.outcomes.lock().note_deletions(log_id.index, TableSet::ALL);
+        }
         let mut execute = |request: &Execute, reads: Reads| {
             let options = Options { limits: &limits, reads, wants_rows, shares, stream };
             let executed = entry::scope(time_ms, &seed, || self.execute(log_id, request, &options))?;
@@ -65,9 +71,9 @@ impl Machine {
             Some(Kind::Distrust(_)) => Ok(Response::Done),
             Some(Kind::Inspect(inspect)) => self.inspect(&inspect),
             Some(Kind::Vacuum(part)) => self.vacuum(log_id, &part),
-            Some(Kind::Undo(undo)) => {
-                entry::scope(time_ms, &seed, || self.undo(log_id, PlanSource::Entry(&undo.plan), undo.outline, &limits))
-            }
+            Some(Kind::Undo(undo)) => entry::scope(time_ms, &seed, || {
+                self.undo(log_id, PlanSource::Entry(&undo.plan), &undo.settlement, undo.outline, &limits)
+            }),
             Some(Kind::LoadBegin(begin)) => Ok(self.load_begin(log_id, &begin)),
             Some(Kind::LoadChunk(chunk)) => Ok(self.load_chunk(&chunk)),
             Some(Kind::LoadCommit(commit)) => match self.take_complete(&commit) {
@@ -79,7 +85,7 @@ impl Machine {
                 Ok(load) if load.content == LoadContent::Undo => {
                     load.check_staged().map_err(|error| Fault(error.to_string()))?;
                     entry::scope(time_ms, &seed, || {
-                        self.undo(log_id, PlanSource::File(load.path()), commit.outline, &limits)
+                        self.undo(log_id, PlanSource::File(load.path()), &commit.settlement, commit.outline, &limits)
                     })
                 }
                 Ok(_) if commit.unchanged_since.is_some_and(|index| index != self.last_change()) => {
@@ -266,11 +272,12 @@ impl Machine {
         &mut self,
         log_id: LogId,
         plan: PlanSource<'_>,
+        settlement: &[u8],
         outline: Option<Outline>,
         limits: &Limits,
     ) -> Result<Response, Fault> {
         let precision = self.precision();
-        let Some(executed) = self.database.writer().undo(plan, precision, limits)? else {
+        let Some(executed) = self.database.writer().undo(plan, settlement, precision, limits)? else {
             return Ok(Response::Conflict);
         };
         if executed.changed {
@@ -278,6 +285,10 @@ impl Machine {
             self.outcomes.lock().note_undo(log_id.index, outline.unwrap_or_default());
         }
         Ok(Response::Executed(executed))
+    }
+
+    fn is_loading_database(&self) -> bool {
+        self.load.as_ref().is_some_and(|load| load.content == LoadContent::Database)
     }
 
     fn load_begin(&mut self, log_id: LogId, begin: &LoadBegin) -> Response {

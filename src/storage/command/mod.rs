@@ -1,6 +1,7 @@
 //! The content of log entries: the generated protobuf messages, and their encoding. This module knows neither Raft nor
 //! SQLite.
 
+pub mod undone;
 pub mod writes;
 
 mod statements;

@@ -11,7 +11,7 @@
 
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicU32, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use rusqlite::{Connection, ffi};
@@ -22,6 +22,7 @@ use super::pragmas::{
     is_in, is_local_question, is_pragma, lists,
 };
 use super::rules::Rules;
+use super::table_set::TableSet;
 use rqlite_base::sql::Pragma;
 
 /// What a connection is used for.
@@ -106,6 +107,8 @@ pub(super) struct Authorizer {
     seen: AtomicU32,
     /// Like `seen`, but since the request began.
     seen_in_request: AtomicU32,
+    /// A [`TableSet`]: see [`Authorizer::take_deleted_from`].
+    deleted_from: AtomicU64,
     /// Why something was refused while the last statement was prepared.
     refusal: Mutex<Option<String>>,
     /// The pragma that was refused then, unless the rules are older than [`Rules::allows_harmless_pragmas`].
@@ -150,6 +153,7 @@ impl Authorizer {
             rules: Mutex::new(Rules::CURRENT),
             seen: AtomicU32::new(0),
             seen_in_request: AtomicU32::new(0),
+            deleted_from: AtomicU64::new(0),
             refusal: Mutex::default(),
             refused_pragma: Mutex::default(),
             savepoint: Mutex::default(),
@@ -215,6 +219,12 @@ impl Authorizer {
     /// Returns and clears what was seen since the last call, as bits of [`seen`].
     pub(crate) fn take_seen(&self) -> u32 {
         self.seen.swap(0, Ordering::Relaxed)
+    }
+
+    /// Returns and clears the tables from which the statements that were prepared since the last call can delete rows, also by triggers and
+    /// foreign keys.
+    pub(crate) fn take_deleted_from(&self) -> TableSet {
+        TableSet(self.deleted_from.swap(0, Ordering::Relaxed))
     }
 
     /// Returns why something was refused since the last call, if SQLite's own message doesn't say enough.
@@ -309,6 +319,12 @@ impl Authorizer {
         let is_connecting = unsafe { rusqlite::is_connecting(self.db.load(Ordering::Relaxed)) };
         let stepping = is_connecting || self.stepping.load(Ordering::Relaxed);
         let Action { code, first, second, database, is_in_trigger } = *action;
+        match code {
+            ffi::SQLITE_DELETE => _ = self.deleted_from.fetch_or(TableSet::of(first).0, Ordering::Relaxed),
+            // Another table may get the name.
+            ffi::SQLITE_ALTER_TABLE => self.deleted_from.store(TableSet::ALL.0, Ordering::Relaxed),
+            _ => {}
+        }
         match code {
             ffi::SQLITE_PRAGMA => {
                 if !stepping {

@@ -5,6 +5,7 @@ use rusqlite::statements::Pragmas;
 
 use super::authorizer::seen;
 use super::statement::Statement;
+use super::table_set::TableSet;
 
 /// Length in bytes of the longest SQL text that is cached. Longer texts usually contain their values, so the same text
 /// rarely comes again.
@@ -19,12 +20,14 @@ pub(super) struct Cached {
     pub seen: u32,
     /// The pragmas under which it was prepared. They don't matter on a reader.
     pub pragmas: Pragmas,
+    /// The tables from which it can delete rows.
+    pub deletes_from: TableSet,
 }
 
 impl Cached {
     /// Wraps a statement of a reader.
     pub(super) fn of_read(statement: Statement, seen: u32) -> Self {
-        Self { statement, seen, pragmas: Pragmas::default() }
+        Self { statement, seen, pragmas: Pragmas::default(), deletes_from: TableSet::default() }
     }
 
     /// Whether /db/request treats the statement as a read. SQLite takes the question `PRAGMA journal_mode` for a write.

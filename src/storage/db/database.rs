@@ -11,13 +11,16 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
+use super::SqlError;
 use super::authorizer::Role;
 use super::checksums::{Checksums, Scrub, Scrubbed};
 use super::connection::Connection;
 use super::damage::DamageReport;
 pub use super::fault::Fault;
 use super::frames::checkpoint;
+use super::image::Image;
 use super::main_file::{self, MainFile};
+use super::past::present::PresentImage;
 use super::past::{Describe, RecentPast, Replaced};
 pub use super::paths::Paths;
 use super::pin::{COPY_FREE_MIN, FilePin, Pins};
@@ -187,6 +190,12 @@ impl Database {
     /// Returns the snapshots that keep their state across this database's checkpoints.
     pub fn snapshots(&self) -> &ReadSnapshots {
         &self.snapshots
+    }
+
+    /// Returns the state that was committed last. `checkpointed` is the newest one in the recent past.
+    pub fn present(&self, checkpointed: Option<Arc<dyn Image>>) -> Result<Arc<dyn Image>, SqlError> {
+        let source = self.snapshots.open(&self.paths.main(self.generation()), self.world.disk.sqlite_vfs())?;
+        Ok(Arc::new(PresentImage::new(source.take()?, checkpointed)?))
     }
 
     /// Whether the main file alone, without the WAL, contains the state of the last checkpoint.

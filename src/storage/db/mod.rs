@@ -56,6 +56,7 @@ pub mod state;
 mod statement;
 mod stream;
 pub mod stream_settings;
+pub mod table_set;
 pub mod temporary;
 mod temporary_tables;
 #[cfg(test)]

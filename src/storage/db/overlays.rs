@@ -124,7 +124,7 @@ mod tests {
         let (directory, world) = (tempfile::tempdir().unwrap(), rqlite_os::world());
         testing::initialize();
         let paths = Paths::new(directory.path());
-        std::fs::create_dir(paths.directory()).unwrap();
+        world.disk.create_dir(&paths.directory()).unwrap();
         let database = crate::db::database::Database::open(&world, &paths).unwrap();
         let current = Arc::new(CurrentDatabase::new(database.generation(), database.snapshots().clone()));
         let overlays = Overlays::new(&world, &paths, current, 80);

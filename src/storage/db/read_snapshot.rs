@@ -22,6 +22,7 @@ use parking_lot::Mutex;
 use rusqlite::pages::{PageReader, State};
 
 use super::image::Image;
+use super::page_set::PageSet;
 use super::{SqlError, connection};
 pub use keeper::Keeper;
 pub use kept_pages::KeptLimits;
@@ -125,6 +126,15 @@ impl Source {
         self.snapshot = None;
         self.loss = Some(format!("the state of the database at which this read began can't be kept any longer: {why}"));
         self.reader.end();
+    }
+}
+
+impl ReadSnapshot {
+    /// Returns the pages that it takes from the WAL. `None`: a checkpoint has come since it was taken.
+    pub(super) fn pages_in_wal(&self) -> Option<PageSet> {
+        let source = self.source.inner.lock();
+        source.snapshot.as_ref().filter(|taken| taken.salt == self.state.salt)?;
+        (1..=self.state.frames).map(|frame| source.reader.page_in_frame(frame)).collect()
     }
 }
 

@@ -20,6 +20,7 @@ use super::pragmas::PAGES_MAX;
 use super::rowids::replay::PassedOver;
 use super::rules::Rules;
 use super::statement::Statement;
+use super::table_set::TableSet;
 use super::value::StatementResult;
 use super::{budget, extensions};
 use crate::command::{Limits, StreamState};
@@ -50,6 +51,8 @@ pub struct Writer {
     pub(super) page_changes_before: u32,
     /// See [`Writer::report_passed_over`]. It includes those of the shared transaction.
     pub(super) passed_over: Vec<PassedOver>,
+    /// See [`Writer::take_deleted_from`].
+    pub(super) deleted_from: TableSet,
     /// Page size of the database. 0: not known yet.
     page_size: u64,
     /// Number of pages of the database. 0: not known yet.
@@ -127,6 +130,7 @@ impl Writer {
             schema_changes: SchemaChanges::default(),
             page_changes_before: 0,
             passed_over: Vec::new(),
+            deleted_from: TableSet::default(),
             page_size: 0,
             pages: 0,
             max_page_count: 0,
@@ -337,8 +341,10 @@ impl Writer {
     pub(super) fn prepare(&mut self, sql: &str) -> Result<(Option<Cached>, usize), Failure> {
         self.reset_foreign_keys_after_transaction()?;
         if let Some(cached) = self.connection.statements.take(sql, self.connection.pragmas()) {
+            self.deleted_from |= cached.deletes_from;
             return Ok((Some(cached), sql.len()));
         }
+        self.deleted_from |= self.connection.authorizer.take_deleted_from();
         // A value from an earlier statement must not count for this one.
         self.connection.authorizer.take_foreign_keys();
         let prepared = self.connection.prepare(sql, ffi::SQLITE_PREPARE_PERSISTENT);
@@ -360,7 +366,15 @@ impl Writer {
         }
         prepared.statement.iter_mut().for_each(Statement::keep_for_its_pragmas);
         let pragmas = self.connection.pragmas();
-        Ok((prepared.statement.map(|statement| Cached { statement, seen, pragmas }), prepared.tail))
+        let deletes_from = self.connection.authorizer.take_deleted_from();
+        self.deleted_from |= deletes_from;
+        Ok((prepared.statement.map(|statement| Cached { statement, seen, pragmas, deletes_from }), prepared.tail))
+    }
+
+    /// Returns the tables from which rows may have been deleted since the last call.
+    pub fn take_deleted_from(&mut self) -> TableSet {
+        self.deleted_from |= self.connection.authorizer.take_deleted_from();
+        std::mem::take(&mut self.deleted_from)
     }
 
     /// Returns the numbers that rqlite's JSON shows for a statement that ran. `seen` is what the authorizer saw while

@@ -82,6 +82,17 @@ impl TimeTravel {
         self.layer_over(image.ok_or(Error::NotReady)?.0)
     }
 
+    /// Returns the state that this node has applied last, and the directory that has its file. It is meant to be read at once, because
+    /// checkpoints have to keep its pages.
+    pub(crate) async fn present_without_checkpoint(&self) -> Result<(TemporaryDirectory, DatabaseFile), Error> {
+        let past = self.past.clone();
+        let image = self
+            .backups
+            .machine
+            .call(move |machine| machine.present(past.image_before(u64::MAX).map(|(image, _)| image)));
+        self.layer_over(image.await.map_err(Error::database("opening the database as it is"))?)
+    }
+
     fn layer_over(&self, image: Arc<dyn Image>) -> Result<(TemporaryDirectory, DatabaseFile), Error> {
         let (directory, disk) = (self.temporaries.directory(), &*self.world.disk);
         let file = disk

@@ -1,41 +1,89 @@
 //! Compares the database with copies of it, and undoes what was written since (`docs/design/undo.md`).
 
+mod planning;
+
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::Either;
+use bytes::Bytes;
 
-use super::{DatabaseCopy, RECENT, TimeTravel};
+use super::{DatabaseCopy, TimeTravel};
 use crate::Error;
 use crate::execute::Executor;
 use crate::load::Loads;
 use crate::temporaries::Temporaries;
-use crate::upload::{Uploads, measure};
+use crate::upload::{Received, Uploads, measure};
 use crate::write_lock::Hold;
 use crate::writes::AppliedLog;
-use rqlite_base::world::{Lane, Open, World, spawn};
+use planning::{Planned, Settlement, Settler, read_up_to};
+use rqlite_base::world::{Lane, World, spawn};
 use rqlite_raft::machine::Response;
-use rqlite_storage::command::{self, Kind, LoadContent, Outline};
-use rqlite_storage::db::SqlError;
+use rqlite_storage::command::{self, Kind, LoadCommit, LoadContent, Outline};
 use rqlite_storage::db::execute::Executed;
 use rqlite_storage::db::past::DatabaseFile;
 use rqlite_storage::db::pin::Pins;
 use rqlite_storage::db::temporary::TemporaryFile;
-use rqlite_storage::db::undo::{self, Deletions, Proved, Report, StateFiles, States, StopGuard};
+use rqlite_storage::db::undo::{self, Report};
 
-/// The first format version that has the entries of an undo.
+/// The first format versions that have the entries of an undo, and a settlement in them.
 const FORMAT_VERSION_MIN: u32 = 7;
+const SETTLEMENT_FORMAT_VERSION: u32 = 8;
 
-/// A larger plan goes through the log in chunks, as a load does.
+/// Most bytes of a plan and its settlement in one entry.
 pub const ENTRY_BYTES_MAX: u64 = 4 << 20;
 
-/// How often an undo is planned while others keep changing what it relies on. They have to wait during the last time.
-const ATTEMPTS: u32 = 3;
-const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
+/// A larger plan goes through the log in chunks, as a load does.
+const PLAN_BYTES_MAX: u64 = ENTRY_BYTES_MAX / 2;
 
-/// Each scratch file may take this part of the free disk.
-const SCRATCH_PART: u64 = 6;
+/// How long an undo waits for the write lock. It then goes on without it.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// When an attempt at an undo takes the write lock.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Locking {
+    /// After the plan was made and sent, to settle it.
+    ToSettle,
+    /// Not at all. The entry does nothing if others have written to its rows meanwhile.
+    Never,
+    /// Before it plans. Other writes then wait long, but nothing can be in its way.
+    Throughout,
+}
+
+/// Which rows a client lets stay as they are. An undo whose report doesn't follow this rule writes nothing.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Rule {
+    /// Whatever can't go back.
+    LeaveConflicts,
+    AllOrNothing,
+    /// None, or exactly those that a comparison has shown with this [`Report::conflicts`].
+    Only(String),
+}
+
+impl Rule {
+    pub fn accepts(&self, report: &Report) -> bool {
+        match (self, &report.conflicts) {
+            (Self::LeaveConflicts, _) | (_, None) => true,
+            (Self::AllOrNothing, Some(_)) => false,
+            (Self::Only(accepted), Some(conflicts)) => accepted == conflicts,
+        }
+    }
+}
+
+/// A plan that is ready for its entry.
+enum Prepared {
+    InEntry(Bytes),
+    /// The nodes have the file as the open load with this id.
+    Staged(u64, Received),
+}
+
+/// How an attempt has ended.
+enum Attempt {
+    Ended(Result<UndoResult, undo::Error>),
+    /// Others have changed what the plan relies on.
+    Overtaken,
+}
 
 /// What an undo reverts: the change from one state of the database to a later one.
 #[derive(Clone)]
@@ -84,82 +132,144 @@ impl Undo {
         step: &UndoStep,
         permit: impl Send + 'static,
     ) -> Result<Result<Report, undo::Error>, Error> {
-        Ok(self.plan(step, permit).await?.map(|(report, _)| report))
+        Ok(self.plan(step, false, permit).await?.map(|planned| planned.report))
     }
 
-    /// Undoes `step` with one entry, unless the report has a refusal, or the client doesn't `accept` it. `permit` is held until the
+    /// Undoes `step` with one entry, unless the report has a refusal, or breaks the client's `rule`. `permit` is held until the
     /// work has ended, even if the client gives up before.
     pub async fn apply(
         self,
         step: &UndoStep,
-        accept: impl Fn(&Report) -> bool,
+        rule: &Rule,
         permit: impl Send + Sync + 'static,
     ) -> Result<Result<UndoResult, undo::Error>, Error> {
         if !self.executor.format_version.is_at_least(FORMAT_VERSION_MIN).await? {
             let why = "rows and tables can only be restored once all nodes of the cluster are upgraded";
             return Ok(Err(undo::Error::Invalid(why.into())));
         }
+        let can_settle =
+            step.after.is_some() && self.executor.format_version.is_at_least(SETTLEMENT_FORMAT_VERSION).await?;
+        let attempts: &[Locking] = match can_settle {
+            true => &[Locking::ToSettle, Locking::ToSettle, Locking::Throughout],
+            false => &[Locking::Never, Locking::Throughout],
+        };
         let (undo, permit) = (Arc::new(self), Arc::new(permit));
         // Each sees what the one before it has done.
         let turn = Arc::new(undo.time_travel.undoing.clone().lock_owned().await);
-        for attempt in 1..=ATTEMPTS {
-            let write_lock = &undo.executor.proposer.write_lock;
-            let hold = if attempt == ATTEMPTS { write_lock.hold(LOCK_TIMEOUT).await.ok() } else { None };
-            let (report, plan) = match undo.plan(step, permit.clone()).await? {
-                Ok((report, Some(plan))) if accept(&report) => (report, plan),
-                planned => return Ok(planned.map(|(report, _)| UndoResult { index: None, report })),
+        for locking in attempts {
+            let hold = if *locking == Locking::Throughout { undo.lock().await } else { None };
+            let (report, plan, settler) = match undo.plan(step, *locking == Locking::ToSettle, permit.clone()).await? {
+                Ok(Planned { report, plan: Some(plan), settler }) if rule.accepts(&report) => (report, plan, settler),
+                planned => return Ok(planned.map(|planned| UndoResult { index: None, report: planned.report })),
             };
-            let tables =
-                report.tables.iter().map(|table| &table.name).chain(report.schema.iter().map(|(.., name)| name));
-            let mut outline =
-                Outline { undone: step.description.clone(), is_complete: report.is_complete(), ..Outline::default() };
-            for table in tables.take(1000) {
-                outline.tables.extend((!outline.tables.contains(table)).then(|| table.clone()));
-            }
-            let (undo, held) = (undo.clone(), (permit.clone(), turn.clone()));
-            let writing = spawn(async move { (undo.write(plan, outline, hold).await, held).0 });
-            match writing.await.map_err(|_| Error::LoadUnknown("the node is stopping".into()))? {
-                Ok((Executed { error: Some(error), .. }, _)) => return Ok(Err(error.into())),
-                Ok((_, index)) => return Ok(Ok(UndoResult { index: Some(index), report })),
-                Err(Error::Conflict) => {}
-                Err(error) => return Err(error),
+            let (undo, step, rule, held) = (undo.clone(), step.clone(), rule.clone(), (permit.clone(), turn.clone()));
+            let writing = spawn(async move {
+                let _held = held;
+                undo.write(&step, &rule, report, plan, settler, hold).await
+            });
+            if let Attempt::Ended(result) =
+                writing.await.map_err(|_| Error::LoadUnknown("the node is stopping".into()))??
+            {
+                return Ok(result);
             }
         }
         Ok(Err(undo::Error::Refused("others keep writing to what would be restored; try again".into())))
     }
 
-    /// Sends a plan through the log.
+    async fn lock(&self) -> Option<Hold> {
+        self.executor.proposer.write_lock.hold_for_node(LOCK_TIMEOUT).await
+    }
+
+    /// Sends a plan through the log. If it has a `settler`, it is settled under the write lock just before its entry is proposed.
+    async fn write(
+        &self,
+        step: &UndoStep,
+        rule: &Rule,
+        mut report: Report,
+        plan: TemporaryFile,
+        settler: Option<Settler>,
+        mut hold: Option<Hold>,
+    ) -> Result<Attempt, Error> {
+        let path = plan.path().to_path_buf();
+        let mut plan = Some(plan);
+        let prepared = self.prepare(&mut plan).await?;
+        let mut settlement = Bytes::new();
+        if let Some(settler) = settler {
+            hold = self.lock().await;
+            let room = ENTRY_BYTES_MAX - if let Prepared::InEntry(plan) = &prepared { plan.len() as u64 } else { 0 };
+            let ending = match self.settle(settler, step, path, room).await {
+                Ok(Ok(Settlement::Unchanged)) => None,
+                Ok(Ok(Settlement::Revised(revised, Some(bytes)))) if rule.accepts(&revised) => {
+                    self.world.chaos.reached("undo: settled");
+                    (report, settlement) = (revised, bytes);
+                    None
+                }
+                Ok(Ok(Settlement::Revised(report, _))) => {
+                    Some(Ok(Attempt::Ended(Ok(UndoResult { index: None, report }))))
+                }
+                Ok(Ok(Settlement::Outdated)) => Some(Ok(Attempt::Overtaken)),
+                Ok(Err(error)) => Some(Ok(Attempt::Ended(Err(error)))),
+                Err(error) => Some(Err(error)),
+            };
+            if let Some(ending) = ending {
+                drop(hold);
+                if let Prepared::Staged(load_id, _) = prepared {
+                    self.loads.abort(load_id, Error::Conflict).await;
+                }
+                return ending;
+            }
+        }
+        match self.propose(prepared, settlement, outline(step, &report), hold).await {
+            Ok((Executed { error: Some(error), .. }, _)) => Ok(Attempt::Ended(Err(error.into()))),
+            Ok((_, index)) => Ok(Attempt::Ended(Ok(UndoResult { index: Some(index), report }))),
+            Err(Error::Conflict) => Ok(Attempt::Overtaken),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Reads a small plan. A large one is taken, and sent to the nodes; it keeps its path until its load has ended.
+    async fn prepare(&self, plan: &mut Option<TemporaryFile>) -> Result<Prepared, Error> {
+        self.executor.check_writable()?;
+        let (disk, path): (_, PathBuf) =
+            (self.world.disk.clone(), plan.as_ref().expect("there is a plan").path().into());
+        let is_sent_ahead = self.world.chaos.should_inject("undo: a small plan travels as a load");
+        let (lane, source) = (Lane::background(&*self.world.lanes, "load", ()), path.clone());
+        let read =
+            lane.call(move |()| read_up_to(&*disk, &source, if is_sent_ahead { 0 } else { PLAN_BYTES_MAX })).await;
+        if let Some(bytes) = read.map_err(Error::io("reading the plan of the undo"))? {
+            return Ok(Prepared::InEntry(bytes));
+        }
+        let mut received = self.uploads.measure(&path).await?;
+        self.executor.free_space.ensure_free(received.length.saturating_mul(2))?;
+        received.content = LoadContent::Undo;
+        let load_id = self.loads.stage(plan.take().expect("there is a plan"), &received).await?;
+        Ok(Prepared::Staged(load_id, received))
+    }
+
+    /// Proposes the entry that runs the plan.
     ///
     /// Errors: [`Error::Conflict`] if something that it relies on has changed.
-    async fn write(&self, plan: TemporaryFile, outline: Outline, hold: Option<Hold>) -> Result<(Executed, u64), Error> {
-        let (disk, path) = (self.world.disk.clone(), plan.path().to_path_buf());
-        let lane = Lane::background(&*self.world.lanes, "load", ());
-        let read = lane.call(move |()| {
-            let file = disk.open(&path, Open::Read)?;
-            let length = file.len()?;
-            if length > ENTRY_BYTES_MAX {
-                return measure(&*disk, &path).map(Either::Right);
-            }
-            let mut bytes = vec![0; length as usize];
-            file.read_at(&mut bytes, 0).map(|_| Either::Left(bytes))
-        });
-        let bytes = match read.await.map_err(Error::io("reading the plan of the undo"))? {
-            Either::Left(bytes) => bytes,
-            Either::Right(mut received) => {
-                drop(hold);
-                self.executor.check_writable()?;
-                self.executor.free_space.ensure_free(received.length.saturating_mul(2))?;
-                (received.content, received.outline) = (LoadContent::Undo, Some(outline));
-                let (executed, index) = self.loads.replicate(plan, received, None).await?;
+    async fn propose(
+        &self,
+        prepared: Prepared,
+        settlement: Bytes,
+        outline: Outline,
+        hold: Option<Hold>,
+    ) -> Result<(Executed, u64), Error> {
+        let outline = Some(outline);
+        let plan = match prepared {
+            Prepared::InEntry(plan) => plan,
+            Prepared::Staged(load_id, received) => {
+                let commit = LoadCommit { outline, settlement, ..received.into_commit(load_id) };
+                let (executed, index) = self.loads.commit(commit, hold).await?;
                 return Ok((executed.unwrap_or_default(), index));
             }
         };
         let proposer = &self.executor.proposer;
-        self.executor.check_writable()?;
-        let _turn = if hold.as_ref().is_some_and(Hold::keep) { None } else { proposer.write_lock.share().await };
+        let _turn = if hold.is_some() { None } else { proposer.write_lock.share().await };
         proposer.enqueue(None).await?.finish();
-        let limits = proposer.limits(bytes.len(), None)?;
-        let kind = Kind::Undo(command::Undo { outline: Some(outline), plan: bytes.into() });
+        let limits = proposer.limits(plan.len() + settlement.len(), None)?;
+        let kind = Kind::Undo(command::Undo { outline, plan, settlement });
         let proposed = proposer.propose_for(self.loads.author.as_ref().into(), kind, limits).await?;
         match proposed.response {
             Response::Executed(executed) => Ok((executed, proposed.index)),
@@ -190,63 +300,17 @@ impl Undo {
         });
         replacing.await.map_err(|_| Error::LoadUnknown("the node is stopping".into()))?
     }
+}
 
-    fn deletions(&self, step: &UndoStep) -> Deletions {
-        let before = &step.before.point;
-        if before.timeline != RECENT && before.timeline != self.log.applied_end().timeline {
-            return Deletions { in_step: true, since: true };
-        }
-        // Other queued requests may lie on both sides of the step, in its entry.
-        let (after, outcomes) =
-            (step.after.as_ref().map_or(u64::MAX, |after| after.point.index), self.log.outcomes.lock());
-        let is_shared = step.description.contains('.');
-        Deletions {
-            in_step: outcomes.may_have_deleted((before.index + 1).min(after)..=after),
-            since: outcomes.may_have_deleted(after.saturating_add(u64::from(!is_shared))..=u64::MAX),
+/// Returns what the list of writes says about an undo.
+fn outline(step: &UndoStep, report: &Report) -> Outline {
+    let mut outline =
+        Outline { undone: step.description.clone(), is_complete: report.is_complete(), ..Outline::default() };
+    let tables = report.tables.iter().map(|table| &table.name).chain(report.schema.iter().map(|change| &change.name));
+    for table in tables.take(1000) {
+        if !outline.tables.contains(table) {
+            outline.tables.push(table.clone());
         }
     }
-
-    /// Compares both states of a step and the state now. Also returns the file with the plan, if there is something to do.
-    async fn plan(
-        &self,
-        step: &UndoStep,
-        permit: impl Send + 'static,
-    ) -> Result<Result<(Report, Option<TemporaryFile>), undo::Error>, Error> {
-        self.executor.free_space.ensure_space_for_layer()?;
-        let (directory, now) = self.time_travel.present().await?;
-        let (step, plan) = (step.clone(), self.temporaries.file("upload"));
-        let (before, after) = (step.before.file.clone(), step.after.as_ref().map(|after| after.file.clone()));
-        let World { disk, lanes, .. } = DatabaseFile::world(&self.world, [&before, &now].into_iter().chain(&after));
-        let room = self.executor.free_space.bytes().unwrap_or(u64::MAX) / SCRATCH_PART;
-        let (vfs, scratch) = (disk.sqlite_vfs().into(), directory.path().into());
-        let (deletions, undone_by) = (self.deletions(&step), self.log.outcomes.lock().undone_by(&step.description));
-        let files =
-            StateFiles { disk: self.world.disk.clone(), vfs, before, after, now, directory: scratch, room, deletions };
-        let stop = StopGuard::default();
-        let handle = stop.handle();
-        let lane = Lane::background(&*lanes, "compare", ());
-        let planned = lane.call(move |()| {
-            let _held = (permit, directory);
-            let states = States::open(files, handle)?;
-            let proved = match &step.beside {
-                Some(name) => undo::restore_beside(&states, &step.tables[0], name),
-                None if step.is_whole() => undo::compare(&states).map(|report| Proved { report, plan: None }),
-                None => undo::prove(&states, &step.tables),
-            };
-            // SQLite only knows that a page can't be read, and not even that if we have looked at the page ourselves.
-            let Proved { report, plan: path } =
-                states.failure().map_or(proved, |why| Err(SqlError::generic(why).into()))?;
-            if let Some(index) = undone_by.filter(|_| path.is_some()) {
-                let refusal = Some(format!(
-                    "write {index} has undone this write already, and others have written to its rows since"
-                ));
-                return Ok((Report { refusal, ..report }, None));
-            }
-            path.as_ref().map(|path| disk.rename(path, plan.path())).transpose()?;
-            Ok((report, path.map(|_| plan)))
-        });
-        let planned = planned.await;
-        drop(stop);
-        Ok(planned)
-    }
+    outline
 }

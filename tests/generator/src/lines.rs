@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 /// How often each line occurs. A line is `KIND|TABLE|…`. What follows an `@` may change for good reasons: a hidden rowid, or a rank.
+/// In a row, the value of a generated column begins with `=`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Lines(BTreeMap<String, i64>);
 

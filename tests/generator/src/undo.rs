@@ -5,7 +5,10 @@ use crate::lines::Lines;
 /// Returns what is wrong with the `result` of an undo, if anything is. `unvacuumed` is `now` before a VACUUM has given new rowids.
 pub fn fault([before, after, unvacuumed, now, result]: [&Lines; 5], is_complete: bool) -> Option<String> {
     let first = |lines: Lines, why: &str| lines.iter().next().map(|(line, _)| format!("{why}: {line}"));
-    let [old, new, present, got] = [before, after, now, result].map(Lines::visible);
+    let [old, new, present, got] = match without_merges([before, after, now, result], is_complete) {
+        Ok(states) => states,
+        Err(why) => return Some(why),
+    };
     let is_wrong = |(line, owed): &(String, i64)| {
         // A later write may have done a part of it.
         let done = (present.count(line) - new.count(line)) * owed.signum();
@@ -19,7 +22,11 @@ pub fn fault([before, after, unvacuumed, now, result]: [&Lines; 5], is_complete:
     let sound = before.only(&["sound"]);
     let known = orphans(before).size() + orphans(unvacuumed).without(&orphans(before)).size();
     let has_rows_gone = present.without(&got).only(&["row"]).size() > got.without(&present).only(&["row"]).size();
-    let is_owing = old.without(&new).without(&got).only(&["row"]).size() > 0;
+    // A row that the mistake has only updated still exists.
+    let updated = rows(&after.without(before));
+    let is_deleted = |row: &Row| !updated.iter().any(|other| other.may_be(row));
+    let owed = old.without(&new).without(&got);
+    let is_owing = rows(&before.without(after)).iter().any(|row| owed.count(&row.line()) > 0 && is_deleted(row));
     first(
         present.without(&got).without(&after.without(before).visible()),
         "gone, although the mistake hasn't written it",
@@ -33,4 +40,98 @@ pub fn fault([before, after, unvacuumed, now, result]: [&Lines; 5], is_complete:
     .or_else(|| first(sound.without(&sound.without(now)).without(result), "this index was sound"))
     .or_else(|| (orphans(result).size() > known).then(|| "more rows refer to nothing".into()))
     .or_else(|| (has_rows_gone && is_owing).then(|| "rows are removed, although others haven't come back".into()))
+}
+
+/// The line of a row, split into `row`, its table and its values.
+#[derive(Clone)]
+struct Row {
+    cells: Vec<String>,
+    rowid: String,
+}
+
+impl Row {
+    fn line(&self) -> String {
+        self.cells.join("|")
+    }
+
+    /// Whether both may be the same row in two states: they have the same rowid, or the same first value.
+    fn may_be(&self, other: &Self) -> bool {
+        let has_rowid = !["", "0"].contains(&&*self.rowid) && self.rowid == other.rowid;
+        let has_own_rowid =
+            |row: &Self| row.cells.last().and_then(|last| last.rsplit_once('/')).map(|(_, rowid)| rowid.to_string());
+        let is_virtual = has_own_rowid(self).is_some() && has_own_rowid(self) == has_own_rowid(other)
+            || self.rowid == "0" && self.cells.last() == other.cells.last();
+        self.cells[1] == other.cells[1] && (has_rowid || is_virtual || self.cells.get(2) == other.cells.get(2))
+    }
+}
+
+fn rows(lines: &Lines) -> Vec<Row> {
+    let row = |line: &str| {
+        let (cells, rowid) = line.split_once('@').unwrap_or((line, ""));
+        Row { cells: cells.split('|').map(String::from).collect(), rowid: rowid.into() }
+    };
+    lines.only(&["row"]).iter().flat_map(|(line, count)| vec![row(&line); count as usize]).collect()
+}
+
+/// Returns whether `result` is the merge of a row's three states, and if so, whether a value was changed again.
+fn merge([before, after, now, result]: [&Row; 4]) -> Option<bool> {
+    let mut has_conflict = false;
+    [after, now, result].iter().all(|row| row.cells.len() == before.cells.len()).then_some(())?;
+    for position in (0..before.cells.len()).filter(|position| !before.cells[*position].starts_with('=')) {
+        let [old, new, present, got] = [before, after, now, result].map(|row| &row.cells[position]);
+        (got == if present == new { old } else { present }).then_some(())?;
+        has_conflict |= old != new && present != new && present != old;
+    }
+    Some(has_conflict)
+}
+
+/// Returns the visible lines of four states, without the rows that were rightly merged with later writes. The arithmetic of lines can't
+/// follow those. Neither can it follow a table that the mistake has altered and others have written to, which is left out too.
+fn without_merges(states: [&Lines; 4], is_complete: bool) -> Result<[Lines; 4], String> {
+    let [before, after, now, result] = states;
+    let mut visible = states.map(Lines::visible);
+    let name = |table: &str| table.trim_start_matches('\'').to_string();
+    let tables = |lines: Lines| lines.tables().into_iter().map(name).collect::<Vec<_>>();
+    let is_table = |(line, _): &(String, i64)| {
+        line.starts_with("schema|") && line.split('|').nth(2).is_some_and(|kind| name(kind) == "table")
+    };
+    let altered = tables(visible[0].step_to(&visible[1]).iter().filter(is_table).collect());
+    let mut ignored = tables(visible[1].step_to(&visible[2]).only(&["row", "schema"]));
+    // If its definition stays, its old rows come back in the new form.
+    ignored.extend(tables(visible[0].step_to(&visible[3]).iter().filter(is_table).collect()));
+    ignored.retain(|table| altered.contains(table));
+    let mut merged_tables = Vec::new();
+
+    let only_in = |one: &Lines, other: &Lines| {
+        let surplus = one.visible().without(&other.visible());
+        Vec::from_iter(rows(one).into_iter().filter(|row| surplus.count(&row.line()) > 0))
+    };
+    let (old, mut new, mut results) = (only_in(before, after), only_in(after, before), rows(result));
+    let present = visible[2].clone();
+    for later in only_in(now, after) {
+        let candidates =
+            new.iter().enumerate().filter(|(_, new)| new.may_be(&later) && present.count(&new.line()) == 0);
+        let merges = candidates.flat_map(|(position, new)| {
+            let triples = old.iter().filter(|old| old.may_be(new)).flat_map(|old| {
+                results.iter().enumerate().filter(|(_, got)| got.cells[1] == later.cells[1]).map(move |got| (old, got))
+            });
+            let found = triples
+                .filter_map(|(old, (at, got))| Some((merge([old, new, &later, got])?, old.line(), position, at)));
+            found.collect::<Vec<_>>()
+        });
+        let Some((has_conflict, old, position, at)) = merges.min() else { continue };
+        if has_conflict && is_complete && !ignored.contains(&later.cells[1]) {
+            return Err(format!("the undo says that it is complete, but a value was changed again: {}", later.line()));
+        }
+        let lines = [old, new.remove(position).line(), later.line(), results.remove(at).line()];
+        for (state, line) in visible.iter_mut().zip(lines) {
+            *state = state.without(&[(line, 1)].into_iter().collect());
+        }
+        merged_tables.push(later.cells[1].clone());
+    }
+    let is_judged = |(line, _): &(String, i64)| {
+        let (kind, table) = (line.split('|').next(), name(line.split('|').nth(1).unwrap_or_default()));
+        !(kind != Some("schema") && ignored.contains(&table) || kind == Some("found") && merged_tables.contains(&table))
+    };
+    Ok(visible.map(|state| state.iter().filter(is_judged).collect()))
 }

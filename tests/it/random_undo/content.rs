@@ -15,7 +15,7 @@ CREATE TEMP VIEW listed AS SELECT l.*, sql, printf('"%w"', l.name) AS quoted, l.
   WHERE schema = 'main' AND l.type IN ('table', 'virtual') AND l.name NOT GLOB 'sqlite_*';
 .output QUERIES
 SELECT printf('SELECT ''row'', ''%s'', %s || %s FROM %s;', hex(name),
-    (SELECT group_concat(replace(EXACTLY, '#', printf('"%w"', c.name)), ', ') FROM pragma_table_xinfo(listed.name) c WHERE hidden <> 1),
+    (SELECT group_concat(iif(hidden, '''='' || ', '') || replace(EXACTLY, '#', printf('"%w"', c.name)), ', ') FROM pragma_table_xinfo(listed.name) c WHERE hidden <> 1),
     iif(wr, '''@''', iif(type = 'virtual', '''/'' || rowid || ''@''', '''@'' || ' || id)), quoted) FROM listed WHERE NOT is_index;
 SELECT printf('SELECT ''found'', ''%s'', ''%s'', rowid || ''@'' || %s FROM %s WHERE %s MATCH ''%s'';', hex(name), column1,
     iif(sql LIKE '%fts5%', 'round(rank, 12)', ''''''), quoted, quoted, column1)

@@ -102,7 +102,11 @@ pub const SLICES: &[Slice] = &[
         steps: &[Step {
             name: "judged by stock SQLite",
             minutes: 15,
-            work: Work::Tests(&["random_mistakes_are_undone_or_refused"], Release, Seeds("SEEDS")),
+            work: Work::Tests(
+                &["random_mistakes_are_undone_or_refused", "accidents_are_undone_while_others_write"],
+                Release,
+                Seeds("SEEDS"),
+            ),
         }],
     },
     Slice {

@@ -79,6 +79,18 @@ mod tests {
         assert!(check("ac", Some(&complete)).is_err() && check("ab", None).is_err() && check("aabc", None).is_err());
     }
 
+    #[test]
+    fn a_merge_must_keep_the_later_value_and_name_a_conflict() {
+        let row = |values: &str| [(format!("row|t|7|{values}@7"), 1)].into_iter().collect::<Lines>();
+        let complete = json!({"complete": true});
+        let check = |now, result, answer| {
+            check(&Target::Write(1), [&row("a|a|a"), &row("b|b|a"), &row(now), &row(result)], answer)
+        };
+        assert!(check("b|b|c", "a|a|c", Some(&complete)).is_ok() && check("b|c|a", "a|c|a", None).is_ok());
+        assert!(check("b|b|c", "a|a|a", None).is_err() && check("b|b|c", "b|b|c", Some(&complete)).is_err());
+        assert!(check("b|c|a", "a|c|a", Some(&complete)).is_err() && check("b|c|a", "a|a|a", None).is_err());
+    }
+
     /// Nothing is removed unless all old rows come back.
     #[test]
     fn a_row_of_ops_is_in_the_way_only_with_the_same_key() {

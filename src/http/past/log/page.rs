@@ -14,7 +14,7 @@ use rqlite_backup::archive::archiver::has_begun;
 use rqlite_backup::archive::writes::LEADER_CLOCK_SKEW;
 use rqlite_backup::time_travel::own_timeline;
 use rqlite_base::go::time::rfc3339;
-use rqlite_base::sql::{self, Class, classify};
+use rqlite_base::sql::{self, Class, Verb, classify};
 use rqlite_base::typed_time;
 use rqlite_storage::command::writes::{self, Origin, Write, Written};
 use rqlite_storage::command::{self, Author, Outline, Parameter};
@@ -124,19 +124,29 @@ impl Filter {
     fn matches_rows(&self, write: Write<'_>, outcome: Outcome) -> bool {
         let exceeds = |rows, threshold: Option<u32>| threshold.is_none_or(|threshold| rows > threshold);
         let may_delete = |one: Written<'_>| has_word(&one.sql.to_lowercase(), "delete");
-        match outcome {
+        let fits = match outcome {
             Outcome::Rows { changed, deleted } => exceeds(changed, self.changed) && exceeds(deleted, self.deleted),
             // If one statement of a request fails, the others still take effect.
             Outcome::Unknown | Outcome::Failed => {
                 self.deleted.is_none() || !write.is_whole || write.statements().any(may_delete)
             }
-        }
+        };
+        fits || write.statements().any(|one| sql::statements(&one.sql).any(drops_rows))
     }
 
     fn matches_sql(&self, sql: &str) -> bool {
         let sql = sql.to_lowercase();
         let has_text = self.text.as_ref().is_none_or(|text| sql.contains(text));
         has_text && self.table.as_ref().is_none_or(|table| has_word(&sql, table))
+    }
+}
+
+/// Whether a statement drops a table or a column. SQLite doesn't count the rows that lose their values in this way.
+fn drops_rows(statement: &str) -> bool {
+    match classify(statement) {
+        Class::Write(Verb::Drop, Some(_)) => true,
+        Class::Write(Verb::Alter, _) => sql::words(statement).any(|word| word.is("DROP")),
+        _ => false,
     }
 }
 

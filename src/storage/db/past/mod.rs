@@ -4,6 +4,7 @@
 //! after that checkpoint are replayed into a layer over the image.
 
 mod file;
+pub(super) mod present;
 mod recent;
 mod run;
 

@@ -1,5 +1,6 @@
 //! Runs the steps of a [plan](super::plan): in a trial, and then on each node. Triggers and the actions of foreign keys are off.
 
+use std::ffi::CString;
 use std::path::Path;
 
 use rusqlite::config::DbConfig;
@@ -15,11 +16,16 @@ use crate::db::execute::Executed;
 use crate::db::fault::{Failure, Fault};
 use crate::db::growth::{self, Count};
 use crate::db::outcome::Precision;
+use crate::db::table_set::TableSet;
 use crate::db::value::ValueRef;
 use crate::db::writer::Writer;
 
 /// Ends a step that has written to `sqlite_schema`.
 pub(super) const READ_SCHEMA: &str = "PRAGMA writable_schema=RESET";
+
+/// The names under which a plan and its settlement are attached.
+pub(super) const PLAN: &str = "plan";
+pub(super) const SETTLEMENT: &str = "settlement";
 
 /// A digest has two halves. The second one holds if another SQLite has computed real numbers a little differently.
 const HALF: usize = 12;
@@ -36,26 +42,28 @@ pub(super) fn is_about_content(error: &SqlError) -> bool {
     [ffi::SQLITE_ERROR, ffi::SQLITE_CONSTRAINT, ffi::SQLITE_MISMATCH, ffi::SQLITE_CORRUPT].contains(&error.primary())
 }
 
-/// Runs the attached plan, and writes the digests to it.
-pub(super) fn try_out(connection: &Connection) -> Result<(), SqlError> {
+/// Runs the steps in the attached `file`, and writes the digests to it. Returns what `changes()` is after each step.
+pub(super) fn try_out(connection: &Connection, file: &str) -> Result<Vec<u64>, SqlError> {
     connection.raw.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false)?;
     connection.run("BEGIN")?;
-    let mut number = 1;
-    while let Some((sql, _)) = read_step(connection, number)? {
+    let note_digest = format!("UPDATE {file}.steps SET digest=? WHERE rowid=? AND digest NOT NULL");
+    let (mut number, mut changes) = (1, Vec::new());
+    while let Some((sql, _)) = read_step(connection, file, number)? {
         let digest = run_step(connection, &sql)?;
-        connection.raw.execute("UPDATE plan.steps SET digest=? WHERE rowid=? AND digest NOT NULL", (digest, number))?;
+        changes.push(connection.raw.changes());
+        connection.raw.execute(&note_digest, (digest, number))?;
         number += 1;
     }
-    connection.run("COMMIT")
+    connection.run("COMMIT").map(|()| changes)
 }
 
 /// A statement, and its digest if it is checked.
 type Step = (String, Option<Vec<u8>>);
 
 /// Steps are read one at a time, because some of them make SQLite forget its schema.
-fn read_step(connection: &Connection, number: i64) -> Result<Option<Step>, SqlError> {
-    let sql = "SELECT sql, digest FROM plan.steps WHERE rowid=?";
-    Ok(connection.inspect(|raw| raw.query_row(sql, [number], |row| row.try_into()).optional())?)
+fn read_step(connection: &Connection, file: &str, number: i64) -> Result<Option<Step>, SqlError> {
+    let sql = format!("SELECT sql, digest FROM {file}.steps WHERE rowid=?");
+    Ok(connection.inspect(|raw| raw.query_row(&sql, [number], |row| row.try_into()).optional())?)
 }
 
 fn is_write(sql: &str) -> bool {
@@ -100,10 +108,12 @@ fn run_step(connection: &Connection, sql: &str) -> Result<Vec<u8>, SqlError> {
 }
 
 impl Writer {
-    /// Runs a plan in one transaction. `None`: nothing was changed, because something that it relies on is different now.
+    /// Runs a plan in one transaction, with its `settlement` unless that is empty. `None`: nothing was changed, because something that it
+    /// relies on is different now.
     pub fn undo(
         &mut self,
         plan: PlanSource<'_>,
+        settlement: &[u8],
         precision: Precision,
         limits: &Limits,
     ) -> Result<Option<Executed>, Fault> {
@@ -112,15 +122,12 @@ impl Writer {
         let (foreign_keys, is_defensive) = (self.foreign_keys(), self.set_defensive(false)?);
         self.set_foreign_keys(false);
         self.set_triggers(false)?;
-        let ran = match self.attach(plan) {
-            Ok(()) => {
-                let ran = self.run_plan(precision);
-                self.roll_back()?;
-                self.internal("DETACH plan")?;
-                ran
-            }
-            Err(error) => Err(error.into()),
-        };
+        let ran = self.with_attached(plan, PLAN, |writer| match settlement {
+            [] => writer.run_plan(PLAN, precision),
+            _ => writer.with_attached(PlanSource::Entry(settlement), SETTLEMENT, |writer| {
+                writer.run_plan(SETTLEMENT, precision)
+            }),
+        });
         let executed = match ran {
             Ok(executed) => executed,
             Err(Failure::Result(error)) if is_about_content(&error) && !growth::is_over() => None,
@@ -141,33 +148,48 @@ impl Writer {
         self.connection.raw.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, on).map(drop).map_err(Fault::of)
     }
 
-    /// After a success, the caller has to detach the plan before its bytes go.
-    fn attach(&self, plan: PlanSource<'_>) -> Result<(), SqlError> {
-        let bytes = match plan {
-            PlanSource::File(path) => return self.connection.run(&attach_for_reads(path, "plan")),
+    /// Runs `work` while `file` is attached as `name`. What `work` doesn't commit is rolled back.
+    fn with_attached<R>(
+        &mut self,
+        file: PlanSource<'_>,
+        name: &str,
+        work: impl FnOnce(&mut Self) -> Result<R, Failure>,
+    ) -> Result<R, Failure> {
+        self.attach(file, name)?;
+        let ran = work(self);
+        self.roll_back()?;
+        self.internal(&format!("DETACH {name}"))?;
+        ran
+    }
+
+    /// After a success, the caller has to detach the file before its bytes go.
+    fn attach(&self, file: PlanSource<'_>, name: &str) -> Result<(), SqlError> {
+        let bytes = match file {
+            PlanSource::File(path) => return self.connection.run(&attach_for_reads(path, name)),
             PlanSource::Entry(bytes) => bytes,
         };
-        self.connection.run("ATTACH ':memory:' AS plan")?;
+        self.connection.run(&format!("ATTACH ':memory:' AS {name}"))?;
+        let schema = CString::new(name).expect("it is one of our own names");
         let (db, length) = (self.connection.handle(), bytes.len() as i64);
         // SAFETY: the connection is open. SQLite only reads the bytes, and only while the plan is attached.
         let code = self.connection.authorizer.internally(|| unsafe {
             let flags = ffi::SQLITE_DESERIALIZE_READONLY;
-            ffi::sqlite3_deserialize(db, c"plan".as_ptr(), bytes.as_ptr().cast_mut(), length, length, flags)
+            ffi::sqlite3_deserialize(db, schema.as_ptr(), bytes.as_ptr().cast_mut(), length, length, flags)
         });
         if code != ffi::SQLITE_OK {
-            self.connection.run("DETACH plan")?;
+            self.connection.run(&format!("DETACH {name}"))?;
             return Err(SqlError::new(code, "the plan can't be opened"));
         }
         Ok(())
     }
 
-    /// `None`: the plan was not committed.
-    fn run_plan(&mut self, precision: Precision) -> Result<Option<Executed>, Failure> {
+    /// Runs the steps in the attached `file`. `None`: they were not committed.
+    fn run_plan(&mut self, file: &str, precision: Precision) -> Result<Option<Executed>, Failure> {
         let mut executed = Executed { changed: true, ..Executed::default() };
         let compared = if precision == Precision::Exact { 0..HALF } else { HALF..2 * HALF };
         self.internal("BEGIN")?;
         let mut number = 1;
-        while let Some((sql, expected)) = read_step(&self.connection, number)? {
+        while let Some((sql, expected)) = read_step(&self.connection, file, number)? {
             self.begin_recording();
             let digest = run_step(&self.connection, &sql);
             self.end_recording(0, digest.is_err());
@@ -178,7 +200,10 @@ impl Writer {
             if is_write(&sql) && !sql.contains("main.sqlite_") && !sql.contains("main.\"sqlite_") {
                 let rows = self.connection.raw.changes();
                 executed.counts[0] += rows as i64;
-                executed.rows_deleted += if sql.starts_with("DELETE") { rows } else { 0 };
+                if sql.starts_with("DELETE") {
+                    executed.rows_deleted += rows;
+                    self.deleted_from = TableSet::ALL;
+                }
             }
             number += 1;
         }

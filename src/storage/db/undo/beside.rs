@@ -2,10 +2,10 @@
 //! but no constraints, indexes or triggers. So nothing can be in its way.
 
 use super::plan::Plan;
-use super::report::{Change, Counts, Report, TableReport};
+use super::report::{Change, Counts, Report, SchemaChange, TableReport};
 use super::schema::{Table, column};
 use super::states::{BEFORE, NOW, RESULT, States};
-use super::{Error, Proved, Result, list};
+use super::{Error, Proved, Result, list, numbered};
 use crate::db::value::ROWID_NAMES;
 use rqlite_base::sql::{identifier, literal};
 
@@ -53,10 +53,17 @@ pub fn restore_beside(states: &States, source: &str, name: &str) -> Result<Prove
     }
     let mut plan = Plan::begin(states)?;
     plan.write(&format!("CREATE TABLE {target}({})", list(definitions)))?;
-    if let Some(rows) = plan.table(values.len(), &format!("SELECT {} FROM {} t", list(values.clone()), table.path()))? {
-        plan.write(&format!("INSERT INTO {target}({}) SELECT * FROM {rows}", list(columns)))?;
+    // This plan is never settled, so its rows need no ids.
+    if let Some(rows) =
+        plan.table("copied", values.len(), &format!("SELECT NULL,{} FROM {} t", list(values.clone()), table.path()))?
+    {
+        plan.write(&format!(
+            "INSERT INTO {target}({}) SELECT {} FROM {rows}",
+            list(columns),
+            numbered("c", values.len())
+        ))?;
     }
-    let path = plan.try_out()?;
+    let path = plan.try_out()?.path;
     let prints = |table: &str, print: &str| format!("SELECT {print}, count(*) FROM {table} t GROUP BY 1");
     let [old, copy] = [table.path(), column(RESULT, name)].map(|path| prints(&path, &table.print("t")));
     if states.exists(&format!("({old} EXCEPT {copy})"))? {
@@ -68,6 +75,10 @@ pub fn restore_beside(states: &States, source: &str, name: &str) -> Result<Prove
     let added: i64 = states.value(&format!("SELECT count(*) FROM {}", column(RESULT, name)))?;
     let counts = Counts { added: added as u64, ..Counts::default() };
     let tables = vec![TableReport { name: name.into(), columns: table.columns, counts, ..TableReport::default() }];
-    let report = Report { schema: vec![(Change::Added, "table".into(), name.into())], tables, ..Report::default() };
-    Ok(Proved { report, plan: Some(path) })
+    let report = Report {
+        schema: vec![SchemaChange { change: Change::Added, kind: "table".into(), name: name.into() }],
+        tables,
+        ..Report::default()
+    };
+    Ok(Proved { report, plan: Some(path), findings: None })
 }

@@ -1,13 +1,11 @@
-//! Restores the numbers beside the rows: the counters of AUTOINCREMENT, and the values in the file's header that applications set.
+//! Restores the counters of AUTOINCREMENT.
 
 use super::plan::Plan;
-use super::rows::STAYS;
+use super::rows::CONFLICTS;
 use super::schema::{Object, column};
 use super::states::{BEFORE, NOW, State, States};
-use super::{Error, Result, Undo};
+use super::{Result, Undo};
 use rqlite_base::sql::{literal, words};
-
-const PRAGMAS: [&str; 2] = ["user_version", "application_id"];
 
 /// A counter that has to be set.
 pub(super) struct Counter {
@@ -36,7 +34,7 @@ impl States {
 impl Undo<'_> {
     pub(super) fn counters(&self) -> Result<Vec<Counter>> {
         let (states, migration) = (self.states, &self.migration);
-        let is_complete = !states.exists(&format!("main.change WHERE {STAYS}"))?;
+        let is_complete = !states.exists(&format!("main.change WHERE {CONFLICTS}"))?;
         let mut counters = Vec::new();
         let tables =
             states.schema(BEFORE).objects.iter().filter(|table| table.is_stored() && migration.wants(&table.name));
@@ -54,6 +52,12 @@ impl Undo<'_> {
             if let Some(pair) = pair.filter(|pair| pair.table().has_rowid) {
                 restored = states.value(&format!("SELECT max(b0) FROM main.change w WHERE {}", pair.going()))?;
             }
+            if pair.is_some_and(|pair| pair.carries_rows) {
+                // The rebuild drops the counter, which may have given out more numbers since.
+                let value = before.max(states.counter(NOW, Some(table))?);
+                counters.push(Counter { table: table.name.clone(), value, highest: value.unwrap_or(0) });
+                continue;
+            }
             let highest = match is_complete && (now == after || is_created) {
                 true if now != before || restored > before => now.max(before).max(restored),
                 false if now < before && before != after => before,
@@ -62,23 +66,6 @@ impl Undo<'_> {
             counters.push(Counter { table: table.name.clone(), value: before, highest: highest.unwrap_or(0) });
         }
         Ok(counters)
-    }
-
-    /// Returns the pragmas that have to be set, each with its value.
-    pub(super) fn pragmas(&self) -> Result<Vec<(&'static str, i64)>> {
-        let mut found = Vec::new();
-        for pragma in PRAGMAS.into_iter().filter(|_| self.migration.wants("")) {
-            let [before, after, now] = [BEFORE, self.states.after, NOW]
-                .map(|state| self.states.value::<i64>(&format!("PRAGMA {state}.{pragma}")));
-            let (before, after, now) = (before?, after?, now?);
-            if before != after && now != before {
-                if now != after {
-                    return Err(Error::Refused(format!("the {pragma} has been changed since")));
-                }
-                found.push((pragma, before));
-            }
-        }
-        Ok(found)
     }
 
     pub(super) fn write_counters(&self, plan: &mut Plan<'_>) -> Result<()> {
@@ -90,10 +77,6 @@ impl Undo<'_> {
                 let is_missing = format!("NOT EXISTS(SELECT 1 FROM {sequence} WHERE name={name})");
                 plan.write_unchecked(&format!("INSERT INTO {sequence} SELECT {name},{value} WHERE {is_missing}"))?;
             }
-        }
-        for (pragma, value) in self.pragmas()? {
-            plan.check(&format!("PRAGMA main.{pragma}"))?;
-            plan.write(&format!("PRAGMA main.{pragma}={value}"))?;
         }
         Ok(())
     }

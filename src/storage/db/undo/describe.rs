@@ -4,7 +4,7 @@ use super::schema::{Column, KeyColumn, Object, Schema, Table};
 use super::states::{State, States};
 use super::{Error, Result};
 use crate::db::value::ROWID_NAMES;
-use rqlite_base::sql::identifier;
+use rqlite_base::sql::{identifier, words};
 
 impl Schema {
     pub(super) fn read(states: &States, state: State) -> Result<Self> {
@@ -30,7 +30,13 @@ impl Schema {
 impl States {
     pub(super) fn columns(&self, state: State, table: &str) -> Result<Vec<Column>> {
         self.rows(&format!("PRAGMA {state}.table_xinfo({})", identifier(table)), |row| {
-            Ok(Column { name: row.get(1)?, declared: row.get(2)?, key_position: row.get(5)?, hidden: row.get(6)? })
+            Ok(Column {
+                name: row.get(1)?,
+                declared: row.get(2)?,
+                default: row.get(4)?,
+                key_position: row.get(5)?,
+                hidden: row.get(6)?,
+            })
         })
     }
 
@@ -64,6 +70,35 @@ impl States {
         };
         let hides_rowid = has_rowid && alias.is_none() && !is_virtual;
         let columns = found.into_iter().filter(|column| column.hidden == 0).map(|column| column.name).collect();
-        Ok(Table { state, name: name.into(), columns, place, has_rowid, hides_rowid, key, is_virtual })
+        Ok(Table {
+            state,
+            name: name.into(),
+            columns,
+            place,
+            has_rowid,
+            hides_rowid,
+            key,
+            is_virtual,
+            is_redefined: false,
+            absent: Vec::new(),
+        })
+    }
+
+    /// Returns each of the `names` with the default of that column, if this is a plain constant, and otherwise with `NULL`.
+    pub(super) fn defaults(&self, state: State, table: &str, names: &[String]) -> Result<Vec<(String, String)>> {
+        let columns = self.columns(state, table)?;
+        let is_constant = |text: &String| {
+            let is_word = ["TRUE", "FALSE"].iter().any(|word| text.eq_ignore_ascii_case(word));
+            let is_number = text.parse::<f64>().is_ok() && text.ends_with(|last: char| last.is_ascii_digit());
+            is_word || is_number || text.ends_with('\'') && words(text).count() == 1
+        };
+        let default = |name: &String| {
+            let column = columns.iter().find(|column| column.name.eq_ignore_ascii_case(name));
+            (
+                name.clone(),
+                column.and_then(|column| column.default.clone()).filter(is_constant).unwrap_or("NULL".into()),
+            )
+        };
+        Ok(names.iter().map(default).collect())
     }
 }

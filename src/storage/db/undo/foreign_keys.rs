@@ -1,12 +1,14 @@
-//! Keeps each row with the one that it refers to, whether or not SQLite enforces foreign keys. The scratch table `needs` says which `row`
-//! of `change` has to stay if an `other` one does.
+//! Keeps each row with the one that it refers to, whether or not SQLite enforces foreign keys. What that takes is noted in the scratch
+//! table `needs`, for [`dependents`](super::dependents).
 
+use super::apply::is_about_content;
+use super::pairs::{Pair, Way};
 use super::plan::Plan;
-use super::rows::{Fate, Pair, Way};
+use super::rows::Fate;
 use super::schema::{KeyColumn, Table, column};
 use super::states::{BEFORE, NOW, RESULT, State, States};
 use super::{Error, Result, Undo, all, fingerprint, list, numbered};
-use rqlite_base::sql::identifier;
+use rqlite_base::sql::{identifier, literal};
 
 /// A foreign key in one state.
 pub(super) struct ForeignKey {
@@ -35,13 +37,20 @@ impl ForeignKey {
         self.to.iter().map(move |to| to.of(parent))
     }
 
-    /// Returns the further condition that the old row `c`, which is `w` in `change`, doesn't have this reference now.
+    /// Returns the further condition that the row `w` of `change` gets the reference of its old row `c` back, and doesn't have it now.
     fn and_is_new(&self, pair: &Pair, child: &Table) -> String {
         let now = pair.now.as_ref().filter(|now| pair.way != Way::Rebuild && now.columns == child.columns);
         let [old, new] = ["c", "n"].map(|alias| fingerprint::of(self.from(alias)));
-        now.map_or(String::new(), |now| {
-            format!(" AND NOT EXISTS(SELECT 1 FROM {} n WHERE {} AND {old}={new})", now.path(), now.is_at("n", "w.n"))
-        })
+        let lacks_it = now.map_or("TRUE".into(), |now| {
+            format!("NOT EXISTS(SELECT 1 FROM {} n WHERE {} AND {old}={new})", now.path(), now.is_at("n", "w.n"))
+        });
+        format!(" AND {lacks_it} AND {}", self.goes_back(pair))
+    }
+
+    /// Returns the condition that the row `w` of `change` has the reference of its old row `c` after the undo.
+    fn goes_back(&self, pair: &Pair) -> String {
+        let target = fingerprint::of(self.from.iter().map(|name| pair.target("c", name)));
+        format!("(w.merged IS NULL OR {target}={})", fingerprint::of(self.from("c")))
     }
 
     /// Returns the condition that the row `c` refers to one of these `keys`. It reads the child's table once at most.
@@ -143,31 +152,45 @@ impl Undo<'_> {
         Ok(found)
     }
 
+    /// Returns the names of the tables at the other ends of these keys.
+    pub(super) fn relatives(&self) -> Result<Vec<String>> {
+        let parents = self.outgoing()?.into_iter().map(|(_, _, key)| key.parent);
+        Ok(parents.chain(self.incoming()?.into_iter().map(|(_, _, key)| key.child)).collect())
+    }
+
     /// Returns the source of the rows `p` in `now` that lose their key, each with its row `w` of `change`.
     fn losing(&self, pair: &Pair, parent: &Table, key: &ForeignKey) -> Result<String> {
         let states = self.states;
         let names = || key.to.iter().map(|to| &to.name);
         let keeps = match &pair.before {
             Some(old) if states.has_columns(BEFORE, &old.name, names())? => {
-                let place = if pair.way == Way::Rebuild { "TRUE".into() } else { old.is_at("b", "w.b") };
-                let is_replaced = match states.files.deletions.in_step {
+                let is_replaced = match states.files.deletions.in_step.may_contain(&key.parent) {
                     true => states.is_replaced(key, [BEFORE, states.after], ["b", "p"])?,
                     false => "FALSE".into(),
                 };
-                let has_key = key.finds("b", key.to("p"));
-                format!("EXISTS(SELECT 1 FROM {} b WHERE {place} AND {has_key} AND NOT {is_replaced})", old.path())
+                let (has_key, keeps_key) = (key.finds("b", key.to("p")), pair.keeps("w", names()));
+                match pair.way {
+                    Way::Rebuild => format!(
+                        "({keeps_key} OR EXISTS(SELECT 1 FROM {} b WHERE {has_key} AND NOT {is_replaced}))",
+                        old.path()
+                    ),
+                    _ => format!(
+                        "EXISTS(SELECT 1 FROM {} b WHERE {} AND ({has_key} OR {keeps_key}) AND NOT {is_replaced})",
+                        old.path(),
+                        old.is_at("b", "w.b")
+                    ),
+                }
             }
             _ => "FALSE".into(),
         };
-        // The place is the same in both: a table with a key keeps its rowids, and nobody has written to one that is dropped.
-        let place = parent.is_at("p", if pair.way == Way::Rebuild { "w.a" } else { "w.n" });
+        let place = parent.is_at("p", present_place(pair));
         Ok(format!("main.change w CROSS JOIN {} p ON {place} WHERE {} AND NOT {keeps}", parent.path(), pair.going()))
     }
 
     pub(super) fn find_dependencies(&self) -> Result<()> {
         let states = self.states;
         states.run(
-            "CREATE TABLE main.needs(other INTEGER, row INTEGER, reason, PRIMARY KEY(other, row)) WITHOUT ROWID",
+            "CREATE TABLE IF NOT EXISTS main.needs(other INTEGER, row INTEGER, reason, PRIMARY KEY(other, row)) WITHOUT ROWID",
         )?;
         // What needs this row stays in any case.
         states.run(&format!("INSERT INTO main.change(id, fate) VALUES(0, {})", Fate::IsBack))?;
@@ -177,7 +200,10 @@ impl Undo<'_> {
         for (pair, parent, key) in self.incoming()? {
             self.need_children(pair, parent, &key)?;
         }
-        states.run("UPDATE main.change SET fate=reason FROM main.needs WHERE other=0 AND row=id")?;
+        states.run(&format!(
+            "UPDATE main.change SET fate=reason FROM main.needs WHERE other=0 AND row=id AND fate={}",
+            Fate::GoesBack
+        ))?;
         states.run("DELETE FROM main.change WHERE id=0").map(drop)
     }
 
@@ -191,10 +217,25 @@ impl Undo<'_> {
             column(BEFORE, &key.parent),
             key.finds("p", key.from("c"))
         );
+        if key.from.len() > 1 {
+            // Half of an old reference and half of a later one would refer to a row that nobody has meant.
+            let keeps_it = pair.keeps("w", key.from.iter());
+            let is_mixed = format!(
+                "SELECT 1 FROM {} c WHERE {} AND NOT {}",
+                child.path(),
+                child.is_at("c", "w.b"),
+                key.goes_back(pair)
+            );
+            states.run(&format!(
+                "UPDATE main.change AS w SET fate={} WHERE {} AND w.merged NOT NULL AND NOT {keeps_it} AND EXISTS({is_mixed})",
+                Fate::Changed,
+                pair.going()
+            ))?;
+        }
         let mut restored = "NULL";
         if let Some((parents, parent)) = self.pair_of(&key.parent, |pair| &pair.before) {
-            rows +=
-                &format!(" LEFT JOIN main.change o ON o.pair={} AND {}", parents.number, parent.is_noted("p", "o.b"));
+            let (place, has_lost_key) = (parent.is_noted("p", "o.b"), self.has_lost_key(parents, key)?);
+            rows += &format!(" LEFT JOIN main.change o ON o.pair={} AND {place} AND {has_lost_key}", parents.number);
             restored = "o.id";
         }
         rows += &format!(" WHERE {}", pair.going());
@@ -211,7 +252,8 @@ impl Undo<'_> {
             false => "FALSE".into(),
         };
         let deletions = states.files.deletions;
-        let has_deletions = if states.after == NOW { deletions.in_step } else { deletions.since };
+        let has_deletions =
+            if states.after == NOW { deletions.in_step } else { deletions.since }.may_contain(&key.parent);
         let is_replaced = match states.is_replaced(key, [BEFORE, NOW], ["p", "parent"])? {
             differs if has_deletions && differs != "FALSE" => {
                 let place = key.finds("parent", key.from("c"));
@@ -231,6 +273,25 @@ impl Undo<'_> {
         states.run(&format!("INSERT OR IGNORE INTO main.needs {sql}")).map(drop)
     }
 
+    /// Returns the condition that the write has taken the key from the old parent `p`, which is `o` in `change`. If it has only changed other
+    /// values, the children don't depend on what becomes of those.
+    fn has_lost_key(&self, parents: &Pair, key: &ForeignKey) -> Result<String> {
+        let states = self.states;
+        let Some(after) = parents.after.as_ref().filter(|_| parents.way != Way::Rebuild && !parents.is_renamed())
+        else {
+            return Ok("TRUE".into());
+        };
+        if !states.has_columns(after.state, &after.name, key.to.iter().map(|to| &to.name))? {
+            return Ok("TRUE".into());
+        }
+        let is_replaced = match states.files.deletions.in_step.may_contain(&key.parent) {
+            true => states.is_replaced(key, [BEFORE, states.after], ["p", "a"])?,
+            false => "FALSE".into(),
+        };
+        let (place, has_key) = (after.is_at("a", "o.a"), key.finds("a", key.to("p")));
+        Ok(format!("NOT EXISTS(SELECT 1 FROM {} a WHERE {place} AND {has_key} AND NOT {is_replaced})", after.path()))
+    }
+
     /// A row keeps its key while a row refers to it that didn't before the write.
     fn need_children(&self, pair: &Pair, parent: &Table, key: &ForeignKey) -> Result<()> {
         let states = self.states;
@@ -246,15 +307,16 @@ impl Undo<'_> {
             parent.path(),
             key.finds("p", key.from("c")),
             pair.number,
-            parent.is_noted("p", if pair.way == Way::Rebuild { "w.a" } else { "w.n" })
+            parent.is_noted("p", present_place(pair))
         );
         let mut restored = "0".to_string();
         if let Some((children, _)) = children {
             let place = child.is_noted("c", "o.n");
             rows += &format!(
-                " LEFT JOIN main.change o ON o.pair={} AND {place} AND o.fate<>{}",
+                " LEFT JOIN main.change o ON o.pair={} AND {place} AND o.fate<>{} AND NOT {}",
                 children.number,
-                Fate::IsBack
+                Fate::IsBack,
+                children.keeps("o", key.from.iter())
             );
             restored = "coalesce(o.id,0)".into();
         }
@@ -271,7 +333,7 @@ impl Undo<'_> {
                 old.is_same("b", &child, "c")
             );
         }
-        if pair.way == Way::Rebuild {
+        if pair.way == Way::Rebuild && !pair.carries_rows {
             states.run(&format!(
                 "CREATE INDEX IF NOT EXISTS main.by_after_{} ON change({})",
                 pair.number,
@@ -285,11 +347,10 @@ impl Undo<'_> {
 
     /// Adds the check that no more rows refer to those that lose their key.
     pub(super) fn guard_children(&self, plan: &mut Plan<'_>) -> Result<()> {
-        for (pair, parent, key) in self.incoming()? {
-            let losing = self.losing(pair, parent, &key)?;
-            let Some(places) =
-                plan.table(parent.place.len(), &format!("SELECT {} FROM {losing}", parent.place("p")))?
-            else {
+        for (number, (pair, parent, key)) in self.incoming()?.into_iter().enumerate() {
+            let losing =
+                format!("SELECT {},{} FROM {}", pair.id_in_plan(), parent.place("p"), self.losing(pair, parent, &key)?);
+            let Some(places) = plan.table(&format!("losing_{number}"), parent.place.len(), &losing)? else {
                 continue;
             };
             let keys = format!(
@@ -322,8 +383,10 @@ impl Undo<'_> {
 
     /// Adds the check that these parents exist in the end.
     pub(super) fn guard_parents(&self, plan: &mut Plan<'_>) -> Result<()> {
-        for (pair, child, key) in self.outgoing()? {
-            if let Some(keys) = plan.table(key.to.len(), &self.needed_parents(pair, child, &key))? {
+        for (number, (pair, child, key)) in self.outgoing()?.into_iter().enumerate() {
+            let id = fingerprint::of(columns_of("r").take(key.to.len()));
+            let needed = format!("SELECT {id},r.* FROM ({}) r", self.needed_parents(pair, child, &key));
+            if let Some(keys) = plan.table(&format!("parents_{number}"), key.to.len(), &needed)? {
                 plan.check(&format!(
                     "SELECT count(*) FROM {keys} r WHERE {}",
                     key.has_parent("main", columns_of("r"))
@@ -368,10 +431,32 @@ impl Undo<'_> {
                 return refuse(&key);
             }
         }
+        // Here, rows come under foreign keys that they have never had.
+        for pair in self.pairs.iter().filter(|pair| pair.carries_rows || pair.is_redefined()) {
+            let name = &pair.table().name;
+            if self.orphans(RESULT, name)? > self.orphans(NOW, name)? + self.orphans(BEFORE, name)? {
+                return Err(Error::Refused(format!("rows of {name} would refer to nothing")));
+            }
+        }
         Ok(())
+    }
+
+    /// Returns the number of references in a table that find no parent. SQLite doesn't check a table whose keys it can't use.
+    fn orphans(&self, state: State, table: &str) -> Result<i64> {
+        match self.states.value(&format!("SELECT count(*) FROM pragma_foreign_key_check({},'{state}')", literal(table)))
+        {
+            Err(Error::Sql(error)) if is_about_content(&error) => Ok(0),
+            count => count,
+        }
     }
 }
 
 fn columns_of(alias: &str) -> impl Iterator<Item = String> {
     (0..).map(move |number| format!("{alias}.c{number}"))
+}
+
+/// Returns the prefix of the columns in `change` that have a row's place now.
+fn present_place(pair: &Pair) -> &'static str {
+    // Such rows aren't looked for. A table with a key keeps its rowids, and nobody has written to this one.
+    if pair.way == Way::Rebuild && !pair.carries_rows { "w.a" } else { "w.n" }
 }

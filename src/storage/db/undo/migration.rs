@@ -8,13 +8,28 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::plan::Plan;
 use super::schema::{Key, Object, Schema};
 use super::states::{BEFORE, NOW, State, States};
-use super::{Change, Error, Result, list};
+use super::{Change, Error, Result, SchemaChange, list};
 use rqlite_base::sql::{identifier, literal, words};
+
+/// The values in the file's header that applications set.
+const PRAGMAS: [&str; 2] = ["user_version", "application_id"];
+
+/// Which changes of the schema go back. The parts of a migration depend on each other in ways that the schema doesn't show, so it goes back
+/// as a whole or not at all. Only a dropped table can always come back by itself, because that takes nothing away.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Reach {
+    All,
+    /// Tables and views that don't exist any more, with their indexes and triggers.
+    DroppedTables,
+    /// None.
+    Rows,
+}
 
 pub(super) struct Migration<'a> {
     states: &'a States,
     /// The tables that the client has named, or none.
-    wanted: &'a [String],
+    pub wanted: &'a [String],
+    pub reach: Reach,
     /// Tables and indexes that keep their pages: as they were before, and after.
     pub linked: Vec<(&'a Object, &'a Object)>,
     /// The objects of `before` that differ in `after`, and the other way round.
@@ -28,8 +43,14 @@ pub(super) struct Migration<'a> {
     pub target: Schema,
 }
 
+struct ChangedPragma {
+    name: &'static str,
+    before: i64,
+    is_changed_since: bool,
+}
+
 impl<'a> Migration<'a> {
-    pub(super) fn find(states: &'a States, wanted: &'a [String]) -> Result<Self> {
+    pub(super) fn find(states: &'a States, wanted: &'a [String], reach: Reach) -> Result<Self> {
         let [before, after] = [BEFORE, states.after].map(|state| states.schema(state));
         if let Some(unknown) = wanted.iter().find(|name| before.table(name).or(after.table(name)).is_none()) {
             return Err(Error::Invalid(match before.named(unknown).or(after.named(unknown)) {
@@ -43,7 +64,7 @@ impl<'a> Migration<'a> {
             )));
         }
         let (linked, old, new, labels, dropped, created, target) = Default::default();
-        let mut migration = Self { states, wanted, linked, old, new, labels, dropped, created, target };
+        let mut migration = Self { states, wanted, reach, linked, old, new, labels, dropped, created, target };
         migration.link()?;
         migration.find_work();
         Ok(migration)
@@ -92,9 +113,25 @@ impl<'a> Migration<'a> {
         Ok(())
     }
 
-    /// Whether nobody has changed the object with this name since the write.
+    /// Whether the object with this name is to go back, and nobody has changed it since the write.
     pub(super) fn is_pending(&self, object: &Object) -> bool {
-        self.states.schema(NOW).get(&object.key()) == self.states.schema(self.states.after).get(&object.key())
+        let [after, now] = [self.states.after, NOW].map(|state| self.states.schema(state));
+        let is_dropped = |table: &String| {
+            let is_renamed =
+                || self.linked.iter().any(|(old, _)| old.is_on(table) || old.owner.as_ref() == Some(table));
+            after.named(table).or(now.named(table)).is_none() && !is_renamed()
+        };
+        let is_within_reach = match self.reach {
+            Reach::All => true,
+            Reach::DroppedTables => is_dropped(object.owner.as_ref().unwrap_or(&object.table)),
+            Reach::Rows => false,
+        };
+        is_within_reach && now.get(&object.key()) == after.get(&object.key())
+    }
+
+    /// Whether the object with this name is as it was before the write.
+    fn is_back(&self, object: &Object) -> bool {
+        self.states.schema(NOW).get(&object.key()) == self.states.schema(BEFORE).get(&object.key())
     }
 
     fn find_work(&mut self) {
@@ -131,17 +168,23 @@ impl<'a> Migration<'a> {
             .collect();
     }
 
-    /// Whether tables are dropped, created or renamed. That isn't done by halves.
-    pub(super) fn changes_tables(&self) -> bool {
-        self.old.iter().chain(&self.new).any(|object| object.is_table())
+    /// Whether virtual tables are dropped or created. They get all their old data, so all rows that feed them have to go back too.
+    pub(super) fn changes_virtual_tables(&self) -> bool {
+        self.created.iter().chain(&self.dropped).any(|object| object.is_table() && !object.is_stored())
     }
 
     /// Refuses unless the schema can go back without harm to what was changed in it since.
     pub(super) fn check(&self) -> Result<()> {
+        if self.reach == Reach::All {
+            self.check_unchanged()?;
+        }
+        self.check_target()
+    }
+
+    fn check_unchanged(&self) -> Result<()> {
         let [before, now] = [BEFORE, NOW].map(|state| self.states.schema(state));
-        let is_back = |object: &Object| now.get(&object.key()) == before.get(&object.key());
         if let Some(object) =
-            self.old.iter().chain(&self.new).find(|object| !self.is_pending(object) && !is_back(object))
+            self.old.iter().chain(&self.new).find(|object| !self.is_pending(object) && !self.is_back(object))
         {
             return Err(Error::Refused(format!("the {} {} has been changed since", object.kind, object.name)));
         }
@@ -165,6 +208,11 @@ impl<'a> Migration<'a> {
                 new.name, old.name
             )));
         }
+        Ok(())
+    }
+
+    fn check_target(&self) -> Result<()> {
+        let [before, now] = [BEFORE, NOW].map(|state| self.states.schema(state));
         let renamed = self.labels.iter().filter(|(old, new)| old.name != new.name).map(|(_, new)| new);
         let leaving: Vec<_> = self.dropped.iter().chain(renamed).filter(|object| object.is_on(&object.name)).collect();
         for object in &self.target.objects {
@@ -207,18 +255,59 @@ impl<'a> Migration<'a> {
         Ok(None)
     }
 
-    /// Returns what changes for clients: the kind and the name of each object.
-    pub(super) fn shown(&self) -> Vec<(Change, String, String)> {
+    /// Returns the pragmas that the write has set, and that don't have their old values again.
+    fn changed_pragmas(&self) -> Result<Vec<ChangedPragma>> {
+        let mut found = Vec::new();
+        for name in PRAGMAS.into_iter().filter(|_| self.wanted.is_empty()) {
+            let value = |state: State| self.states.value::<i64>(&format!("PRAGMA {state}.{name}"));
+            let (before, after, now) = (value(BEFORE)?, value(self.states.after)?, value(NOW)?);
+            if before != after && now != before {
+                found.push(ChangedPragma { name, before, is_changed_since: now != after });
+            }
+        }
+        Ok(found)
+    }
+
+    /// Returns the changes that the undo makes, for clients.
+    pub(super) fn shown(&self) -> Result<Vec<SchemaChange>> {
+        let is_whole = self.reach == Reach::All;
+        self.describe(|object| is_whole || self.is_pending(object), is_whole)
+    }
+
+    /// Returns those that it doesn't make.
+    pub(super) fn kept(&self) -> Result<Vec<SchemaChange>> {
+        let is_whole = self.reach == Reach::All;
+        self.describe(|object| !is_whole && !self.is_pending(object), !is_whole)
+    }
+
+    fn describe(&self, is_wanted: impl Fn(&Object) -> bool, has_pragmas: bool) -> Result<Vec<SchemaChange>> {
         let [before, after] = [BEFORE, self.states.after].map(|state| self.states.schema(state));
         let is_in =
             |schema: &Schema, object: &Object| schema.get(&object.key()).is_some_and(|other| other.kind == object.kind);
         let back =
             self.old.iter().map(|object| (if is_in(after, object) { Change::Changed } else { Change::Added }, object));
         let gone = self.new.iter().filter(|object| !is_in(before, object)).map(|object| (Change::Removed, object));
-        let is_back = |object: &Object| self.states.schema(NOW).get(&object.key()) == before.get(&object.key());
-        let shown =
-            back.chain(gone).filter(|(_, object)| object.owner.is_none() && !object.sql.is_empty() && !is_back(object));
-        shown.map(|(change, object)| (change, object.kind.clone(), object.name.clone())).collect()
+        let is_shown = |object: &Object| object.owner.is_none() && !object.sql.is_empty() && !self.is_back(object);
+        let objects = back.chain(gone).filter(|(_, object)| is_shown(object) && is_wanted(object));
+        let objects = objects.map(|(change, object)| SchemaChange {
+            change,
+            kind: object.kind.clone(),
+            name: object.name.clone(),
+        });
+        let pragmas = self.changed_pragmas()?.into_iter().filter(|_| has_pragmas);
+        Ok(objects.chain(pragmas.map(|pragma| SchemaChange::changed("pragma", pragma.name))).collect())
+    }
+
+    /// Adds the steps that set the pragmas.
+    pub(super) fn write_pragmas(&self, plan: &mut Plan<'_>) -> Result<()> {
+        for pragma in self.changed_pragmas()?.iter().filter(|_| self.reach == Reach::All) {
+            if pragma.is_changed_since {
+                return Err(Error::Refused(format!("the {} has been changed since", pragma.name)));
+            }
+            plan.check(&format!("PRAGMA main.{}", pragma.name))?;
+            plan.write(&format!("PRAGMA main.{}={}", pragma.name, pragma.before))?;
+        }
+        Ok(())
     }
 
     /// Adds the steps that come before those for the rows.

@@ -9,19 +9,28 @@
 //! SQLite does all comparing, and what it finds is kept in a scratch database, so a large write needs no memory.
 //!
 //! - [`states`] opens the databases, [`describe`] reads their [`schema`], and [`pages`] says where they can differ.
-//! - [`migration`] finds what differs in the schema, and [`rows`] in the tables.
-//! - [`foreign_keys`], [`search`] and [`ties`] look after what depends on these rows, and [`counters`] after the numbers beside them.
-//! - [`plan`] writes the steps, [`apply`] runs them, and [`proof`] checks their result.
+//! - [`migration`] finds what differs in the schema, [`pairs`] in which tables, and [`rows`] in which rows.
+//! - [`locate`] finds these rows in the present, and [`cells`] and [`carry`] merge them with later writes.
+//! - [`foreign_keys`], [`search`] and [`ties`] find what depends on them, and [`dependents`] lets that stay with a row that stays.
+//!   [`counters`] looks after the numbers beside the rows.
+//! - [`steps`] writes the statements to a [`plan`], [`apply`] runs them, and [`proof`] checks their result.
+//! - [`late`] brings a plan up to date with what others have written while it was made.
 //! - [`report`] is what the client learns.
 
 mod apply;
 mod beside;
+mod carry;
+mod cells;
 mod counters;
+mod dependents;
 mod describe;
 mod fingerprint;
 mod foreign_keys;
+mod late;
+mod locate;
 mod migration;
 mod pages;
+mod pairs;
 mod plan;
 mod proof;
 mod report;
@@ -29,12 +38,12 @@ mod rows;
 mod schema;
 mod search;
 mod states;
+mod steps;
 mod ties;
 
 #[cfg(test)]
 mod tests;
 
-use std::cell::Cell;
 use std::io;
 use std::path::PathBuf;
 
@@ -43,10 +52,12 @@ use rusqlite::ffi;
 use super::SqlError;
 pub use apply::PlanSource;
 pub use beside::restore_beside;
-use migration::Migration;
+pub use late::{Findings, Settled, settle};
+use locate::Scope;
+use migration::{Migration, Reach};
+use pairs::Pair;
 use plan::Plan;
-pub use report::{Change, Counts, KeptRow, Report, Sample, TableReport};
-use rows::Pair;
+pub use report::{Change, Counts, KeptRow, KeptSchema, Report, Sample, SchemaChange, TableReport};
 use search::Search;
 pub use states::{Deletions, StateFiles, States, StopGuard};
 
@@ -90,69 +101,121 @@ pub struct Proved {
     pub report: Report,
     /// The file with its steps. `None`: there is nothing to do, or the report has a refusal.
     pub plan: Option<PathBuf>,
+    /// What [`settle`] needs. `None`: this plan can't be settled.
+    pub findings: Option<Findings>,
+}
+
+impl From<Report> for Proved {
+    fn from(report: Report) -> Self {
+        Self { report, plan: None, findings: None }
+    }
 }
 
 /// The step from `before` to `after`, and what can be undone of it.
 struct Undo<'a> {
     states: &'a States,
     migration: Migration<'a>,
+    /// Why the schema doesn't go back as a whole.
+    obstacle: Option<String>,
     /// The tables whose rows differ.
     pairs: Vec<Pair>,
     searches: Vec<Search>,
-    /// Whether moved values were looked for. That waits until a row stays.
-    has_moved_values: Cell<bool>,
+    /// Whether the write has dropped a table or a column that doesn't come back.
+    lacks_a_table: bool,
 }
 
 /// Returns what differs between `before` and `after`.
 pub fn compare(states: &States) -> Result<Report> {
-    Undo::find(states, &[])?.report()
+    Undo::find(states, Migration::find(states, &[], Reach::All)?, None)?.report()
 }
 
 /// Plans how to undo the step in the `wanted` tables, or in all if there are none, and proves that plan.
+///
+/// If the changes of the schema can't go back as a whole, it tries with less of them. The undo is only refused if nothing can go back then.
 pub fn prove(states: &States, wanted: &[String]) -> Result<Proved> {
-    let all = ties::with_followers(states, wanted);
-    let mut undo = Undo::find(states, all.as_deref().unwrap_or(wanted))?;
-    let planned = match &all {
-        Ok(_) => undo.settle(),
-        Err(why) => Err(Error::Refused(why.clone())),
+    let refused = |report: Report, why: String| Ok(Report { refusal: Some(why), ..report }.into());
+    let wanted = match ties::with_followers(states, wanted) {
+        Ok(all) => all,
+        Err(why) => {
+            return refused(Undo::find(states, Migration::find(states, wanted, Reach::All)?, None)?.report()?, why);
+        }
+    };
+    let mut undo = Undo::find(states, Migration::find(states, &wanted, Reach::All)?, None)?;
+    let obstacle = match undo.plan() {
+        Err(Error::Refused(why)) => why,
+        plan => return undo.proved(plan?),
     };
     let report = undo.report()?;
-    match planned {
-        Ok(plan) => Ok(Proved { report, plan }),
-        Err(Error::Refused(why)) => Ok(Proved { report: Report { refusal: Some(why), ..report }, plan: None }),
-        Err(error) => Err(error),
+    for reach in [Reach::DroppedTables, Reach::Rows] {
+        let migration = Migration::find(states, &wanted, reach)?;
+        if migration.kept()?.is_empty() || reach == Reach::DroppedTables && migration.created.is_empty() {
+            continue;
+        }
+        let mut undo = Undo::find(states, migration, Some(obstacle.clone()))?;
+        match undo.plan() {
+            Ok(None) | Err(Error::Refused(_)) => {}
+            plan => return undo.proved(plan?),
+        }
     }
+    refused(report, obstacle)
 }
 
 impl<'a> Undo<'a> {
-    fn find(states: &'a States, wanted: &'a [String]) -> Result<Self> {
-        let migration = Migration::find(states, wanted)?;
+    fn find(states: &'a States, migration: Migration<'a>, obstacle: Option<String>) -> Result<Self> {
+        states.clear_scratch()?;
         let mut undo =
-            Self { states, migration, pairs: Vec::new(), searches: Vec::new(), has_moved_values: false.into() };
+            Self { states, migration, obstacle, pairs: Vec::new(), searches: Vec::new(), lacks_a_table: false };
         undo.find_searches()?;
+        undo.find_pairs()?;
         undo.find_rows()?;
         Ok(undo)
     }
 
-    /// Leaves out rows until SQLite takes all others, and returns the plan for these.
-    fn settle(&mut self) -> Result<Option<PathBuf>> {
+    /// Decides what goes back, and returns the plan for it.
+    fn plan(&mut self) -> Result<Option<PathBuf>> {
         self.migration.check()?;
         self.find_conflicts()?;
         self.find_dependencies()?;
         self.tie_followers()?;
+        self.try_until_accepted(Scope::All, Plan::begin)
+    }
+
+    /// Leaves out rows until SQLite takes all others, and returns the file for these. The rows in `scope` have no proof yet.
+    fn try_until_accepted(
+        &mut self,
+        scope: Scope,
+        begin: impl Fn(&'a States) -> Result<Plan<'a>>,
+    ) -> Result<Option<PathBuf>> {
+        self.keep_reindexed()?;
         for trial in 1.. {
             self.keep_dependents()?;
-            let mut plan = Plan::begin(self.states)?;
+            let mut plan = begin(self.states)?;
             if !self.write(&mut plan)? {
                 return Ok(None);
             }
-            let path = plan.try_out()?;
-            if !self.keep_rejected(trial >= TRIALS_MAX)? {
-                self.check_result()?;
-                return Ok(Some(path));
+            let tried = plan.try_out()?;
+            if !self.keep_rejected(scope, tried.has_skipped_rows, trial >= TRIALS_MAX)? {
+                self.check_result(scope)?;
+                return Ok(Some(tried.path));
             }
         }
         unreachable!("each trial leaves out more rows")
+    }
+
+    fn proved(self, plan: Option<PathBuf>) -> Result<Proved> {
+        let report = self.report()?;
+        let Self { states, migration, obstacle, pairs, searches, lacks_a_table } = self;
+        let (wanted, reach) = (migration.wanted.to_vec(), migration.reach);
+        // If the step leads up to the present, whatever is written meanwhile becomes a part of it.
+        let findings = states.files.after.is_some().then_some(Findings {
+            wanted,
+            reach,
+            obstacle,
+            pairs,
+            searches,
+            lacks_a_table,
+        });
+        Ok(Proved { report, plan, findings })
     }
 }
 

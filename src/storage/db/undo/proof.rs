@@ -1,6 +1,8 @@
 //! Checks what a trial has made of the present: what goes back is as it was before the write, and everything else is as it is now.
 
-use super::rows::{Fate, Pair, Way};
+use super::locate::Scope;
+use super::pairs::{Pair, Way};
+use super::rows::Fate;
 use super::schema::{Object, Table, column};
 use super::states::{BEFORE, NOW, RESULT, State};
 use super::{Error, Result, Undo, apply, list};
@@ -16,20 +18,22 @@ impl Undo<'_> {
             if let Some(before) = pair.before.as_ref().filter(|_| exists)
                 && !self.is_left_to_search(pair)?
             {
-                written.push((pair, Table { state: RESULT, ..before.clone() }));
+                written.push((pair, Table { state: RESULT, is_redefined: pair.is_redefined(), ..before.clone() }));
             }
         }
         Ok(written)
     }
 
-    /// Returns a query for the rows of `change` whose old values aren't in the `result`.
-    fn missing(&self, pair: &Pair, result: &Table) -> Result<String> {
+    /// Returns a query for the rows of `change` in `scope` that the `result` doesn't have as they should be.
+    fn missing(&self, pair: &Pair, result: &Table, scope: Scope) -> Result<String> {
+        const WANTED: &str = "coalesce(w.merged,w.old)";
         let rows = format!("FROM main.change w WHERE {} AND w.old NOT NULL", pair.going());
         let place =
             if result.has_rowid { format!("{}={}", result.place("r"), pair.rowid()) } else { result.is_at("r", "w.b") };
         let is_there =
-            format!("EXISTS(SELECT 1 FROM {} r WHERE {place} AND {}=w.old)", result.path(), result.print("r"));
-        let mut missing = format!("SELECT id {rows} AND NOT {} AND NOT {is_there}", pair.is_moved());
+            format!("EXISTS(SELECT 1 FROM {} r WHERE {place} AND {}={WANTED})", result.path(), result.print("r"));
+        let mut missing =
+            format!("SELECT id {rows} AND {} AND NOT {} AND NOT {is_there}", scope.rows(pair), pair.is_moved());
         if let Some(now) = pair.now.as_ref().filter(|_| pair.way != Way::Rebuild)
             && self.states.exists(&format!("(SELECT 1 {rows} AND {})", pair.is_moved()))?
         {
@@ -39,7 +43,7 @@ impl Undo<'_> {
             let found =
                 format!("SELECT print, count(*) AS count FROM {arrived} WHERE p0 NOT IN ({placed}) GROUP BY print");
             let moved = format!(
-                "SELECT id, old AS print, row_number() OVER (PARTITION BY old) AS rank {rows} AND {}",
+                "SELECT id, {WANTED} AS print, row_number() OVER (PARTITION BY {WANTED}) AS rank {rows} AND {}",
                 pair.is_moved()
             );
             missing += &format!(
@@ -50,11 +54,11 @@ impl Undo<'_> {
     }
 
     /// Lets the rows stay that SQLite has skipped because of a constraint; after the `last` trial, all of their table. Returns whether
-    /// another trial is needed.
-    pub(super) fn keep_rejected(&mut self, is_last: bool) -> Result<bool> {
+    /// another trial is needed. Rows outside of `scope` have passed an earlier trial, so they are only looked at if SQLite `has_skipped` any.
+    pub(super) fn keep_rejected(&mut self, scope: Scope, has_skipped: bool, is_last: bool) -> Result<bool> {
         let (mut is_repeated, mut replaced) = (false, Vec::new());
         for (pair, result) in self.written()? {
-            let missing = self.missing(pair, &result)?;
+            let missing = self.missing(pair, &result, if has_skipped { Scope::All } else { scope })?;
             if !self.states.exists(&format!("({missing})"))? {
                 continue;
             }
@@ -63,7 +67,8 @@ impl Undo<'_> {
                 _ if pair.owner.is_some() || pair.way == Way::Rebuild => {
                     return Err(Error::Refused(format!("the old rows of {} violate its constraints", result.name)));
                 }
-                Way::Update => {
+                // The rows may only be in each other's way. New columns would lose their values if rows were replaced.
+                Way::Update if scope == Scope::All && pair.new_columns.is_empty() => {
                     replaced.push(pair.number);
                     continue;
                 }
@@ -77,7 +82,19 @@ impl Undo<'_> {
     }
 
     /// Refuses unless the rest of the result is right. The rows that go back are there.
-    pub(super) fn check_result(&self) -> Result<()> {
+    pub(super) fn check_result(&self, scope: Scope) -> Result<()> {
+        let carried = self.pairs.iter().map(|pair| self.check_carried(pair)).collect::<Result<Vec<_>>>()?;
+        // A settlement has the same statements as its plan, which have been seen to touch nothing else.
+        if scope == Scope::All {
+            self.check_other_rows(&carried)?;
+        }
+        self.check_foreign_keys()?;
+        self.check_searches(RESULT)?;
+        if scope == Scope::All { self.check_statements() } else { Ok(()) }
+    }
+
+    /// Refuses unless the schema is the planned one, and nothing has changed but the rows that go back. `carried` has a count for each pair.
+    fn check_other_rows(&self, carried: &[i64]) -> Result<()> {
         let (states, target) = (self.states, &self.migration.target);
         let unproved =
             |what: &str| Err(Error::Refused(format!("{what} wouldn't be as it should, according to a trial")));
@@ -105,7 +122,7 @@ impl Undo<'_> {
                 }
             }
             let arrived = if now.is_some() { states.differing(result, now)? } else { Some(result.path()) };
-            if count(arrived)? - count(lost)? != going("w.old NOT NULL")? - removed {
+            if count(arrived)? - count(lost)? != going("w.old NOT NULL")? - removed + carried[pair.number] {
                 return unproved(&format!("the number of rows in {}", result.name));
             }
         }
@@ -121,9 +138,7 @@ impl Undo<'_> {
                 }
             }
         }
-        self.check_foreign_keys()?;
-        self.check_searches(RESULT)?;
-        self.check_statements()
+        Ok(())
     }
 
     /// Refuses if the new schema makes a table or a view unusable, for example because a later trigger or foreign key needs what goes.

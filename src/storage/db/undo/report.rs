@@ -2,9 +2,10 @@
 
 use sha2::{Digest, Sha256};
 
-use super::rows::{Fate, Pair, STAYS};
+use super::pairs::{Pair, Way};
+use super::rows::{CONFLICTS, Fate};
 use super::schema::Table;
-use super::{Error, Result, Undo, fingerprint, list};
+use super::{Result, Undo, fingerprint, list};
 use crate::db::value::{Value, ValueRef};
 
 /// Number of samples for each kind of change in a table.
@@ -26,15 +27,36 @@ pub enum Change {
     Changed,
 }
 
+/// What an undo does with a table, an index, a view, a trigger, or whatever else isn't a row.
+#[derive(Clone, Debug, PartialEq)]
+pub struct SchemaChange {
+    pub change: Change,
+    pub kind: String,
+    pub name: String,
+}
+
+impl SchemaChange {
+    pub(super) fn changed(kind: &str, name: &str) -> Self {
+        Self { change: Change::Changed, kind: kind.into(), name: name.into() }
+    }
+}
+
+/// The changes of the schema that an undo doesn't make.
+#[derive(Clone, Debug, PartialEq)]
+pub struct KeptSchema {
+    pub changes: Vec<SchemaChange>,
+    pub reason: String,
+}
+
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Report {
-    /// Kind and name of each table, index, view and trigger that differs, and of whatever else isn't a row.
-    pub schema: Vec<(Change, String, String)>,
+    pub schema: Vec<SchemaChange>,
+    pub kept_schema: Option<KeptSchema>,
     /// Tables whose rows differ.
     pub tables: Vec<TableReport>,
     /// Why nothing can be undone.
     pub refusal: Option<String>,
-    /// Identifies the rows that stay, if any do.
+    /// Identifies what stays, if anything does.
     pub conflicts: Option<String>,
 }
 
@@ -53,7 +75,7 @@ pub struct Counts {
     pub added: u64,
     pub removed: u64,
     pub changed: u64,
-    /// Rows that stay as they are.
+    /// Rows that stay as they are, wholly or in part. In the latter case they count as `changed` too.
     pub kept: u64,
 }
 
@@ -70,6 +92,8 @@ pub struct Sample {
 pub struct KeptRow {
     pub sample: Sample,
     pub reason: &'static str,
+    /// The columns whose values were changed again.
+    pub columns: Vec<String>,
 }
 
 impl Report {
@@ -79,7 +103,7 @@ impl Report {
     }
 
     pub fn is_complete(&self) -> bool {
-        self.refusal.is_none() && self.kept() == 0
+        self.refusal.is_none() && self.kept_schema.is_none() && self.kept() == 0
     }
 }
 
@@ -92,7 +116,9 @@ const CHANGES: [(Change, &str); 3] = [
 
 impl Undo<'_> {
     pub(super) fn report(&self) -> Result<Report> {
-        let mut report = Report { schema: self.migration.shown(), ..Report::default() };
+        let changes = self.migration.kept()?;
+        let kept_schema = self.obstacle.clone().map(|reason| KeptSchema { changes, reason });
+        let mut report = Report { schema: self.migration.shown()?, kept_schema, ..Report::default() };
         let (mut rows_left, mut bytes_left) = (KEPT_ROWS_MAX, KEPT_BYTES_MAX);
         let is_shown = |pair: &&Pair| {
             pair.owner.is_none()
@@ -100,7 +126,7 @@ impl Undo<'_> {
         };
         for pair in self.pairs.iter().filter(is_shown) {
             let going = CHANGES.map(|(_, change)| format!("{} AND {change}", pair.going()));
-            let staying = format!("w.pair={} AND {STAYS}", pair.number);
+            let staying = format!("w.pair={} AND {CONFLICTS}", pair.number);
             let count = |rows: &str| {
                 self.states
                     .value::<i64>(&format!("SELECT count(*) FROM main.change w WHERE {rows}"))
@@ -118,62 +144,67 @@ impl Undo<'_> {
             let (name, columns) = (pair.table().name.clone(), pair.table().columns.clone());
             let mut table = TableReport { name, columns, counts, ..TableReport::default() };
             for rows in &going {
-                self.each_row(pair, rows, SAMPLES, |sample, _| (table.samples.push(sample), true).1)?;
+                self.each_row(pair, rows, SAMPLES, |row| {
+                    table.samples.push(row.showing(b"b"));
+                    true
+                })?;
             }
-            self.each_row(pair, &staying, rows_left, |sample, fate| {
+            self.each_row(pair, &staying, rows_left, |row| {
+                let conflicts = row.cells.bytes().zip(&table.columns).filter(|(letter, _)| *letter == b'x');
+                let columns = conflicts.map(|(_, name)| name.clone()).collect();
+                let reason = Fate::REASONS[row.fate];
+                let sample = if row.fate == Fate::GoesBack as usize { row.showing(b"x") } else { row.showing(b"bx") };
                 let bytes = sample.row.iter().chain(sample.now.iter().flatten()).map(size).sum();
                 (rows_left, bytes_left) = (rows_left - 1, bytes_left.saturating_sub(bytes));
-                table.kept.push(KeptRow { sample, reason: Fate::REASONS[fate - Fate::Changed as usize] });
+                table.kept.push(KeptRow { sample, reason, columns });
                 bytes_left > 0
             })?;
             report.tables.push(table);
         }
-        if report.kept() > 0 {
+        if !report.is_complete() {
             report.conflicts = Some(self.conflicts()?);
         }
-        let changed = |kind: &str, name: &str| (Change::Changed, kind.to_string(), name.to_string());
-        report.schema.extend(self.changed_searches()?.iter().map(|name| changed("full-text index", name)));
-        match self.pragmas() {
-            Err(Error::Refused(_)) => {}
-            pragmas => report.schema.extend(pragmas?.iter().map(|(name, _)| changed("pragma", name))),
-        }
+        report
+            .schema
+            .extend(self.changed_searches()?.iter().map(|name| SchemaChange::changed("full-text index", name)));
         // A counter follows its rows, so it is only worth a line if they don't change.
         if report.schema.is_empty() && report.tables.is_empty() {
-            report.schema.extend(self.counters()?.iter().map(|counter| changed("counter of", &counter.table)));
+            report
+                .schema
+                .extend(self.counters()?.iter().map(|counter| SchemaChange::changed("counter of", &counter.table)));
         }
         Ok(report)
     }
 
     fn conflicts(&self) -> Result<String> {
-        let print = fingerprint::of(["pair", "old", "new"].map(String::from));
+        let print = fingerprint::of(["pair", "old", "new", "fate=0", "replace(cells,'b','n')"].map(String::from));
         let mut query = self
             .states
             .connection
             .raw
-            .prepare(&format!("SELECT hex({print}) FROM main.change WHERE {STAYS} ORDER BY id"))?;
-        let mut digest = Sha256::new();
+            .prepare(&format!("SELECT hex({print}) FROM main.change WHERE {CONFLICTS} ORDER BY id"))?;
+        let mut digest = Sha256::new_with_prefix([self.migration.reach as u8]);
         for print in query.query_map([], |row| row.get::<_, String>(0))? {
             digest.update(print?);
         }
         Ok(digest.finalize()[..8].iter().map(|byte| format!("{byte:02x}")).collect())
     }
 
-    /// Calls `each` for the first `count` rows of `change` that meet a `condition`, with their fate, while it returns true.
+    /// Calls `each` for the first `count` rows of `change` that meet a `condition`, while it returns true.
     fn each_row(
         &self,
         pair: &Pair,
         condition: &str,
         count: usize,
-        mut each: impl FnMut(Sample, usize) -> bool,
+        mut each: impl FnMut(Described) -> bool,
     ) -> Result<()> {
         let shown = pair.table();
         // A table that is rebuilt has other columns.
-        let is_alike =
-            |table: &Table| pair.way != super::rows::Way::Rebuild && table.columns.len() == shown.columns.len();
+        let is_alike = |table: &Table| pair.way != Way::Rebuild && table.columns.len() == shown.columns.len();
         let (mut values, mut joins) = (Vec::new(), String::new());
         for (table, alias) in [(&pair.before, "b"), (&pair.after, "a"), (&pair.now, "n")] {
             let value = |(at, name): (usize, &String)| match table {
-                Some(table) if is_alike(table) => super::schema::column(alias, &table.columns[at]),
+                Some(table) if is_alike(table) => table.value(alias, at),
                 Some(table) if table.columns.contains(name) => super::schema::column(alias, name),
                 _ => "NULL".into(),
             };
@@ -189,10 +220,10 @@ impl Undo<'_> {
                 .query_row([id], |row| (0..shown.columns.len()).map(|at| row.get_ref(at).map(cut)).collect())
         };
         let sql = format!(
-            "SELECT id, fate, old NOT NULL, new NOT NULL, n0 NOT NULL FROM main.change w WHERE {condition} ORDER BY id LIMIT {count}"
+            "SELECT id, fate, coalesce(cells,''), old NOT NULL, new NOT NULL, n0 NOT NULL FROM main.change w WHERE {condition} ORDER BY id LIMIT {count}"
         );
-        for (id, fate, has_old, has_new, has_now) in
-            self.states.rows(&sql, |row| <(i64, u8, bool, bool, bool)>::try_from(row))?
+        for (id, fate, cells, has_old, has_new, has_now) in
+            self.states.rows(&sql, |row| <(i64, u8, String, bool, bool, bool)>::try_from(row))?
         {
             let current = || read(if has_now { 2 } else { 1 }, id);
             let sample = match (has_old, has_new) {
@@ -203,11 +234,31 @@ impl Undo<'_> {
                 }
                 (false, _) => Sample { change: Change::Removed, row: current()?, now: None },
             };
-            if !each(sample, fate.into()) {
+            if !each(Described { sample, fate: fate.into(), cells }) {
                 break;
             }
         }
         Ok(())
+    }
+}
+
+/// A row of `change` with its values.
+struct Described {
+    sample: Sample,
+    fate: usize,
+    cells: String,
+}
+
+impl Described {
+    /// Returns the sample with old values only in the cells that have one of these `letters`. It then differs from the present row in these.
+    fn showing(self, letters: &[u8]) -> Sample {
+        let Self { mut sample, cells, .. } = self;
+        for ((value, present), letter) in sample.row.iter_mut().zip(sample.now.iter().flatten()).zip(cells.bytes()) {
+            if !letters.contains(&letter) {
+                value.clone_from(present);
+            }
+        }
+        sample
     }
 }
 

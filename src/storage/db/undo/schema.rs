@@ -47,6 +47,10 @@ pub(super) struct Table {
     /// The primary key of such a table.
     pub key: Vec<KeyColumn>,
     pub is_virtual: bool,
+    /// Whether it has another definition than before the write. Its `columns` are then those of the old one.
+    pub is_redefined: bool,
+    /// Those of them that it lacks, each with the expression that stands for its values.
+    pub absent: Vec<(String, String)>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -59,6 +63,7 @@ pub(super) struct KeyColumn {
 pub(super) struct Column {
     pub name: String,
     pub declared: String,
+    pub default: Option<String>,
     pub key_position: i64,
     /// 1: hidden by a virtual table. 2 and 3: generated.
     pub hidden: i64,
@@ -174,7 +179,32 @@ impl Table {
     }
 
     pub(super) fn values(&self, alias: &str) -> Vec<String> {
-        self.columns.iter().map(|name| column(alias, name)).collect()
+        (0..self.columns.len()).map(|position| self.value(alias, position)).collect()
+    }
+
+    pub(super) fn value(&self, alias: &str, position: usize) -> String {
+        let name = &self.columns[position];
+        self.absent
+            .iter()
+            .find(|(absent, _)| absent == name)
+            .map_or_else(|| column(alias, name), |(_, value)| value.clone())
+    }
+
+    pub(super) fn position(&self, name: &str) -> Option<usize> {
+        self.columns.iter().position(|own| own.eq_ignore_ascii_case(name))
+    }
+
+    /// Returns those of the `names` that aren't among its columns.
+    pub(super) fn lacks(&self, names: &[String]) -> Vec<String> {
+        names.iter().filter(|name| self.position(name).is_none()).cloned().collect()
+    }
+
+    /// Whether it identifies its rows in the same way as `other`.
+    pub(super) fn has_key_of(&self, other: &Table) -> bool {
+        self.place == other.place
+            && self.key == other.key
+            && self.has_rowid == other.has_rowid
+            && self.hides_rowid == other.hides_rowid
     }
 
     pub(super) fn print(&self, alias: &str) -> String {

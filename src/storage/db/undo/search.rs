@@ -9,8 +9,9 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use rusqlite::Rows;
 
+use super::pairs::{Pair, Way};
 use super::plan::Plan;
-use super::rows::{Pair, STAYS, Way};
+use super::rows::{Fate, STAYS};
 use super::schema::{Object, Table, column};
 use super::states::{BEFORE, NOW, State, States};
 use super::{Error, Result, Undo, list, numbered};
@@ -19,6 +20,8 @@ use rqlite_base::sql::{VirtualTable, identifier, literal};
 /// A full-text index without its texts, which the write has changed.
 pub(super) struct Search {
     pub name: String,
+    /// Its position in the old schema.
+    number: usize,
     /// Whether nobody has written to it since.
     pub is_unwritten: bool,
     feeders: Vec<String>,
@@ -31,6 +34,10 @@ pub(super) struct Search {
 impl Search {
     fn refusal(&self, why: &str) -> Error {
         Error::Refused(format!("the full-text index {} can't be kept in step: {why}", self.name))
+    }
+
+    fn name_in_plan(&self, kind: &str) -> String {
+        format!("{kind}_{}", self.number)
     }
 
     fn shadow(&self, state: &str, suffix: &str) -> String {
@@ -125,7 +132,8 @@ impl Undo<'_> {
     pub(super) fn find_searches(&mut self) -> Result<()> {
         let states = self.states;
         let (before, after) = (states.schema(BEFORE), states.schema(states.after));
-        for (index, content) in before.objects.iter().filter_map(|index| Some((index, index.content()?))) {
+        for (number, index) in before.objects.iter().enumerate() {
+            let Some(content) = index.content() else { continue };
             let feeders: Vec<String> =
                 [before, after].iter().flat_map(|schema| schema.feeders(index)).map(String::from).collect();
             let is_wanted = feeders.iter().chain([&index.name]).any(|name| self.migration.wants(name));
@@ -146,12 +154,52 @@ impl Undo<'_> {
             let (name, is_contentless) = (index.name.clone(), content.is_empty());
             self.searches.push(Search {
                 name,
+                number,
                 is_unwritten,
                 feeders,
                 is_fts5,
                 is_contentless,
                 documents: OnceCell::new(),
             });
+        }
+        Ok(())
+    }
+
+    /// Finds the indexes anew for a later present.
+    pub(super) fn find_searches_again(&mut self) -> Result<()> {
+        let earlier = std::mem::take(&mut self.searches);
+        self.find_searches()?;
+        // Only then do the tables with its data have pairs.
+        for search in &mut self.searches {
+            search.is_unwritten &= earlier.iter().any(|earlier| earlier.name == search.name && earlier.is_unwritten);
+        }
+        Ok(())
+    }
+
+    /// Returns the names of the full-text indexes that the undo has to keep in step, and of the tables that feed them.
+    pub(super) fn search_tables(&self) -> Vec<String> {
+        let target = &self.migration.target;
+        let mut names = Vec::new();
+        for index in target.objects.iter().filter(|index| index.content().is_some()) {
+            let own = [target.feeders(index), vec![&index.name]].concat();
+            let is_changed = self.searches.iter().any(|search| search.name == index.name)
+                || self.migration.created.contains(&index)
+                || self.pairs.iter().any(|pair| own.contains(&&*pair.table().name));
+            names.extend(own.into_iter().filter(|_| is_changed).map(String::from));
+        }
+        names
+    }
+
+    /// Lets a merged row stay if both the write and a later one have changed its document. The index has never had the merged text, so
+    /// nothing could prove its words.
+    pub(super) fn keep_reindexed(&self) -> Result<()> {
+        for search in self.searches.iter().filter(|search| !search.is_unwritten) {
+            let merged = format!("fate={} AND merged NOT NULL AND {}", Fate::GoesBack, self.feeding(&search.feeders));
+            if self.states.exists(&format!("main.change WHERE {merged}"))? {
+                let [written, later] = self.documents(search)?;
+                let rows = format!("{merged} AND b0 IN {written} AND b0 IN {later}");
+                self.states.run(&format!("UPDATE main.change SET fate={} WHERE {rows}", Fate::Reindexed))?;
+            }
         }
         Ok(())
     }
@@ -215,8 +263,8 @@ impl Undo<'_> {
             .map_or(Ok(false), |search| Ok(!self.is_whole(search)?))
     }
 
-    /// Returns a query for the documents that go back.
-    fn going_documents(&self, search: &Search) -> Result<String> {
+    /// Returns the tables of the documents that the write has changed, and of those that were changed since.
+    fn documents<'s>(&self, search: &'s Search) -> Result<&'s [String; 2]> {
         let states = self.states;
         if search.documents.get().is_none() {
             if !search.is_fts5 || states.schema(NOW).table(&format!("{}_docsize", search.name)).is_none() {
@@ -226,7 +274,12 @@ impl Undo<'_> {
             let later = states.differing_documents(search, [states.after, NOW])?;
             search.documents.get_or_init(|| [written, later]);
         }
-        let [written, later] = search.documents.get().expect("they were just found");
+        Ok(search.documents.get().expect("they were just found"))
+    }
+
+    /// Returns a query for the documents that go back.
+    fn going_documents(&self, search: &Search) -> Result<String> {
+        let [written, later] = self.documents(search)?;
         let rowids = |place| {
             format!(
                 "SELECT {place} FROM main.change WHERE {STAYS} AND {} AND {place} NOT NULL",
@@ -240,13 +293,13 @@ impl Undo<'_> {
         ))
     }
 
-    /// Returns a query for the `documents` that the index has in `state`, with their texts.
+    /// Returns a query for the `documents` that the index has in `state`: an id for the plan, the rowid, and the texts.
     fn texts(&self, search: &Search, table: &Table, state: State, documents: &str) -> Result<String> {
         let rows = format!("({documents}) d CROSS JOIN {} s ON s.id=d.doc", search.shadow(state, "docsize"));
         if !search.is_contentless {
             let index = column(state, &search.name);
             return Ok(format!(
-                "SELECT d.doc,{} FROM {rows} LEFT JOIN {index} f ON f.rowid=d.doc",
+                "SELECT d.doc,d.doc,{} FROM {rows} LEFT JOIN {index} f ON f.rowid=d.doc",
                 list(table.values("f"))
             ));
         }
@@ -258,7 +311,7 @@ impl Undo<'_> {
         let columns = list(table.columns.iter().enumerate().map(text));
         let texts = format!("SELECT doc,{columns} FROM {words} WHERE doc IN ({documents}) GROUP BY doc");
         Ok(format!(
-            "SELECT d.doc,{} FROM {rows} LEFT JOIN ({texts}) t USING(doc)",
+            "SELECT d.doc,d.doc,{} FROM {rows} LEFT JOIN ({texts}) t USING(doc)",
             numbered("t.c", table.columns.len())
         ))
     }
@@ -295,9 +348,10 @@ impl Undo<'_> {
         }
         for search in &self.searches {
             if !self.is_whole(search)? {
-                let Some(documents) = plan.table(1, &self.going_documents(search)?)? else { continue };
+                let going = format!("SELECT doc,doc FROM ({})", self.going_documents(search)?);
+                let Some(documents) = plan.table(&search.name_in_plan("documents"), 1, &going)? else { continue };
                 plan.check(&format!(
-                    "SELECT sz FROM {documents} LEFT JOIN {} ON id=c0",
+                    "SELECT sz FROM {documents} r LEFT JOIN {} s ON s.id=r.c0",
                     search.shadow("main", "docsize")
                 ))?;
             } else if search.is_fts5 {
@@ -321,16 +375,23 @@ impl Undo<'_> {
             let (documents, table) = (self.going_documents(search)?, self.states.table(NOW, &search.name)?);
             let (index, name) = (table.on_node(), identifier(&search.name));
             let (width, columns) = (1 + table.columns.len(), list(table.columns.iter().map(|name| identifier(name))));
-            if let Some(texts) = plan.table(width, &self.texts(search, &table, NOW, &documents)?)? {
+            let values = numbered("c", width);
+            if let Some(texts) =
+                plan.table(&search.name_in_plan("present"), width, &self.texts(search, &table, NOW, &documents)?)?
+            {
                 let deletes =
                     self.states.columns(NOW, &format!("{}_docsize", search.name))?.iter().any(|it| it.name == "origin");
                 plan.write(&match deletes {
                     true => format!("DELETE FROM {index} WHERE rowid IN (SELECT c0 FROM {texts})"),
-                    false => format!("INSERT INTO {index}({name},rowid,{columns}) SELECT 'delete',* FROM {texts}"),
+                    false => {
+                        format!("INSERT INTO {index}({name},rowid,{columns}) SELECT 'delete',{values} FROM {texts}")
+                    }
                 })?;
             }
-            if let Some(texts) = plan.table(width, &self.texts(search, &table, BEFORE, &documents)?)? {
-                plan.write(&format!("INSERT INTO {index}(rowid,{columns}) SELECT * FROM {texts}"))?;
+            if let Some(texts) =
+                plan.table(&search.name_in_plan("old"), width, &self.texts(search, &table, BEFORE, &documents)?)?
+            {
+                plan.write(&format!("INSERT INTO {index}(rowid,{columns}) SELECT {values} FROM {texts}"))?;
             }
         }
         Ok(())
@@ -344,7 +405,7 @@ impl Undo<'_> {
                 continue;
             }
             let (going, table) = (self.going_documents(search)?, states.table(NOW, &search.name)?);
-            let [written, later] = search.documents.get().expect("they were just found");
+            let [written, later] = self.documents(search)?;
             let moved = states.differing_documents(search, [NOW, result])?;
             let left = states.differing_documents(search, [BEFORE, result])?;
             let owed = if self.holds_rows(search)? { going.clone() } else { format!("SELECT doc FROM {written}") };

@@ -3,7 +3,6 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::rc::Rc;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -18,6 +17,7 @@ use crate::db::authorizer::Role;
 use crate::db::connection::Connection;
 use crate::db::main_file::MainFile;
 use crate::db::past::DatabaseFile;
+use crate::db::table_set::TableSet;
 use crate::db::value::Value;
 use rqlite_base::sql::literal;
 use rqlite_base::world::{Disk, Open};
@@ -25,8 +25,13 @@ use rqlite_base::world::{Disk, Open};
 pub(super) const BEFORE: State = "before";
 const AFTER: State = "after";
 pub(super) const NOW: State = "now";
+/// What was the present when the plan was made, once that is being settled.
+pub(super) const PLANNED: State = "planned";
 /// What the last trial has made of `now`.
 pub(super) const RESULT: State = "result";
+
+/// A part of SQLite's error for an attached database with another encoding.
+const OTHER_ENCODING: &str = "same text encoding";
 
 /// The files of the states. They never change.
 pub struct StateFiles {
@@ -44,11 +49,11 @@ pub struct StateFiles {
     pub deletions: Deletions,
 }
 
-/// Whether rows may have been deleted. Only then can SQLite have given the number of a row to another one.
+/// The tables from which rows may have been deleted. Only there can SQLite have given the number of a row to another one.
 #[derive(Clone, Copy)]
 pub struct Deletions {
-    pub in_step: bool,
-    pub since: bool,
+    pub in_step: TableSet,
+    pub since: TableSet,
 }
 
 /// Ends a comparison when it is dropped.
@@ -80,10 +85,13 @@ pub struct States {
     /// [`NOW`], if the step leads up to the present.
     pub(super) after: State,
     schemas: BTreeMap<State, Schema>,
+    planned: Option<DatabaseFile>,
     result: RefCell<Option<DatabaseFile>>,
-    result_schema: RefCell<Rc<Schema>>,
+    result_schema: RefCell<Arc<Schema>>,
     /// `None`: the pages of these two can't be compared.
-    changed: RefCell<BTreeMap<[State; 2], Option<Rc<ChangedPages>>>>,
+    changed: RefCell<BTreeMap<[State; 2], Option<Arc<ChangedPages>>>>,
+    /// The file of the last plan or settlement.
+    plan: RefCell<Option<PathBuf>>,
     names: Cell<u32>,
 }
 
@@ -100,8 +108,20 @@ impl States {
         stop.watch(&connection);
         fingerprint::install(&connection)?;
         let after = if files.after.is_some() { AFTER } else { NOW };
-        let (schemas, result, result_schema, changed, names) = Default::default();
-        let mut states = Self { connection, files, stop, after, schemas, result, result_schema, changed, names };
+        let (schemas, result, result_schema, changed, plan, names) = Default::default();
+        let mut states = Self {
+            connection,
+            files,
+            stop,
+            after,
+            schemas,
+            planned: None,
+            result,
+            result_schema,
+            changed,
+            plan,
+            names,
+        };
         states.prepare_scratch("main", 4096)?;
         for state in [BEFORE, after, NOW] {
             if !states.schemas.contains_key(state) {
@@ -109,6 +129,46 @@ impl States {
             }
         }
         Ok(states)
+    }
+
+    /// Makes `latest` the present, and the present [`PLANNED`]. Returns whether nothing but rows differs between the two.
+    pub(super) fn advance(&mut self, latest: DatabaseFile, deletions: Deletions) -> Result<bool> {
+        let planned = std::mem::replace(&mut self.files.now, latest);
+        self.files.deletions = deletions;
+        self.run(&format!("DETACH {NOW}"))?;
+        self.run(&attach_for_reads(&planned.path, PLANNED))?;
+        self.planned = Some(planned);
+        // The caller has taken over that file.
+        self.plan.take();
+        self.changed.get_mut().retain(|states, _| !states.contains(&NOW));
+        match self.run(&attach_for_reads(&self.files.now.path, NOW)) {
+            Err(Error::Sql(error)) if error.message.contains(OTHER_ENCODING) => return Ok(false),
+            attached => attached?,
+        };
+        let schema = Schema::read(self, NOW)?;
+        let earlier = self.schemas.insert(NOW, schema).expect("it was read when the states were opened");
+        self.schemas.insert(PLANNED, earlier);
+        for pragma in ["schema_version", "user_version", "application_id"] {
+            let value = |state: State| self.value::<i64>(&format!("PRAGMA {state}.{pragma}"));
+            if value(PLANNED)? != value(NOW)? {
+                return Ok(false);
+            }
+        }
+        Ok(self.schema(PLANNED).objects == self.schema(NOW).objects)
+    }
+
+    /// Removes what an earlier attempt at the same undo has found.
+    pub(super) fn clear_scratch(&self) -> Result<()> {
+        let tables = ["change", "needs", "moved"];
+        tables.iter().try_for_each(|table| self.run(&format!("DROP TABLE IF EXISTS main.{table}")).map(drop))
+    }
+
+    /// Attaches a database with `sql`, in place of any other that has this `name`.
+    pub(super) fn attach_again(&self, name: &str, sql: &str) -> Result<()> {
+        if self.exists(&format!("pragma_database_list WHERE name={}", literal(name)))? {
+            self.run(&format!("DETACH {name}"))?;
+        }
+        self.run(sql).map(drop)
     }
 
     /// Lets the empty database `name` be written quickly, but not fill the disk.
@@ -126,7 +186,12 @@ impl States {
     /// Returns why a page could not be read, if one couldn't. SQLite only knows that much.
     pub fn failure(&self) -> Option<String> {
         let StateFiles { before, after, now, .. } = &self.files;
-        [before, now].into_iter().chain(after).chain(&*self.result.borrow()).find_map(DatabaseFile::failure)
+        [before, now]
+            .into_iter()
+            .chain(after)
+            .chain(&self.planned)
+            .chain(&*self.result.borrow())
+            .find_map(DatabaseFile::failure)
     }
 
     /// For [`RESULT`], see [`States::result_schema`].
@@ -143,11 +208,16 @@ impl States {
         self.changed.borrow_mut().retain(|states, _| !states.contains(&RESULT));
         self.run(&attach_for_reads(&file.path, RESULT))?;
         self.result.replace(Some(file));
-        self.result_schema.replace(Rc::new(Schema::read(self, RESULT)?));
+        self.result_schema.replace(Arc::new(Schema::read(self, RESULT)?));
         Ok(())
     }
 
-    pub(super) fn result_schema(&self) -> Rc<Schema> {
+    /// Notes the file of a new plan or settlement, and removes that of the trial before it.
+    pub(super) fn replace_plan(&self, path: &Path) -> Result<()> {
+        Ok(self.plan.replace(Some(path.into())).map_or(Ok(()), |earlier| self.files.disk.remove(&earlier))?)
+    }
+
+    pub(super) fn result_schema(&self) -> Arc<Schema> {
         self.result_schema.borrow().clone()
     }
 
@@ -180,10 +250,13 @@ impl States {
     pub(super) fn differing(&self, from: &Table, to: Option<&Table>) -> Result<Option<String>> {
         let (mut source, mut condition) = (format!("{} f", from.path()), String::new());
         if let Some(to) = to {
-            if self.is_untouched(from.state, to.state, [&from.name, &to.name]) {
-                return Ok(None);
+            // Under two definitions, the same page can mean other rows.
+            if !(from.is_redefined || to.is_redefined) || self.definition(from) == self.definition(to) {
+                if self.is_untouched(from.state, to.state, [&from.name, &to.name]) {
+                    return Ok(None);
+                }
+                source = self.candidates(from, to)?.unwrap_or(source);
             }
-            source = self.candidates(from, to)?.unwrap_or(source);
             let (place, print) = (to.is_beside("t", from, "f"), to.print("t"));
             condition = format!(
                 "WHERE NOT EXISTS(SELECT 1 FROM {} t WHERE {place} AND {print}={})",
@@ -199,6 +272,12 @@ impl States {
             from.print("f")
         ))?;
         Ok((rows > 0).then_some(name))
+    }
+
+    fn definition(&self, table: &Table) -> Option<String> {
+        let result = self.result_schema();
+        let schema = if table.state == RESULT { &result } else { self.schema(table.state) };
+        schema.table(&table.name).map(|table| table.sql.clone())
     }
 
     /// Makes a table that says for each `print` how many `more` rows have it in `to` than in `from`, unless that is 0.
@@ -276,12 +355,13 @@ impl States {
         Pages::of(MainFile::attached(&self.connection, state))
     }
 
-    fn changed(&self, one: State, other: State) -> Option<Rc<ChangedPages>> {
+    fn changed(&self, one: State, other: State) -> Option<Arc<ChangedPages>> {
         let find = || {
             let file = |state| match state {
                 BEFORE => Some(self.files.before.clone()),
                 AFTER => self.files.after.clone(),
                 NOW => Some(self.files.now.clone()),
+                PLANNED => self.planned.clone(),
                 _ => self.result.borrow().clone(),
             };
             let (files, pages) = (file(one).zip(file(other))?, [self.pages(one).ok()?, self.pages(other).ok()?]);
@@ -291,7 +371,7 @@ impl States {
                     .rows(&format!("SELECT rootpage FROM {state}.sqlite_schema WHERE rootpage > 0"), |row| row.get(0));
                 changed.explain(pages, &roots.ok()?).ok()?;
             }
-            Some(Rc::new(changed))
+            Some(Arc::new(changed))
         };
         self.changed.borrow_mut().entry([one.min(other), one.max(other)]).or_insert_with(find).clone()
     }
@@ -308,7 +388,7 @@ fn connect(files: &StateFiles) -> Result<Connection> {
         let mut attach = states.iter().filter_map(|(file, name)| Some(attach_for_reads(&(*file)?.path, name)));
         match attach.try_for_each(|sql| connection.run(&sql)) {
             Ok(()) => return Ok(connection),
-            Err(error) if error.message.contains("same text encoding") => {}
+            Err(error) if error.message.contains(OTHER_ENCODING) => {}
             Err(error) => return Err(error.into()),
         }
     }

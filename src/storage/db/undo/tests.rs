@@ -1,6 +1,8 @@
 //! Undoes writes, with each kind of table, while others go on writing.
 #![allow(clippy::disallowed_methods)]
 
+mod merging;
+
 use std::fmt::Write;
 use std::fs;
 use std::sync::Arc;
@@ -14,13 +16,14 @@ use crate::command::Limits;
 use crate::db::image::Image;
 use crate::db::outcome::Precision;
 use crate::db::past::DatabaseFile;
+use crate::db::table_set::TableSet;
 use crate::db::testing;
 use crate::db::value::Value;
 use crate::db::writer::Writer;
 
 const PAGE: usize = 4096;
 
-struct InMemory(Vec<u8>, &'static str);
+struct InMemory(Vec<u8>, String);
 
 impl Image for InMemory {
     fn page_size(&self) -> usize {
@@ -32,7 +35,7 @@ impl Image for InMemory {
     }
 
     fn name(&self) -> Option<String> {
-        Some(self.1.into())
+        Some(self.1.clone())
     }
 
     fn read(&self, first: u32, out: &mut [u8]) -> io::Result<()> {
@@ -46,6 +49,7 @@ struct Fixture {
     directory: TempDir,
     writer: Writer,
     has_after: bool,
+    deletions: Deletions,
 }
 
 impl Fixture {
@@ -54,13 +58,26 @@ impl Fixture {
         let directory = tempfile::tempdir().unwrap();
         let mut writer = testing::writer(&directory.path().join("now"));
         writer.set_foreign_keys(true);
-        let mut fixture = Self { directory, writer, has_after: later.is_some() };
+        let deletions = Deletions { in_step: deleted_from(write), since: TableSet::default() };
+        let mut fixture = Self { directory, writer, has_after: later.is_some(), deletions };
         for (sql, name) in [(setup, "before"), (write, "after")] {
             fixture.execute(sql);
             fs::copy(fixture.path("now"), fixture.path(name)).unwrap();
         }
-        fixture.execute(later.unwrap_or_default());
+        fixture.write_later(later.unwrap_or_default());
         fixture
+    }
+
+    fn write_later(&mut self, sql: &str) {
+        self.deletions.since |= deleted_from(sql);
+        self.execute(sql);
+    }
+
+    /// Returns the database as it is, as a layer in a directory of its own.
+    fn present(&self) -> (DatabaseFile, PathBuf) {
+        let directory = tempfile::tempdir_in(self.directory.path()).unwrap().keep();
+        let image = Arc::new(InMemory(fs::read(self.path("now")).unwrap(), directory.display().to_string()));
+        (DatabaseFile::over(image, &*rqlite_os::world().disk, directory.join("now")).unwrap(), directory)
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -73,12 +90,10 @@ impl Fixture {
     }
 
     fn open(&self) -> States {
-        let (world, directory) = (rqlite_os::world(), tempfile::tempdir_in(self.directory.path()).unwrap().keep());
-        let image = Arc::new(InMemory(fs::read(self.path("now")).unwrap(), "now"));
-        let now = DatabaseFile::over(image, &*world.disk, directory.join("now")).unwrap();
+        let (world, (now, directory)) = (rqlite_os::world(), self.present());
         let (before, after) = (self.path("before").into(), self.has_after.then(|| self.path("after").into()));
         let (disk, vfs) = (world.disk.clone(), DatabaseFile::world(&world, [&now]).disk.sqlite_vfs().into());
-        let deletions = Deletions { in_step: true, since: true };
+        let deletions = self.deletions;
         States::open(
             StateFiles { disk, vfs, before, after, now, directory, room: 1 << 30, deletions },
             StopGuard::default(),
@@ -94,22 +109,37 @@ impl Fixture {
 
     /// Returns whether the plan still fits.
     fn apply(&mut self, plan: PlanSource<'_>) -> bool {
-        let executed = self.writer.undo(plan, Precision::Exact, &Limits::default()).unwrap();
+        self.apply_settled(plan, &[])
+    }
+
+    fn apply_settled(&mut self, plan: PlanSource<'_>, settlement: &[u8]) -> bool {
+        let executed = self.writer.undo(plan, settlement, Precision::Exact, &Limits::default()).unwrap();
         self.execute("");
         executed.inspect(|executed| assert_eq!(executed.error, None)).is_some()
     }
 
     /// Undoes the write. Returns the numbers of added, removed, changed and kept rows for each table, and the reasons for the last.
     fn restore(&mut self, tables: &[&str]) -> Result<String, String> {
-        let Proved { report, plan } = self.plan(tables)?;
+        let Proved { report, plan, .. } = self.plan(tables)?;
         assert!(plan.is_none_or(|plan| self.apply(PlanSource::Entry(&fs::read(plan).unwrap()))));
-        let mut text = String::new();
-        for TableReport { name, counts: Counts { added, removed, changed, kept }, kept: rows, .. } in report.tables {
-            let mut reasons: Vec<_> = rows.iter().map(|row| format!(", {}", row.reason)).collect();
-            reasons.dedup();
-            write!(text, "{name} {added} {removed} {changed} {kept}{};", reasons.concat()).unwrap();
-        }
-        Ok(text)
+        Ok(summary(report))
+    }
+
+    /// Does the same, but `meanwhile` is written after the plan was made. `None`: the plan couldn't be settled, and nothing was undone.
+    fn restore_during(&mut self, meanwhile: &str) -> Option<String> {
+        let mut states = self.open();
+        let Proved { report, plan, findings } = prove(&states, &[]).unwrap();
+        self.write_later(meanwhile);
+        let (plan, findings) = plan.zip(findings)?;
+        let (report, settlement) = match settle(&mut states, findings, &plan, self.present().0, self.deletions).unwrap()
+        {
+            Settled::Outdated => return None,
+            Settled::Unchanged => (report, Vec::new()),
+            Settled::Revised(report, None) => return Some(summary(report)),
+            Settled::Revised(report, Some(settlement)) => (report, fs::read(settlement).unwrap()),
+        };
+        assert!(self.apply_settled(PlanSource::File(&plan), &settlement), "{meanwhile}: the settled plan doesn't fit");
+        Some(summary(report))
     }
 
     fn value(&self, sql: &str) -> String {
@@ -123,6 +153,24 @@ impl Fixture {
         self.has_after = has_after;
         report == Report::default() && self.value("PRAGMA integrity_check") == "ok"
     }
+}
+
+fn deleted_from(sql: &str) -> TableSet {
+    let mut tables = TableSet::default();
+    for rest in sql.split("DELETE FROM ").skip(1) {
+        tables |= TableSet::of(rest.split([' ', ';']).next().unwrap());
+    }
+    tables
+}
+
+fn summary(report: Report) -> String {
+    let mut text = report.kept_schema.map_or(String::new(), |kept| format!("the schema stays: {};", kept.reason));
+    for TableReport { name, counts: Counts { added, removed, changed, kept }, kept: rows, .. } in report.tables {
+        let mut reasons: Vec<_> = rows.iter().map(|row| format!(", {}", row.reason)).collect();
+        reasons.dedup();
+        write!(text, "{name} {added} {removed} {changed} {kept}{};", reasons.concat()).unwrap();
+    }
+    text
 }
 
 #[test]
@@ -155,17 +203,19 @@ fn a_write_is_undone_in_every_kind_of_table() {
     }
 }
 
-/// Each case has a schema with rows, a write, later writes, the outcome, and a query with its answer afterwards.
+/// Each case has a schema with rows, a write, later writes, the outcome, and a query with its answer afterwards. It makes no difference
+/// whether the later writes come before the plan or before its settlement.
 #[track_caller]
 fn check(setup: &str, cases: &[[&str; 5]]) {
-    for [write, later, want, query, answer] in cases {
-        let mut fixture = Fixture::new(setup, write, Some(later));
-        assert_eq!(&fixture.restore(&[]).unwrap_or_else(|why| why), want, "{write}; {later}");
-        assert_eq!(&fixture.value(&format!("SELECT coalesce(({query}), '') || ''")), answer, "{write}; {later}");
-        assert!(
-            fixture.plan(&[]).map_or(true, |again| again.plan.is_none()),
-            "{write}; {later}: it would be done twice"
-        );
+    for ([write, later, want, query, answer], is_meanwhile) in
+        cases.iter().flat_map(|case| [(case, false), (case, true)])
+    {
+        let what = format!("{write}; {}: {later}", if is_meanwhile { "meanwhile" } else { "later" });
+        let mut fixture = Fixture::new(setup, write, Some(if is_meanwhile { "" } else { later }));
+        let settled = if is_meanwhile { fixture.restore_during(later) } else { None };
+        assert_eq!(&settled.unwrap_or_else(|| fixture.restore(&[]).unwrap_or_else(|why| why)), want, "{what}");
+        assert_eq!(&fixture.value(&format!("SELECT coalesce(({query}), '') || ''")), answer, "{what}");
+        assert!(fixture.plan(&[]).map_or(true, |again| again.plan.is_none()), "{what}: it would be done twice");
     }
 }
 
@@ -218,14 +268,14 @@ fn what_others_have_written_since_stays() {
             ],
             ["UPDATE t SET id = 9 WHERE id = 3", "INSERT INTO t VALUES(3, 'x')", moved, rows, "1a 2b 3x 9c"],
             [swap, "INSERT INTO t VALUES(4, 'd')", "t 0 0 2 0;", rows, "1a 2b 3c 4d"],
-            ["DELETE FROM t", "DROP TABLE t", "t 0 0 0 3, its table was dropped or renamed since;", "SELECT 1", "1"],
             [
                 "DELETE FROM t",
-                "ALTER TABLE t ADD b",
-                "the columns of t have changed since, or the rest of its definition",
-                rows,
-                "",
+                "DROP TABLE t",
+                "t 0 0 0 3, its table was dropped or renamed, or has other columns now;",
+                "SELECT 1",
+                "1",
             ],
+            ["DELETE FROM t", "ALTER TABLE t ADD b", "t 3 0 0 0;", rows, "1a 2b 3c"],
         ],
     );
 }
@@ -331,8 +381,15 @@ fn changes_of_the_schema_go_back_exactly_or_not_at_all() {
             [rename, again, "u can't get the name t back: one of the two was changed since", rows, "01,02"],
             [rename, "INSERT INTO u(a) VALUES('04')", "the table u has been written to since", rows, "01,02,04"],
             [rename, "CREATE VIEW w AS SELECT * FROM u", "the view w needs u, which would be missing", rows, "01,02"],
-            [rebuild, "CREATE INDEX j ON t(a)", "the index j was added to t since", "SELECT 1", "1"],
-            [rebuild, "PRAGMA user_version=3", "the user_version has been changed since", "SELECT 1", "1"],
+            // Only the dropped view comes back.
+            [rebuild, "CREATE INDEX j ON t(a)", "the schema stays: the index j was added to t since;", rows, "1,2"],
+            [
+                rebuild,
+                "PRAGMA user_version=3",
+                "the schema stays: the user_version has been changed since;",
+                rows,
+                "1,2",
+            ],
         ],
     );
 }
@@ -377,18 +434,19 @@ fn a_virtual_table_that_triggers_feed_stays_in_step() {
         ("CREATE TABLE t(id INTEGER PRIMARY KEY, a, views);", "INSERT INTO t(id, a) VALUES(5, 'x'), (6, 'y')");
     let (write, viewed, texts) =
         ("UPDATE t SET a=a||a", "UPDATE t SET views=1 WHERE id=5", "SELECT group_concat(a) FROM f");
+    let (deleted, gone) = ("DELETE FROM t WHERE id=5", "it was deleted since");
     let follows = "triggers keep it in step with a row that can't go back";
     let setup = format!("{table}{}{rows}", feed("new.id"));
-    check(&setup, &[[write, viewed, &format!("t 0 0 1 1, it was changed since;f 0 0 1 1, {follows};"), texts, "xx,y"]]);
+    check(
+        &setup,
+        &[
+            [write, viewed, "t 0 0 2 0;f 0 0 2 0;", texts, "x,y"],
+            [write, deleted, &format!("t 0 0 1 1, {gone};f 0 0 1 1, {follows};"), texts, "xx,y"],
+        ],
+    );
     check(
         &format!("{table}{}{rows}", feed("NULL")),
-        &[[
-            write,
-            viewed,
-            &format!("t 0 0 0 2, it was changed since, {follows};f 0 0 0 2, {follows};"),
-            texts,
-            "xx,yy",
-        ]],
+        &[[write, deleted, &format!("t 0 0 0 2, {gone}, {follows};f 0 0 0 2, {follows};"), texts, "xx,yy"]],
     );
     let newer = "f can't be kept in step with t: it was created since";
     check(&format!("{table}{rows}"), &[["DELETE FROM t", &feed("new.id"), newer, texts, ""]]);
@@ -414,7 +472,7 @@ fn what_the_rows_mean_is_kept() {
             ["DELETE FROM c", replace, replaced, children, "0"],
             ["DELETE FROM c", "UPDATE p SET name='Ava' WHERE id=1", "c 1 0 0 0;", children, "1"],
             [
-                "UPDATE p SET name='Eve' WHERE id=2",
+                "DELETE FROM p WHERE id=2; INSERT INTO p(name) VALUES('Eve')",
                 "INSERT INTO c VALUES(2)",
                 "p 0 0 0 1, another row refers to it;",
                 children,

@@ -1,8 +1,10 @@
 //! Finds what belongs together without a foreign key: a row and its copy in a virtual table that triggers keep in step, and a value that
 //! the write has moved from one row to another.
 
-use super::rows::{Fate, Pair, Way};
-use super::schema::{Object, Table, column};
+use super::cells::letter;
+use super::pairs::{Pair, Way};
+use super::rows::Fate;
+use super::schema::{Object, Table};
 use super::states::{BEFORE, NOW, States};
 use super::{Error, Result, Undo, fingerprint, list};
 
@@ -102,9 +104,13 @@ impl Undo<'_> {
     }
 
     /// Adds to `needs` that a row keeps a text or a blob which the write has taken from a row that stays. Numbers are too often equal by
-    /// chance. Each value has a negative number in `needs`, between the rows that have lost it and those that have got it.
+    /// chance. Each value has a negative number in `needs`, between the rows that have lost it and those that have got it. Only the
+    /// first call does anything.
     pub(super) fn tie_moved_values(&self) -> Result<()> {
         let states = self.states;
+        if states.exists("main.sqlite_schema WHERE name='moved'")? {
+            return Ok(());
+        }
         states.run("CREATE TABLE main.moved(print, row, is_lost, PRIMARY KEY(print, is_lost, row)) WITHOUT ROWID")?;
         for pair in
             self.pairs.iter().filter(|pair| pair.owner.is_none() && matches!(pair.way, Way::Update | Way::Replace))
@@ -119,13 +125,14 @@ impl Undo<'_> {
                 join(new, "a"),
                 pair.number
             );
-            for (old_name, new_name) in old.columns.iter().zip(&new.columns) {
-                let values = [column("b", old_name), column("a", new_name)];
+            for position in 0..old.columns.len() {
+                let values = [old.value("b", position), new.value("a", position)];
+                let may_differ = format!("(w.merged NOT NULL OR {} IS NOT 'n')", letter(position));
                 let [lost, got] = values.clone().map(|value| fingerprint::of([value]));
                 for (value, print, is_lost) in [(&values[0], &lost, true), (&values[1], &got, false)] {
                     let is_content = format!("typeof({value}) IN ('text','blob') AND octet_length({value})>0");
                     states.run(&format!(
-                        "INSERT OR IGNORE INTO main.moved SELECT {print}, w.id, {is_lost} FROM {rows} AND {is_content} AND {lost}<>{got}"
+                        "INSERT OR IGNORE INTO main.moved SELECT {print}, w.id, {is_lost} FROM {rows} AND {may_differ} AND {is_content} AND {lost}<>{got}"
                     ))?;
                 }
             }

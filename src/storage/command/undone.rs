@@ -1,0 +1,127 @@
+//! Names the writes that an undo takes back. All spellings of the same writes become one text, which the undo's entry carries. So a node
+//! can tell that they were undone before.
+
+use std::fmt;
+
+/// A write, or one of the queued requests that share it. These are counted from 1.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WriteNumber {
+    pub index: u64,
+    pub request: Option<usize>,
+}
+
+/// Consecutive writes, as the parameter `write` of `/db/restore` names them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Writes {
+    /// `None`: the cluster's own.
+    pub timeline: Option<String>,
+    pub first: WriteNumber,
+    pub last: WriteNumber,
+}
+
+/// What an undo has taken back.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Undone {
+    pub writes: Writes,
+    /// The parameters that have named tables, in lower case. None: all tables.
+    tables: Vec<String>,
+}
+
+impl WriteNumber {
+    fn parse(text: &str) -> Option<Self> {
+        let (index, request) = text.split_once('.').unwrap_or((text, "all"));
+        let request = if request == "all" { None } else { Some(request.parse().ok()?) };
+        Some(Self { index: index.parse().ok().filter(|index| *index < u64::MAX)?, request })
+    }
+}
+
+impl Writes {
+    /// Parses `WRITE` or `WRITE..WRITE`, perhaps after `TIMELINE/`. A write is `INDEX`, `INDEX.REQUEST` or `INDEX.all`.
+    pub fn parse(text: &str) -> Option<Self> {
+        let (timeline, numbers) = text.split_once('/').map_or((None, text), |(name, rest)| (Some(name), rest));
+        // A timeline becomes a part of the names of objects.
+        if !timeline.unwrap_or_default().bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') {
+            return None;
+        }
+        let (first, last) = numbers.split_once("..").unwrap_or((numbers, numbers));
+        Some(Self {
+            timeline: timeline.map(String::from),
+            first: WriteNumber::parse(first)?,
+            last: WriteNumber::parse(last)?,
+        })
+    }
+
+    /// Returns the positions of the first and of the last request, in the order of the log.
+    pub fn bounds(&self) -> [(u64, usize); 2] {
+        [
+            (self.first.index, self.first.request.unwrap_or(1)),
+            (self.last.index, self.last.request.unwrap_or(usize::MAX)),
+        ]
+    }
+
+    pub fn covers(&self, other: &Self) -> bool {
+        let ([first, last], [other_first, other_last]) = (self.bounds(), other.bounds());
+        self.timeline == other.timeline && first <= other_first && other_last <= last
+    }
+}
+
+impl Undone {
+    /// Parses [`Outline::undone`](super::Outline::undone). `None`: it names a recovery point.
+    pub fn parse(description: &str) -> Option<Self> {
+        let mut parameters = description.strip_prefix("write=")?.split('&');
+        let writes = Writes::parse(parameters.next()?)?;
+        Some(Self { writes, tables: parameters.map(str::to_ascii_lowercase).collect() })
+    }
+
+    /// Returns what an undo of the whole entry at `index` takes back.
+    pub fn entry(index: u64) -> Self {
+        let write = WriteNumber { index, request: None };
+        Self { writes: Writes { timeline: None, first: write, last: write }, tables: Vec::new() }
+    }
+
+    /// Whether all that `other` takes back is a part of this.
+    pub fn covers(&self, other: &Self) -> bool {
+        let has_tables = !other.tables.is_empty() && other.tables.iter().all(|table| self.tables.contains(table));
+        self.writes.covers(&other.writes) && (self.tables.is_empty() || has_tables)
+    }
+}
+
+impl fmt::Display for WriteNumber {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.index)?;
+        self.request.map_or(Ok(()), |request| write!(f, ".{request}"))
+    }
+}
+
+impl fmt::Display for Writes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.timeline.iter().try_for_each(|timeline| write!(f, "{timeline}/"))?;
+        write!(f, "{}", self.first)?;
+        if self.last == self.first { Ok(()) } else { write!(f, "..{}", self.last) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_undo_covers_the_writes_and_tables_within_it() {
+        for (earlier, later, want) in [
+            ("4", "04.all", true),
+            ("4", "4.2", true),
+            ("4.2", "4", false),
+            ("4..9", "5.2..9", true),
+            ("4..9.1", "9", false),
+            ("4", "old/4", false),
+            ("4", "4&table=a", true),
+            ("4&table=A&table=b", "4&table=a", true),
+            ("4&table=a", "4&table=b", false),
+            ("4&table=a", "4", false),
+        ] {
+            let [one, other] = [earlier, later].map(|text| Undone::parse(&format!("write={text}")).unwrap());
+            assert_eq!(one.covers(&other), want, "{earlier} and {later}");
+        }
+        assert_eq!(["", "4..", "4-9", "4.x", "a b/4", "1..2..3"].map(Writes::parse), [const { None }; 6]);
+    }
+}

@@ -1,0 +1,44 @@
+//! The newest state of the database as an image, without a checkpoint. An open load allows none, and nobody should wait for one under the
+//! write lock.
+
+use std::io;
+use std::sync::Arc;
+
+use crate::db::SqlError;
+use crate::db::image::Image;
+use crate::db::page_set::PageSet;
+use crate::db::read_snapshot::ReadSnapshot;
+
+pub(in crate::db) struct PresentImage {
+    snapshot: ReadSnapshot,
+    /// The main file at its last checkpoint, and the pages in which the snapshot may differ from that.
+    checkpointed: Option<Arc<dyn Image>>,
+    in_wal: PageSet,
+}
+
+impl PresentImage {
+    pub(in crate::db) fn new(snapshot: ReadSnapshot, checkpointed: Option<Arc<dyn Image>>) -> Result<Self, SqlError> {
+        let in_wal = snapshot.pages_in_wal().ok_or_else(|| SqlError::generic("the WAL can't be listed"))?;
+        Ok(Self { snapshot, checkpointed, in_wal })
+    }
+}
+
+impl Image for PresentImage {
+    fn page_size(&self) -> usize {
+        self.snapshot.page_size()
+    }
+
+    fn page_count(&self) -> u32 {
+        self.snapshot.page_count()
+    }
+
+    fn read(&self, first: u32, out: &mut [u8]) -> io::Result<()> {
+        self.snapshot.read(first, out)
+    }
+
+    fn changed_since(&self) -> Option<PageSet> {
+        let mut pages = self.checkpointed.as_ref()?.changed_since()?;
+        pages.extend(self.in_wal.iter());
+        Some(pages)
+    }
+}

@@ -1,0 +1,82 @@
+//! Lets rows stay that depend on a row which can't go back. The scratch table `needs` says which `row` of `change` has to stay if an `other`
+//! one does; [`foreign_keys`](super::foreign_keys) and [`ties`](super::ties) fill it.
+
+use super::cells::{joined, letter};
+use super::pairs::{Pair, Way};
+use super::rows::{CONFLICTS, Fate, STAYS};
+use super::{Error, Result, Undo, list};
+
+impl Undo<'_> {
+    /// Lets everything stay that depends on a row that stays.
+    pub(super) fn keep_dependents(&self) -> Result<()> {
+        use Fate::{Changed, GoesBack, HasMovedValue, MayBeMoved};
+        let states = self.states;
+        if self.lacks_a_table {
+            self.keep_possible_copies()?;
+        }
+        if !states.exists(&format!("main.change WHERE {CONFLICTS}"))? {
+            return Ok(());
+        }
+        // An old value that a later write would have replaced anyway isn't missed. Neither is a deleted row of a table that is rebuilt.
+        let rebuilt = self.numbers(|pair| pair.way == Way::Rebuild);
+        let missed = format!(
+            "main.change WHERE {STAYS} AND old NOT NULL AND fate<>{Changed} AND NOT (fate={} AND pair IN ({rebuilt}))",
+            Fate::Deleted
+        );
+        let dependents = format!(
+            "WITH RECURSIVE staying(id, reason) AS (SELECT id, fate FROM main.change WHERE {CONFLICTS} \
+             UNION SELECT row, needs.reason FROM staying CROSS JOIN main.needs ON other=id \
+             WHERE needs.reason<>{HasMovedValue} OR staying.reason NOT IN ({GoesBack},{Changed})) \
+             UPDATE main.change SET fate=reason FROM staying WHERE change.id=staying.id AND fate={GoesBack} AND reason<>fate"
+        );
+        // Nobody knows where the write has moved the values of a row.
+        let copies = format!(
+            "UPDATE main.change SET fate={MayBeMoved} WHERE fate={GoesBack} AND old IS NULL AND pair IN ({})",
+            self.numbers(|pair| pair.owner.is_none())
+        );
+        loop {
+            let mut kept = 0;
+            if states.exists(&missed)? {
+                self.tie_moved_values()?;
+                kept += states.run(&copies)?;
+            }
+            if kept + states.run(&dependents)? == 0 {
+                break;
+            }
+        }
+        let is_whole = |pair: &Pair| pair.way == Way::Rebuild && pair.after.is_some() && !pair.carries_rows;
+        let drops_values = |pair: &Pair| is_whole(pair) || pair.way == Way::Rebuild && !pair.new_columns.is_empty();
+        if states
+            .exists(&format!("main.change WHERE {STAYS} AND new NOT NULL AND pair IN ({})", self.numbers(is_whole)))?
+            || self.pairs.iter().any(drops_values) && states.exists(&missed)?
+            || self.migration.changes_virtual_tables()
+        {
+            return Err(Error::Refused("tables and columns are only dropped if all rows can go back".into()));
+        }
+        Ok(())
+    }
+
+    /// Lets everything stay that the write has stored. It may have taken that from a table or a column which doesn't come back.
+    fn keep_possible_copies(&self) -> Result<()> {
+        for pair in self.pairs.iter().filter(|pair| pair.owner.is_none()) {
+            let Some(after) = &pair.after else { continue };
+            let is_stored = |position: usize| {
+                format!("coalesce({}='b',TRUE) AND {} NOT NULL", letter(position), after.value("a", position))
+            };
+            self.states.run(&format!(
+                "UPDATE main.change AS w SET fate={} WHERE {} AND EXISTS(SELECT 1 FROM {} a WHERE {} AND {} GLOB '*1*')",
+                Fate::MayBeMoved,
+                pair.going(),
+                after.path(),
+                after.is_at("a", "w.a"),
+                joined((0..after.columns.len()).map(is_stored))
+            ))?;
+        }
+        Ok(())
+    }
+
+    /// Returns the numbers of some pairs, separated by commas.
+    fn numbers(&self, is_wanted: impl Fn(&Pair) -> bool) -> String {
+        list(self.pairs.iter().filter(|pair| is_wanted(pair)).map(|pair| pair.number.to_string()))
+    }
+}

@@ -1,0 +1,142 @@
+//! Settles a plan: brings it up to date with what others have written while it was made.
+//!
+//! A large plan takes seconds, and the application doesn't wait for that. Afterwards the leader takes the write lock, and the state from
+//! which it has planned becomes `planned`. Only the rows in which the new present differs from that are looked at again. They can stop going
+//! back, wholly or in part, but no row begins to. The result is a small second file, the *settlement*, which the entry carries beside the plan.
+
+use std::path::{Path, PathBuf};
+
+use super::locate::Scope;
+use super::migration::{Migration, Reach};
+use super::pairs::{Pair, Way};
+use super::plan::Plan;
+use super::rows::Fate;
+use super::schema::Table;
+use super::search::Search;
+use super::states::{Deletions, NOW, PLANNED, States};
+use super::{Error, Report, Result, Undo, all, numbered};
+use crate::db::past::DatabaseFile;
+
+/// What is kept of an [`Undo`] until its plan is settled. The rest is in the scratch database.
+pub struct Findings {
+    pub(super) wanted: Vec<String>,
+    pub(super) reach: Reach,
+    pub(super) obstacle: Option<String>,
+    pub(super) pairs: Vec<Pair>,
+    pub(super) searches: Vec<Search>,
+    pub(super) lacks_a_table: bool,
+}
+
+/// What has become of a plan.
+pub enum Settled {
+    /// Nobody has written to the tables that it concerns.
+    Unchanged,
+    /// The file is the settlement. `None`: nothing is left to do.
+    Revised(Report, Option<PathBuf>),
+    /// More than rows has changed, so a new plan is needed.
+    Outdated,
+}
+
+/// Settles the plan in the file `plan` for the `latest` state, which has to be a layer.
+pub fn settle(
+    states: &mut States,
+    findings: Findings,
+    plan: &Path,
+    latest: DatabaseFile,
+    deletions: Deletions,
+) -> Result<Settled> {
+    if !states.advance(latest, deletions)? {
+        return Ok(Settled::Outdated);
+    }
+    let Findings { wanted, reach, obstacle, pairs, searches, lacks_a_table } = findings;
+    let migration = Migration::find(states, &wanted, reach)?;
+    match (Undo { states, migration, obstacle, pairs, searches, lacks_a_table }).settle(plan) {
+        Err(Error::Refused(_)) => Ok(Settled::Outdated),
+        settled => settled,
+    }
+}
+
+impl Undo<'_> {
+    fn settle(&mut self, plan: &Path) -> Result<Settled> {
+        let states = self.states;
+        let is_touched =
+            |name: &str| states.schema(NOW).table(name).is_some() && !states.is_untouched(PLANNED, NOW, [name; 2]);
+        let own = self.pairs.iter().flat_map(|pair| pair.after.iter().chain(&pair.now)).map(|table| table.name.clone());
+        let mut concerned = own.chain(self.relatives()?).chain(self.search_tables());
+        if !concerned.any(|name| is_touched(&name)) {
+            return Ok(Settled::Unchanged);
+        }
+        self.find_searches_again()?;
+        for pair in &self.pairs {
+            let Some(now) = pair.now.as_ref().filter(|now| is_touched(&now.name)) else { continue };
+            if self.is_left_to_search(pair)? {
+                continue;
+            }
+            if pair.must_be_unwritten() || pair.owner.is_some() || matches!(pair.way, Way::Confirm | Way::Shadows) {
+                return Ok(Settled::Outdated);
+            }
+            self.mark_touched(pair, now)?;
+            self.locate(pair, now, Scope::Touched)?;
+        }
+        self.find_dependencies()?;
+        let settlement = self.try_until_accepted(Scope::Touched, |states| Plan::begin_settlement(states, plan))?;
+        Ok(Settled::Revised(self.report()?, settlement))
+    }
+
+    /// Marks the rows that were to go back, and that others have written to. So is a deleted row whose key another row has got.
+    fn mark_touched(&self, pair: &Pair, now: &Table) -> Result<()> {
+        let (states, planned) = (self.states, Table { state: PLANNED, ..now.clone() });
+        let mark = |rows: String| {
+            let rows = format!("SELECT w.id FROM {rows} WHERE {}", pair.going());
+            states.run(&format!("UPDATE main.change AS w SET planned={} WHERE id IN ({rows})", pair.part_in_plan()))
+        };
+        // Columns that the old definition lacks count too: a row that is removed would take their values with it.
+        let with_all_columns = |table: &Table| Table {
+            columns: [table.columns.clone(), table.lacks(&pair.new_columns)].concat(),
+            is_redefined: false,
+            ..table.clone()
+        };
+        let (then, present) = (with_all_columns(&planned), with_all_columns(now));
+        if let Some(left) = states.differing(&then, Some(&present))? {
+            let place = all((0..now.place.len()).map(|at| format!("w.n{at}=l.p{at}")));
+            mark(format!("{left} l CROSS JOIN main.change w ON {place}"))?;
+        }
+        let Some((before, arrived)) = pair.before.as_ref().zip(states.differing(&present, Some(&then))?) else {
+            return Ok(());
+        };
+        let arrived = format!("{arrived} r CROSS JOIN {} n ON {}", now.path(), now.is_at("n", "r.p"));
+        mark(format!(
+            "{arrived} CROSS JOIN {} b ON {} CROSS JOIN main.change w ON {} AND w.new IS NULL",
+            before.path(),
+            before.is_same("b", now, "n"),
+            before.is_noted("b", "w.b")
+        ))?;
+        if now.hides_rowid && pair.way != Way::Rebuild {
+            // As many rows stay as equal ones have arrived.
+            let (print, is_anonymous) = (now.print("n"), now.is_anonymous("n"));
+            let twins =
+                format!("SELECT {print} AS old, count(*) AS count FROM {arrived} WHERE {is_anonymous} GROUP BY 1");
+            let ranked = format!(
+                "SELECT id, count, row_number() OVER (PARTITION BY old ORDER BY id) AS rank \
+                 FROM main.change w CROSS JOIN ({twins}) USING(old) WHERE {} AND new IS NULL",
+                pair.going()
+            );
+            let rows = format!("SELECT id FROM ({ranked}) WHERE rank<=count");
+            states.run(&format!("UPDATE main.change SET fate={}, planned=NULL WHERE id IN ({rows})", Fate::HasTwin))?;
+        }
+        Ok(())
+    }
+}
+
+impl Pair {
+    /// Returns the fingerprint of what a plan's UPDATE says about the row `w` of `change`, apart from its old values.
+    fn part_in_plan(&self) -> String {
+        let width = self.now.as_ref().map_or(1, |now| now.place.len());
+        format!("fingerprint(w.cells,{})", numbered("w.n", width))
+    }
+
+    /// Returns the id of that row in the tables of a plan. It gets another one if the settlement has to say something else about it.
+    pub(super) fn id_in_plan(&self) -> String {
+        format!("iif(w.planned IS NULL OR {} AND w.planned={},w.id,-w.id)", self.is_updated(), self.part_in_plan())
+    }
+}

@@ -1,0 +1,216 @@
+//! Rows that the write and later ones have both changed.
+
+use super::*;
+
+const PARTLY: &str = "some of its values were changed since; only the others go back";
+
+#[test]
+fn values_go_back_whatever_has_happened_to_the_others() {
+    let rows = "SELECT group_concat(concat_ws(' ', id, name, price, stock), ', ' ORDER BY id) FROM t";
+    let (free, both) = ("UPDATE t SET price=0", "UPDATE t SET price=0, name='x'");
+    let sold = "UPDATE t SET stock=4 WHERE id=1";
+    for (key, options) in
+        [("INTEGER PRIMARY KEY", ""), ("INT PRIMARY KEY", ""), ("PRIMARY KEY", "WITHOUT ROWID"), ("", "")]
+    {
+        check(
+            &format!(
+                "CREATE TABLE t(id {key}, name, price, stock, CHECK (price < 20 OR stock > 0)) {options};
+                 INSERT INTO t VALUES(1, 'a', 10, 5), (2, 'b', 20, 5)"
+            ),
+            &[
+                [free, sold, "t 0 0 2 0;", rows, "1 a 10 4, 2 b 20 5"],
+                [free, "UPDATE t SET price=10, stock=4 WHERE id=1", "t 0 0 1 0;", rows, "1 a 10 4, 2 b 20 5"],
+                [
+                    free,
+                    "UPDATE t SET price=0.0 WHERE id=1",
+                    "t 0 0 1 1, it was changed since;",
+                    rows,
+                    "1 a 0.0 5, 2 b 20 5",
+                ],
+                [both, "UPDATE t SET price=7 WHERE id=1", &format!("t 0 0 2 1, {PARTLY};"), rows, "1 a 7 5, 2 b 20 5"],
+                [
+                    free,
+                    "UPDATE t SET stock=0",
+                    "t 0 0 1 1, its old values would violate a constraint now, such as UNIQUE;",
+                    rows,
+                    "1 a 10 0, 2 b 0 0",
+                ],
+            ],
+        );
+    }
+}
+
+#[test]
+fn a_conflict_names_its_columns() {
+    let setup = "CREATE TABLE t(id INTEGER PRIMARY KEY, a, b, c); INSERT INTO t VALUES(1, 1, 1, 1)";
+    let report = Fixture::new(setup, "UPDATE t SET a=2, b=2", Some("UPDATE t SET b=3, c=3")).plan(&[]).unwrap().report;
+    let (table, row) = (&report.tables[0], |values: [i64; 4]| values.map(Value::Integer).to_vec());
+    assert_eq!((&table.samples[0].row, &table.samples[0].now), (&row([1, 1, 3, 3]), &Some(row([1, 2, 3, 3]))));
+    assert_eq!((&table.kept[0].sample.row, &table.kept[0].columns), (&row([1, 2, 1, 3]), &vec!["b".to_string()]));
+}
+
+#[test]
+fn a_new_row_with_an_old_number_gets_no_old_values() {
+    let setup = "CREATE TABLE t(id INTEGER PRIMARY KEY, name, plan DEFAULT 'free'); CREATE TABLE other(a);
+        INSERT INTO t VALUES(1, 'Ada', 'pro'), (2, 'Bo', 'pro'), (3, 'Cleo', 'pro')";
+    let (write, rows) = ("UPDATE t SET plan='free'", "SELECT group_concat(name || ' ' || plan, ', ') FROM t");
+    let another = "t 0 0 2 1, rows were deleted since, and it may be a new one that has got the same number;";
+    let replaced = "DELETE FROM t WHERE id=3; INSERT INTO t(name) VALUES('Dan'); UPDATE t SET name='Ava' WHERE id=1";
+    check(
+        setup,
+        &[
+            [write, replaced, another, rows, "Ava pro, Bo pro, Dan free"],
+            [
+                write,
+                "DELETE FROM other; UPDATE t SET name='Dan' WHERE id=3",
+                "t 0 0 3 0;",
+                rows,
+                "Ada pro, Bo pro, Dan pro",
+            ],
+        ],
+    );
+}
+
+#[test]
+fn merged_rows_keep_their_references() {
+    let setup = "CREATE TABLE p(id INTEGER PRIMARY KEY, children); CREATE TABLE c(id INTEGER PRIMARY KEY, p REFERENCES p, note);
+        INSERT INTO p VALUES(1, 1), (2, 0); INSERT INTO c VALUES(1, 1, 'a')";
+    let rows = "SELECT group_concat(concat_ws(' ', id, p, note), ', ') FROM c";
+    check(
+        setup,
+        &[
+            ["UPDATE c SET note='x'", "UPDATE c SET p=2; DELETE FROM p WHERE id=1", "c 0 0 1 0;", rows, "1 2 a"],
+            [
+                "INSERT INTO p VALUES(3, 0); UPDATE c SET note='x'",
+                "UPDATE c SET p=3",
+                "p 0 0 0 1, another row refers to it;c 0 0 1 0;",
+                rows,
+                "1 3 a",
+            ],
+            [
+                "DELETE FROM c; UPDATE p SET children=0",
+                "UPDATE p SET children=5 WHERE id=1",
+                "p 0 0 0 1, it was changed since;c 1 0 0 0;",
+                rows,
+                "1 1 a",
+            ],
+        ],
+    );
+    check(
+        "CREATE TABLE p(a, b, PRIMARY KEY(a, b)); CREATE TABLE c(id INTEGER PRIMARY KEY, a, b, FOREIGN KEY(a, b) REFERENCES p);
+         INSERT INTO p VALUES(1, 1), (2, 1), (2, 2); INSERT INTO c VALUES(1, 1, 1)",
+        &[["UPDATE c SET a=2", "UPDATE c SET b=2", "c 0 0 0 1, it was changed since;", "SELECT a || b FROM c", "22"]],
+    );
+}
+
+#[test]
+fn merged_rows_stay_in_step_with_their_full_text_index() {
+    let setup = "CREATE TABLE t(id INTEGER PRIMARY KEY, title, body, views);
+        CREATE VIRTUAL TABLE f USING fts5(title, body, content=t, content_rowid=id);
+        INSERT INTO t VALUES(1, 'one', 'old words', 0), (2, 'two', 'old words', 0); INSERT INTO f(f) VALUES('rebuild');
+        CREATE TRIGGER change AFTER UPDATE ON t BEGIN INSERT INTO f(f, rowid, title, body) VALUES('delete', old.id, old.title, old.body);
+            INSERT INTO f(rowid, title, body) VALUES(new.id, new.title, new.body); END";
+    let (draft, titled) = ("UPDATE t SET body='draft'", "UPDATE t SET title='new' WHERE id=1");
+    let found = "SELECT group_concat(rowid) FROM f('old')";
+    check(
+        setup,
+        &[
+            [draft, "UPDATE t SET views=1 WHERE id=1", "t 0 0 2 0;", found, "1,2"],
+            [draft, titled, "t 0 0 1 1, its text in a full-text index was changed since;", found, "2"],
+            ["UPDATE t SET views=9", titled, "t 0 0 2 0;", "SELECT views FROM f('new') JOIN t ON id=f.rowid", "0"],
+        ],
+    );
+}
+
+#[test]
+fn later_writes_are_carried_into_the_old_definition() {
+    let rows = "SELECT group_concat(concat_ws(' ', id, email, seen), ', ' ORDER BY id) FROM t";
+    let (dropped, added) =
+        ("ALTER TABLE t DROP COLUMN email", "ALTER TABLE t ADD COLUMN extra DEFAULT 7; UPDATE t SET email='x'");
+    let later = "UPDATE t SET seen=1 WHERE id=1; INSERT INTO t(id, seen) VALUES(3, 1)";
+    let used = "the schema stays: later writes to t have used its new columns: extra;t 0 0 2 0;";
+    for (key, options) in
+        [("INTEGER PRIMARY KEY AUTOINCREMENT", ""), ("INT PRIMARY KEY", ""), ("PRIMARY KEY", "WITHOUT ROWID"), ("", "")]
+    {
+        check(
+            &format!(
+                "CREATE TABLE t(id {key}, seen, email DEFAULT '-') {options}; INSERT INTO t VALUES(1, 0, 'a'), (2, 0, 'b')"
+            ),
+            &[
+                [dropped, later, "t 0 0 2 0;", rows, "1 a 1, 2 b 0, 3 - 1"],
+                [dropped, "DELETE FROM t WHERE id=1", "t 0 0 1 1, it was deleted since;", rows, "2 b 0"],
+                [added, later, "t 0 0 2 0;", rows, "1 a 1, 2 b 0, 3 - 1"],
+                [added, "UPDATE t SET extra=8 WHERE id=1", used, rows, "1 a 0, 2 b 0"],
+            ],
+        );
+    }
+    let setup =
+        "CREATE TABLE t(id INTEGER PRIMARY KEY, seen, email NOT NULL); INSERT INTO t VALUES(1, 0, 'a'), (2, 0, 'b')";
+    let unfit = "later rows of t don't fit its old definition";
+    let again = "ALTER TABLE t ADD COLUMN email; INSERT INTO t VALUES(3, 0, 'c')";
+    let stays = "the schema stays: the table t has been changed since;t 0 0 2 0;";
+    check(
+        setup,
+        &[[dropped, later, unfit, "SELECT count(*) FROM t", "3"], [dropped, again, stays, rows, "1 a 0, 2 b 0, 3 c 0"]],
+    );
+}
+
+#[test]
+fn rows_go_back_although_the_schema_does_not() {
+    let setup = "CREATE TABLE p(id INTEGER PRIMARY KEY, name, note NOT NULL); CREATE TABLE archive(id, p);
+        CREATE TABLE c(id INTEGER PRIMARY KEY, p REFERENCES p ON DELETE CASCADE);
+        INSERT INTO p VALUES(1, 'a', 'x'); INSERT INTO c VALUES(1, 1), (2, 1)";
+    let rebuild = "CREATE TABLE n(id INTEGER PRIMARY KEY, name); INSERT INTO n SELECT id, name FROM p; DROP TABLE p; ALTER TABLE n RENAME TO p";
+    let (children, unfit) =
+        ("SELECT count(*) FROM c", "the schema stays: later rows of p don't fit its old definition;");
+    let again =
+        "CREATE TABLE c(id INTEGER PRIMARY KEY, p REFERENCES p ON DELETE CASCADE); INSERT INTO c(p) VALUES(NULL)";
+    let copy = "it may be the only copy of a row that can't go back";
+    check(
+        setup,
+        &[
+            [rebuild, "UPDATE p SET name='b'", "p 0 0 1 0;c 2 0 0 0;", "SELECT name || note FROM p", "bx"],
+            [rebuild, "INSERT INTO p VALUES(2, 'b')", &format!("{unfit}c 2 0 0 0;"), children, "2"],
+            [
+                &format!("INSERT INTO archive SELECT id, note FROM p; {rebuild}"),
+                "INSERT INTO p VALUES(2, 'b')",
+                &format!("{unfit}archive 0 0 0 1, {copy};c 2 0 0 0;"),
+                "SELECT p FROM archive",
+                "x",
+            ],
+            ["DROP TABLE c", again, "c 1 0 0 1, another row has its key now;", children, "2"],
+            [
+                "DROP TABLE c",
+                "CREATE TABLE c(id INTEGER PRIMARY KEY, p, more)",
+                "the schema stays: the table c has been changed since;c 2 0 0 0;",
+                children,
+                "2",
+            ],
+            [
+                "DROP TABLE c; CREATE TABLE new(a)",
+                "INSERT INTO new VALUES(1)",
+                "the schema stays: the table new has been written to since;c 2 0 0 0;",
+                children,
+                "2",
+            ],
+        ],
+    );
+}
+
+#[test]
+fn a_settlement_has_only_what_has_changed() {
+    let setup = "CREATE TABLE t(id INTEGER PRIMARY KEY, body, views);
+        WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 500) INSERT INTO t SELECT i, randomblob(2000), 0 FROM n";
+    let mut fixture = Fixture::new(setup, "UPDATE t SET body='draft'", Some(""));
+    let mut states = fixture.open();
+    let Proved { plan: Some(plan), findings: Some(findings), .. } = prove(&states, &[]).unwrap() else {
+        panic!("no plan")
+    };
+    fixture.write_later("UPDATE t SET views=1; UPDATE t SET body='new' WHERE id % 50 = 0");
+    let settled = settle(&mut states, findings, &plan, fixture.present().0, fixture.deletions).unwrap();
+    let Settled::Revised(report, Some(settlement)) = settled else { panic!("it isn't settled") };
+    let settlement = fs::read(settlement).unwrap();
+    assert!(settlement.len() < 20_000 && fixture.apply_settled(PlanSource::File(&plan), &settlement));
+    assert_eq!(report.tables[0].counts, Counts { added: 0, removed: 0, changed: 490, kept: 10 });
+    assert_eq!(fixture.value("SELECT sum(length(body) = 2000) || ' ' || sum(views) FROM t"), "490 500");
+}

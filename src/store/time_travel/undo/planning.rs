@@ -1,0 +1,181 @@
+//! Runs the planning of an undo on a lane, and keeps its findings there until the plan is settled.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+
+use super::{Undo, UndoStep};
+use crate::Error;
+use crate::time_travel::RECENT;
+use rqlite_base::world::{Disk, Lane, Open, World};
+use rqlite_storage::command::undone::Undone;
+use rqlite_storage::db::SqlError;
+use rqlite_storage::db::past::DatabaseFile;
+use rqlite_storage::db::table_set::TableSet;
+use rqlite_storage::db::temporary::{TemporaryDirectory, TemporaryFile};
+use rqlite_storage::db::undo::{self, Deletions, Findings, Proved, Report, Settled, StateFiles, States, StopGuard};
+
+/// Each scratch file may take this part of the free disk.
+const SCRATCH_PART: u64 = 6;
+
+/// What planning has found.
+pub(super) struct Planned {
+    pub report: Report,
+    /// The file with the plan, if there is something to do.
+    pub plan: Option<TemporaryFile>,
+    /// `None`: the plan isn't to be settled.
+    pub settler: Option<Settler>,
+}
+
+/// Can bring one plan up to date.
+pub(super) struct Settler {
+    lane: Lane<Option<OpenStates>>,
+    _stop: StopGuard,
+}
+
+/// The fields are dropped in this order, so the files are closed before they are removed.
+struct OpenStates {
+    states: States,
+    findings: Findings,
+    _directory: TemporaryDirectory,
+    _permit: Box<dyn Send>,
+}
+
+/// What has become of a plan under the write lock.
+pub(super) enum Settlement {
+    Unchanged,
+    /// The new report, and the file that the entry carries beside the plan. `None`: nothing is left to do.
+    Revised(Report, Option<Bytes>),
+    Outdated,
+}
+
+impl Undo {
+    /// Compares both states of a step and the state now. The inner error is for the client.
+    pub(super) async fn plan(
+        &self,
+        step: &UndoStep,
+        will_settle: bool,
+        permit: impl Send + 'static,
+    ) -> Result<Result<Planned, undo::Error>, Error> {
+        self.executor.free_space.ensure_space_for_layer()?;
+        let (directory, now) = self.time_travel.present().await?;
+        let (step, plan) = (step.clone(), self.temporaries.file("upload"));
+        let (before, after) = (step.before.file.clone(), step.after.as_ref().map(|after| after.file.clone()));
+        let World { disk, lanes, .. } = DatabaseFile::world(&self.world, [&before, &now].into_iter().chain(&after));
+        let files = StateFiles {
+            disk: self.world.disk.clone(),
+            vfs: disk.sqlite_vfs().into(),
+            before,
+            after,
+            now,
+            directory: directory.path().into(),
+            room: self.executor.free_space.bytes().unwrap_or(u64::MAX) / SCRATCH_PART,
+            deletions: self.deletions(&step),
+        };
+        let undone_by = Undone::parse(&step.description).and_then(|it| self.log.outcomes.lock().undone_by(&it));
+        let stop = StopGuard::default();
+        let handle = stop.handle();
+        let settler = Settler { lane: Lane::background(&*lanes, "compare", None), _stop: stop };
+        let planned = settler.lane.call(move |kept| {
+            let (permit, directory) = (permit, directory);
+            let states = States::open(files, handle)?;
+            let proved = match &step.beside {
+                Some(name) => undo::restore_beside(&states, &step.tables[0], name),
+                None if step.is_whole() => undo::compare(&states).map(Proved::from),
+                None => undo::prove(&states, &step.tables),
+            };
+            let Proved { report, plan: path, findings } = explain_failure(&states, proved)?;
+            let Some(path) = path else { return Ok((report, None, false)) };
+            if let Some(index) = undone_by {
+                let why =
+                    format!("write {index} has undone this write already, and others have written to its rows since");
+                return Ok((Report { refusal: Some(why), ..report }, None, false));
+            }
+            disk.rename(&path, plan.path())?;
+            let findings = findings.filter(|_| will_settle);
+            *kept = findings.map(|findings| OpenStates {
+                states,
+                findings,
+                _directory: directory,
+                _permit: Box::new(permit),
+            });
+            Ok((report, Some(plan), kept.is_some()))
+        });
+        let planned = planned.await;
+        Ok(planned.map(|(report, plan, is_kept)| Planned { report, plan, settler: is_kept.then_some(settler) }))
+    }
+
+    /// Brings the plan in the file `plan` up to date. The caller holds the write lock, and has room for `bytes_max` more in its entry.
+    pub(super) async fn settle(
+        &self,
+        settler: Settler,
+        step: &UndoStep,
+        plan: PathBuf,
+        bytes_max: u64,
+    ) -> Result<Result<Settlement, undo::Error>, Error> {
+        let (directory, latest) = self.time_travel.present_without_checkpoint().await?;
+        let (deletions, disk) = (self.deletions(step), self.world.disk.clone());
+        let settling = settler.lane.call(move |kept| {
+            let _directory = directory;
+            let mut open = kept.take().expect("a settler has open states");
+            let settled = undo::settle(&mut open.states, open.findings, &plan, latest, deletions);
+            Ok(match explain_failure(&open.states, settled)? {
+                Settled::Unchanged => Settlement::Unchanged,
+                Settled::Outdated => Settlement::Outdated,
+                Settled::Revised(report, None) => Settlement::Revised(report, None),
+                Settled::Revised(report, Some(path)) => match read_up_to(&*disk, &path, bytes_max)? {
+                    Some(bytes) => Settlement::Revised(report, Some(bytes)),
+                    None => Settlement::Outdated,
+                },
+            })
+        });
+        Ok(settling.await)
+    }
+
+    fn deletions(&self, step: &UndoStep) -> Deletions {
+        let before = &step.before.point;
+        if before.timeline != RECENT && before.timeline != self.log.applied_end().timeline {
+            return Deletions { in_step: TableSet::ALL, since: TableSet::ALL };
+        }
+        let outcomes = self.log.outcomes.lock();
+        let after = step.after.as_ref().map_or(u64::MAX, |after| after.point.index);
+        let first = (before.index + 1).min(after);
+        // Other queued requests may lie on both sides of the step, in its entries.
+        let is_shared = Undone::parse(&step.description).is_some_and(|it| it.writes.last.request.is_some());
+        let begins_within = Undone::parse(&step.description).is_some_and(|it| it.writes.first.request.is_some());
+        let first = if begins_within { before.index } else { first };
+        Deletions {
+            in_step: if outcomes.may_have_deleted(first..=after) {
+                outcomes.deleted_from(first)
+            } else {
+                TableSet::default()
+            },
+            since: outcomes.deleted_from(after.saturating_add(u64::from(!is_shared))),
+        }
+    }
+}
+
+impl Drop for Settler {
+    fn drop(&mut self) {
+        // Closing and removing large files takes time.
+        self.lane.begin(|kept| *kept = None);
+    }
+}
+
+/// SQLite only knows that a page can't be read, and not even that if we have looked at the page ourselves.
+fn explain_failure<T>(states: &States, result: Result<T, undo::Error>) -> Result<T, undo::Error> {
+    states.failure().map_or(result, |why| Err(SqlError::generic(why).into()))
+}
+
+/// Returns the content of a file, unless it has more than `bytes_max`.
+pub(super) fn read_up_to(disk: &dyn Disk, path: &Path, bytes_max: u64) -> io::Result<Option<Bytes>> {
+    let file = disk.open(path, Open::Read)?;
+    let length = file.len()?;
+    if length > bytes_max {
+        return Ok(None);
+    }
+    let mut bytes = vec![0; length as usize];
+    file.read_at(&mut bytes, 0)?;
+    Ok(Some(bytes.into()))
+}
