@@ -268,8 +268,7 @@ function RestoreForm({ target, comparison, onRestore }: FormProps) {
       {isPossible && (query.has('write') || kept > 0 || keptSchema) && (
         <p class={kept || keptSchema ? 'warning' : undefined}>
           <label>
-            <input type="checkbox" checked={acceptsPart} onChange={() => setAcceptsPart(!acceptsPart)} /> {leaving(kept, !!keptSchema)}, and
-            restore only the rest
+            <input type="checkbox" checked={acceptsPart} onChange={() => setAcceptsPart(!acceptsPart)} /> {leaving(kept, !!keptSchema)}
           </label>
         </p>
       )}
@@ -294,8 +293,9 @@ function RestoreForm({ target, comparison, onRestore }: FormProps) {
 
 /** Words the rule that what has changed since stays. It also covers what others write from now on. */
 function leaving(kept: number, hasKeptSchema: boolean): string {
-  if (!kept) return hasKeptSchema ? 'Leave the schema as it is, and what changes meanwhile' : 'If values change meanwhile, leave them';
-  return `Leave ${kept === 1 ? 'this row as it is' : `these ${plural(kept, 'row')} as they are`}, and what changes meanwhile`;
+  if (!kept && !hasKeptSchema) return 'If values change meanwhile, leave them and restore the rest.';
+  const what = !kept ? 'the schema as it is' : kept === 1 ? 'this row as it is' : `these ${plural(kept, 'row')} as they are`;
+  return `Leave ${what}, and restore the rest. Values that change meanwhile stay too.`;
 }
 
 function SchemaStays({ reason, changes }: KeptSchema) {
@@ -374,8 +374,11 @@ function Samples({ title, columns, samples }: { title: string; columns: string[]
     const { change, now, reason } = samples[rows.indexOf(row)]!;
     if (!column) return <span class={reason ? 'warning' : `change ${change}`}>{value}</span>;
     const other = now?.[column - 1];
-    return other === undefined || other === value ? (
-      plain(value)
+    if (other === undefined || other === value) return plain(value);
+    return reason ? (
+      <>
+        {plain(other)} <small>(was {plain(value)})</small>
+      </>
     ) : (
       <>
         <del>{plain(other)}</del> {plain(value)}

@@ -111,7 +111,7 @@ await step('wrong prices are undone at the first try, while the shop sells ten p
     const asked = page.waitForEvent('dialog').then((dialog) => (isMeant ? dialog.accept() : dialog.dismiss()));
     await Promise.all([asked, page.getByRole('button', { name: 'Run', exact: true }).click()]);
   }
-  await page.getByText('40 rows changed').waitFor();
+  await page.getByText(/^40 rows changed, /).waitFor();
   await execute(url, 'UPDATE products SET price = 5 WHERE id = 7');
   await page.getByRole('link', { name: 'Undo …' }).click();
   await page.getByText('39 rows will change back').waitFor();
@@ -128,14 +128,14 @@ await step('wrong prices are undone at the first try, while the shop sells ten p
 });
 
 await step('a loop of deletes is undone at once', async () => {
-  for (const id of [1, 2, 3]) await execute(url, `DELETE FROM products WHERE id = ${id}`, `UPDATE users SET email = ${id}`);
+  for (const id of [1, 2, 3]) await execute(url, `DELETE FROM products WHERE id = ${id}`, `UPDATE users SET name = ${id}`);
   await page.getByRole('link', { name: 'All writes' }).click();
   await page.getByRole('button', { name: 'DELETE', exact: true }).click();
   await page.getByRole('textbox', { name: 'Table' }).fill('products');
   await page.getByRole('link', { name: 'Take back these 3 writes' }).click();
   await page.getByRole('button', { name: 'Undo the write' }).click();
   await page.getByText('3 rows came back.').waitFor();
-  assert.equal(await value('SELECT min(email) FROM users'), 3);
+  assert.equal(await value('SELECT min(name) FROM users'), 3);
   await page.getByRole('link', { name: 'All writes' }).click();
 });
 
