@@ -577,6 +577,13 @@ impl Machine {
         }
     }
 
+    /// Notes that this process has given up the load `load_id`. If that is still open, it is [foreign](Self::foreign_load) from now on.
+    pub fn disown_load(&mut self, load_id: u64) {
+        if let Some(load) = self.load.as_mut().filter(|load| load.id == load_id) {
+            load.spool = None;
+        }
+    }
+
     /// Prepares the load `load_id` for its commit. Whatever can fail on this node fails here, before the commit.
     pub fn stage(&mut self, load_id: u64) -> Result<(), StageError> {
         self.load.as_mut().filter(|load| load.id == load_id).ok_or(StageError::NoSuchLoad)?.prepare(&*self.world.disk)

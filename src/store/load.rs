@@ -261,11 +261,11 @@ impl Loads {
         commit: LoadCommit,
         hold: Option<Hold>,
     ) -> Result<(Option<Executed>, u64), Error> {
-        let limits = self.proposer.load_limits();
+        let (load_id, limits) = (commit.load_id, self.proposer.load_limits());
         self.world.chaos.reached("loads: commit proposed");
         let committed = async move {
             let _turn = if hold.is_some() { None } else { self.proposer.write_lock.share().await };
-            self.propose(Kind::LoadCommit(commit), limits).await
+            self.propose_end(load_id, Kind::LoadCommit(commit), limits).await
         };
         let answer = match committed.await {
             Ok(Proposed { response: Response::Done, index }) => (None, index),
@@ -341,11 +341,21 @@ impl Loads {
     /// Aborts an open load, and returns the error for the client. If this fails, a leader aborts the load later.
     pub(crate) async fn abort(&self, load_id: u64, error: Error) -> Error {
         let abort = Kind::LoadAbort(LoadAbort { load_id, reason: error.to_string() });
-        match self.propose(abort, Limits::default()).await {
+        match self.propose_end(load_id, abort, Limits::default()).await {
             Ok(_) => error,
             Err(Error::Stopped(why)) => Error::Stopped(why),
             Err(_) => Error::LeaderNotFound,
         }
+    }
+
+    /// Proposes the entry that commits or aborts a load. If that fails, for example in a moment without a quorum, the load may still be
+    /// open, and would block all later ones. So it is then left to the leader's duties, which abort it.
+    async fn propose_end(&self, load_id: u64, kind: Kind, limits: Limits) -> Result<Proposed, Error> {
+        let proposed = self.propose(kind, limits).await;
+        if proposed.is_err() {
+            self.raft.machine.call(move |machine| machine.disown_load(load_id)).await;
+        }
+        proposed
     }
 
     fn propose(&self, kind: Kind, limits: Limits) -> impl Future<Output = Result<Proposed, Error>> {
