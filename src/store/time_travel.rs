@@ -76,8 +76,8 @@ pub struct TimeTravel {
     pub(crate) backups: Arc<Backups>,
     pub(crate) log: Arc<AppliedLog>,
     pub(crate) uploads: Arc<Uploads>,
-    /// Held by the undo that is being planned and written.
-    pub(crate) undoing: Arc<tokio::sync::Mutex<()>>,
+    /// Held by the undo that is being planned and written. It has the result of the last one, if its client has given up.
+    pub(crate) undoing: Arc<tokio::sync::Mutex<Option<undo::Unclaimed>>>,
 }
 
 impl TimeTravel {

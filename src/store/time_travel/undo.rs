@@ -8,6 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use super::{DatabaseCopy, TimeTravel};
 use crate::Error;
@@ -39,6 +41,9 @@ const PLAN_BYTES_MAX: u64 = ENTRY_BYTES_MAX / 2;
 
 /// How long an undo waits for the write lock. It then goes on without it.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// For how long the result of an undo waits for a client that has given up, and asks again.
+const UNCLAIMED_FOR: Duration = Duration::from_secs(60);
 
 /// When an attempt at an undo takes the write lock.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -113,6 +118,15 @@ pub struct UndoResult {
     pub report: Report,
 }
 
+/// The result of an undo that has ended after its client had given up. If the client repeats its request, it gets this result. A second
+/// undo would take as long as the first, so the client would give up again, and never learn what was done.
+pub(crate) struct Unclaimed {
+    /// The [description](UndoStep::description) of the step, and the rule.
+    request: (String, Rule),
+    result: UndoResult,
+    ended: Instant,
+}
+
 /// Compares the database with copies of it and reverts it to them, for one client.
 pub struct Undo {
     pub(crate) world: World,
@@ -135,8 +149,8 @@ impl Undo {
         Ok(self.plan(step, false, permit).await?.map(|planned| planned.report))
     }
 
-    /// Undoes `step` with one entry, unless the report has a refusal, or breaks the client's `rule`. `permit` is held until the
-    /// work has ended, even if the client gives up before.
+    /// Undoes `step` with one entry, unless the report has a refusal, or breaks the client's `rule`. Once it has begun, the work
+    /// goes on if the client gives up, or an undo that takes longer than the client waits would never be done. `permit` is held until it has ended.
     pub async fn apply(
         self,
         step: &UndoStep,
@@ -147,29 +161,44 @@ impl Undo {
             let why = "rows and tables can only be restored once all nodes of the cluster are upgraded";
             return Ok(Err(undo::Error::Invalid(why.into())));
         }
+        // Each sees what the one before it has done. A client that gives up while it waits here has begun nothing.
+        let mut turn = self.time_travel.undoing.clone().lock_owned().await;
+        let request = (step.description.clone(), rule.clone());
+        let is_awaited = |last: &mut Unclaimed| last.request == request && last.ended.elapsed() < UNCLAIMED_FOR;
+        if let Some(last) = turn.take_if(is_awaited) {
+            return Ok(Ok(last.result));
+        }
+        *turn = None;
+        let (step, (sender, receiver)) = (step.clone(), oneshot::channel());
+        spawn(async move {
+            let done = self.attempt_all(&step, &request.1, Arc::new(permit)).await;
+            if let Err(Ok(Ok(result @ UndoResult { index: Some(_), .. }))) = sender.send(done) {
+                *turn = Some(Unclaimed { request, result, ended: Instant::now() });
+            }
+        });
+        receiver.await.map_err(|_| Error::LoadUnknown("the node is stopping".into()))?
+    }
+
+    /// Plans and writes, with more locking after each attempt that others have overtaken.
+    async fn attempt_all(
+        &self,
+        step: &UndoStep,
+        rule: &Rule,
+        permit: Arc<impl Send + Sync + 'static>,
+    ) -> Result<Result<UndoResult, undo::Error>, Error> {
         let can_settle =
             step.after.is_some() && self.executor.format_version.is_at_least(SETTLEMENT_FORMAT_VERSION).await?;
         let attempts: &[Locking] = match can_settle {
             true => &[Locking::ToSettle, Locking::ToSettle, Locking::Throughout],
             false => &[Locking::Never, Locking::Throughout],
         };
-        let (undo, permit) = (Arc::new(self), Arc::new(permit));
-        // Each sees what the one before it has done.
-        let turn = Arc::new(undo.time_travel.undoing.clone().lock_owned().await);
         for locking in attempts {
-            let hold = if *locking == Locking::Throughout { undo.lock().await } else { None };
-            let (report, plan, settler) = match undo.plan(step, *locking == Locking::ToSettle, permit.clone()).await? {
+            let hold = if *locking == Locking::Throughout { self.lock().await } else { None };
+            let (report, plan, settler) = match self.plan(step, *locking == Locking::ToSettle, permit.clone()).await? {
                 Ok(Planned { report, plan: Some(plan), settler }) if rule.accepts(&report) => (report, plan, settler),
                 planned => return Ok(planned.map(|planned| UndoResult { index: None, report: planned.report })),
             };
-            let (undo, step, rule, held) = (undo.clone(), step.clone(), rule.clone(), (permit.clone(), turn.clone()));
-            let writing = spawn(async move {
-                let _held = held;
-                undo.write(&step, &rule, report, plan, settler, hold).await
-            });
-            if let Attempt::Ended(result) =
-                writing.await.map_err(|_| Error::LoadUnknown("the node is stopping".into()))??
-            {
+            if let Attempt::Ended(result) = self.write(step, rule, report, plan, settler, hold).await? {
                 return Ok(result);
             }
         }

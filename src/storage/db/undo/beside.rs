@@ -1,8 +1,9 @@
 //! Restores a table beside the present one, under another name. It gets the columns with their types, and the rows with their rowids,
 //! but no constraints, indexes or triggers. So nothing can be in its way.
 
+use super::change::{Change, SchemaChange};
 use super::plan::Plan;
-use super::report::{Change, Counts, Report, SchemaChange, TableReport};
+use super::report::{Counts, Report, TableReport};
 use super::schema::{Table, column};
 use super::states::{BEFORE, NOW, RESULT, States};
 use super::{Error, Proved, Result, list, numbered};

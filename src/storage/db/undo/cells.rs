@@ -9,9 +9,9 @@
 //! x     1        2      3     it was changed again: a conflict, and it stays too
 //! ```
 
+use super::fate::Fate;
 use super::locate::Scope;
 use super::pairs::{Pair, Way};
-use super::rows::Fate;
 use super::schema::{Table, column};
 use super::states::NOW;
 use super::{Result, Undo, all, fingerprint, list};
@@ -26,6 +26,16 @@ pub(super) fn joined(texts: impl IntoIterator<Item = String>) -> String {
         0..=ARGUMENTS_MAX => format!("concat({})", list(texts)),
         _ => joined(texts.chunks(ARGUMENTS_MAX).map(<[String]>::to_vec).map(joined).collect::<Vec<_>>()),
     }
+}
+
+/// Returns the condition that the rows `one` and `other` have the same text or blob in one of these `unique` columns. An address or a
+/// product code says which row it is, whatever has happened to its rowid. Numbers don't count, because they are often given again too.
+pub(super) fn has_same_identity(unique: &[String], one: &str, other: &str) -> String {
+    let each = unique.iter().map(|name| {
+        let [one, other] = [one, other].map(|alias| column(alias, name));
+        format!("typeof({one}) IN ('text','blob') AND {one} IS {other}")
+    });
+    format!("({})", Vec::from_iter(each.chain(["FALSE".into()])).join(" OR "))
 }
 
 /// Returns the letter for the column at `position` in the row `w` of `change`.
@@ -120,7 +130,7 @@ impl Undo<'_> {
     /// Returns the condition that the row `n` may be a new one which has only got the rowid of the row `a`, unless none of the `rows` can be.
     ///
     /// Without AUTOINCREMENT, SQLite gives a rowid again once that row and all later ones are deleted. A later row that is unchanged shows
-    /// that this hasn't happened.
+    /// that this hasn't happened, and so does a unique text that is unchanged.
     fn may_be_another(&self, after: &Table, now: &Table, rows: &str) -> Result<Option<String>> {
         let states = self.states;
         let is_counted = states.schema(NOW).table(&now.name).is_some_and(|table| table.mentions("autoincrement"));
@@ -139,7 +149,10 @@ impl Undo<'_> {
         ))?;
         let has_only_rowid = if now.key.is_empty() { "TRUE".into() } else { now.is_anonymous("n") };
         let is_later = last_unchanged.map_or("TRUE".into(), |last| format!("{}>{last}", now.place("n")));
-        Ok(Some(all([has_only_rowid, is_later])))
+        let mut unique = states.unique_columns(NOW, &now.name)?;
+        let earlier = states.unique_columns(after.state, &after.name)?;
+        unique.retain(|name| earlier.contains(name));
+        Ok(Some(all([has_only_rowid, is_later, format!("NOT {}", has_same_identity(&unique, "a", "n"))])))
     }
 
     /// Returns the condition that the row `n` has something in one of the new columns of its table which a later write may have put there.

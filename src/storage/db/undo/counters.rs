@@ -1,7 +1,7 @@
 //! Restores the counters of AUTOINCREMENT.
 
+use super::fate::CONFLICTS;
 use super::plan::Plan;
-use super::rows::CONFLICTS;
 use super::schema::{Object, column};
 use super::states::{BEFORE, NOW, State, States};
 use super::{Result, Undo};

@@ -2,8 +2,8 @@
 //! one does; [`foreign_keys`](super::foreign_keys) and [`ties`](super::ties) fill it.
 
 use super::cells::{joined, letter};
+use super::fate::{CONFLICTS, Fate, STAYS};
 use super::pairs::{Pair, Way};
-use super::rows::{CONFLICTS, Fate, STAYS};
 use super::{Error, Result, Undo, list};
 
 impl Undo<'_> {

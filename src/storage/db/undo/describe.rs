@@ -4,7 +4,7 @@ use super::schema::{Column, KeyColumn, Object, Schema, Table};
 use super::states::{State, States};
 use super::{Error, Result};
 use crate::db::value::ROWID_NAMES;
-use rqlite_base::sql::{identifier, words};
+use rqlite_base::sql::{identifier, literal, words};
 
 impl Schema {
     pub(super) fn read(states: &States, state: State) -> Result<Self> {
@@ -28,6 +28,16 @@ impl Schema {
 }
 
 impl States {
+    /// Returns the columns of `table` that have a UNIQUE constraint of their own.
+    pub(super) fn unique_columns(&self, state: State, table: &str) -> Result<Vec<String>> {
+        let sql = format!(
+            "SELECT min(c.name) FROM pragma_index_list({},'{state}') i, pragma_index_info(i.name,'{state}') c \
+             WHERE i.\"unique\" AND NOT i.partial GROUP BY i.name HAVING count(*)=1 AND count(c.name)=1",
+            literal(table)
+        );
+        self.rows(&sql, |row| row.get(0))
+    }
+
     pub(super) fn columns(&self, state: State, table: &str) -> Result<Vec<Column>> {
         self.rows(&format!("PRAGMA {state}.table_xinfo({})", identifier(table)), |row| {
             Ok(Column {

@@ -2,9 +2,10 @@
 //! table `needs`, for [`dependents`](super::dependents).
 
 use super::apply::is_about_content;
+use super::cells::has_same_identity;
+use super::fate::Fate;
 use super::pairs::{Pair, Way};
 use super::plan::Plan;
-use super::rows::Fate;
 use super::schema::{KeyColumn, Table, column};
 use super::states::{BEFORE, NOW, RESULT, State, States};
 use super::{Error, Result, Undo, all, fingerprint, list, numbered};
@@ -90,7 +91,7 @@ impl States {
 
     /// Returns the condition that the parent `new` may be another row than `old`, which had its key in an earlier state. Without
     /// AUTOINCREMENT, SQLite gives a rowid again once that row and all later ones are gone. The states can't tell that from an UPDATE, so
-    /// it is assumed if at least half of the values differ in all of these rows.
+    /// it is assumed if all of these rows look like others: they have kept no unique text, and a unique value or half of all values differ.
     fn is_replaced(&self, key: &ForeignKey, [earlier, later]: [State; 2], [old, new]: [&str; 2]) -> Result<String> {
         let definition = self.schema(later).table(&key.parent).filter(|table| self.schema(earlier).has(table));
         if definition.is_none_or(|table| table.mentions("autoincrement")) {
@@ -102,9 +103,13 @@ impl States {
         if !table.has_rowid || others.is_empty() || key.to.iter().any(|to| to.name != rowid.name) {
             return Ok("FALSE".into());
         }
+        let unique = self.unique_columns(later, &table.name)?;
         let differs = |old: &str, new: &str| {
             let each = others.iter().map(|name| format!("({} IS NOT {})", column(old, name), column(new, name)));
-            format!("2*({})>={}", Vec::from_iter(each).join("+"), others.len())
+            let has_half = format!("2*({})>={}", Vec::from_iter(each).join("+"), others.len());
+            let signs = unique.iter().map(|name| format!("{} IS NOT {}", column(old, name), column(new, name)));
+            let signs = Vec::from_iter(signs.chain([has_half])).join(" OR ");
+            format!("(({signs}) AND NOT {})", has_same_identity(&unique, old, new))
         };
         let last_survivor = format!(
             "SELECT {0} FROM {1} x CROSS JOIN {2} y ON {3}={0} WHERE NOT {4} ORDER BY 1 DESC LIMIT 1",

@@ -6,11 +6,11 @@
 
 use std::path::{Path, PathBuf};
 
+use super::fate::Fate;
 use super::locate::Scope;
 use super::migration::{Migration, Reach};
 use super::pairs::{Pair, Way};
 use super::plan::Plan;
-use super::rows::Fate;
 use super::schema::Table;
 use super::search::Search;
 use super::states::{Deletions, NOW, PLANNED, States};

@@ -1,7 +1,7 @@
 //! Finds the rows of the write in the present, and gives each its first [`Fate`].
 
+use super::fate::Fate;
 use super::pairs::{Pair, Way};
-use super::rows::Fate;
 use super::schema::{Object, Table};
 use super::states::{NOW, PLANNED, State};
 use super::{Error, Result, Undo, numbered};

@@ -9,21 +9,23 @@
 //! SQLite does all comparing, and what it finds is kept in a scratch database, so a large write needs no memory.
 //!
 //! - [`states`] opens the databases, [`describe`] reads their [`schema`], and [`pages`] says where they can differ.
-//! - [`migration`] finds what differs in the schema, [`pairs`] in which tables, and [`rows`] in which rows.
+//! - [`migration`] finds what differs in the schema, [`pairs`] in which tables, and [`rows`] in which rows. Each gets a [`fate`].
 //! - [`locate`] finds these rows in the present, and [`cells`] and [`carry`] merge them with later writes.
 //! - [`foreign_keys`], [`search`] and [`ties`] find what depends on them, and [`dependents`] lets that stay with a row that stays.
 //!   [`counters`] looks after the numbers beside the rows.
 //! - [`steps`] writes the statements to a [`plan`], [`apply`] runs them, and [`proof`] checks their result.
 //! - [`late`] brings a plan up to date with what others have written while it was made.
-//! - [`report`] is what the client learns.
+//! - [`report`] is what the client learns about each [`change`].
 
 mod apply;
 mod beside;
 mod carry;
 mod cells;
+mod change;
 mod counters;
 mod dependents;
 mod describe;
+mod fate;
 mod fingerprint;
 mod foreign_keys;
 mod late;
@@ -52,12 +54,13 @@ use rusqlite::ffi;
 use super::SqlError;
 pub use apply::PlanSource;
 pub use beside::restore_beside;
+pub use change::{Change, SchemaChange};
 pub use late::{Findings, Settled, settle};
 use locate::Scope;
 use migration::{Migration, Reach};
 use pairs::Pair;
 use plan::Plan;
-pub use report::{Change, Counts, KeptRow, KeptSchema, Report, Sample, SchemaChange, TableReport};
+pub use report::{Counts, KeptRow, KeptSchema, Report, Sample, TableReport};
 use search::Search;
 pub use states::{Deletions, StateFiles, States, StopGuard};
 

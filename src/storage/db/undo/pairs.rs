@@ -2,8 +2,8 @@
 
 use std::cell::OnceCell;
 
+use super::fate::Fate;
 use super::migration::Reach;
-use super::rows::Fate;
 use super::schema::{Object, Table};
 use super::states::{BEFORE, NOW, State};
 use super::{Error, Result, Undo};
@@ -191,6 +191,16 @@ impl<'a> Undo<'a> {
             }
             Way::Update if pair.now.is_none() || new.is_some() && !is_linked => {
                 let now = describe(NOW, present.table(&old.name).filter(|now| is_plain(now) && is_plain(old)))?;
+                // A column that a later write has dropped needs no old values. But if the table also has new columns, it may have been renamed.
+                let has_only_lost_columns = |now: &&Table| new == Some(old) && before.lacks(&now.columns).is_empty();
+                let before = match now.as_ref().filter(has_only_lost_columns) {
+                    Some(now) => {
+                        let columns =
+                            before.columns.iter().filter(|name| now.position(name).is_some()).cloned().collect();
+                        Table { columns, ..before }
+                    }
+                    None => before,
+                };
                 let fits = |now: &Table| before.has_key_of(now) && now.lacks(&before.columns).is_empty();
                 match now.filter(|now| fits(now) && (is_linked || after_has_same_rows != Some(false))) {
                     Some(now) => {
@@ -200,7 +210,8 @@ impl<'a> Undo<'a> {
                             let columns = before.columns.clone();
                             pair.after = Some(Table { columns, absent, is_redefined: !is_linked, ..after });
                         }
-                        pair.now = Some(Table { columns: before.columns, is_redefined: true, ..now });
+                        pair.now = Some(Table { columns: before.columns.clone(), is_redefined: true, ..now });
+                        pair.before = Some(before);
                     }
                     None if is_linked => {}
                     None if present.has(old) => {

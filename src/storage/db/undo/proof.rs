@@ -1,8 +1,8 @@
 //! Checks what a trial has made of the present: what goes back is as it was before the write, and everything else is as it is now.
 
+use super::fate::Fate;
 use super::locate::Scope;
 use super::pairs::{Pair, Way};
-use super::rows::Fate;
 use super::schema::{Object, Table, column};
 use super::states::{BEFORE, NOW, RESULT, State};
 use super::{Error, Result, Undo, apply, list};
@@ -65,7 +65,10 @@ impl Undo<'_> {
             is_repeated = true;
             let rows = match pair.way {
                 _ if pair.owner.is_some() || pair.way == Way::Rebuild => {
-                    return Err(Error::Refused(format!("the old rows of {} violate its constraints", result.name)));
+                    return Err(Error::Refused(format!(
+                        "rows of {} don't fit its old types or constraints",
+                        result.name
+                    )));
                 }
                 // The rows may only be in each other's way. New columns would lose their values if rows were replaced.
                 Way::Update if scope == Scope::All && pair.new_columns.is_empty() => {

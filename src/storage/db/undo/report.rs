@@ -2,8 +2,9 @@
 
 use sha2::{Digest, Sha256};
 
+use super::change::{Change, SchemaChange};
+use super::fate::{CONFLICTS, Fate};
 use super::pairs::{Pair, Way};
-use super::rows::{CONFLICTS, Fate};
 use super::schema::Table;
 use super::{Result, Undo, fingerprint, list};
 use crate::db::value::{Value, ValueRef};
@@ -17,29 +18,6 @@ pub(super) const VALUE_BYTES_MAX: usize = 1 << 10;
 /// Most rows that a report names because they stay, and the most bytes of their values.
 const KEPT_ROWS_MAX: usize = 1000;
 const KEPT_BYTES_MAX: usize = 1 << 20;
-
-/// What an undo does with a row, or with a part of the schema.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Change {
-    /// It brings something back.
-    Added,
-    Removed,
-    Changed,
-}
-
-/// What an undo does with a table, an index, a view, a trigger, or whatever else isn't a row.
-#[derive(Clone, Debug, PartialEq)]
-pub struct SchemaChange {
-    pub change: Change,
-    pub kind: String,
-    pub name: String,
-}
-
-impl SchemaChange {
-    pub(super) fn changed(kind: &str, name: &str) -> Self {
-        Self { change: Change::Changed, kind: kind.into(), name: name.into() }
-    }
-}
 
 /// The changes of the schema that an undo doesn't make.
 #[derive(Clone, Debug, PartialEq)]

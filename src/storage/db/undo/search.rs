@@ -9,9 +9,9 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use rusqlite::Rows;
 
+use super::fate::{Fate, STAYS};
 use super::pairs::{Pair, Way};
 use super::plan::Plan;
-use super::rows::{Fate, STAYS};
 use super::schema::{Object, Table, column};
 use super::states::{BEFORE, NOW, State, States};
 use super::{Error, Result, Undo, list, numbered};

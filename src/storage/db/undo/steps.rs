@@ -26,6 +26,7 @@ impl Undo<'_> {
         }
         self.guard_children(plan)?;
         self.guard_searches(plan)?;
+        self.guard_feeding_triggers(plan)?;
         self.migration.write(plan)?;
         for (pair, present) in pairs {
             if let Some(table) = &pair.before {

@@ -2,9 +2,10 @@
 //! the write has moved from one row to another.
 
 use super::cells::letter;
+use super::fate::Fate;
 use super::pairs::{Pair, Way};
-use super::rows::Fate;
-use super::schema::{Object, Table};
+use super::plan::Plan;
+use super::schema::{Object, Schema, Table};
 use super::states::{BEFORE, NOW, States};
 use super::{Error, Result, Undo, fingerprint, list};
 
@@ -73,6 +74,36 @@ impl Undo<'_> {
                 states.run(&format!(
                     "INSERT OR IGNORE INTO main.needs SELECT {ends}, {reason} FROM ({knots}) WHERE id<>first"
                 ))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses to bring back a trigger that feeds a virtual table if its table has been written to without it. The virtual table lacks
+    /// those writes, and for a full-text index the trigger would later remove words that were never added, which corrupts it. Otherwise adds
+    /// the check that nobody writes to the table meanwhile.
+    pub(super) fn guard_feeding_triggers(&self, plan: &mut Plan<'_>) -> Result<()> {
+        let (states, migration, now) = (self.states, &self.migration, self.states.schema(NOW));
+        let followers = now.objects.iter().filter(|object| object.is_table() && !object.is_stored());
+        for follower in followers.filter(|follower| migration.target.has(follower)) {
+            for feeder in migration.target.feeders(follower) {
+                let renamed = migration.labels.iter().find(|(old, _)| old.name == feeder);
+                let name = renamed.map_or(feeder, |(_, new)| &new.name);
+                let triggers = |schema: &Schema, table: &str| {
+                    let of_table =
+                        schema.objects.iter().filter(|object| object.kind == "trigger" && object.is_on(table));
+                    of_table.filter(|trigger| trigger.mentions(&follower.name)).count()
+                };
+                if now.table(name).is_none() || triggers(now, name) >= triggers(&migration.target, feeder) {
+                    continue;
+                }
+                if !states.is_unwritten_since(states.after, name)? {
+                    return Err(Error::Refused(format!(
+                        "{name} has been written to without the triggers that keep {0} in step with it. Create them again, and fill {0} anew",
+                        follower.name
+                    )));
+                }
+                plan.check_table(name)?;
             }
         }
         Ok(())

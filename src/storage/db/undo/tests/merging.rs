@@ -214,3 +214,44 @@ fn a_settlement_has_only_what_has_changed() {
     assert_eq!(report.tables[0].counts, Counts { added: 0, removed: 0, changed: 490, kept: 10 });
     assert_eq!(fixture.value("SELECT sum(length(body) = 2000) || ' ' || sum(views) FROM t"), "490 500");
 }
+
+#[test]
+fn a_unique_text_tells_whether_a_row_is_still_the_same() {
+    let setup = "CREATE TABLE u(id INTEGER PRIMARY KEY, email UNIQUE, a DEFAULT 0, b DEFAULT 0);
+        CREATE TABLE card(id INTEGER PRIMARY KEY AUTOINCREMENT, u REFERENCES u);
+        INSERT INTO u(email) VALUES('ann'), ('bob'); INSERT INTO card(u) VALUES(2)";
+    let (owner, sum) = ("SELECT email FROM card JOIN u ON u=u.id", "SELECT sum(a) FROM u");
+    let replaced = "card 0 0 0 1, the row that it refers to may be another one now, which has got the same number;";
+    let logs_in = "DELETE FROM u WHERE id=1; UPDATE u SET b=1";
+    check(
+        setup,
+        &[
+            ["DELETE FROM card", "DELETE FROM u WHERE id=2; INSERT INTO u(email) VALUES('eve')", replaced, owner, ""],
+            ["DELETE FROM card", &format!("{logs_in}, a=1"), "card 1 0 0 0;", owner, "bob"],
+            ["UPDATE u SET a=7 WHERE id=2", logs_in, "u 0 0 1 0;", sum, "0"],
+        ],
+    );
+}
+
+#[test]
+fn a_column_that_was_dropped_later_holds_no_row_back() {
+    let setup = "CREATE TABLE t(id INTEGER PRIMARY KEY, phone, name); INSERT INTO t VALUES(1, 1, 'a'), (2, 2, 'b')";
+    let (later, names) = ("ALTER TABLE t DROP COLUMN phone", "SELECT group_concat(name) FROM t");
+    check(
+        setup,
+        &[
+            ["UPDATE t SET name='x', phone=0", later, "t 0 0 2 0;", names, "a,b"],
+            ["DELETE FROM t", later, "t 2 0 0 0;", names, "a,b"],
+        ],
+    );
+}
+
+#[test]
+fn a_trigger_does_not_come_back_to_an_index_that_has_missed_writes() {
+    let setup =
+        "CREATE TABLE t(id INTEGER PRIMARY KEY, a); CREATE VIRTUAL TABLE f USING fts5(a, content=t, content_rowid=id);
+        CREATE TRIGGER feed AFTER INSERT ON t BEGIN INSERT INTO f(rowid, a) VALUES(new.id, new.a); END";
+    let refusal = |later| Fixture::new(setup, "DROP TRIGGER feed", Some(later)).plan(&[]).err();
+    assert_eq!(refusal(""), None);
+    assert!(refusal("INSERT INTO t(a) VALUES('kiwi')").unwrap().contains("without the triggers that keep f in step"));
+}

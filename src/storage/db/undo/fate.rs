@@ -1,0 +1,62 @@
+//! What becomes of each row that the write has changed. It is the column `fate` of the scratch table `change`.
+
+use std::fmt;
+
+/// What becomes of a row. All but the first two are reasons for which it stays as it is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fate {
+    GoesBack,
+    IsBack,
+    Changed,
+    Deleted,
+    MayBeAnother,
+    KeyTaken,
+    RowidTaken,
+    HasTwin,
+    TableGone,
+    Rejected,
+    ParentGone,
+    ParentStays,
+    ParentReplaced,
+    Referenced,
+    Follows,
+    Reindexed,
+    MayBeMoved,
+    HasMovedValue,
+}
+
+/// The condition that a row of `change` stays as it is.
+pub(super) const STAYS: &str = "fate > 1";
+
+/// The condition that a row of `change`, or one of its values, can't go back.
+pub(super) const CONFLICTS: &str = "(fate > 1 OR fate = 0 AND cells GLOB '*x*')";
+
+impl Fate {
+    /// The reasons for clients. A row that goes back has one if some of its values don't.
+    pub(super) const REASONS: [&str; 18] = [
+        "some of its values were changed since; only the others go back",
+        "it is as it was",
+        "it was changed since",
+        "it was deleted since",
+        "rows were deleted since, and it may be a new one that has got the same number",
+        "another row has its key now",
+        "another row has its rowid now, by which a full-text index knows it",
+        "an equal row was added since, perhaps by an earlier undo",
+        "its table was dropped or renamed, or has other columns now",
+        "its old values would violate a constraint now, such as UNIQUE",
+        "the row that it refers to is gone",
+        "the row that it refers to can't go back",
+        "the row that it refers to may be another one now, which has got the same number",
+        "another row refers to it",
+        "triggers keep it in step with a row that can't go back",
+        "its text in a full-text index was changed since",
+        "it may be the only copy of a row that can't go back",
+        "it may have the only copy of a value from a row that can't go back",
+    ];
+}
+
+impl fmt::Display for Fate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        (*self as u8).fmt(f)
+    }
+}
