@@ -17,7 +17,8 @@ use std::{fs, thread};
 use crate::speed::scratch;
 use crate::speed::server::TIME;
 use crate::{Options, ROOT};
-pub use ours::{Ours, Stream};
+use ours::Ours;
+pub use ours::Stream;
 use plot::{Bar, Group};
 use postgres::PostgresCluster;
 use stock::Stock;
@@ -25,6 +26,9 @@ use workloads::{Form, Random, Statement, Work, Workload};
 
 /// The round trip between two nodes of a cluster.
 const ROUND_TRIP: Duration = Duration::from_millis(5);
+
+/// How long each workload runs in the training for profile-guided optimisation.
+const TRAINING_TIME: Duration = Duration::from_millis(350);
 
 /// A database that is measured.
 pub trait Database: Sync {
@@ -156,4 +160,17 @@ pub fn measure(database: &dyn Database, work: Work, form: Form, clients: usize, 
         processor_time: used / committed as u32,
         conflicts: f64::from(conflicts.iter().sum::<u32>()) / committed as f64,
     }
+}
+
+/// Gives the server each workload briefly. It is shut down cleanly, because only then does it write its profile.
+pub fn train(directory: &Path) -> anyhow::Result<()> {
+    let directory = scratch(directory)?;
+    let ours = Ours::start(&directory.path().join("apps"), 1, None)?;
+    for workload in workloads::ALL {
+        for clients in workload.clients {
+            measure(&ours, workload.work, workload.form, clients, TRAINING_TIME);
+        }
+    }
+    ours.stop();
+    Ok(())
 }

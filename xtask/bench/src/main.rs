@@ -98,7 +98,7 @@ fn main() -> anyhow::Result<()> {
         [.., "-http-addr", address, "-raft-addr", _, speed::baseline::FLAG, data] => {
             speed::baseline::serve(address, Path::new(data))
         }
-        ["--train"] => speed::train(&directory),
+        ["--train"] => speed::train(&directory).and_then(|()| apps::train(&directory)),
         _ => run(&arguments, directory),
     }
 }

@@ -16,7 +16,6 @@ use serde_json::json;
 use super::client::{self, Connection, Request};
 use super::server::{self, create, leader_first, three};
 use super::{MANY, archive, comparisons, inserts, tls};
-use crate::apps::{self, Ours, workloads};
 
 /// How long each kind of request is sent.
 const TIME: Duration = Duration::from_millis(700);
@@ -32,14 +31,6 @@ pub async fn run(directory: &Path) {
     create(&alone);
     requests(&alone).await;
     alone.stop();
-
-    let applications = Ours::start(&directory.join("apps"), 1, None).unwrap();
-    for workload in workloads::ALL {
-        for clients in workload.clients {
-            apps::measure(&applications, workload.work, workload.form, clients, TIME / 2);
-        }
-    }
-    applications.stop();
 
     let mut cluster = three(&directory.join("three"));
     for node in &leader_first(&cluster)[..2] {
