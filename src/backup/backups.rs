@@ -14,7 +14,7 @@ use super::backup_state::{BackupMemory, DAILY_POLL_INTERVAL, FullBackups};
 use super::config::{self, DAY, Keep};
 pub use super::duties::Duty;
 use super::duties::{Health, QUORUM_TIMEOUT};
-use super::examine::{Enforcement, Finding, check_rules, conditions};
+use super::examine::{Enforcement, Finding, check_rules, conditions, object_settings};
 use super::failure::Failure;
 use super::manifest::keeper::Keeper;
 use super::manifest::{BackupRecord, Standing};
@@ -27,7 +27,8 @@ use super::{embedded, fetch, identity};
 use rqlite_base::go;
 use rqlite_base::metrics::Metrics;
 use rqlite_base::world::World;
-use rqlite_net::objects::{Bucket, Error, Http};
+use rqlite_net::objects::bandwidth::Bandwidth;
+use rqlite_net::objects::{Bucket, Error, Http, remove_unless_locked};
 use rqlite_storage::db::temporary::TemporaryFile;
 use rqlite_store::{self as store, Store};
 
@@ -50,6 +51,9 @@ impl Backups {
         begins_with: &str,
     ) -> Self {
         let location = &settings.location;
+        let every = settings.history.as_ref().map_or(Duration::ZERO, |history| history.every);
+        let limited = settings.bandwidth.map(|limit| http.limited(Bandwidth::new(limit, every)));
+        let http = limited.as_ref().unwrap_or(http);
         let health = Arc::<Mutex<Health>>::default();
         let keeper = Arc::new(Keeper::new(world, store, http, settings, health.clone()));
         let context = Context { world, store, http, location, metrics, keeper };
@@ -108,8 +112,7 @@ impl Backups {
         self.test_store(memory).await?;
         let started = Instant::now();
         let now = self.world.clock.unix_now();
-        // The test may have found out that the store wants checksums.
-        let bucket = self.bucket()?;
+        let bucket = self.background_bucket()?;
         let mut upload = Upload::prepare(self, &*bucket, memory, wanted.cluster_id.clone()).await?;
         let outcome = upload.run().await;
         let Upload { heartbeat, has_read, .. } = upload;
@@ -198,6 +201,9 @@ impl Backups {
         if !self.health().capabilities.is_some_and(|capabilities| capabilities.may_read) {
             return Ok(());
         }
+        if is_first && let Err(error) = object_settings(&*bucket, &self.location).await {
+            tracing::error!("{}: cannot confirm the settings for new objects: {error}", self.location);
+        }
         match conditions(&*bucket, &self.http, &self.location).await {
             Ok(found) => {
                 let ignored = found.iter().find(|found| !found.is_enforced);
@@ -257,7 +263,7 @@ impl Backups {
 
     /// Downloads and decompresses a backup. If the disk has room for the file, also checks it as a restore would.
     async fn try_restore(&self, name: &str) -> Result<(), Failure> {
-        let bucket = self.bucket()?;
+        let bucket = self.background_bucket()?;
         let found = bucket.head(name).await.map_err(fetch::Error::from)?;
         let size = found.and_then(|found| identity::digest(&found.labels)).map_or(0, |digest| digest.size);
         let file =
@@ -319,7 +325,8 @@ impl Backups {
         }
         let Some((_, verified)) = &memory.verified else { return Ok(()) };
         for name in expired.iter().filter(|name| Some(*name) != newest.as_ref() && *name != verified) {
-            bucket.remove(name).await?;
+            // A locked backup is tried again after the next upload.
+            remove_unless_locked(&*bucket, name).await?;
         }
         memory.is_cleaned_up = true;
         Ok(())

@@ -15,7 +15,7 @@ use rqlite_base::go::json::{decode, decode_ignoring, duration, parse};
 use rqlite_base::reload;
 use rqlite_base::world::World;
 use rqlite_net::objects::encrypted::Keys;
-use rqlite_net::objects::{Location, gcs, s3, with_scheme};
+use rqlite_net::objects::{Location, azure, gcs, s3, with_scheme};
 
 /// Default of `timeout`: a restore that makes no progress for this long has failed.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -30,10 +30,27 @@ const ARCHIVE_INTERVAL: Duration = Duration::from_secs(10);
 const BASE_INTERVAL: Duration = Duration::from_secs(3600);
 const RENEW_AFTER: Duration = Duration::from_secs(30 * 24 * 3600);
 
+/// Lowest `bandwidth`, in bytes per second. A lower one is probably a number that lacks its unit.
+const BANDWIDTH_MIN: u64 = 10_000;
+
+/// The units of `bandwidth`, each with its bytes.
+const BANDWIDTH_UNITS: [(&str, f64); 10] = [
+    ("B", 1.0),
+    ("kB", 1e3),
+    ("MB", 1e6),
+    ("GB", 1e9),
+    ("KiB", 1024.0),
+    ("MiB", 1_048_576.0),
+    ("GiB", 1_073_741_824.0),
+    ("kbit", 125.0),
+    ("Mbit", 125e3),
+    ("Gbit", 125e6),
+];
+
 pub(super) const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// The fields of `sub` for all kinds of stores. As in rqlite, fields for another kind are ignored: a file may still have them after its
-/// `type` was changed.
+/// The fields of `sub` for rqlite's kinds of stores. As in rqlite, fields for another kind are ignored: a file may still have them after
+/// its `type` was changed. That doesn't hold for the fields that rqlite lacks, so that no setting for encryption is ever ignored.
 const SUB_FIELDS: [&str; 11] = [
     "access_key_id",
     "bucket",
@@ -79,6 +96,8 @@ pub struct Backup {
     pub(crate) adopt: bool,
     /// Time after which a backup is read back and checked again. Not in rqlite.
     pub(crate) verify: Duration,
+    /// The limit for uploads and background checks, in bytes per second. Not in rqlite.
+    pub(crate) bandwidth: Option<u64>,
     /// Settings of the log archive. Not in rqlite.
     pub history: Option<archive::Settings>,
 }
@@ -149,6 +168,7 @@ struct File {
     keep: Value,
     adopt: bool,
     verify: Value,
+    bandwidth: Value,
     history: Value,
 
     // Only for restores.
@@ -171,6 +191,7 @@ struct History {
     keep_daily: Value,
     keep_weekly: Value,
     keep_monthly: Value,
+    keep_yearly: Value,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -245,6 +266,7 @@ fn parse_backup(text: &str) -> Result<Backup, Cause> {
         keep: keep(&file.keep, file.timestamp)?,
         adopt: file.adopt,
         verify: duration(&file.verify)?.unwrap_or(VERIFY_INTERVAL),
+        bandwidth: bandwidth(&file.bandwidth)?,
         history: archive_settings(file.history)?,
     })
 }
@@ -253,7 +275,7 @@ fn parse_restore(text: &str) -> Result<Restore, Cause> {
     let file: File = parse(text)?;
     check_version(file.version)?;
     let at = if file.at.is_empty() { Target::Latest } else { file.at.parse().map_err(|why| format!("at: {why}"))? };
-    if matches!(at, Target::Point(_)) && file.latest {
+    if matches!(at, Target::Point(_) | Target::Named(_)) && file.latest {
         return Err("at and latest exclude each other".into());
     }
     let location = encrypted(location(&file.kind, file.sub)?, file.encrypt_to, file.decrypt_with)?;
@@ -280,6 +302,12 @@ fn location(kind: &str, sub: Value) -> Result<Location, Cause> {
     let sub = if sub.is_null() { Value::Object(Map::new()) } else { sub };
     match kind {
         "s3" => {
+            // An environment variable that isn't set must not turn a rule off.
+            if let Some(key) =
+                ["server_side_encryption", "kms_key_id", "storage_class"].iter().find(|key| sub[key] == "")
+            {
+                return Err(format!("{key} is empty; give it a value, or leave it out").into());
+            }
             let mut settings: s3::Settings = decode_ignoring(sub, &SUB_FIELDS)?;
             if !settings.endpoint.is_empty() {
                 settings.endpoint = with_scheme(settings.endpoint.reveal())?.into();
@@ -291,8 +319,10 @@ fn location(kind: &str, sub: Value) -> Result<Location, Cause> {
             if settings.access_key_id.is_empty() != settings.secret_access_key.is_empty() {
                 return Err("access_key_id and secret_access_key must be given together".into());
             }
+            settings.check()?;
             Ok(Location::S3(settings))
         }
+        "azure" => Ok(Location::Azure(azure_settings(decode(sub)?)?)),
         "gcs" => {
             let settings: gcs::Settings = decode_ignoring(sub, &SUB_FIELDS)?;
             if settings.bucket.is_empty() || settings.name.is_empty() {
@@ -314,8 +344,58 @@ fn location(kind: &str, sub: Value) -> Result<Location, Cause> {
             Ok(Location::Folder { directory: dir.into(), name })
         }
         // The texts begin like rqlite's.
-        "" => Err("unsupported storage type: type is missing; use s3, gcs or file".into()),
-        _ => Err(format!("unsupported storage type {kind:?}; use s3, gcs or file").into()),
+        "" => Err("unsupported storage type: type is missing; use s3, gcs, azure or file".into()),
+        _ => Err(format!("unsupported storage type {kind:?}; use s3, gcs, azure or file").into()),
+    }
+}
+
+fn azure_settings(mut settings: azure::Settings) -> Result<azure::Settings, Cause> {
+    if !settings.endpoint.is_empty() {
+        settings.endpoint = with_scheme(settings.endpoint.reveal())?.into();
+    }
+    if settings.endpoint.reveal().contains('?') {
+        return Err("endpoint must not have a query: a SAS token belongs in sas_token".into());
+    }
+    settings.path = settings.path.trim_start_matches('/').into();
+    for (key, value) in [("account", &settings.account), ("container", &settings.container), ("path", &settings.path)] {
+        if value.is_empty() {
+            return Err(format!("{key} is missing").into());
+        }
+        // These two become a part of the host name and of the path of each request.
+        if key != "path"
+            && !value.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-')
+        {
+            return Err(
+                format!("invalid {key} {value:?}: Azure allows only lower-case letters, digits and hyphens").into()
+            );
+        }
+    }
+    if !settings.account_key.is_empty() && !settings.sas_token.is_empty() {
+        return Err("account_key and sas_token exclude each other".into());
+    }
+    Ok(settings)
+}
+
+/// Parses `bandwidth`: a number of bytes per second, or a text such as `5MB/s` or `40 Mbit/s`.
+fn bandwidth(value: &Value) -> Result<Option<u64>, Cause> {
+    let with_unit = |text: &str| {
+        let text = text.strip_suffix("/s").unwrap_or(text);
+        let (number, unit) = text.split_at(text.find(|c: char| c.is_ascii_alphabetic())?);
+        // Case matters, because `Mb` would be taken for bits by some and for bytes by others.
+        let (_, bytes) = BANDWIDTH_UNITS.iter().find(|(name, _)| *name == unit || (*name, unit) == ("kB", "KB"))?;
+        Some(number.trim().parse::<f64>().ok()? * bytes)
+    };
+    let bytes = match value {
+        Value::Null => return Ok(None),
+        Value::String(text) => with_unit(text),
+        other => other.as_f64(),
+    };
+    match bytes.map(|bytes| bytes as u64) {
+        Some(bytes @ BANDWIDTH_MIN..) => Ok(Some(bytes)),
+        _ => {
+            Err(format!("invalid bandwidth {value}: use a rate such as \"5MB/s\" or \"40Mbit/s\", of at least 10kB/s")
+                .into())
+        }
     }
 }
 
@@ -349,10 +429,11 @@ fn archive_settings(value: Value) -> Result<Option<archive::Settings>, Cause> {
         daily: count("keep_daily", &history.keep_daily)?,
         weekly: count("keep_weekly", &history.keep_weekly)?,
         monthly: count("keep_monthly", &history.keep_monthly)?,
+        yearly: count("keep_yearly", &history.keep_yearly)?,
     };
     if keep.is_none() && !tiers.is_empty() {
         return Err(
-            "keep_hourly, keep_daily, keep_weekly and keep_monthly need keep in history: without it nothing is removed"
+            "keep_hourly, keep_daily, keep_weekly, keep_monthly and keep_yearly need keep in history: without it nothing is removed"
                 .into(),
         );
     }
@@ -413,7 +494,10 @@ mod tests {
         let file = fields("", format!("{:#?}", File::default()));
         let history = fields("history.", format!("{:#?}", History::default()));
         assert_eq!(keys(&["Settings for backups", "Settings for restores"]), file.into_iter().chain(history).collect());
-        assert_eq!(keys(&["Stores"]), SUB_FIELDS.map(String::from).into());
+        let of_s3 = fields("", format!("{:#?}", s3::Settings::default()));
+        let of_azure = fields("", format!("{:#?}", azure::Settings::default()));
+        let all = of_s3.into_iter().chain(of_azure).chain(SUB_FIELDS.map(String::from));
+        assert_eq!(keys(&["Stores"]), all.filter(|key| key != "restore_timeout").collect());
     }
 
     #[test]
@@ -429,7 +513,7 @@ mod tests {
             assert_eq!(parsed(&file), parsed(&plain), "{key}");
             checked += 1;
         }
-        assert_eq!(checked, 16);
+        assert_eq!(checked, 18);
     }
 
     #[test]
@@ -458,7 +542,7 @@ mod tests {
         let tiers = r#""keep_hourly":1,"keep_daily":2,"keep_weekly":3,"keep_monthly":4"#;
         let settings =
             parse_backup(&format!(r#"{{{file},"history":{{"keep":"7d","base_every":"1d",{tiers}}}}}"#)).unwrap();
-        let tiers = Tiers { hourly: 1, daily: 2, weekly: 3, monthly: 4 };
+        let tiers = Tiers { hourly: 1, daily: 2, weekly: 3, monthly: 4, yearly: 0 };
         let renew_after = DAY * 2 * 4 * 31;
         assert_eq!(settings.history, Some(archive::Settings { tiers, base_every: DAY, renew_after, ..history }));
     }
@@ -476,8 +560,8 @@ mod tests {
         check("not json", "invalid character 'o' in literal null (expecting 'u')");
         check("[]", "expected a JSON object");
         check(r#"{"version":2}"#, "invalid version");
-        check(r#"{"version":1}"#, "unsupported storage type: type is missing; use s3, gcs or file");
-        check(r#"{"type":"ftp","interval":"1s"}"#, r#"unsupported storage type "ftp"; use s3, gcs or file"#);
+        check(r#"{"version":1}"#, "unsupported storage type: type is missing; use s3, gcs, azure or file");
+        check(r#"{"type":"ftp","interval":"1s"}"#, r#"unsupported storage type "ftp"; use s3, gcs, azure or file"#);
         check(&s3(r#""interval":"0s""#), "invalid interval: it must be greater than 0");
         check(&s3(r#""interval":"-1s""#), "invalid interval: it must be greater than 0");
         check(&s3(r#""version":1"#), "invalid interval: set interval, history, or both");
@@ -496,8 +580,7 @@ mod tests {
         );
         let invalid = "invalid keep_daily \"7d\" of history: use a number of base backups";
         check(&s3(r#""history":{"keep":"1d","keep_daily":"7d"}"#), invalid);
-        let alone =
-            "keep_hourly, keep_daily, keep_weekly and keep_monthly need keep in history: without it nothing is removed";
+        let alone = "keep_hourly, keep_daily, keep_weekly, keep_monthly and keep_yearly need keep in history: without it nothing is removed";
         check(&s3(r#""history":{"keep_daily":7}"#), alone);
         check(r#"{"type":"s3","interval":"1s"}"#, "bucket is missing");
         let alone = "encrypt_to and decrypt_with must be given together: backups are read back to check them";
@@ -511,6 +594,39 @@ mod tests {
         #[track_caller]
         fn check(text: &str, want: &str) {
             assert_eq!(parse_backup(text).unwrap_err().to_string(), want, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_bandwidth_has_a_unit_that_leaves_no_doubt() {
+        let parsed = |text: &str| bandwidth(&serde_json::from_str(text).unwrap()).ok().flatten();
+        for text in ["5000000", r#""5MB/s""#, r#""40 Mbit/s""#, r#""0.005GB""#] {
+            assert_eq!(parsed(text), Some(5_000_000), "{text}");
+        }
+        assert_eq!(parsed(r#""64KiB/s""#), Some(65_536));
+        for text in ["5", "0", "-1", "true", r#""5""#, r#""5Mb/s""#, r#""5MB/h""#, r#""-5MB""#, r#""""#] {
+            assert_eq!(parsed(text), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_setting_that_cannot_work_is_refused_by_its_name() {
+        let (s3, azure) = (r#""bucket":"b","path":"p""#, r#""account":"a","container":"c","path":"p""#);
+        for (kind, required, more, key) in [
+            ("s3", s3, r#""server_side_encryption":"yes""#, "invalid server_side_encryption"),
+            ("s3", s3, r#""server_side_encryption":"aws:kms","kms_key_id":"""#, "kms_key_id is empty"),
+            ("s3", s3, r#""kms_key_id":"k""#, "kms_key_id needs"),
+            ("s3", s3, r#""storage_class":"DEEP_ARCHIVE""#, "invalid storage_class"),
+            ("s3", s3, r#""storage_class":"glacier""#, "invalid storage_class"),
+            ("gcs", r#""bucket":"b","name":"n""#, r#""kms_key_id":"k""#, r#"unknown field "kms_key_id""#),
+            ("azure", azure, r#""storage_class":"Cool""#, r#"unknown field "storage_class""#),
+            ("azure", azure, r#""account_key":"k","sas_token":"t""#, "account_key and sas_token"),
+            ("azure", azure, r#""endpoint":"a.example.com?sig=1""#, "endpoint must not"),
+            ("azure", r#""account":"a""#, r#""path":"p""#, "container is missing"),
+            ("azure", r#""account":"a.b/""#, r#""container":"c","path":"p""#, "invalid account"),
+        ] {
+            let error = parse_backup(&format!(r#"{{"type":"{kind}","history":{{}},"sub":{{{required},{more}}}}}"#));
+            assert!(error.as_ref().is_err_and(|error| error.to_string().starts_with(key)), "{more}: {error:?}");
         }
     }
 
@@ -544,10 +660,10 @@ mod tests {
         assert_eq!(unknown.unwrap_err().to_string(), r#"unknown field "time_out"; did you mean "timeout"?"#);
         let both = parse_restore(&format!(r#"{{"type":"s3","at":"a/7","latest":true,{S3}}}"#));
         assert_eq!(both.unwrap_err().to_string(), "at and latest exclude each other");
-        let wrong = parse_restore(&format!(r#"{{"type":"s3","at":"noon",{S3}}}"#));
+        let wrong = parse_restore(&format!(r#"{{"type":"s3","at":"12h",{S3}}}"#));
         assert_eq!(
             wrong.unwrap_err().to_string(),
-            "at: noon is neither a time such as 2026-12-21T14:03:00Z, nor TIMELINE/INDEX"
+            "at: 12h is neither a time such as 2026-12-21T14:03:00Z, nor TIMELINE/INDEX"
         );
     }
 }

@@ -6,7 +6,7 @@ use std::fmt;
 use super::publish::{TEST_ATTEMPTS, probe_name, sweep};
 use rqlite_net::objects::dialect::{ConditionForm, WriteKind};
 use rqlite_net::objects::rules::{Action, Rule, Rules};
-use rqlite_net::objects::{Bucket, Condition, Error, Http, Labels, Location, split};
+use rqlite_net::objects::{Bucket, Condition, Error, Http, Labels, Location, put, split};
 
 /// One line of the report.
 #[derive(Debug, PartialEq, Eq)]
@@ -71,6 +71,19 @@ pub(crate) async fn conditions(
     // Some accounts may not delete objects. Then the next test overwrites this one.
     let _ = bucket.remove(&probe.name).await;
     found
+}
+
+/// Writes the test object, and checks that the store has applied the settings for new objects to it. The account must be able to read.
+pub(crate) async fn object_settings(bucket: &dyn Bucket, location: &Location) -> Result<Vec<Finding>, Error> {
+    if !matches!(location.unencrypted(), Location::S3(settings) if settings.has_object_settings()) {
+        return Ok(Vec::new());
+    }
+    let probe = probe_name(location);
+    put(bucket, &probe, &Labels::new(), Condition::None, "?".into()).await?;
+    let confirmed = bucket.confirm_settings(&probe).await;
+    // Some accounts may not delete objects. Then the next test overwrites this one.
+    let _ = bucket.remove(&probe).await;
+    Ok(confirmed?.into_iter().map(Finding::Ok).collect())
 }
 
 /// The test object.

@@ -3,7 +3,7 @@
 use std::io;
 
 use super::fetch;
-use rqlite_net::objects::{Error, Location};
+use rqlite_net::objects::Error;
 use rqlite_store as store;
 use rqlite_store::backup::DatabaseState;
 
@@ -27,7 +27,7 @@ pub enum Failure {
     Refused(String),
     /// The backup is newer than this node's data, which may come from an old disk, for example.
     #[error("{1} holds a newer state than this node: restore that backup, or choose another name")]
-    Ahead(DatabaseState, Location),
+    Ahead(DatabaseState, String),
     /// Another node with this cluster's id is running.
     #[error(
         "another node makes backups to {0}, and one of the two runs from a copy of the other's disk: stop one, or choose another \

@@ -22,6 +22,7 @@ mod failure;
 mod fetch;
 mod identity;
 pub mod manifest;
+pub mod named_points;
 mod on_demand;
 mod pace;
 pub mod probe;

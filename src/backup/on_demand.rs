@@ -22,6 +22,8 @@ use rqlite_store::backup::DatabaseState;
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
+pub(crate) const DEPOSED: &str = "this node has lost the leadership; ask again";
+
 /// Why a recovery wouldn't get the wanted state.
 enum Obstacle {
     /// The store lacks something that this leader can upload again.
@@ -37,7 +39,7 @@ impl Backups {
         let mut lacking = None;
         let done = tokio::select! {
             biased;
-            () = self.until_deposed() => return Err("this node has lost the leadership; ask again".into()),
+            () = self.until_deposed() => return Err(DEPOSED.into()),
             done = timeout_at(deadline, self.upload_until_safe(is_full || self.archiver().is_none(), &mut lacking)) => done,
         };
         done.unwrap_or_else(|_| {
@@ -48,7 +50,7 @@ impl Backups {
         })
     }
 
-    async fn until_deposed(&self) {
+    pub(crate) async fn until_deposed(&self) {
         while self.store.is_leader() {
             self.store.wait_for_role_change().await;
         }
@@ -83,16 +85,21 @@ impl Backups {
         }
     }
 
+    /// Whether a recovery would take another cluster, or ask which one, according to the newest manifest.
+    pub(crate) async fn is_contested(&self) -> bool {
+        self.keeper.try_update().await;
+        self.keeper.standing().is_some_and(|standing| standing != Standing::Current)
+            || self.contesting_cluster().is_some()
+    }
+
     /// Checks that a recovery would get the `wanted` state or a later one, and if it `is_full`, that the full backup has it too.
     async fn check_recovery(&self, wanted: &DatabaseState, is_full: bool) -> Result<(), Obstacle> {
         let of_archive = self.archiver().and_then(|archiver| archiver.open_gap().or(archiver.duty_error(Duty::Check)));
         if let Some(why) = of_archive.or(self.duty_error(Duty::Check).filter(|_| is_full)) {
             return Err(Obstacle::Lacking(why));
         }
-        self.keeper.try_update().await;
         let id = &wanted.cluster_id;
-        let is_rival = self.keeper.standing().is_some_and(|standing| standing != Standing::Current);
-        if is_rival || self.contesting_cluster().is_some() {
+        if self.is_contested().await {
             return Err(Obstacle::Contested(format!(
                 "the store has the writes, but another cluster uses the same settings, so a recovery takes them only with \
                  \"cluster\": \"{id}\""

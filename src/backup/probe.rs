@@ -4,13 +4,16 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures::TryStreamExt;
+use tokio::time::Instant;
 
 use super::archive::restore::OnProgress;
 use super::config;
-use super::examine::{check_rules, conditions};
+use super::examine::{check_rules, conditions, object_settings};
 use super::publish::probe_name;
+use rqlite_base::go::bytes::friendly;
 use rqlite_base::world::World;
 use rqlite_base::world::net::BoxFuture;
+use rqlite_net::objects::bandwidth::Bandwidth;
 use rqlite_net::objects::{Bucket, Condition, Error, Http, Labels, Location, put};
 
 /// Content of the test object.
@@ -28,6 +31,7 @@ const NO_DELETE: &str = "the account may not delete objects, so keep removes not
                          can be made, because replacing an object needs this permission too";
 const NO_REPLACE: &str =
     "the account may not replace an object or upload one in parts, so only small backups with timestamp can be made";
+const LOCKED: &str = "new objects are locked, so keep removes each one only after its lock has ended";
 const NO_SWEEP: &str =
     "the parts of an upload that a crash interrupts stay in the store, unless a lifecycle rule removes them";
 const NO_RANGES: &str = "downloads use one connection, and begin anew if it breaks";
@@ -66,16 +70,11 @@ async fn steps(world: &World, path: &Path, on_progress: OnProgress<'_>) -> Resul
     on_progress(&format!("ok      {} is valid: {location}", path.display()));
     let http = Http::new(world)?;
     super::store_errors::prepare(world, &http, location)?;
-    let mut bucket = location.open(&http)?;
+    let bucket = location.open(&http)?;
     let probe = probe_name(location);
     let labels = Labels::from([("rqlite-probe".into(), "1".into())]);
 
-    let mut written = put(&*bucket, &probe, &labels, Condition::None, CONTENT.into()).await;
-    if written.is_err() && http.wants_checksums() {
-        // Backups send checksums too, once the store has asked for them.
-        bucket = location.open(&http)?;
-        written = put(&*bucket, &probe, &labels, Condition::None, CONTENT.into()).await;
-    }
+    let written = put(&*bucket, &probe, &labels, Condition::None, CONTENT.into()).await;
     written.map_err(|error| match error {
         Error::Forbidden(_) => {
             ProbeError::MayNotWrite { source: error, probe: probe.clone(), backup: location.name().into() }
@@ -104,13 +103,21 @@ async fn steps(world: &World, path: &Path, on_progress: OnProgress<'_>) -> Resul
     let large = put(&*bucket, &probe, &labels, Condition::None, vec![0; LARGE_BYTES].into()).await;
     let removed = remove(&*bucket, &probe).await;
     report(on_progress, "write a large object", large, NO_REPLACE)?;
-    report(on_progress, "delete", removed, NO_DELETE)?;
+    match removed {
+        Err(Error::Locked(why)) => on_progress(&format!("note    delete: {why}: {LOCKED}")),
+        removed => _ = report(on_progress, "delete", removed, NO_DELETE)?,
+    }
     // Without permission to read, backups have no conditions.
     if may_read {
+        let confirmed = object_settings(&*bucket, location).await.map_err(|why| ProbeError::Step("settings", why))?;
+        confirmed.iter().for_each(|finding| on_progress(&finding.to_string()));
         match conditions(&*bucket, &http, location).await {
             Ok(found) => found.iter().for_each(|found| on_progress(&found.finding().to_string())),
             Err(error) => _ = report(on_progress, "conditional and multipart writes", Err(error), NO_REPLACE)?,
         }
+    }
+    if let Some(limit) = settings.bandwidth {
+        on_progress(&try_bandwidth(&http, location, limit).await.map_err(|why| ProbeError::Step("bandwidth", why))?);
     }
     if let Some(rules) = bucket.rules().await {
         for finding in check_rules(&rules, location.name(), settings.timestamp) {
@@ -118,6 +125,18 @@ async fn steps(world: &World, path: &Path, on_progress: OnProgress<'_>) -> Resul
         }
     }
     Ok(())
+}
+
+/// Uploads what the `limit` allows in about two seconds, and returns the line that reports the rate.
+async fn try_bandwidth(http: &Http, location: &Location, limit: u64) -> Result<String, Error> {
+    let bucket = location.open(&http.limited(Bandwidth::new(limit, Duration::ZERO)).in_background())?;
+    let (probe, bytes) = (probe_name(location), limit.saturating_mul(2).min(LARGE_BYTES as u64));
+    let began = Instant::now();
+    put(&*bucket, &probe, &Labels::new(), Condition::None, vec![0; bytes as usize].into()).await?;
+    let rate = friendly((bytes as f64 / began.elapsed().as_secs_f64()) as u64);
+    // An earlier step has reported whether the account may delete.
+    let _ = bucket.remove(&probe).await;
+    Ok(format!("ok      bandwidth: {} went at {rate}/s, with a limit of {}/s", friendly(bytes), friendly(limit)))
 }
 
 /// Reports a step. A missing permission is only a note, which says what is lost `without` it. Returns whether the step has succeeded.

@@ -169,9 +169,19 @@ impl<T: Send + Sync> Publisher<T>
 where
     Self: Job,
 {
+    /// Opens the store for log segments, small records, and what a client waits for. These go first if the bandwidth is limited.
     pub(crate) fn bucket(&self) -> Result<Box<dyn Bucket>, Error> {
+        self.open_with(&self.http)
+    }
+
+    /// Opens the store for backups and their checks, which get the rest of a limited bandwidth.
+    pub(crate) fn background_bucket(&self) -> Result<Box<dyn Bucket>, Error> {
+        self.open_with(&self.http.in_background())
+    }
+
+    fn open_with(&self, http: &Http) -> Result<Box<dyn Bucket>, Error> {
         let policy = WhileLeading { store: self.store.clone(), limit: self.retry_limit(), errors: self.errors() };
-        self.location.open(&self.http.with_policy(Arc::new(policy)))
+        self.location.open(&http.with_policy(Arc::new(policy)))
     }
 
     /// Runs a round in each `interval`, and checks the newest objects in each `monitor_interval`. Never returns.

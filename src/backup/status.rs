@@ -11,6 +11,8 @@ use super::publish::Capabilities;
 use rqlite_base::go;
 use rqlite_base::go::time::rfc3339;
 
+const OVERRUN_REPORTED: Duration = Duration::from_secs(60);
+
 impl Backups {
     /// Returns `auto_backups` in /status: rqlite's keys, and some of our own.
     pub fn status(&self) -> Value {
@@ -49,6 +51,12 @@ impl Backups {
             status["history"] = archiver.status();
         }
         status
+    }
+
+    /// Returns the limit of the bandwidth in bytes per second, if it has delayed log segments in the last minute or two intervals.
+    pub fn overrun_bandwidth(&self) -> Option<u64> {
+        let (bandwidth, interval) = (self.http.bandwidth()?, self.archiver()?.interval());
+        (bandwidth.last_overrun()?.elapsed() < OVERRUN_REPORTED.max(2 * interval)).then(|| bandwidth.bytes_per_second())
     }
 
     /// Returns what was wrong with the last backup that was read back, until another one passes.

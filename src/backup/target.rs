@@ -3,6 +3,7 @@
 use std::str::FromStr;
 
 use super::archive::recovery_point::RecoveryPoint;
+use rqlite_base::point_name;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Target {
@@ -11,6 +12,8 @@ pub enum Target {
     /// The newest state that this source has.
     Only(RecoverySource),
     Point(RecoveryPoint),
+    /// The recovery point with this name.
+    Named(String),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,6 +29,7 @@ impl FromStr for Target {
         match text {
             "latest" => Ok(Self::Latest),
             "backup" => Ok(Self::Only(RecoverySource::Backup)),
+            name if point_name::is_valid(name) => Ok(Self::Named(name.into())),
             point => point.parse().map(Self::Point),
         }
     }

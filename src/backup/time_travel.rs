@@ -212,6 +212,8 @@ pub struct CopySource {
     location: Option<Location>,
     /// If only a part of the last entry is wanted.
     pub part: Option<PartOfEntry>,
+    /// Whether the client has asked by a name. A name outlives the cluster that has given it, so its point may be in any timeline.
+    pub is_named: bool,
 }
 
 impl CopySource {
@@ -221,6 +223,7 @@ impl CopySource {
             store: store.clone(),
             location: archiver.map(|archiver| archiver.location.clone()),
             part: None,
+            is_named: false,
         }
     }
 
@@ -325,7 +328,7 @@ impl CopySource {
         let (bucket, ranges, _) = ranges(&self.world, location)
             .await
             .map_err(|error| failed(explain(&self.world, location, error.into())))?;
-        let own = own(&ranges, timeline);
+        let own = if self.is_named { ranges.iter().collect() } else { own(&ranges, timeline) };
         for candidate in &candidates {
             if let Some(range) = own.iter().find(|range| range.has(candidate)) {
                 return Ok((bucket.into(), (*range).clone(), candidate.clone()));

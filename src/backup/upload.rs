@@ -200,7 +200,7 @@ impl<'a> Upload<'a> {
         if let Some(Owner::Ours(there)) = &owner
             && (is_ahead(there, &state) || memory.ahead.as_ref() == Some(there))
         {
-            return Err(Failure::Ahead(there.clone(), location.clone()));
+            return Err(Failure::Ahead(there.clone(), location.to_string()));
         }
         Ok(Some(Comparison { state, is_loaded: !origin.is_empty(), name, owner, found }))
     }

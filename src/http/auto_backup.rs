@@ -1,5 +1,7 @@
 //! POST /auto-backup: uploads what the store of the automatic backups lacks, and responds when it has it.
 
+use std::ops::ControlFlow;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,6 +11,7 @@ use super::api::{Call, Failure, Params, Response};
 use super::error::cause;
 use super::params::{Forwarding, parameters};
 use super::{proxy, response};
+use rqlite_backup::backups::Backups;
 
 /// How long the request waits if the client sets no `timeout`.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(600);
@@ -28,25 +31,44 @@ parameters! {
 }
 
 pub(crate) async fn handle(call: Call, Params(params): Params<BackUpNow>) -> Result<Response, Failure> {
-    let time_max = params.forwarding.timeout.0.unwrap_or(DEFAULT_TIMEOUT);
-    let mut forwarding = params.forwarding;
+    let deadline = match forward(&call, params.forwarding).await? {
+        ControlFlow::Continue(deadline) => deadline,
+        ControlFlow::Break(response) => return Ok(response),
+    };
+    with_backups(&call, |backups| async move {
+        backups.back_up_now(params.full, deadline).await.map_err(|why| Failure::RetryLater(cause(why)))?;
+        Ok(response::ok(response::JSON, format!("{}\n", backups.status())))
+    })
+    .await
+}
+
+/// Forwards a request that waits for the store, and returns the leader's response. If this node leads, it has to continue, and gets the
+/// deadline of the request.
+pub(crate) async fn forward(
+    call: &Call,
+    mut forwarding: Forwarding,
+) -> Result<ControlFlow<Response, Instant>, Failure> {
+    let time_max = forwarding.timeout.0.unwrap_or(DEFAULT_TIMEOUT);
     forwarding.timeout.0 = Some(time_max.saturating_add(FORWARDING_MARGIN));
-    if let Some(response) = proxy::forward(&call, forwarding, Bytes::new()).await? {
-        return Ok(response);
-    }
-    let deadline = Instant::now() + time_max.min(TIMEOUT_MAX);
+    Ok(match proxy::forward(call, forwarding, Bytes::new()).await? {
+        Some(response) => ControlFlow::Break(response),
+        None => ControlFlow::Continue(Instant::now() + time_max.min(TIMEOUT_MAX)),
+    })
+}
+
+/// Does `work` with the automatic backups of this node. If their settings change meanwhile, begins again with the new ones.
+pub(crate) async fn with_backups<T, F>(call: &Call, work: impl Fn(Arc<Backups>) -> F) -> Result<T, Failure>
+where
+    F: Future<Output = Result<T, Failure>>,
+{
     let not_configured = || Failure::Invalid(cause("the leader runs without -auto-backup"));
     let mut running = call.api.open.get().ok_or_else(not_configured)?.backups.clone();
     loop {
         let backups = running.borrow_and_update().clone().ok_or_else(not_configured)?;
         tokio::select! {
             biased;
-            // The settings have changed.
             Ok(()) = running.changed() => {}
-            done = backups.back_up_now(params.full, deadline) => {
-                done.map_err(|why| Failure::RetryLater(cause(why)))?;
-                return Ok(response::ok(response::JSON, format!("{}\n", backups.status())));
-            }
+            done = work(backups) => return done,
         }
     }
 }

@@ -48,6 +48,7 @@ mod pprof;
 mod query;
 mod queue;
 mod readyz;
+mod recovery_points;
 mod remove;
 mod request;
 mod snapshot;

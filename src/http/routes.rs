@@ -11,12 +11,15 @@ use super::checks::{Checks, Guarded};
 use super::past::{compare, log, open, restore, time_travel};
 use super::state::Api;
 use super::{attest, auto_backup, backup, boot, console, debug, execute, hour, hrana, leader, licenses, load, metrics};
-use super::{nodes, openapi, pprof, query, queue, readyz, remove, request, snapshot, sql, status, table};
+use super::{
+    nodes, openapi, pprof, query, queue, readyz, recovery_points, remove, request, snapshot, sql, status, table,
+};
 
 const ANY: &[Method] = &[];
 const GET: &[Method] = &[Method::GET];
 const GET_HEAD: &[Method] = &[Method::GET, Method::HEAD];
 const GET_POST: &[Method] = &[Method::GET, Method::POST];
+const GET_POST_DELETE: &[Method] = &[Method::GET, Method::POST, Method::DELETE];
 const POST: &[Method] = &[Method::POST];
 const DELETE: &[Method] = &[Method::DELETE];
 
@@ -77,6 +80,8 @@ fn table() -> Vec<Route> {
             .about("Downloads the database", Nothing, Backup),
         Route::new(POST, "/auto-backup", E::Snapshot, &[P::Backup], auto_backup::handle).strict()
             .about("Uploads what the store of the automatic backups lacks, and waits until it has it", Nothing, OBJECT),
+        Route::new(GET_POST_DELETE, "/recovery-points", E::Snapshot, &[P::Backup], recovery_points::handle).strict()
+            .about("GET lists the named recovery points; POST names the present state; DELETE removes a name, and needs restore", Nothing, OBJECT),
         Route::new(POST, "/db/load", E::Load, &[P::Load], load::handle).prefix().count(|n| &n.http.loads)
             .about("Replaces the database with an SQLite file, or runs SQL text", Database, Text),
         Route::new(POST, "/boot", E::Boot, &[P::Load], boot::handle).count(|n| &n.http.boot)

@@ -4,7 +4,7 @@ use futures::future::{LocalBoxFuture, ready};
 
 use super::error::Error;
 use super::session::Session;
-use super::{backup, cluster, compare, export, import, log, restore, set, sql, sysdump, time_travel};
+use super::{backup, cluster, compare, export, import, log, named_points, restore, set, sql, sysdump, time_travel};
 use rqlite_base::sql::Splitter;
 
 /// A dot command.
@@ -75,6 +75,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     command!(".nullvalue", "[TEXT]", "Show TEXT for NULL, or the mode's default if TEXT is omitted", set::null_value),
     command!(".once", "FILE", "Send only the next result to FILE, or to a program: |PROGRAM", set::once),
     command!(".output", "FILE", "Send output to FILE, or stdout if FILE is omitted", set::output),
+    command!(".point", "[NAME|--remove NAME]", "Name the present state as a recovery point that stays, list such names, or remove one", async named_points::point),
     command!(".print", "[TEXT]", "Print TEXT", set::print),
     command!(".quit", "", "Exit this program", exit),
     command!(".read", "FILE", "Read and execute SQL statements from FILE", @Action::Read),

@@ -38,6 +38,7 @@ mod interpreter;
 mod interrupt;
 mod log;
 mod measure;
+mod named_points;
 mod names;
 mod pending;
 mod progress;

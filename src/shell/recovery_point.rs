@@ -4,24 +4,24 @@ use chrono::{DateTime, SecondsFormat, TimeZone, Utc};
 
 use super::error::Error;
 use super::query_string::escape;
-use rqlite_base::typed_time;
+use rqlite_base::{point_name, typed_time};
 
 /// A recovery point that the user has chosen.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct RecoveryPoint {
-    /// The value of the parameter `at`: a time with its zone, or `TIMELINE/INDEX`.
+    /// The value of the parameter `at`: a time with its zone, `TIMELINE/INDEX`, or a name.
     pub(crate) value: String,
     /// What the prompt shows.
     pub(crate) label: String,
 }
 
 impl RecoveryPoint {
-    /// Parses a time or `TIMELINE/INDEX`. The default time zone is that of `now`.
+    /// Parses a time, `TIMELINE/INDEX` or a name. The default time zone is that of `now`.
     pub(crate) fn parse<Z: TimeZone<Offset: std::fmt::Display>>(
         text: &str,
         now: &DateTime<Z>,
     ) -> Result<RecoveryPoint, Error> {
-        if text.contains('/') {
+        if text.contains('/') || point_name::is_valid(text) {
             return Ok(RecoveryPoint { value: text.into(), label: text.into() });
         }
         let time = typed_time::parse(text, now).ok_or_else(|| {

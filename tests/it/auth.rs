@@ -40,6 +40,7 @@ const ROWS: &[Row] = &[
     ("/db/backup", "GET", "/db/backup", "", &["backup"]),
     ("/db/backup/past", "GET", "/db/backup?at=x", "", &["backup", "history"]),
     ("/auto-backup", "POST", "/auto-backup", "", &["backup"]),
+    ("/recovery-points", "GET", "/recovery-points", "", &["backup"]),
     ("/db/load", "POST", "/db/load", "", &["load"]),
     ("/snapshot", "POST", "/snapshot", "", &["snapshot"]),
     ("/reap", "POST", "/reap", "", &["snapshot"]),

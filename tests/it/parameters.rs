@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use harness::node::{Node, get};
 use serde_json::{Value, json};
 
-/// The parameters in `/openapi.json` that rqlite doesn't have.
+/// The parameters in `/openapi.json` that rqlite doesn't have, except for `name`, which other endpoints ignore.
 const OURS: [&str; 20] = [
     "accept", "at", "backup", "beside", "changed", "complete", "deleted", "encoding", "from", "full", "limit", "next",
     "node", "release", "stored", "table", "text", "until", "write", "zone",

@@ -1,5 +1,8 @@
-//! Backups, the log archive, drills and restores on object stores that people run: Ceph's gateway, SeaweedFS and MinIO.
-//! `cargo xtask servers` installs them.
+//! Backups, the log archive, drills and restores on object stores that people run: Ceph's gateway, SeaweedFS and MinIO, and on
+//! Microsoft's emulator of Azure. `cargo xtask servers` installs them.
+
+mod azurite;
+mod locked;
 
 use std::env::consts::ARCH;
 use std::fs::{self, File};
@@ -107,6 +110,8 @@ struct Store {
     processes: Vec<Child>,
     address: String,
     directory: TempDir,
+    /// `type` and `sub` of the settings for backups.
+    settings: Value,
 }
 
 impl Drop for Store {
@@ -138,7 +143,17 @@ fn port(address: &str) -> &str {
 
 impl Store {
     fn new() -> Self {
-        Self { processes: Vec::new(), address: free_address(), directory: tempdir().unwrap() }
+        let address = free_address();
+        let sub = json!({
+            "endpoint": format!("http://{address}"), "region": "us-east-1", "bucket": "backups", "path": NAME,
+            "access_key_id": KEYS[0], "secret_access_key": KEYS[1],
+        });
+        Self {
+            processes: Vec::new(),
+            address,
+            directory: tempdir().unwrap(),
+            settings: json!({"type": "s3", "sub": sub}),
+        }
     }
 
     /// Starts a monitor, one OSD that keeps its data in memory, and the gateway.
@@ -249,13 +264,19 @@ impl Store {
     }
 
     fn minio() -> Self {
+        Self::start_minio().with_bucket()
+    }
+
+    fn start_minio() -> Self {
         assert_installed(MINIO);
         let mut store = Self::new();
         let mut minio = Command::new(MINIO);
         minio.args(["server", "--quiet", "--address", &store.address]).arg(store.directory.path().join("data"));
         minio.env("HOME", store.directory.path()).env("MINIO_ROOT_USER", KEYS[0]).env("MINIO_ROOT_PASSWORD", KEYS[1]);
+        // The name of a key for server-side encryption, and its 32 bytes in base64.
+        minio.env("MINIO_KMS_SECRET_KEY", format!("backups:{}=", "A".repeat(43)));
         store.spawn(minio.env("MINIO_BROWSER", "off").env("MINIO_UPDATE", "off"));
-        store.with_bucket()
+        store
     }
 
     fn spawn(&mut self, command: &mut Command) {
@@ -284,11 +305,8 @@ impl Store {
 
     /// Writes the settings for backups to this store, with this `interval`. Returns the path of the file.
     fn config(&self, interval: Value) -> String {
-        let sub = json!({
-            "endpoint": format!("http://{}", self.address), "region": "us-east-1", "bucket": "backups", "path": NAME,
-            "access_key_id": KEYS[0], "secret_access_key": KEYS[1],
-        });
-        let config = json!({"type": "s3", "interval": interval, "history": {"every": "200ms"}, "sub": sub});
+        let mut config = self.settings.clone();
+        (config["interval"], config["history"]) = (interval, json!({"every": "200ms"}));
         write_config(self.directory.path(), "backup.json", &config)
     }
 

@@ -108,7 +108,9 @@ fn inputs(path: &str) -> Option<Vec<Input>> {
         "/db/backup" => vec![Get(""), Get("fmt=sql&"), Get("compress&"), Get("vacuum&")],
         "/db/backup/past" | "/db/compare" | "/db/log" => vec![Get("")],
         "/db/restore" => vec![list_of_numbers, Post("", |_| Vec::new())],
-        "/auto-backup" | "/snapshot" | "/reap" | "/attest" | "/remove" | "/leader" => vec![list_of_numbers],
+        "/auto-backup" | "/recovery-points" | "/snapshot" | "/reap" | "/attest" | "/remove" | "/leader" => {
+            vec![list_of_numbers]
+        }
         "/wal_log.ReplicationLog/Hello" => vec![list_of_numbers],
         "/" | "/console" | "/console/" | "/debug/pprof" | "/debug/vars" | "/info" | "/licenses" | "/metrics"
         | "/metrics/hour" | "/nodes" | "/openapi.json" | "/readyz" | "/status" | "/v3" => vec![Get("")],

@@ -12,6 +12,21 @@ use crate::stub::{Reply, Stub};
 const BUSY: &str = "503 Service Unavailable\r\nRetry-After: 5";
 
 #[test]
+fn the_present_state_gets_a_name() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path();
+    let config = json!({"type": "file", "sub": {"dir": path.join("store"), "name": "db.gz"}, "history": {}});
+    fs::write(path.join("backup.json"), config.to_string()).unwrap();
+    let node = Node::start_with(&["-auto-backup", path.join("backup.json").to_str().unwrap()]);
+    let shell = |lines: &str| run(path, node.address, &[], lines).stdout;
+    assert!(shell("CREATE TABLE t AS SELECT 7 AS a\n.point v1").contains("The store has the present state as v1 ("));
+    assert!(shell("UPDATE t SET a = 8 WHERE a = 7\n.mode list\n.at v1\nSELECT a FROM t").ends_with("a\n7\n"));
+    assert!(shell(".at v1\n.point v2").contains("type .at now first"));
+    assert!(shell(".point").starts_with("v1  20"));
+    assert!(shell(".point --remove v1\n.point").contains("No recovery point has a name"));
+}
+
+#[test]
 fn a_mistake_is_undone() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
@@ -92,12 +107,12 @@ fn the_shell_waits_until_a_recovery_point_is_restored() {
         _ => Reply::ok(r#"{"results":[{"columns":["1"],"types":["integer"],"values":[[1]]}]}"#),
     });
     let directory = tempfile::tempdir().unwrap();
-    let lines = ".mode list\n.headers off\n.compare\n.at noon\n.at x/8\n.at\nSELECT 1\n.compare a,'b c'\n.restore a,'b c'\n.at\n.restore --write 9\n.restore";
+    let lines = ".mode list\n.headers off\n.compare\n.at 25:00\n.at x/8\n.at\nSELECT 1\n.compare a,'b c'\n.restore a,'b c'\n.at\n.restore --write 9\n.restore";
     let ran = run(directory.path(), stub.address, &[], lines);
     let change = "  a: rows 1 changed\n    ~ id=1 v=old  (now id=1 v=new)\n";
     let wanted = format!(
         "ERR! line 3: choose a recovery point first, as in .at 14:02, or a write, as in --write 57\n\
-         ERR! line 4: noon is not a recovery point; use what .log shows, or 2026-12-21T14:03:00Z, 14:03, 14:03+01:00, yesterday 14:03, or 10m for ten minutes ago\n\
+         ERR! line 4: 25:00 is not a recovery point; use what .log shows, or 2026-12-21T14:03:00Z, 14:03, 14:03+01:00, yesterday 14:03, or 10m for ten minutes ago\n\
          Queries now show the database as it was at x/8. Nothing can be written until .at now\n\
          x/8\n\
          1\n\

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use anyhow::Context;
 
-use crate::packages::{Installer, TARGET, install_from_pypi, install_missing, run_installers};
+use crate::packages::{Installer, TARGET, install_from_npm, install_from_pypi, install_missing, run_installers};
 use crate::step::run_to;
 
 const INSTALLERS: [Installer; 5] = [
@@ -119,19 +119,4 @@ fn go_build(folder: &str, program: &str) -> anyhow::Result<Command> {
     let mut go = Command::new("go");
     go.args(["build", "-o", program, "."]).current_dir(format!("{SOURCE}/{folder}"));
     Ok(go)
-}
-
-/// Installs Node.js, and puts these packages into `directory`, unless they are there already.
-fn install_from_npm(directory: &str, packages: &[&str]) -> anyhow::Result<()> {
-    install_missing(&[("node", "nodejs"), ("npm", "npm")])?;
-    let (installed, wanted) = (format!("{directory}/installed"), packages.join(" "));
-    if fs::read_to_string(&installed).is_ok_and(|versions| versions == wanted) {
-        return Ok(());
-    }
-    let mut npm = Command::new("npm");
-    // No program needs the scripts of its packages, and Prisma's would download engines from outside the registry.
-    npm.args(["install", "--silent", "--no-audit", "--no-fund", "--ignore-scripts"]);
-    npm.args(["--prefix", directory]).args(packages);
-    run_to(&format!("install {wanted}"), &mut npm)?;
-    fs::write(installed, wanted).context("cannot note what is installed")
 }

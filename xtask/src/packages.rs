@@ -98,3 +98,18 @@ fn is_root() -> bool {
     use std::os::unix::fs::MetadataExt;
     fs::metadata("/proc/self").is_ok_and(|process| process.uid() == 0)
 }
+
+/// Installs Node.js, and puts these packages into `directory`, unless they are there already.
+pub fn install_from_npm(directory: &str, packages: &[&str]) -> anyhow::Result<()> {
+    install_missing(&[("node", "nodejs"), ("npm", "npm")])?;
+    let (installed, wanted) = (format!("{directory}/installed"), packages.join(" "));
+    if fs::read_to_string(&installed).is_ok_and(|versions| versions == wanted) {
+        return Ok(());
+    }
+    let mut npm = Command::new("npm");
+    // No program needs the scripts of its packages, and Prisma's would download engines from outside the registry.
+    npm.args(["install", "--silent", "--no-audit", "--no-fund", "--ignore-scripts"]);
+    npm.args(["--prefix", directory]).args(packages);
+    run_to(&format!("install {wanted}"), &mut npm)?;
+    fs::write(installed, wanted).context("cannot note what is installed")
+}

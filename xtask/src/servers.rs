@@ -6,10 +6,12 @@ use std::process::Command;
 
 use anyhow::{Context, ensure};
 
-use crate::packages::{Installer, TARGET, apt_get, install, install_from_pypi, is_installed, run_installers, unpack};
+use crate::packages::{
+    Installer, TARGET, apt_get, install, install_from_npm, install_from_pypi, is_installed, run_installers, unpack,
+};
 use crate::step::run_to;
 
-const INSTALLERS: [Installer; 8] = [
+const INSTALLERS: [Installer; 10] = [
     ("emulators", install_emulators),
     ("etcd", || unpack("etcd-server", "usr/bin/etcd")),
     ("prometheus", || unpack("prometheus", "usr/bin/prometheus")),
@@ -17,6 +19,9 @@ const INSTALLERS: [Installer; 8] = [
     ("ceph", install_ceph),
     ("seaweedfs", || install_from_conda("seaweedfs", "weed", "seaweedfs=4.18")),
     ("minio", || install_from_conda("minio", "minio", "minio-server=2025.01.20.14.49.07")),
+    ("minio-client", || install_from_conda("minio-client", "mc", "minio-client")),
+    // Later versions need a newer Node.js than Debian has.
+    ("azurite", || install_from_npm(&format!("{TARGET}/azurite"), &["azurite@3.35.0"])),
     ("rclone", || install_from_conda("rclone", "rclone", "rclone")),
 ];
 

@@ -7,6 +7,7 @@
 
 mod backup_length;
 mod bad_leader;
+mod bandwidth;
 mod broken_forwarding;
 mod checkpoint;
 mod cluster_outage;
@@ -39,6 +40,7 @@ mod long_reads;
 mod long_statement;
 mod lost_nodes;
 mod minimum_progress;
+mod named_points;
 mod node_state;
 mod planned_restart;
 mod raft_log;

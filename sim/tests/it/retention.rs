@@ -10,13 +10,13 @@ use tokio::time::sleep;
 use crate::script::{self, NAME, Node, Scene};
 
 const MONTH_MS: i64 = 31 * 24 * 3_600_000;
-const FLAGS: &[&str] = &["-auto-backup=/backup.json", "-auto-restore=/backup.json"];
+pub const FLAGS: &[&str] = &["-auto-backup=/backup.json", "-auto-restore=/backup.json"];
 
 /// Bytes of a row that never changes, and can't be compressed.
 const BALLAST: u64 = 300_000;
 
 /// Writes rows for `seconds`.
-async fn work(node: &mut Node, seconds: u64) {
+pub async fn work(node: &mut Node, seconds: u64) {
     for _ in 0..seconds / 2 {
         node.write().await;
         sleep(Duration::from_secs(2)).await;
@@ -101,5 +101,36 @@ fn a_full_store_gets_room_without_an_upload() {
         node.wait_for_error("QuotaExceeded").await;
         node.wait_for_archive().await;
         assert_eq!(scene.restored(NAME, &json!({})).await, node.rows);
+    });
+}
+
+#[test]
+fn locked_objects_go_when_their_lock_has_ended_and_raise_no_alarm() {
+    script::with_store("0..2", async |scene: Scene| {
+        scene.objects.set_lock(Duration::from_secs(60));
+        let mut node = scene.start_first(&json!({"history": {"every": "1s", "base_every": "4s", "keep": "10s"}})).await;
+        node.write().await;
+        node.wait_for_archive().await;
+        let of_archive =
+            || scene.objects.names().into_iter().filter(|(_, key)| key.contains(".history/")).collect::<Vec<_>>();
+        let mut counts = Vec::new();
+        for _ in 0..20 {
+            work(&mut node, 10).await;
+            let history = node.status("auto_backups").await["history"].take();
+            assert_eq!(
+                [&history["last_removal_error"], &history["last_error"], &history["gaps"]],
+                [&json!(""), &json!(""), &json!([])]
+            );
+            counts.push(of_archive().iter().filter(|(_, key)| !key.contains("/pages/")).count());
+        }
+        // Something is locked in every pass, and that must not keep the rest from going.
+        assert!(counts[19] <= counts[9] * 11 / 10, "{counts:?}");
+        let (_, oldest) = of_archive().into_iter().find(|(_, key)| key.contains("/base/")).unwrap();
+        let (directory, file) = oldest.split_once("/base/").unwrap();
+        let after = file.split('.').next().unwrap().parse::<u64>().unwrap() + 2;
+        node.lose().await;
+        let restored =
+            scene.restored(NAME, &json!({"at": format!("{}/{after}", directory.rsplit('/').next().unwrap())})).await;
+        assert!(node.rows.starts_with(&restored) && (50..80).contains(&restored.len()), "{} rows", restored.len());
     });
 }

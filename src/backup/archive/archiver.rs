@@ -7,6 +7,7 @@
 
 use std::collections::BTreeSet;
 use std::iter;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -58,6 +59,8 @@ pub struct LogArchive {
     pub(crate) settings: Settings,
     /// Requests to check the newest base backup, and the segments after it.
     pub(crate) checks: Requests,
+    /// A base backup is due at once unless the newest one has the change with this index.
+    wanted_change: AtomicU64,
     archive_status: Mutex<ArchiveStatus>,
 }
 
@@ -68,6 +71,9 @@ struct ArchiveStatus {
     directory: String,
     index: u64,
     base_index: u64,
+    base_name: String,
+    /// Why named recovery points can't be restored.
+    lost_names: Vec<String>,
     /// The first and the last recovery point that can be restored, and the last one that was proved.
     first: Option<Duration>,
     last: Option<Duration>,
@@ -165,7 +171,12 @@ pub(crate) fn backoff_until(began: Instant, times: u32) -> Instant {
 
 impl LogArchive {
     pub(crate) fn new(settings: Settings) -> Self {
-        Self { settings, checks: Requests::default(), archive_status: Mutex::default() }
+        Self {
+            settings,
+            checks: Requests::default(),
+            wanted_change: AtomicU64::new(0),
+            archive_status: Mutex::default(),
+        }
     }
 }
 
@@ -213,6 +224,12 @@ impl Archiver {
         self.archive_status().gaps = gaps;
     }
 
+    /// Notes why named recovery points can't be restored, and logs the reasons that are new.
+    pub(super) fn record_lost_names(&self, reasons: Vec<String>) {
+        let before = std::mem::replace(&mut self.archive_status().lost_names, reasons.clone());
+        reasons.iter().filter(|reason| !before.contains(reason)).for_each(|reason| tracing::error!("{reason}"));
+    }
+
     /// Notes where the timeline begins.
     pub(super) fn record_range(&self, range: Option<Range>) {
         let mut status = self.archive_status();
@@ -228,6 +245,19 @@ impl Archiver {
         self.archive_status().gaps.unsound.clone()
     }
 
+    /// Makes the next round upload a base backup, unless there is one [with](Self::base_with) the change at the index `changed`.
+    pub(crate) fn want_base(&self, changed: u64) {
+        self.job.wanted_change.fetch_max(changed, Ordering::Relaxed);
+    }
+
+    /// Returns the name and the index of the newest base backup, if it has the change at the index `changed`. It must also consist of
+    /// pages, because retention can't keep a whole one without its log.
+    pub(crate) fn base_with(&self, changed: u64) -> Option<(String, u64)> {
+        let status = self.archive_status();
+        (status.base_index >= changed && timelines::is_paged(&status.base_name))
+            .then(|| (status.base_name.clone(), status.base_index))
+    }
+
     /// Returns the time between two uploads.
     pub fn interval(&self) -> Duration {
         self.job.settings.every
@@ -239,9 +269,10 @@ impl Archiver {
         status.gaps.open_gap.and(status.gaps.reasons.last().cloned())
     }
 
-    /// Returns the number of gaps in the timeline.
+    /// Returns the number of gaps in the timeline, and of named recovery points that are lost.
     pub fn gaps(&self) -> usize {
-        self.archive_status().gaps.reasons.len()
+        let status = self.archive_status();
+        status.gaps.reasons.len() + status.lost_names.len()
     }
 
     /// Notes that the archive has everything that was written until `time`.
@@ -255,6 +286,7 @@ impl Archiver {
         }
         (status.timeline, status.directory) = (at.timeline.clone(), at.directory.clone());
         (status.index, status.base_index, status.last) = (at.next - 1, at.base.0, Some(at.time));
+        status.base_name.clone_from(&at.base_name);
         let base = at.base_name.clone();
         let segment = at.segment;
         let mut health = self.health();
@@ -322,6 +354,10 @@ impl Archiver {
         if self.archive_status().gaps.open_gap.is_some() {
             return true;
         }
+        let wanted = self.job.wanted_change.load(Ordering::Relaxed);
+        if wanted > 0 && self.base_with(wanted).is_none() {
+            return true;
+        }
         // After a change of keys, the newest state must not depend on the old ones.
         let keys_from = self.keeper.known().and_then(|known| Some(known.line()?.keys.last()?.from));
         if keys_from.is_some_and(|from| from > at.base.0) {
@@ -377,7 +413,7 @@ impl Archiver {
             "restorable_from": rfc3339(first),
             "restorable_to": rfc3339(last),
             "proved_up_to": rfc3339(status.proved),
-            "gaps": status.gaps.reasons,
+            "gaps": ([status.lost_names, status.gaps.reasons].concat()),
             "last_error": health.error.or(open_gap).unwrap_or_default(),
             "last_check_error": self.duty_error(Duty::Check).unwrap_or_default(),
             "last_removal_error": self.duty_error(Duty::Removal).unwrap_or_default(),

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::mem;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -251,13 +252,13 @@ impl Archiver {
     ) -> Result<String, Failure> {
         let name = timelines::base_name(directory, base.index);
         let labels = Labels::from([(UPLOAD.into(), format!("{:016x}", self.world.entropy.next_u64()))]);
-        let mut upload = self.create(bucket, &name, labels, self.store.db_size().await).await?;
+        let background = self.background_bucket()?;
+        let mut upload = self.create(&*background, &name, labels, self.store.db_size().await).await?;
         let written = async {
             let mut attended = Attended { logged: Instant::now(), checked: Instant::now() };
             upload.push(timelines::head(base)).await?;
             while let Some(piece) = backup.next().await? {
-                upload.push(piece).await?;
-                self.attend(bucket, base, purpose, &mut attended).await?;
+                self.attend_during(upload.push(piece), bucket, base, purpose, &mut attended).await??;
             }
             self.check_timeline(base).await
         };
@@ -292,7 +293,8 @@ impl Archiver {
             Box::new(move |number, page| image.read(number + 1, page))
         };
         let mut source = Source { page_size, page_count, changed: None, reads_all: true, read_page };
-        let (objects, past): (Arc<dyn Bucket>, _) = (self.bucket()?.into(), self.store.archive().recent_past().clone());
+        let (objects, past): (Arc<dyn Bucket>, _) =
+            (self.background_bucket()?.into(), self.store.archive().recent_past().clone());
         let new_path = Arc::new(move || past.scratch_path());
         let mut hashed_at = Instant::now();
         let predecessor = match (memory.last.take().filter(|last| Some(&last.name) == before.as_ref()), &before) {
@@ -304,13 +306,16 @@ impl Archiver {
                 }
                 Some(last.base)
             }
-            (None, Some(name)) => match Predecessor::load(&self.world, &objects, name, new_path.clone()).await {
-                Err(error) if error.affects_one_object() => {
-                    tracing::warn!("the next base backup shares no pages with {name}: {error}");
-                    None
+            (None, Some(name)) => {
+                let loading = Predecessor::load(&self.world, &objects, name, new_path.clone());
+                match self.attend_during(loading, bucket, base, purpose, &mut attended).await? {
+                    Err(error) if error.affects_one_object() => {
+                        tracing::warn!("the next base backup shares no pages with {name}: {error}");
+                        None
+                    }
+                    loaded => Some(loaded?),
                 }
-                loaded => Some(loaded?),
-            },
+            }
             (None, None) => None,
         };
         if predecessor.is_some() {
@@ -332,8 +337,7 @@ impl Archiver {
             let mut goes_on = true;
             while goes_on {
                 running.check_not_stopping()?;
-                goes_on = upload.step().await?;
-                self.attend(bucket, base, purpose, &mut attended).await?;
+                goes_on = self.attend_during(upload.step(), bucket, base, purpose, &mut attended).await??;
             }
             if let Purpose::First(_) = purpose {
                 // An earlier leader may have finished its own just now, and a second one would begin a timeline for nothing.
@@ -359,6 +363,30 @@ impl Archiver {
             Err(error) => return Err(error.into()),
         }
         Ok(name)
+    }
+
+    /// Runs a `step` of a base backup, and [attends](Self::attend) to the other duties whenever they are due. With a slow store or a
+    /// limited bandwidth, one step can take much longer than the interval of the segments.
+    async fn attend_during<T>(
+        &self,
+        step: impl Future<Output = T>,
+        bucket: &dyn Bucket,
+        base: &BaseBackup,
+        purpose: &mut Purpose<'_>,
+        last: &mut Attended,
+    ) -> Result<T, Failure> {
+        let mut step = pin!(step);
+        loop {
+            let mut due = last.checked + OVERTAKEN_CHECK_INTERVAL;
+            if let Purpose::Later(_) = purpose {
+                due = due.min(last.logged + self.job.settings.every);
+            }
+            let done = timeout_at(due, &mut step).await;
+            self.attend(bucket, base, purpose, last).await?;
+            if let Ok(done) = done {
+                return Ok(done);
+            }
+        }
     }
 
     /// Does what can't wait for the end of a base backup. Fails if that isn't needed any more.

@@ -37,6 +37,9 @@ const SEGMENTS_LISTED_MAX: usize = 10_000;
 /// While nobody writes, the older spans are checked whenever the cluster has been idle this many times as long, but at least daily.
 const IDLE_FACTOR: u32 = 8;
 
+/// With a limited bandwidth, a check reads the pages that the limit allows in this time, because `POST /auto-backup` waits for its end.
+const READING_SECONDS: u64 = 20;
+
 /// What the leader remembers from check to check.
 #[derive(Default)]
 struct GapWatch {
@@ -109,7 +112,7 @@ impl Archiver {
 
     /// Checks the newest span, and older ones too if the check `is_full`.
     async fn check(&self, watch: &mut GapWatch, is_full: bool) -> Result<(), Error> {
-        let bucket: Arc<dyn Bucket> = self.bucket()?.into();
+        let bucket: Arc<dyn Bucket> = self.background_bucket()?.into();
         let mut timeline = self.open_timeline(&*bucket, &watch.directory).await?;
         let readable_from = self.readable_from();
         timeline.kept.retain(|(index, _)| *index >= readable_from);
@@ -124,7 +127,9 @@ impl Archiver {
             tracing::error!("somebody has removed {}, so the oldest recovery points are lost", checked.base.1.name);
         }
         watch.spans.retain(|index, _| has_base(index));
-        watch.soundness.check(&bucket, &timeline, is_full).await?;
+        let bytes_max =
+            self.http.bandwidth().map_or(u64::MAX, |limit| limit.bytes_per_second().saturating_mul(READING_SECONDS));
+        watch.soundness.check(&bucket, &timeline, is_full, bytes_max.min(BYTES_READ_MAX)).await?;
         let before = mem::replace(&mut watch.faults, watch.soundness.faults(&timeline));
         for (_, (index, time)) in timeline.kept_points().filter(|(_, (index, _))| !before.contains_key(index)) {
             if let Some(fault) = watch.faults.get(&index) {

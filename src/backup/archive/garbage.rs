@@ -1,12 +1,15 @@
 //! Removes base backups that have expired, their log, and the pages that no other one needs.
 //!
 //! ```text
-//! base/ ─► older than `keep` ─┬─► kept/, while a tier wants it ─┐
-//!                             └─────────────────────────────────┴─► retired/ ─► after a day: its log, its pages, and the root itself
+//! base/ ─► older than `keep` ─┬─► kept/, while a tier or a name wants it ─┐
+//!                             └───────────────────────────────────────────┴─► retired/ ─► after a day: its log, its pages, and the root itself
 //! ```
 //!
 //! A retired root isn't offered any more, but protects its objects for those who have opened it before: a restore, or a deposed leader whose
 //! next root shares them. If the store is full, there is no room for such a copy, and everything goes at once.
+//!
+//! A store may refuse to remove an object that is locked. That is no failure: a locked root stays with all that it needs, and a later pass
+//! tries again.
 //!
 //! The current timeline and its predecessors count as one sequence of base backups. What must stay is known from the manifest, so a
 //! listing that lags only delays the collection. A pass has two halves, between which the caller records the moves in the manifest:
@@ -20,6 +23,7 @@ use futures::TryStreamExt;
 use tokio::time::Instant;
 
 use super::expiry::{Age, first_kept};
+use super::names::NamedBases;
 use super::needed::{Needed, Staying};
 use super::pages::{Inventory, ObjectId, list_objects};
 use super::recovery_point::CLOCK_SKEW_MAX;
@@ -27,7 +31,7 @@ use super::tiers::{Dated, Tiers};
 use super::timelines::{self, Indexed, Timeline, list_kind};
 use crate::fetch::Error;
 use crate::manifest::{Line, Manifest, Standing};
-use rqlite_net::objects::{self, Bucket, Condition, Labels, ListedObject, put, split};
+use rqlite_net::objects::{self, Bucket, Condition, Labels, ListedObject, put, remove_unless_locked, split};
 
 /// How long a retired root stays, unless `keep` is shorter, and an object that no root has ever named.
 const GRACE: Duration = Duration::from_secs(24 * 3600);
@@ -50,6 +54,8 @@ pub(crate) struct Scope<'a> {
     pub own: usize,
     /// Whether this cluster is responsible for the other lines too.
     pub tends_others: bool,
+    /// It was read after the manifest. A new name is always that of the newest base backup, so it is long listed when that expires.
+    pub names: &'a NamedBases,
     pub keep: Duration,
     pub tiers: Tiers,
     /// This node's clock.
@@ -102,6 +108,8 @@ struct Surveyed {
     moved: Vec<Indexed>,
     /// Roots that go in this pass, with their pages.
     due: Vec<Indexed>,
+    /// The new value of [`Line::named`].
+    named: BTreeSet<u64>,
     is_tended: bool,
     /// Whether all its recovery points are older than `keep`.
     has_ended: bool,
@@ -140,6 +148,7 @@ impl Pass {
     pub(crate) fn record(&self, manifest: &mut Manifest) {
         for surveyed in self.lines.iter().filter(|surveyed| surveyed.is_tended) {
             let Some(at) = manifest.position(&surveyed.line.cluster, &surveyed.line.timeline) else { continue };
+            manifest.lines[at].named.clone_from(&surveyed.named);
             let roots = &mut manifest.lines[at].roots;
             let directory = &surveyed.timeline.directory;
             // Roots that were recorded since the survey stay.
@@ -235,13 +244,14 @@ impl Collector {
                 let is_moved = timeline.roots().any(|(other, _)| other == index);
                 !is_moved && self.watch.elapsed(&format!("missing {}", root.name)) < scope.grace()
             });
-            let (moved, due) = Default::default();
+            let (moved, due, named) = Default::default();
             lines.push(Surveyed {
                 line: line.clone(),
                 timeline,
                 missing,
                 moved,
                 due,
+                named,
                 is_tended,
                 has_ended: false,
                 first_kept: 0,
@@ -281,16 +291,21 @@ impl Collector {
         }
     }
 
-    /// Copies the roots of a line that have to leave `base/` or `kept/`. Settings without any tier leave the kept ones alone: a node may
-    /// have an older file.
+    /// Copies the roots of a line that have to leave `base/` or `kept/`. Settings without any tier leave those alone that a tier has kept:
+    /// a node may have an older file.
     async fn move_roots(&self, scope: &Scope<'_>, surveyed: &mut Surveyed, chosen: &BTreeSet<String>, pass: &mut Pass) {
         let has_tiers = !scope.tiers.is_empty() && surveyed.is_in_lineage(scope);
-        let Surveyed { timeline, first_kept, moved, due, .. } = surveyed;
-        let is_chosen = |root: &ListedObject| chosen.contains(&identity_of(&root.name));
+        let Surveyed { line, timeline, first_kept, moved, due, named, .. } = surveyed;
+        let directory = timeline.directory.clone();
+        let has_name = |index: u64| scope.names.has(&directory, index);
+        let is_chosen = |index: u64, root: &ListedObject| has_name(index) || chosen.contains(&identity_of(&root.name));
         let mut leaving: Vec<Indexed> = timeline.bases.extract_if(.., |(index, _)| index < first_kept).collect();
-        leaving.extend(timeline.kept.extract_if(.., |(_, root)| has_tiers && !is_chosen(root)));
+        let may_leave = |index: &u64| has_tiers || line.named.contains(index);
+        leaving.extend(timeline.kept.extract_if(.., |(index, root)| may_leave(index) && !is_chosen(*index, root)));
+        // An earlier pass has missed the name, because a listing lagged.
+        leaving.extend(timeline.retired.extract_if(.., |(index, _)| has_name(*index)));
         for (index, root) in leaving {
-            let is_kept = is_chosen(&root);
+            let is_kept = is_chosen(index, &root);
             let name =
                 format!("{}{}/{}", timeline.directory, if is_kept { "kept" } else { "retired" }, split(&root.name).1);
             if timeline.roots().any(|(_, other)| other.name == name) {
@@ -319,40 +334,65 @@ impl Collector {
                 }
             }
         }
+        // A root that has left `kept/` may be locked there. So its index stays for as long as any copy of it does.
+        let indexes = timeline.roots().chain(&*due).map(|(index, _)| *index);
+        *named = indexes.filter(|index| has_name(*index) || line.named.contains(index)).collect();
     }
 
     /// Removes what the first half of the `pass` has found to be due.
     pub(crate) async fn remove(&mut self, scope: &Scope<'_>, pass: &Pass) -> Result<Gone, Error> {
         let bucket = &**scope.bucket;
-        let staying = pass.lines.iter().map(|surveyed| Staying {
-            directory: &surveyed.timeline.directory,
-            roots: surveyed.timeline.roots().chain(&surveyed.missing).cloned().collect(),
-            shares: &surveyed.line.shares,
-        });
-        self.needed.update(scope.bucket, &staying.collect::<Vec<_>>()).await?;
-        for surveyed in pass.lines.iter().filter(|surveyed| surveyed.is_tended) {
+        let tended = || pass.lines.iter().filter(|surveyed| surveyed.is_tended);
+        // The roots that are offered go first, so that none is left without its objects.
+        let mut released = Vec::new();
+        let mut locked: Vec<Indexed> = Vec::new();
+        for surveyed in tended() {
             if !surveyed.moved.is_empty() || !surveyed.due.is_empty() {
                 self.listings.remove(&surveyed.timeline.directory);
             }
             // If one of these can't be read, its objects go like those that no root has named.
-            let mut released = Inventory::default();
-            released.update(scope.bucket, &surveyed.due).await?;
-            let (retired, offered): (Vec<_>, Vec<_>) =
-                surveyed.due.iter().partition(|(_, root)| is_retired(&root.name));
-            for (_, root) in surveyed.moved.iter().chain(offered) {
-                bucket.remove(&root.name).await?;
+            let mut inventory = Inventory::default();
+            inventory.update(scope.bucket, &surveyed.due).await?;
+            released.push(inventory);
+            for offered in surveyed.moved.iter().chain(surveyed.due.iter().filter(|(_, root)| !is_retired(&root.name)))
+            {
+                if !remove_unless_locked(bucket, &offered.1.name).await? {
+                    locked.push(offered.clone());
+                }
             }
             self.removed.extend(surveyed.due.iter().map(|(_, root)| root.name.clone()));
-            self.expire_log(scope, surveyed, pass).await?;
+        }
+        let locked_in = |timeline: &Timeline| -> Vec<Indexed> {
+            locked
+                .iter()
+                .filter(|(_, root)| timelines::directory_of(&root.name) == timeline.directory)
+                .cloned()
+                .collect()
+        };
+        let staying = pass.lines.iter().map(|Surveyed { timeline, missing, line, .. }| Staying {
+            directory: &timeline.directory,
+            roots: timeline.roots().chain(missing).cloned().chain(locked_in(timeline)).collect(),
+            shares: &line.shares,
+        });
+        self.needed.update(scope.bucket, &staying.collect::<Vec<_>>()).await?;
+        let mut unfinished = BTreeSet::new();
+        for (surveyed, released) in tended().zip(released) {
+            let locked = locked_in(&surveyed.timeline);
+            unfinished.extend(locked.first().map(|_| &surveyed.line.timeline));
+            let with_log = locked.iter().filter(|(_, root)| split(&root.name).0.ends_with("/base/"));
+            let first_offered = with_log.map(|(index, _)| *index).fold(surveyed.first_kept, u64::min);
+            self.expire_log(scope, surveyed, first_offered, pass).await?;
             for (object, _) in released.objects() {
                 // The roots of a timeline that wasn't surveyed may need the object.
                 let is_surveyed = pass.lines.iter().any(|other| other.timeline.directory == *object.directory);
                 if is_surveyed && !self.needed.has(&object.directory, &object.id) {
-                    bucket.remove(&object.name()).await?;
+                    remove_unless_locked(bucket, &object.name()).await?;
                 }
             }
-            for (_, root) in retired {
-                bucket.remove(&root.name).await?;
+            for (_, retired) in surveyed.due.iter().filter(|(_, root)| is_retired(&root.name)) {
+                if !remove_unless_locked(bucket, &retired.name).await? {
+                    unfinished.insert(&surveyed.line.timeline);
+                }
             }
         }
         let mut gone = Gone::default();
@@ -363,25 +403,33 @@ impl Collector {
         }
         if pass.is_urgent || self.swept_at.is_none_or(|at| at.elapsed() >= scope.grace()) {
             gone.lines = self.sweep(scope, pass).await?;
+            gone.lines.retain(|(_, timeline)| !unfinished.contains(timeline));
             self.swept_at = Some(Instant::now());
         }
         self.watch.end_pass();
         Ok(gone)
     }
 
-    /// Removes the log, and the proofs, that only base backups lead to which have left `base/` a grace period ago.
-    async fn expire_log(&mut self, scope: &Scope<'_>, surveyed: &Surveyed, pass: &Pass) -> Result<(), Error> {
+    /// Removes the log, and the proofs, that only base backups lead to which have left `base/` a grace period ago. `first_offered`
+    /// is the index of the oldest one that is still there.
+    async fn expire_log(
+        &mut self,
+        scope: &Scope<'_>,
+        surveyed: &Surveyed,
+        first_offered: u64,
+        pass: &Pass,
+    ) -> Result<(), Error> {
         let (bucket, timeline) = (&**scope.bucket, &surveyed.timeline);
         // Base backups expire in their order, so the newest one that has had its grace speaks for all before it.
         let kept = timeline.kept.iter().filter(|(_, root)| self.has_had_grace(scope, root, pass));
         let Some(newest) = kept.chain(&surveyed.due).map(|(index, _)| *index).max() else { return Ok(()) };
         let next = timeline.roots().map(|(index, _)| *index).filter(|index| *index > newest).min();
-        let first = next.unwrap_or(u64::MAX).min(surveyed.first_kept);
+        let first = next.unwrap_or(u64::MAX).min(first_offered);
         if self.log_cuts.get(&timeline.directory) >= Some(&first) {
             return Ok(());
         }
         for (_, proof) in timeline.proofs.iter().filter(|(index, _)| *index < first) {
-            bucket.remove(&proof.name).await?;
+            remove_unless_locked(bucket, &proof.name).await?;
         }
         // A segment ends where the next one begins.
         let mut segments = timeline.segments(bucket, 0);
@@ -389,12 +437,17 @@ impl Collector {
         while let Some((begins, segment)) = segments.try_next().await?
             && begins <= first.saturating_add(1)
         {
-            if let Some(before) = before.replace(segment) {
-                bucket.remove(&before.name).await?;
+            // The later segments are locked for longer.
+            if let Some(before) = before.replace(segment)
+                && !remove_unless_locked(bucket, &before.name).await?
+            {
+                return Ok(());
             }
         }
-        if let Some(last) = before.filter(|_| first == u64::MAX) {
-            bucket.remove(&last.name).await?;
+        if let Some(last) = before.filter(|_| first == u64::MAX)
+            && !remove_unless_locked(bucket, &last.name).await?
+        {
+            return Ok(());
         }
         self.log_cuts.insert(timeline.directory.clone(), first);
         Ok(())
@@ -415,11 +468,8 @@ impl Collector {
             let expired_before = timeline.bases.first().filter(|_| pass.is_urgent).map_or(0, |(index, _)| *index);
             for (id, object) in listed {
                 let is_old = object.written + GRACE <= pass.store_now || id.index < expired_before;
-                if id.index <= newest && is_old && !self.needed.has(directory, &id) {
-                    bucket.remove(&object.name).await?;
-                } else {
-                    is_empty = false;
-                }
+                let is_garbage = id.index <= newest && is_old && !self.needed.has(directory, &id);
+                is_empty &= is_garbage && remove_unless_locked(bucket, &object.name).await?;
             }
             if is_empty {
                 self.log_cuts.remove(directory);
@@ -449,7 +499,7 @@ impl Collector {
             let objects = list_objects(bucket, directory, 0).await?;
             if objects.values().all(|object| object.written + GRACE <= pass.store_now) {
                 for (_, object) in objects.iter().filter(|(id, _)| !self.needed.has(directory, id)) {
-                    bucket.remove(&object.name).await?;
+                    remove_unless_locked(bucket, &object.name).await?;
                 }
             }
         }

@@ -8,6 +8,7 @@
 //!                               log/FIRST.gz                   applied entries from FIRST on
 //!                               proof/INDEX.txt                a replay up to INDEX was equal to the base backup there
 //!                               kept/…, retired/…              older roots: those that stay, and those that are about to go
+//! NAME.history/names/POINT.point                               the base backup that a name stands for
 //! ```
 //!
 //! A *timeline* is one unbroken sequence of base backups and log segments. Applying an entry is deterministic, so a base backup and the
@@ -21,7 +22,7 @@
 //!   `-history` ([`restorable`]).
 //! - [`restore`] restores a recovery point without any node, and [`prove`] shows that a replay has the same result.
 //! - [`pages`] is the format of base backups, and [`soundness`] watches their objects.
-//! - [`scan`] runs retention on the leader: [`expiry`] and [`tiers`] decide which base backups stay, [`needed`] which pages, and
+//! - [`scan`] runs retention on the leader: [`expiry`], [`tiers`] and [`names`] decide which base backups stay, [`needed`] which pages, and
 //!   [`garbage`] removes the rest. [`prune`] does that for old timelines, when an operator asks.
 //! - [`writes`] reads the entries again, the newest first.
 
@@ -30,6 +31,7 @@ mod base_backups;
 mod expiry;
 mod gaps;
 mod garbage;
+pub mod names;
 mod needed;
 pub mod pages;
 mod placeholder;

@@ -10,6 +10,7 @@ use futures::TryStreamExt;
 use futures::future::BoxFuture;
 
 use super::garbage::{chosen, copy, identity_of};
+use super::names::{NamedBases, Names};
 use super::needed::{Needed, Staying};
 use super::pages::ObjectId;
 use super::restore::OnProgress;
@@ -23,7 +24,7 @@ use crate::manifest::{self, Line, Manifest, Standing};
 use rqlite_base::go::bytes::friendly;
 use rqlite_base::go::time::rfc3339;
 use rqlite_base::world::World;
-use rqlite_net::objects::{self, Bucket, Condition, Http, Location};
+use rqlite_net::objects::{self, Bucket, Condition, Http, Location, remove_unless_locked};
 
 /// How often the manifest is read again because a leader has written it meanwhile.
 const ATTEMPTS_MAX: usize = 5;
@@ -66,6 +67,7 @@ pub fn prune<'a>(
         let lineage = dated.iter().filter(|(timeline, _)| line_of(timeline).is_none_or(|line| line.was_current));
         let chosen = chosen(tiers, now, lineage.flat_map(|(timeline, _)| timeline.kept.iter().chain(&timeline.bases)));
         let plain = location.unencrypted().open(&http)?;
+        let names = Names::open(&http, location)?.bases().await?;
         let mut all = Vec::new();
         for (mut timeline, written) in dated {
             let reason = reason_to_stay(line_of(&timeline), written, keep, now);
@@ -73,9 +75,12 @@ pub fn prune<'a>(
                 on_progress(&format!("{} stays: {reason}", timeline.directory));
             } else {
                 timeline.retired.clear();
-                timeline.kept.retain(|(_, root)| !tiers.is_empty() && root.size > 0);
-                for (_, mut root) in mem::take(&mut timeline.bases) {
-                    if !chosen.contains(&identity_of(&root.name)) {
+                let directory = timeline.directory.clone();
+                timeline
+                    .kept
+                    .retain(|(index, root)| names.has(&directory, *index) || !tiers.is_empty() && root.size > 0);
+                for (index, mut root) in mem::take(&mut timeline.bases) {
+                    if !names.has(&directory, index) && !chosen.contains(&identity_of(&root.name)) {
                         continue;
                     }
                     if !is_dry_run {
@@ -128,7 +133,7 @@ pub fn prune<'a>(
             }
         }
         if !is_dry_run && !pruned.is_empty() {
-            record(&*bucket, location, &pruned).await?;
+            record(&*bucket, location, &pruned, &names).await?;
         }
         on_progress(&format!("{verb} {} in all", friendly(total)));
         Ok(())
@@ -170,8 +175,11 @@ async fn remove(bucket: &dyn Bucket, timeline: &Timeline, needed: &Needed, is_dr
             removed.left += 1;
             continue;
         }
-        if !is_dry_run {
-            bucket.remove(&object.name).await?;
+        if !is_dry_run && !remove_unless_locked(bucket, &object.name).await? {
+            // What follows may be needed by this object.
+            let why =
+                format!("{} is locked, so its timeline stays; run -prune again when the lock has ended", object.name);
+            return Err(objects::Error::Locked(why).into());
         }
         removed.objects += 1;
         removed.bytes += object.size;
@@ -180,7 +188,12 @@ async fn remove(bucket: &dyn Bucket, timeline: &Timeline, needed: &Needed, is_dr
 }
 
 /// Records what is left of the `pruned` timelines, and whether that is nothing. Retention takes care of the rest from now on.
-async fn record(bucket: &dyn Bucket, location: &Location, pruned: &[(&Timeline, bool)]) -> Result<(), Error> {
+async fn record(
+    bucket: &dyn Bucket,
+    location: &Location,
+    pruned: &[(&Timeline, bool)],
+    names: &NamedBases,
+) -> Result<(), Error> {
     let archive = timelines::root(location);
     let edit = |manifest: &mut Manifest| {
         manifest.lines.retain_mut(|line| {
@@ -189,6 +202,8 @@ async fn record(bucket: &dyn Bucket, location: &Location, pruned: &[(&Timeline, 
                 return true;
             };
             line.roots = timeline.root_names().collect();
+            line.named
+                .extend(timeline.kept.iter().map(|(index, _)| *index).filter(|index| names.has(&directory, *index)));
             line.is_managed = true;
             !is_gone || line.standing == Standing::Current
         });

@@ -8,6 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use super::archiver::Archiver;
 use super::garbage::{Collector, Gone, Scope};
+use super::names::Names;
 use super::ranges::range;
 use super::timelines::{self, Timeline};
 use crate::duties::{Duty, QUORUM_TIMEOUT};
@@ -15,7 +16,7 @@ use crate::failure::Failure;
 use crate::manifest::keeper::Known;
 use crate::manifest::{Manifest, Standing};
 use crate::upload::COPY_OF;
-use rqlite_net::objects::{Bucket, Error};
+use rqlite_net::objects::{Bucket, Error, remove_unless_locked};
 
 /// Longest time between two scans.
 const INTERVAL_MAX: Duration = Duration::from_secs(3600);
@@ -62,7 +63,7 @@ impl Archiver {
     }
 
     async fn scan(&self, collector: &mut Collector) -> Result<(), Failure> {
-        let bucket: Arc<dyn Bucket> = self.bucket()?.into();
+        let bucket: Arc<dyn Bucket> = self.background_bucket()?.into();
         let cleaned = match self.job.settings.keep {
             Some(keep) => self.collect(&bucket, collector, keep).await,
             None => Ok(()),
@@ -71,8 +72,21 @@ impl Archiver {
             let timeline = Timeline::open(&*bucket, &directory).await?;
             self.record_progress(&timeline).await?;
             self.record_range(range(&*bucket, timeline).await?);
+            self.check_names(&bucket).await?;
         }
         cleaned
+    }
+
+    /// Looks for named recovery points that have lost objects. The search for gaps covers only the timeline that this leader writes, and
+    /// names outlast their timelines.
+    async fn check_names(&self, bucket: &Arc<dyn Bucket>) -> Result<(), Failure> {
+        let mut lost = Vec::new();
+        for point in Names::open(&self.http, &self.location)?.list().await? {
+            let loss = point.loss(bucket, &timelines::root(&self.location)).await?;
+            lost.extend(loss.map(|why| format!("the recovery point {} is lost: {why}", point.name)));
+        }
+        self.record_lost_names(lost);
+        Ok(())
     }
 
     /// Records how far the `timeline` reaches, how far its pages were scrubbed, and a last base backup that no leader has recorded.
@@ -110,6 +124,7 @@ impl Archiver {
             own,
             // A copy for tests is current for a moment too, and may have other settings. It never owns the prefix.
             tends_others: is_stored && manifest.lines[own].standing == Standing::Current && self.keeper.owns_prefix(),
+            names: &Names::open(&self.http, &self.location)?.bases().await?,
             keep,
             tiers: self.job.settings.tiers,
             now: self.world.clock.unix_now(),
@@ -133,8 +148,9 @@ impl Archiver {
         let Gone { lines, ended_clusters } = collector.remove(&scope, &pass).await?;
         let mut copies = Vec::new();
         for cluster in ended_clusters.iter().filter(|cluster| manifest.backups[*cluster].is_copy) {
-            remove_copy(&**bucket, self.location.name(), cluster).await?;
-            copies.push(cluster);
+            if remove_copy(&**bucket, self.location.name(), cluster).await? {
+                copies.push(cluster);
+            }
         }
         if !is_recorded || !lines.is_empty() || !copies.is_empty() {
             let edit = |manifest: &mut Manifest| {
@@ -158,9 +174,10 @@ pub(super) async fn find_copy(bucket: &dyn Bucket, name: &str, cluster: &str) ->
     Ok(bucket.head(&copy).await?.filter(|found| found.labels.contains_key(COPY_OF)).map(|found| (copy, found.size)))
 }
 
-async fn remove_copy(bucket: &dyn Bucket, name: &str, cluster: &str) -> Result<(), Error> {
+/// Returns whether the copy is gone.
+async fn remove_copy(bucket: &dyn Bucket, name: &str, cluster: &str) -> Result<bool, Error> {
     match find_copy(bucket, name, cluster).await? {
-        Some((copy, _)) => bucket.remove(&copy).await,
-        None => Ok(()),
+        Some((copy, _)) => remove_unless_locked(bucket, &copy).await,
+        None => Ok(true),
     }
 }

@@ -52,12 +52,14 @@ impl Soundness {
         Some(object.name())
     }
 
-    /// Checks the objects that the base backups of `timeline` need. Unless the check `is_full`, only those of the newest one.
+    /// Checks the objects that the base backups of `timeline` need. Unless the check `is_full`, only those of the newest one. It reads
+    /// about `bytes_max` of them, and leaves the rest to the next check.
     pub(super) async fn check(
         &mut self,
         bucket: &Arc<dyn Bucket>,
         timeline: &Timeline,
         is_full: bool,
+        bytes_max: u64,
     ) -> Result<(), Error> {
         let Some((newest, _)) = timeline.bases.last() else { return Ok(()) };
         self.unreadable = self.inventory.update(bucket, &[&timeline.kept[..], &timeline.bases].concat()).await?;
@@ -81,7 +83,7 @@ impl Soundness {
             if seen.listed != listed || fault.is_some() {
                 *seen = Seen { listed, is_read: fault.is_some(), fault: fault.or(seen.fault.take()) };
             }
-            if !seen.is_read && bytes < BYTES_READ_MAX {
+            if !seen.is_read && bytes < bytes_max {
                 bytes += u64::from(object.size);
                 seen.fault = match verify(&**bucket, object).await {
                     Ok(()) => None,

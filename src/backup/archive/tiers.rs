@@ -1,11 +1,11 @@
-//! Chooses the hourly, daily, weekly and monthly base backups that stay after their log is gone.
+//! Chooses the hourly, daily, weekly, monthly and yearly base backups that stay after their log is gone.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use chrono::{DateTime, Datelike};
 
-/// Of each of the last so many hours, days, weeks and months that have a base backup, the newest one is kept. Periods are those of UTC,
+/// Of each of the last so many hours, days, weeks, months and years that have a base backup, the newest one is kept. Periods are those of UTC,
 /// and a week begins on Monday.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Tiers {
@@ -13,6 +13,7 @@ pub(crate) struct Tiers {
     pub daily: u32,
     pub weekly: u32,
     pub monthly: u32,
+    pub yearly: u32,
 }
 
 /// The date of a base backup.
@@ -32,7 +33,13 @@ impl Tiers {
 
     /// Returns about how far back the oldest kept base backup is.
     pub(crate) fn reach(self) -> Duration {
-        let hours = [(self.hourly, 1), (self.daily, 24), (self.weekly, 7 * 24), (self.monthly, 31 * 24)];
+        let hours = [
+            (self.hourly, 1),
+            (self.daily, 24),
+            (self.weekly, 7 * 24),
+            (self.monthly, 31 * 24),
+            (self.yearly, 366 * 24),
+        ];
         Duration::from_secs(hours.into_iter().map(|(count, hours)| u64::from(count) * hours * 3600).max().unwrap_or(0))
     }
 
@@ -43,10 +50,12 @@ impl Tiers {
     /// future are kept, because it may be this node's clock that is behind.
     pub(super) fn choose(self, bases: &[Dated]) -> BTreeSet<usize> {
         let mut chosen = BTreeSet::new();
-        let periods: [fn(u64) -> u64; 4] = [|seconds| seconds / 3600, day, week, month];
+        let periods: [fn(u64) -> u64; 5] = [|seconds| seconds / 3600, day, week, month, |seconds| month(seconds) / 12];
         let mut by_time: Vec<(usize, &Dated)> = bases.iter().enumerate().collect();
         by_time.sort_by_key(|(_, base)| base.time);
-        for (count, period) in [self.hourly, self.daily, self.weekly, self.monthly].into_iter().zip(periods) {
+        for (count, period) in
+            [self.hourly, self.daily, self.weekly, self.monthly, self.yearly].into_iter().zip(periods)
+        {
             for is_ahead in [false, true] {
                 let alike = by_time.iter().filter(|(_, base)| count > 0 && base.is_ahead_of_store == is_ahead);
                 let newest: BTreeMap<u64, usize> = alike.map(|(at, base)| (period(base.time.as_secs()), *at)).collect();
@@ -95,6 +104,8 @@ mod tests {
         assert_eq!(kept(Tiers { weekly: 3, ..none }, &times), ["11-22 23:40", "11-29 23:40", "12-02 01:40"]);
         let mixed = Tiers { daily: 2, monthly: 3, ..none };
         assert_eq!(kept(mixed, &times), ["10-31 23:40", "11-30 23:40", "12-01 23:40", "12-02 01:40"]);
+        let years = [400, 340, 330, 0].map(|days| Duration::from_secs(end - days * 24 * 3600));
+        assert_eq!(kept(Tiers { yearly: 5, ..none }, &years), ["12-27 01:40", "12-02 01:40"]);
         // Days without a base backup don't count, so a pause or a wrong clock removes nothing.
         let paused = [times[0], times[48], times[4799]];
         assert_eq!(kept(Tiers { daily: 3, ..none }, &paused).len(), 3);

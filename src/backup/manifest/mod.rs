@@ -80,6 +80,9 @@ pub(crate) struct Line {
     pub segment: u64,
     /// The roots of its base backups, relative to its directory: in `base/`, `kept/` or `retired/`.
     pub roots: BTreeSet<String>,
+    /// The indexes of the base backups in `kept/` that have had a name. They go when their names do, even if the settings have no tiers.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub named: BTreeSet<u64>,
     /// The other timelines whose pages its base backups may use, as `CLUSTER/TIMELINE/`.
     pub shares: BTreeSet<String>,
     /// The keys of its objects, the oldest first. Empty if none is known to be encrypted.
@@ -176,7 +179,7 @@ pub async fn all_timelines(bucket: &dyn Bucket, name: &str) -> Result<Vec<Descri
     let listed = timelines::list(bucket, &archive).await?;
     let mut all: Vec<Described> =
         listed.into_iter().map(|timeline| Described { timeline, notes: Vec::new() }).collect();
-    // A named recovery point can be restored without the manifest.
+    // A chosen recovery point can be restored without the manifest.
     let stored = match read(bucket, name).await {
         Err(error) if error.affects_one_object() => None,
         stored => stored?,

@@ -22,6 +22,7 @@ use futures::TryFutureExt;
 use futures::TryStreamExt;
 use futures::future::BoxFuture;
 
+use super::archive::names::{self, Names};
 use super::archive::restorable::Restorable;
 use super::archive::restore::{Access, OnProgress, RecoveryPoint, Replaying, Restored};
 use super::archive::timelines;
@@ -98,10 +99,11 @@ fn recover_with<'a>(
         let bucket: Arc<dyn Bucket> = settings.location.open(http)?.into();
         let mut recovery = Replaying { world, bucket: &bucket, directory, access: &access, received, on_progress };
         let only = match &settings.at {
-            Target::Point(point) => {
-                let restored = recovery.restore(&settings.location, point).await?;
-                let origin = Origin { sha256: String::new(), end: Some((restored.timeline.clone(), restored.index)) };
-                return Ok(Recovered { origin: Some(origin), ..from_archive(restored) });
+            Target::Point(point) => return from_point(&mut recovery, &settings.location, point).await,
+            Target::Named(name) => {
+                let found = Names::open(http, &settings.location)?.find(name).await?;
+                let point = found.ok_or_else(|| RestoreError::NotFound(format!("at: {}", names::unknown(name))))?;
+                return from_point(&mut recovery, &settings.location, &point.entry()).await;
             }
             Target::Only(RecoverySource::Backup) => {
                 let backup = full_backup::find(&*bucket, settings).await?;
@@ -275,6 +277,17 @@ async fn from_backup(
         origin: None,
         warnings: Vec::new(),
     })
+}
+
+/// Recovers a recovery point of the archive beside the backups at `location`.
+async fn from_point(
+    recovery: &mut Replaying<'_>,
+    location: &Location,
+    point: &RecoveryPoint,
+) -> Result<Recovered, RestoreError> {
+    let restored = recovery.restore(location, point).await?;
+    let origin = Origin { sha256: String::new(), end: Some((restored.timeline.clone(), restored.index)) };
+    Ok(Recovered { origin: Some(origin), ..from_archive(restored) })
 }
 
 /// Recovers the end of a timeline.

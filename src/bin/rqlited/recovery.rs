@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future;
+use rqlite::backup::archive::names::Names;
 use rqlite::backup::archive::prove::prove;
 use rqlite::backup::archive::restorable::Restorable;
 use rqlite::backup::manifest::{self, Described};
@@ -16,6 +17,7 @@ use rqlite::backup::recovery::{self, RecoverySource};
 use rqlite::backup::{Cause, RestoreError, archive, config, store_errors};
 use rqlite::db::check::{CheckError, check, destroyed_in_file};
 use rqlite::db::setup;
+use rqlite::go::time::rfc3339;
 use rqlite::objects::{Bucket, Http, Location};
 use rqlite::world::{World, os, runtime};
 use rqlite::{escape, extensions};
@@ -124,7 +126,8 @@ pub fn prune(path: &Path, is_dry_run: bool) -> ExitCode {
 
 /// Prints the recovery points that can be restored, the oldest first.
 async fn show_restorable(world: &World, location: &Location) -> Result<(), RestoreError> {
-    let bucket: Arc<dyn Bucket> = location.open(&Http::new(world)?)?.into();
+    let http = Http::new(world)?;
+    let bucket: Arc<dyn Bucket> = location.open(&http)?.into();
     let timelines = manifest::all_timelines(&*bucket, location.name()).await?;
     let mut found = Vec::new();
     for Described { timeline, notes } in &timelines {
@@ -155,6 +158,13 @@ async fn show_restorable(world: &World, location: &Location) -> Result<(), Resto
                 "  all objects for these recovery points are there, but too large or too many to be read now; -drill and -prove read them"
             );
         }
+    }
+    match async { Names::open(&http, location)?.list().await }.await {
+        Ok(named) => named.iter().for_each(|point| {
+            let time = rfc3339(Some(point.time()));
+            print(&format!("named {}: {}/{}, the state of {time}", point.name, point.timeline, point.index));
+        }),
+        Err(why) => report(&format!("warning: the named recovery points can't be listed: {why}")),
     }
     if timelines.is_empty() {
         return Err(store_errors::no_archive(location));

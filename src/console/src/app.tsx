@@ -102,7 +102,14 @@ export function App() {
           location.hash = '#/query';
         }}
       />
-      {title === 'Backup' && <Backup members={members} dropped={dropped} mayCompare={!!missing && !missing['/db/open']} />}
+      {title === 'Backup' && (
+        <Backup
+          members={members}
+          dropped={dropped}
+          mayCompare={!!missing && !missing['/db/open']}
+          mayNamePoints={!!missing && !missing['/recovery-points']}
+        />
+      )}
       {title === 'Status' && <Status members={members} />}
       {title === 'Troubleshooting' && <Help anchor={name} />}
     </>

@@ -4,6 +4,7 @@ import { bytes } from './format';
 import { useEffectEvent } from './hooks';
 import { Import, isTable } from './import';
 import type { Member } from './members';
+import { NamedPoints } from './named-points';
 import { restoreUrl } from './recovery-point';
 import { type Progress, ProgressView, upload } from './upload';
 
@@ -20,14 +21,16 @@ interface Props {
   dropped?: File;
   /** Whether the user may compare the database with a file. */
   mayCompare: boolean;
+  mayNamePoints: boolean;
 }
 
 /** Downloads a backup, or restores or imports a file. */
-export function Backup({ members, dropped, mayCompare }: Props) {
+export function Backup({ members, dropped, mayCompare, mayNamePoints }: Props) {
   return (
     <main>
       <h1>Backup and restore</h1>
       <Download />
+      {mayNamePoints && members.some(({ status }) => status?.auto_backups?.history) && <NamedPoints mayRestore={mayCompare} />}
       <Restore isSingleNode={members.length === 1} dropped={dropped} mayCompare={mayCompare} />
       {mayCompare && members.some(({ status }) => status?.auto_backups) && <AutomaticBackup />}
     </main>
@@ -116,7 +119,7 @@ function AutomaticBackup() {
   );
 }
 
-function Restore({ isSingleNode, dropped, mayCompare }: Omit<Props, 'members'> & { isSingleNode: boolean }) {
+function Restore({ isSingleNode, dropped, mayCompare }: Pick<Props, 'dropped' | 'mayCompare'> & { isSingleNode: boolean }) {
   const [file, setFile] = useState<File>();
   const [hasTable, setTable] = useState(false);
   const [progress, setProgress] = useState<Progress>();

@@ -5,7 +5,7 @@ import { routeUrl } from './route';
 
 /** A state of the database that a time-travel query can read. */
 export interface RecoveryPoint {
-  /** The value of the parameter `at`: a time, or a log entry. */
+  /** The value of the parameter `at`: a time, a log entry, or a name. */
   at: string;
   /** The time to show for it. */
   time: string;
@@ -50,7 +50,7 @@ export function PointPicker({ point, onPick }: { point?: RecoveryPoint; onPick: 
   if (point || isTyping) {
     return (
       <label>
-        Recovery point <TimeInput isFocused={isTyping} time={point?.time} onPick={(time) => (time ? pick(time) : setTyping(false))} />
+        Recovery point <TimeInput takesName isFocused={isTyping} time={point?.time} onPick={(time) => (time ? pick(time) : setTyping(false))} />
       </label>
     );
   }
@@ -64,7 +64,7 @@ export function PointPicker({ point, onPick }: { point?: RecoveryPoint; onPick: 
             {name}
           </option>
         ))}
-        <option value="">another time …</option>
+        <option value="">another time, or a name …</option>
       </select>
     </label>
   );
@@ -103,18 +103,21 @@ interface TimeProps {
   time?: string;
   /** Whether the field gets the focus when it appears. */
   isFocused?: boolean;
+  /** Whether the name of a recovery point is passed on as it is. */
+  takesName?: boolean;
   onPick: (time?: string) => void;
 }
 
 const focus = (field: HTMLElement | null) => field?.focus();
 
 /** A field for a time as people type it. It shows how the node has read it. `onPick` gets the time in UTC, or nothing if it is empty. */
-export function TimeInput({ time, isFocused, onPick }: TimeProps) {
+export function TimeInput({ time, isFocused, takesName, onPick }: TimeProps) {
   const [refused, setRefused] = useState<{ text: string; why: string }>();
   const pick = async (text: string) => {
     setRefused(undefined);
     try {
-      onPick(text.trim() ? await read(text) : undefined);
+      const isName = takesName && /^[a-z][\w.-]*$/i.test(text.trim());
+      onPick(isName ? text.trim() : text.trim() ? await read(text) : undefined);
     } catch (error) {
       setRefused({ text, why: (error as Error).message.replace(/^\w+ must be/, 'Type') });
     }

@@ -44,12 +44,18 @@ export async function start(program: string): Promise<{ nodes: Node[]; stop: () 
 export async function startSingleNode(
   program: string,
   users: { username: string; password: string; perms: string[] }[],
+  hasLogArchive = false,
 ): Promise<{ url: string; stop: () => Promise<void> }> {
   const directory = mkdtempSync(join(tmpdir(), 'rqlite-console-'));
   const [file, log] = [join(directory, 'users.json'), openSync(join(directory, 'log'), 'w')];
   writeFileSync(file, JSON.stringify(users));
   const [http, raft] = [await freeAddress(), await freeAddress()];
   const flags = ['-http-addr', http, '-raft-addr', raft, ...(users.length ? ['-auth', file] : []), join(directory, 'data')];
+  if (hasLogArchive) {
+    const settings = join(directory, 'backup.json');
+    writeFileSync(settings, JSON.stringify({ type: 'file', history: {}, sub: { dir: join(directory, 'store'), name: 'db.gz' } }));
+    flags.unshift('-auto-backup', settings);
+  }
   const node = spawn(program, flags, { stdio: ['ignore', log, log] });
   process.on('exit', () => node.kill('SIGKILL'));
   const stop = async () => {

@@ -1,5 +1,5 @@
 /**
- * Undoes mistakes with Chromium, on a node that has no flags.
+ * Undoes mistakes with Chromium, on a node that has no flags, and names a recovery point on one with a log archive.
  *
  * Usage: node undo.ts PROGRAM, where PROGRAM is rqlited.
  */
@@ -150,6 +150,29 @@ await step("a time is read as it is typed, in the browser's zone", async () => {
   await asked;
   assert.equal(await field.inputValue(), '2020-01-01 14:03:00');
   assert.deepEqual(errors, []);
+});
+
+await step('a state gets a name, and is restored by it', async () => {
+  const other = await startSingleNode(process.argv[2]!, [], true);
+  await execute(other.url, 'CREATE TABLE t AS SELECT 7 AS a');
+  await page.goto(`${other.url}/console/#/backup`);
+  for (const [name, answer] of [['10m', 'A name begins with a letter'], ['before-v2', 'The store has the present state as before-v2']]) {
+    await page.getByPlaceholder('before-migration').fill(name!);
+    await page.getByRole('button', { name: 'Name the present state' }).click();
+    await page.getByText(answer!).waitFor();
+  }
+  await page.getByRole('link', { name: 'Look at it' }).waitFor();
+  await look('names');
+  await execute(other.url, 'DROP TABLE t');
+  await page.getByRole('link', { name: 'Restore …', exact: true }).click();
+  await page.getByText('before-v2').first().waitFor();
+  await page.getByRole('cell', { name: '7', exact: true }).waitFor({ state: 'attached' });
+  await page.goto(`${other.url}/console/#/backup`);
+  page.removeAllListeners('dialog').once('dialog', (dialog) => dialog.accept());
+  await page.getByRole('button', { name: 'Remove the name' }).click();
+  await page.getByText('The name before-v2 is removed').waitFor();
+  assert.deepEqual(errors, []);
+  await other.stop();
 });
 
 await browser.close();

@@ -338,6 +338,12 @@ fn backups(backups: Option<&Backups>) -> Vec<Problem> {
         let text = format!("a base backup is still being uploaded, and the next one is overdue by {delay}");
         found.push(Problem::new(&kind::BACKUPS_BEHIND, text).about("base"));
     }
+    found.extend(backups.overrun_bandwidth().map(|limit| {
+        let limit = friendly(limit);
+        let text =
+            format!("the bandwidth of {limit}/s is too low for the rate of writes, so it delays the log archive");
+        Problem::new(&kind::BACKUPS_BEHIND, text).about("bandwidth")
+    }));
     if archiver.gaps() > 0 {
         let text = "objects of the log archive are missing or damaged, so some recovery points are lost";
         found.push(Problem::new(&kind::ARCHIVE_GAP, text).logged());

@@ -11,6 +11,10 @@ const RQLITE: &str = "associative blob_array compress db_timeout fmt freshness f
                       linearizable_timeout noleader nonvoters pretty q qualify_columns queue raft_index redirect seconds \
                       sync tables timeout timings trailing_logs transaction vacuum ver wait";
 
+/// A parameter of ours that other endpoints ignore nevertheless. Clients may have used so common a word to mark their requests, since
+/// before it had a meaning here.
+const COMMON_WORD: &str = "name";
+
 /// How similar a name must be to be suggested, from 0 to 1.
 const SIMILARITY_MIN: f64 = 0.5;
 
@@ -22,7 +26,8 @@ pub(crate) fn check_honoured(
     offered: impl Fn() -> Vec<Description>,
     is_taken: impl Fn(&str) -> bool,
 ) -> Result<(), String> {
-    let is_ours = |name| !RQLITE.split_whitespace().any(|theirs| theirs == name) && is_taken(name);
+    let is_ours =
+        |name| !RQLITE.split_whitespace().any(|theirs| theirs == name) && name != COMMON_WORD && is_taken(name);
     match query.pairs().find(|(name, _)| find(known, name).is_none() && is_ours(*name)) {
         Some((name, _)) => {
             Err(format!("parameter {} doesn't apply here; {}", go::quote(name), advice(name, known, &offered())))

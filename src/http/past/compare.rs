@@ -28,7 +28,7 @@ pub(crate) const NO_BODY: &str = "this endpoint takes no body; its parameters be
 parameters! {
     /// What `/db/compare` and `/db/restore` take.
     pub(crate) struct Undo {
-        /// The recovery point to go back to: a time, `TIMELINE/INDEX`, or a name from `/db/open`.
+        /// The recovery point to go back to: a time, `TIMELINE/INDEX`, or a name from `/recovery-points` or `/db/open`.
         at: Option<String>,
         /// The write to undo, by its index in `/db/log`. `57.2` is the second of the queued requests in write 57, and `57..90` means
         /// all writes from 57 to 90.
@@ -99,7 +99,7 @@ pub(crate) async fn requested_step(call: &Call, params: &Undo) -> Result<(UndoSt
 }
 
 /// A recovery point, which may lie between two requests of its entry.
-type Moment = (RecoveryPoint, Option<PartOfEntry>);
+type Moment = (time_travel::At, Option<PartOfEntry>);
 
 /// Returns the writes that the parameter `write` names, in their one spelling, with the moments before and after them. A write that
 /// queued requests share must say which of them is meant, unless it is in a range, or `is_only_before` counts.
@@ -142,7 +142,7 @@ async fn find_writes(call: &Call, text: &str, is_only_before: bool) -> Result<(W
     let timeline = writes.timeline.as_deref().unwrap_or(own_timeline(&end.timeline));
     let after = |index: u64, requests: usize, count: usize| {
         let entry = RecoveryPoint::Entry { timeline: timeline.into(), index: index - u64::from(requests == 0) };
-        (entry, (1..count).contains(&requests).then_some(PartOfEntry { index, requests }))
+        (time_travel::At::Point(entry), (1..count).contains(&requests).then_some(PartOfEntry { index, requests }))
     };
     let moments = (after(first.0, first.1 - 1, first_count), after(last.0, last.1.min(last_count), last_count));
     Ok((writes, moments.0, moments.1))

@@ -11,9 +11,11 @@ use crate::error::cause;
 use crate::params::{Execution, Timeout, parameters};
 use crate::receive::Received;
 use crate::{proxy, query, receive, response, results};
+use rqlite_backup::archive::names;
 use rqlite_backup::archive::restore::RecoveryPoint;
 use rqlite_backup::time_travel::{CopySource, Error, PITR_OFF};
 use rqlite_base::go::time::rfc3339;
+use rqlite_base::point_name;
 use rqlite_store::query::ConsistencyLevel;
 use rqlite_store::replay::PartOfEntry;
 use rqlite_store::time_travel::{DatabaseCopy, FILE, RECENT};
@@ -26,9 +28,16 @@ const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 const BEHIND: &str = "this node doesn't have the latest writes yet; retry later";
 
+/// The value of the parameter `at`.
+pub(crate) enum At {
+    Point(RecoveryPoint),
+    /// The name of a recovery point. Only a node with the log archive can look it up.
+    Name(String),
+}
+
 parameters! {
     pub(crate) struct Past {
-        /// A recovery point: a time, `TIMELINE/INDEX`, or a name from `/db/open`. Needs the permission `history`.
+        /// A recovery point: a time, `TIMELINE/INDEX`, or a name from `/recovery-points` or `/db/open`. Needs the permission `history`.
         at: Option<String>,
         execution: Execution,
     }
@@ -64,7 +73,7 @@ pub(crate) async fn request(mut call: Call, Params(params): Params<Past>, body: 
     read(&call, &params.execution, point, received).await
 }
 
-async fn read(call: &Call, params: &Execution, point: RecoveryPoint, received: Received) -> Result<Response, Failure> {
+async fn read(call: &Call, params: &Execution, point: At, received: Received) -> Result<Response, Failure> {
     let (Received { statements, bytes, held }, time) = (received, understood(&point));
     if needs_leader(call, &point)
         && let Some(response) = proxy::forward_patiently(call, params.forwarding, bytes).await?
@@ -79,8 +88,10 @@ async fn read(call: &Call, params: &Execution, point: RecoveryPoint, received: R
 }
 
 /// Some nodes, such as read replicas, have no access to the log archive, and some wait for a database. Only the leader has opened files.
-pub(crate) fn needs_leader(call: &Call, point: &RecoveryPoint) -> bool {
-    !has_log_archive(call) || is_file(point) || call.store().is_ok_and(|store| store.awaits_database())
+pub(crate) fn needs_leader(call: &Call, at: &At) -> bool {
+    !has_log_archive(call)
+        || matches!(at, At::Point(point) if is_file(point))
+        || call.store().is_ok_and(|store| store.awaits_database())
 }
 
 fn is_file(point: &RecoveryPoint) -> bool {
@@ -92,20 +103,23 @@ pub(crate) fn has_log_archive(call: &Call) -> bool {
 }
 
 /// Parses the recovery point in the parameter `at`.
-pub(crate) fn parse_point(call: &Call, at: &str) -> Result<RecoveryPoint, Failure> {
+pub(crate) fn parse_point(call: &Call, at: &str) -> Result<At, Failure> {
+    if point_name::is_valid(at) {
+        return Ok(At::Name(at.into()));
+    }
     let now = call.api.world.clock.unix_now();
     match RecoveryPoint::parse(at, now) {
         Ok(RecoveryPoint::Time { time, .. }) if time > now => {
             Err(Failure::invalid(format!("at: this time is in the future: {}", rfc3339(Some(time)))))
         }
-        Ok(point) => Ok(point),
+        Ok(point) => Ok(At::Point(point)),
         Err(error) => Err(Failure::invalid(format!("at: {error}"))),
     }
 }
 
 /// Returns the time of a recovery point as the node has understood it, if it is one.
-pub(crate) fn understood(point: &RecoveryPoint) -> Option<String> {
-    if let RecoveryPoint::Time { time, .. } = point { Some(rfc3339(Some(*time))) } else { None }
+pub(crate) fn understood(at: &At) -> Option<String> {
+    if let At::Point(RecoveryPoint::Time { time, .. }) = at { Some(rfc3339(Some(*time))) } else { None }
 }
 
 /// Adds that time to a response, unless the leader has done so.
@@ -119,22 +133,22 @@ pub(crate) fn with_time(mut response: Response, time: Option<String>) -> Respons
 /// Returns the database as it was at `point`.
 ///
 /// Errors: [`Failure::RetryLater`] while it is being restored.
-pub(crate) async fn database_at(
-    call: &Call,
-    point: RecoveryPoint,
-    timeout: Timeout,
-) -> Result<Arc<DatabaseCopy>, Failure> {
+pub(crate) async fn database_at(call: &Call, point: At, timeout: Timeout) -> Result<Arc<DatabaseCopy>, Failure> {
     database_within(call, point, None, timeout).await
 }
 
 /// Does the same as [`database_at`], but may end with a `part` of the last entry.
 pub(super) async fn database_within(
     call: &Call,
-    point: RecoveryPoint,
+    at: At,
     part: Option<PartOfEntry>,
     timeout: Timeout,
 ) -> Result<Arc<DatabaseCopy>, Failure> {
-    let timeout = timeout.or_default();
+    let (timeout, time) = (timeout.or_default(), understood(&at));
+    let (point, is_named) = match at {
+        At::Point(point) => (point, false),
+        At::Name(name) => (find_name(call, &name).await?, true),
+    };
     if is_file(&point) {
         return Ok(call.api.time_travel.held(&point)?);
     }
@@ -153,8 +167,9 @@ pub(super) async fn database_within(
         }
         _ => {}
     }
-    let (mut source, time) = (CopySource::new(&call.api.world, store, archiver), understood(&point));
+    let mut source = CopySource::new(&call.api.world, store, archiver);
     source.part = part;
+    source.is_named = is_named;
     let copy = match call.api.time_travel.get(source, point.clone(), timeout).await {
         Err(error @ Error::TooOld(_)) => {
             Err(Error::Unknown(format!("{error}. {}", way_further_back(call, &point).await?)))
@@ -169,6 +184,15 @@ pub(super) async fn database_within(
         }
         (copy, _) => Ok(copy?),
     }
+}
+
+/// Returns the recovery point with this `name`. The store is asked each time, because the name may have been removed and given again.
+async fn find_name(call: &Call, name: &str) -> Result<RecoveryPoint, Failure> {
+    let found = match call.api.backups().filter(|backups| backups.archiver().is_some()) {
+        Some(backups) => backups.find_name(name).await?,
+        None => None,
+    };
+    found.map(|point| point.entry()).ok_or_else(|| Failure::invalid(format!("at: {}", names::unknown(name))))
 }
 
 /// Says how to reach a recovery point that is older than this node's recent past. That begins anew with a snapshot, so other nodes may

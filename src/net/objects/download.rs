@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
-use futures::{StreamExt, stream};
+use futures::{StreamExt, TryFutureExt, stream};
 
 use super::retry::{AttemptError, Backoff, InFlight, Retries, Transfer};
 use super::{Content, Error};
@@ -55,6 +55,17 @@ pub(super) fn download(
         _transfer: (size > SERIAL_BYTES_MAX).then(|| retries.begin_transfer()),
     };
     stream::try_unfold(download, async |mut download| Ok(download.next().await?.map(|bytes| (bytes, download)))).boxed()
+}
+
+/// Returns the `size` bytes of an object, which it asks for in ranges of `range_bytes`, one after the other.
+pub(super) fn download_in_steps(size: u64, range_bytes: u64, open: OpenRange, retries: &Retries) -> Content {
+    let (transfer, retries) = ((size > SERIAL_BYTES_MAX).then(|| retries.begin_transfer()), retries.clone());
+    let read = move |start: u64| {
+        let _held = &transfer;
+        let remaining = start..size.min(start + range_bytes);
+        Connection { remaining, content: None, open: open.clone(), backoff: retries.backoff() }.collect().err_into()
+    };
+    stream::iter((0..size).step_by(range_bytes as usize)).then(read).boxed()
 }
 
 struct Download {

@@ -212,6 +212,10 @@ impl Bucket for Encrypted {
         self.bucket.rules().await
     }
 
+    async fn confirm_settings(&self, name: &str) -> Result<Vec<String>, Error> {
+        self.bucket.confirm_settings(name).await
+    }
+
     async fn write(
         &self,
         name: &str,

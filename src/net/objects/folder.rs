@@ -16,6 +16,7 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use tokio::time::sleep;
 
+use super::bandwidth::Throttle;
 use super::metadata::{Entry, METADATA, Metadata};
 use super::{
     ABANDONED_AFTER, Bucket, Condition, Content, Error, Labels, ListedObject, Listing, ObjectInfo, Upload, split,
@@ -46,6 +47,7 @@ pub struct Folder {
     world: World,
     path: PathBuf,
     lane: Lane<()>,
+    throttle: Throttle,
 }
 
 /// A file that is being written. It has a temporary name until it is complete.
@@ -69,7 +71,12 @@ impl Folder {
     /// Opens the directory at `path`, without creating it: only a write does that.
     pub fn open(world: &World, path: &Path) -> Self {
         let lane = Lane::start(&*world.lanes, "folder", ());
-        Self { world: world.clone(), path: path.to_path_buf(), lane }
+        Self { world: world.clone(), path: path.to_path_buf(), lane, throttle: Throttle::default() }
+    }
+
+    /// Limits the bandwidth, for a directory that is on a network.
+    pub(super) fn throttled(self, throttle: Throttle) -> Self {
+        Self { throttle, ..self }
     }
 
     /// Creates the directory if it doesn't exist, and checks that it can be written to.
@@ -239,7 +246,15 @@ impl Bucket for Folder {
             let next = offset + bytes.len() as u64;
             Ok::<_, Error>((!bytes.is_empty()).then(|| (Bytes::from(bytes), (lane, next, path))))
         });
-        Ok((found, pieces.boxed()))
+        let throttle = self.throttle.for_downloads();
+        let paid = pieces.and_then(move |bytes| {
+            let throttle = throttle.clone();
+            async move {
+                throttle.pay_for(&bytes).await;
+                Ok(bytes)
+            }
+        });
+        Ok((found, paid.boxed()))
     }
 
     async fn read_part(&self, name: &str, range: Range<u64>) -> Result<Bytes, Error> {
@@ -255,7 +270,9 @@ impl Bucket for Folder {
             bytes.truncate(count);
             Ok(Some(bytes.into()))
         });
-        part.await?.ok_or(missing)
+        let part = part.await?.ok_or(missing)?;
+        self.throttle.for_downloads().pay_for(&part).await;
+        Ok(part)
     }
 
     async fn write(
@@ -387,15 +404,19 @@ fn list_some(
 
 #[async_trait]
 impl Upload for FileUpload {
-    async fn push(&mut self, bytes: Bytes) -> Result<(), Error> {
-        let written = self.lane.call(move |output| {
-            output.file.write_at(&bytes, output.length)?;
-            // Otherwise the whole file would be synced at once in the end, and other syncs would wait for it.
-            output.file.begin_write(output.length, bytes.len() as u64);
-            output.length += bytes.len() as u64;
-            Ok(())
-        });
-        written.await.map_err(|error| failed(&self.folder.path, &error))
+    async fn push(&mut self, mut bytes: Bytes) -> Result<(), Error> {
+        while !bytes.is_empty() {
+            let chunk = self.folder.throttle.next_chunk(&mut bytes).await;
+            let written = self.lane.call(move |output| {
+                output.file.write_at(&chunk, output.length)?;
+                // Otherwise the whole file would be synced at once in the end, and other syncs would wait for it.
+                output.file.begin_write(output.length, chunk.len() as u64);
+                output.length += chunk.len() as u64;
+                Ok(())
+            });
+            written.await.map_err(|error| failed(&self.folder.path, &error))?;
+        }
+        Ok(())
     }
 
     async fn finish(&mut self) -> Result<(), Error> {

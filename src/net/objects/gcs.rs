@@ -16,13 +16,12 @@ use hyper::header::{AUTHORIZATION, CONTENT_RANGE, CONTENT_TYPE, HeaderName, LOCA
 use hyper::{Method, StatusCode, Uri};
 use object_store::client::{HttpRequest, HttpRequestBody, HttpResponse, HttpService};
 use object_store::gcp::{GcpCredentialProvider, GoogleCloudStorage, GoogleCloudStorageBuilder};
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde_json::json;
 use tokio::time::sleep;
 
 use super::download::OpenRange;
-use super::http::{describe, read_body};
+use super::http::{describe, encoded, read_body, stream_of};
 use super::refusal::classify;
 use super::retry::{ATTEMPTS_MIN, AttemptError, BACKOFF_MIN, Transfer, is_transient};
 use super::rules::{self, Rules};
@@ -40,9 +39,6 @@ const CHUNK_BYTES: usize = 8 << 20;
 
 /// Status of a response that asks for the rest of an upload.
 const INCOMPLETE: StatusCode = StatusCode::PERMANENT_REDIRECT;
-
-/// Characters that must be escaped in a path or a query.
-const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// The `sub` section of a configuration file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -139,7 +135,7 @@ impl Gcs {
     }
 
     fn object(&self, name: &str) -> String {
-        format!("{}/storage/v1/b/{}/o/{}", self.endpoint, self.bucket, utf8_percent_encode(name, ENCODED))
+        format!("{}/storage/v1/b/{}/o/{}", self.endpoint, self.bucket, encoded(name))
     }
 
     /// Sends a request. Tries again if the store doesn't answer, or answers that it has a temporary problem.
@@ -210,7 +206,7 @@ impl Gcs {
 
     /// Returns all objects whose names begin with `prefix`. `options` are more parameters for the store.
     fn list(&self, prefix: &str, options: &str) -> Listing {
-        let prefix = utf8_percent_encode(prefix, ENCODED);
+        let prefix = encoded(prefix);
         let url = format!("{}/storage/v1/b/{}/o?prefix={prefix}{options}", self.endpoint, self.bucket);
         let pages = stream::try_unfold((self.clone(), Some(String::new())), move |(gcs, page)| {
             let url = page.map(|page| format!("{url}{page}"));
@@ -218,8 +214,7 @@ impl Gcs {
                 let Some(url) = url else { return Ok::<_, Error>(None) };
                 let list: Option<List> = gcs.get(&url).await?;
                 let list = list.ok_or_else(|| Error::Failed(format!("there is no bucket {}", gcs.bucket)))?;
-                let next =
-                    list.next_page_token.map(|next| format!("&pageToken={}", utf8_percent_encode(&next, ENCODED)));
+                let next = list.next_page_token.map(|next| format!("&pageToken={}", encoded(&next)));
                 Ok(Some((stream::iter(list.items.into_iter().map(Ok)), (gcs, next))))
             }
         });
@@ -258,10 +253,6 @@ fn service_account(path: &Path, content: &[u8]) -> Result<String, Error> {
     }
 }
 
-fn stream_of(response: HttpResponse) -> Content {
-    response.into_body().bytes_stream().map_err(|error| Error::Failed(describe(&error))).boxed()
-}
-
 async fn check_status(response: HttpResponse) -> Result<HttpResponse, Error> {
     let status = response.status();
     if status.is_success() {
@@ -289,6 +280,9 @@ impl Bucket for Gcs {
     }
 
     async fn read(&self, name: &str) -> Result<(ObjectInfo, Content), Error> {
+        if let Some(read) = self.http.read_limited(self, name, |version| self.ranges(name, version)).await? {
+            return Ok(read);
+        }
         let found = self.head(name).await?.ok_or_else(|| Error::Missing(format!("there is no object {name}")))?;
         let response = self.request(Method::GET, &self.media(name, &found.version), &[], Bytes::new()).await?;
         let content = stream_of(check_status(response).await?);
@@ -344,7 +338,7 @@ impl Bucket for Gcs {
         };
         let endpoint = &self.endpoint;
         let bucket = &self.bucket;
-        let encoded = utf8_percent_encode(name, ENCODED);
+        let encoded = encoded(name);
         let url = format!("{endpoint}/upload/storage/v1/b/{bucket}/o?uploadType=resumable&name={encoded}{condition}");
         let about = json!({"name": name, "metadata": labels, "contentType": "application/octet-stream"}).to_string();
         let headers = [(CONTENT_TYPE, "application/json".into())];
@@ -365,7 +359,7 @@ impl Bucket for Gcs {
     }
 
     fn list_under(&self, directory: &str, after: &str) -> Listing {
-        let from = format!("&startOffset={}", utf8_percent_encode(after, ENCODED));
+        let from = format!("&startOffset={}", encoded(after));
         let after = after.to_string();
         // `startOffset` is inclusive.
         self.list(directory, &from).try_filter(move |object| ready(object.name > after)).boxed()

@@ -3,28 +3,31 @@
 use std::error::Error as StdError;
 use std::io;
 use std::path::Path;
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::{StreamExt, stream};
+use futures::{StreamExt, TryStreamExt, stream};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Incoming;
 use hyper::header::{HeaderName, HeaderValue};
 use object_store::ClientOptions;
+use object_store::azure::AzureCredentialProvider;
 use object_store::client::{
-    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody, HttpResponse, HttpResponseBody,
-    HttpService,
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody, HttpService,
 };
 use parking_lot::Mutex;
-use tokio::time::timeout;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use tokio::time::{Instant, timeout, timeout_at};
 
+use super::bandwidth::{Bandwidth, Priority, Throttle, ThrottledBody};
 use super::dialect::Dialect;
-use super::download::{OpenRange, download};
+use super::download::{OpenRange, download, download_in_steps};
 use super::retry::{AttemptError, Retries, RetryPolicy, Transfer};
-use super::{Content, Error};
+use super::{Bucket, Content, Error, ObjectInfo};
 use crate::{tls, web};
 use rqlite_base::trust;
 use rqlite_base::world::World;
@@ -38,15 +41,23 @@ const UPLOAD_RATE_MIN: u64 = 50_000;
 /// How long a transfer is retried without a [`RetryPolicy`].
 const RETRY_FOR: Duration = Duration::from_secs(60);
 
+/// Characters that must be escaped in a path or a query.
+const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+
 /// The client. Clones share its connections.
 #[derive(Clone)]
 pub struct Http {
     world: World,
-    client: web::Client<HttpRequestBody>,
+    client: web::Client<ThrottledBody>,
+    pub(super) throttle: Throttle,
+    /// Caches the tokens of an identity, because stores are opened again every few seconds, and Azure limits the requests for tokens.
+    pub(super) azure_identity: Arc<Mutex<Option<AzureCredentialProvider>>>,
     /// Header that makes the end of a multipart upload conditional. `object_store` has no option for it.
     condition: Arc<Mutex<Option<(HeaderName, HeaderValue)>>>,
     /// Whether a store has asked for checksums.
     checksums: Arc<AtomicBool>,
+    /// Whether a store has wanted the header for server-side encryption with each part of an upload.
+    pub(super) repeats_encryption: Arc<AtomicBool>,
     dialect: Arc<Dialect>,
     /// Whether downloads use only one connection; see [`download`].
     is_serial: Arc<AtomicBool>,
@@ -69,8 +80,11 @@ impl Http {
         Ok(Self {
             world: world.clone(),
             client,
+            throttle: Throttle::default(),
+            azure_identity: Arc::default(),
             condition: Arc::default(),
             checksums: Arc::default(),
+            repeats_encryption: Arc::default(),
             dialect: Arc::default(),
             is_serial: Arc::default(),
             retries: Retries::new(Arc::new(RETRY_FOR)),
@@ -81,6 +95,26 @@ impl Http {
     /// Returns a client that retries transfers as `policy` says.
     pub fn with_policy(&self, policy: Arc<dyn RetryPolicy>) -> Self {
         Self { retries: self.retries.with_policy(policy), ..self.clone() }
+    }
+
+    /// Returns a client whose transfers use this `bandwidth`, with [`Priority::First`].
+    pub fn limited(&self, bandwidth: Bandwidth) -> Self {
+        Self { throttle: Throttle(Some((Arc::new(bandwidth), Priority::First))), ..self.clone() }
+    }
+
+    /// Returns a client whose transfers have [`Priority::Background`], if there is a limit.
+    pub fn in_background(&self) -> Self {
+        let Some((bandwidth, _)) = self.throttle.0.clone() else { return self.clone() };
+        Self { throttle: Throttle(Some((bandwidth, Priority::Background))), ..self.clone() }
+    }
+
+    pub fn bandwidth(&self) -> Option<&Bandwidth> {
+        self.throttle.0.as_ref().map(|(bandwidth, _)| &**bandwidth)
+    }
+
+    /// Returns the client for requests for tokens. It has no limit, and doesn't refer to the cache that holds it.
+    pub(super) fn for_tokens(&self) -> Self {
+        Self { throttle: Throttle::default(), azure_identity: Arc::default(), ..self.with_policy(Arc::new(RETRY_FOR)) }
     }
 
     /// Returns a client for one bucket. It shares the connections and what is known about the store, but not the condition and
@@ -99,6 +133,21 @@ impl Http {
         download(size, content, open, &self.retries, &self.is_serial)
     }
 
+    /// Reads a large object of `bucket` in small ranges, if this client's downloads are limited. Otherwise returns `None`, and the caller
+    /// reads it as usual. `ranges` gets the version of the object.
+    pub(super) async fn read_limited(
+        &self,
+        bucket: &dyn Bucket,
+        name: &str,
+        ranges: impl FnOnce(&str) -> OpenRange,
+    ) -> Result<Option<(ObjectInfo, Content)>, Error> {
+        let Some(range_bytes) = self.throttle.range_bytes() else { return Ok(None) };
+        Ok(bucket.head(name).await?.filter(|found| found.size > range_bytes).map(|found| {
+            let content = download_in_steps(found.size, range_bytes, ranges(&found.version), &self.retries);
+            (found, content)
+        }))
+    }
+
     pub fn dialect(&self) -> &Dialect {
         &self.dialect
     }
@@ -108,7 +157,7 @@ impl Http {
     }
 
     /// Whether writes need checksums. Buckets whose objects are locked want them, but some stores refuse them.
-    pub fn wants_checksums(&self) -> bool {
+    pub(super) fn wants_checksums(&self) -> bool {
         self.checksums.load(Ordering::Relaxed)
     }
 
@@ -139,23 +188,36 @@ impl HttpService for Http {
             request.method() == hyper::Method::GET && !LIST_PARAMETERS.iter().any(|list| query.contains(list));
         let time_limit =
             RESPONSE_TIMEOUT + Duration::from_secs(request.body().content_length() as u64 / UPLOAD_RATE_MIN);
-        let response = timeout(time_limit, self.client.request(request)).await.map_err(|_| timed_out())?;
+        let request = request.map(|body| ThrottledBody::new(body, self.throttle.clone()));
+        let (began, delay) = (Instant::now(), request.body().delay.clone());
+        let deadline = || began + time_limit + *delay.lock();
+        let mut responding = pin!(self.client.request(request));
+        let response = loop {
+            match timeout_at(deadline(), &mut responding).await {
+                Ok(response) => break response,
+                Err(_) if Instant::now() < deadline() => {}
+                Err(_) => return Err(timed_out()),
+            }
+        };
         let response = response.map_err(|error| {
             let kind = if error.is_connect() { HttpErrorKind::Connect } else { HttpErrorKind::Interrupted };
             HttpError::new(kind, error)
         })?;
         let (head, body) = response.into_parts();
         let most = if is_object && head.status.is_success() { usize::MAX } else { BUFFERED_BYTES_MAX };
-        let frames = stream::unfold((body, most), |(mut body, mut most): (Incoming, usize)| async move {
+        let reading: (Incoming, usize, Throttle) = (body, most, self.throttle.for_downloads());
+        let frames = stream::unfold(reading, |(mut body, mut most, throttle)| async move {
             let frame = match timeout(RESPONSE_TIMEOUT, body.frame()).await {
                 Ok(frame) => frame?.map_err(|error| HttpError::new(HttpErrorKind::Interrupted, error)),
                 Err(_) => Err(timed_out()),
             };
-            let length = frame.as_ref().ok().and_then(|frame| frame.data_ref()).map_or(0, Bytes::len);
+            let data = frame.as_ref().ok().and_then(|frame| frame.data_ref()).cloned().unwrap_or_default();
+            throttle.pay_for(&data).await;
+            let length = data.len();
             let too_long = || HttpError::new(HttpErrorKind::Decode, io::Error::other("the store's answer is too long"));
             let frame = if length > most { Err(too_long()) } else { frame };
             most -= length.min(most);
-            Some((frame, (body, most)))
+            Some((frame, (body, most, throttle)))
         });
         let frames = frames.fuse();
         Ok(HttpResponse::from_parts(head, HttpResponseBody::new(StreamBody::new(frames))))
@@ -187,7 +249,7 @@ pub(super) fn status(error: &(dyn StdError + 'static)) -> Option<u16> {
 const BUFFERED_BYTES_MAX: usize = 16 << 20;
 
 /// Parameters of GET requests whose answer is a list, or the settings of the bucket.
-const LIST_PARAMETERS: [&str; 4] = ["list-type=", "uploads", "versioning", "lifecycle"];
+const LIST_PARAMETERS: [&str; 5] = ["list-type=", "comp=list", "uploads", "versioning", "lifecycle"];
 
 /// Text that `object_store` writes before the status.
 const STATUS_PREFIX: &str = "status code: ";
@@ -202,12 +264,33 @@ pub(super) fn describe(error: &(dyn StdError + 'static)) -> String {
     }
     let Some((_, response)) = text.split_once(STATUS_PREFIX) else { return text };
     let status = response.split_once(": ").map_or(response, |(status, _)| status);
+    describe_refusal(status.trim_end_matches(':'), response)
+}
+
+/// Returns the `status` of a response, followed by the error code and the message in its XML `body`.
+pub(super) fn describe_refusal(status: &str, body: &str) -> String {
     let between = |tag: &str| {
-        let (_, text) = response.split_once(&format!("<{tag}>"))?;
-        text.split_once(&format!("</{tag}>")).map(|(text, _)| text)
+        let (_, text) = body.split_once(&format!("<{tag}>"))?;
+        // Azure adds lines with the id and the time of the request.
+        text.split_once(&format!("</{tag}>"))?.0.lines().next()
     };
-    let parts = [Some(status.trim_end_matches(':')), between("Code"), between("Message")];
+    let parts = [Some(status), between("Code"), between("Message")];
     parts.into_iter().flatten().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(": ")
+}
+
+/// Escapes a text for a path or a query.
+pub(super) fn encoded(text: &str) -> String {
+    utf8_percent_encode(text, ENCODED).to_string()
+}
+
+/// Returns the value of a header, or nothing if the response lacks it.
+pub(super) fn header<'a>(response: &'a HttpResponse, name: &str) -> &'a str {
+    response.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
+}
+
+/// Returns the body of a response as a stream.
+pub(super) fn stream_of(response: HttpResponse) -> Content {
+    response.into_body().bytes_stream().map_err(|error| Error::Failed(describe(&error))).boxed()
 }
 
 /// Reads the whole body of a short response.

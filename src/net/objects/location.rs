@@ -5,6 +5,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::azure::{self, Azure};
 use super::encrypted::{Encrypted, Keys};
 use super::folder::Folder;
 use super::gcs::{self, Gcs};
@@ -17,6 +18,7 @@ use rqlite_base::world::Disk;
 pub enum Location {
     S3(s3::Settings),
     Gcs(gcs::Settings),
+    Azure(azure::Settings),
     Folder {
         directory: PathBuf,
         name: String,
@@ -31,6 +33,7 @@ impl Location {
         match self {
             Self::S3(settings) => &settings.path,
             Self::Gcs(settings) => &settings.name,
+            Self::Azure(settings) => &settings.path,
             Self::Folder { name, .. } => name,
             Self::Encrypted(inner, _) => inner.name(),
         }
@@ -41,6 +44,7 @@ impl Location {
         match self.clone() {
             Self::S3(settings) => Self::S3(s3::Settings { path: name.into(), ..settings }),
             Self::Gcs(settings) => Self::Gcs(gcs::Settings { name: name.into(), ..settings }),
+            Self::Azure(settings) => Self::Azure(azure::Settings { path: name.into(), ..settings }),
             Self::Folder { directory, .. } => Self::Folder { directory, name: name.into() },
             Self::Encrypted(inner, keys) => Self::Encrypted(Box::new(inner.with_name(name)), keys),
         }
@@ -68,6 +72,7 @@ impl Location {
         match self {
             Self::S3(settings) => Self::S3(s3::Settings { restore_timeout, ..settings }),
             Self::Gcs(settings) => Self::Gcs(gcs::Settings { restore_timeout, ..settings }),
+            Self::Azure(settings) => Self::Azure(azure::Settings { restore_timeout, ..settings }),
             Self::Folder { .. } => self,
             Self::Encrypted(inner, keys) => Self::Encrypted(Box::new(inner.for_restore(timeout)), keys),
         }
@@ -79,7 +84,10 @@ impl Location {
         Ok(match self {
             Self::S3(settings) => Box::new(S3::open(http, settings)?),
             Self::Gcs(settings) => Box::new(Gcs::open(http, settings)?),
-            Self::Folder { directory, .. } => Box::new(Folder::open(http.world(), directory)),
+            Self::Azure(settings) => Box::new(Azure::open(http, settings)?),
+            Self::Folder { directory, .. } => {
+                Box::new(Folder::open(http.world(), directory).throttled(http.throttle.clone()))
+            }
             Self::Encrypted(inner, keys) => {
                 Box::new(Encrypted::new(http.world().disk.clone(), inner.open(http)?, keys))
             }
@@ -102,7 +110,7 @@ impl Location {
     pub fn index_label(&self) -> &'static str {
         match self {
             Self::S3(_) => "x-rqlite-auto-backup-id",
-            Self::Gcs(_) => "rqlite-auto-backup-id",
+            Self::Gcs(_) | Self::Azure(_) => "rqlite-auto-backup-id",
             Self::Folder { .. } => "id",
             Self::Encrypted(inner, _) => inner.index_label(),
         }
@@ -120,6 +128,9 @@ impl fmt::Display for Location {
                 write!(f, "{}/{bucket}/{path}", endpoint.shown())
             }
             Self::Gcs(gcs::Settings { bucket, name, .. }) => write!(f, "gs://{bucket}/{name}"),
+            Self::Azure(settings) => {
+                write!(f, "{}/{}/{}", settings.service().shown(), settings.container, settings.path)
+            }
             Self::Folder { directory, name } => write!(f, "dir:{}, file:{name}", directory.display()),
             Self::Encrypted(inner, _) => write!(f, "{inner}"),
         }

@@ -1,7 +1,8 @@
-//! Object stores: S3, Google Cloud Storage, and directories that serve as one.
+//! Object stores: S3, Google Cloud Storage, Azure Blob Storage, and directories that serve as one.
 //!
 //! ```text
 //! Bucket ─┬─ s3 ──────► object_store ──┐
+//!         ├─ azure ───► its REST API ──┤
 //!         ├─ gcs ─────► its JSON API ──┴─► http ──► World's network, TLS
 //!         └─ folder ──► World's disk
 //! ```
@@ -9,9 +10,13 @@
 //! [`encrypted`] can wrap each of them.
 //!
 //! An object is replaced atomically, by a conditional write. Stores differ in how they expect conditions ([`dialect`]).
-//! Large uploads and downloads are retried through outages ([`retry`]).
+//! Large uploads and downloads are retried through outages ([`retry`]). All stores can be limited in their [`bandwidth`].
 
 pub(crate) mod aws;
+pub mod azure;
+pub mod bandwidth;
+mod buffer;
+mod clients;
 pub mod dialect;
 mod download;
 pub mod encrypted;
@@ -152,6 +157,9 @@ pub enum Error {
     /// The store takes no more data, because of a quota or a full disk.
     #[error("{0}")]
     Full(String),
+    /// The store refuses to remove or replace the object, because it is under a retention period or a legal hold.
+    #[error("{0}")]
+    Locked(String),
     /// The object that is to be read doesn't exist.
     #[error("{0}")]
     Missing(String),
@@ -203,6 +211,12 @@ pub trait Bucket: Send + Sync {
         None
     }
 
+    /// Checks that the store has applied the settings for new objects, such as server-side encryption, to the object `name`. Some stores
+    /// ignore headers that they don't know. Returns a description of each setting that was confirmed.
+    async fn confirm_settings(&self, _name: &str) -> Result<Vec<String>, Error> {
+        Ok(Vec::new())
+    }
+
     /// Begins to write an object of at most `size` bytes. Nobody sees any of it before [`Upload::finish`].
     async fn write(
         &self,
@@ -238,6 +252,18 @@ async fn cut(mut content: Content, range: Range<u64>) -> Result<Bytes, Error> {
         at += bytes.len() as u64;
     }
     Ok(part.into())
+}
+
+/// Removes an object, unless it is [locked](Error::Locked). Returns whether it is gone.
+pub async fn remove_unless_locked(bucket: &dyn Bucket, name: &str) -> Result<bool, Error> {
+    match bucket.remove(name).await {
+        Ok(()) => Ok(true),
+        Err(Error::Locked(why)) => {
+            tracing::debug!("{name} stays while it is locked: {why}");
+            Ok(false)
+        }
+        Err(error) => Err(error),
+    }
 }
 
 /// Writes a small object.

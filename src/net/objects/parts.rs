@@ -6,33 +6,23 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::TryFutureExt;
 use hyper::header::{HeaderValue, IF_MATCH, IF_NONE_MATCH};
-use object_store::aws::AmazonS3;
 use object_store::multipart::{MultipartStore, PartId};
 use object_store::path::Path;
-use object_store::{
-    Attributes, ObjectStore, PutMode, PutMultipartOptions, PutOptions, PutPayload, PutResult, UpdateVersion,
-};
+use object_store::{Attributes, ObjectStore, PutMode, PutMultipartOptions, PutOptions, PutResult, UpdateVersion};
 use tokio::time::sleep;
 
+use super::buffer::{Buffer, PARTS_IN_FLIGHT, part_bytes};
+use super::clients::{Clients, PartClient};
 use super::dialect::{ConditionForm, WriteKind, unquoted};
 use super::http::Http;
 use super::retry::{AttemptError, BACKOFF_MIN, Backoff, InFlight, Transfer};
 use super::{Bucket, Condition, Error, Upload};
 
-/// Smallest size of a part, except for the last one. S3 wants at least 5 MiB.
-const PART_BYTES_MIN: u64 = 8 << 20;
-
-/// Largest number of parts to plan for. S3 allows 10,000, but gzip may make data a little larger if it can't compress
-/// it.
-const PARTS_MAX: u64 = 9_000;
-
-const PARTS_IN_FLIGHT: usize = 2;
-
 /// An upload. Bytes are collected until there are enough for a part. An object that is shorter than one part is sent in
 /// one request.
 pub(crate) struct S3Upload {
     http: Http,
-    store: AmazonS3,
+    clients: Clients,
     /// Used to check the object after the store has refused the condition.
     bucket: Box<dyn Bucket>,
     name: Path,
@@ -41,8 +31,7 @@ pub(crate) struct S3Upload {
     /// See [`Upload::compare_before_retries`].
     compares: bool,
     part_bytes: usize,
-    buffered: VecDeque<Bytes>,
-    length: usize,
+    buffer: Buffer,
     is_multipart: bool,
     multipart: Option<Multipart>,
     /// Why the last call of `finish` has failed, if the store has an outage.
@@ -53,6 +42,7 @@ pub(crate) struct S3Upload {
 
 /// A multipart upload that has been created.
 struct Multipart {
+    client: PartClient,
     id: String,
     uploaded: Vec<PartId>,
     in_flight: VecDeque<InFlight<PartId>>,
@@ -71,9 +61,9 @@ impl Multipart {
 }
 
 impl S3Upload {
-    pub(crate) fn new(
+    pub(super) fn new(
         http: Http,
-        store: AmazonS3,
+        clients: Clients,
         bucket: Box<dyn Bucket>,
         name: Path,
         attributes: Attributes,
@@ -83,15 +73,14 @@ impl S3Upload {
         Self {
             backoff: http.retries.backoff(),
             http,
-            store,
+            clients,
             bucket,
             name,
             attributes,
             condition,
             compares: false,
-            part_bytes: PART_BYTES_MIN.max((size / PARTS_MAX).next_multiple_of(1 << 20)) as usize,
-            buffered: VecDeque::new(),
-            length: 0,
+            part_bytes: part_bytes(size),
+            buffer: Buffer::default(),
             is_multipart: false,
             multipart: None,
             outage: None,
@@ -99,29 +88,14 @@ impl S3Upload {
         }
     }
 
-    /// Takes the first `length` buffered bytes.
-    fn take(&mut self, length: usize) -> PutPayload {
-        let mut payload = Vec::new();
-        let mut left = length;
-        while left > 0 {
-            let mut bytes = self.buffered.pop_front().expect("`length` bytes are waiting");
-            if bytes.len() > left {
-                self.buffered.push_front(bytes.split_off(left));
-            }
-            left -= bytes.len();
-            payload.push(bytes);
-        }
-        self.length -= length;
-        payload.into_iter().collect()
-    }
-
     async fn begin(&self) -> Result<Multipart, AttemptError> {
-        let Self { http, store, .. } = self;
+        let (http, client) = (&self.http, self.clients.for_parts(&self.http)?);
+        let store = &client.usual;
         // A forced multipart upload only tests the store, so it doesn't wait through outages.
-        let transfer = (self.length >= self.part_bytes).then(|| http.retries.begin_transfer());
+        let transfer = (self.buffer.length() >= self.part_bytes).then(|| http.retries.begin_transfer());
         let options = PutMultipartOptions { attributes: self.attributes.clone(), ..PutMultipartOptions::default() };
         let id = http.retries.run(|| store.create_multipart_opts(&self.name, options.clone()).err_into()).await?;
-        Ok(Multipart { id, uploaded: Vec::new(), in_flight: VecDeque::new(), _transfer: transfer })
+        Ok(Multipart { client, id, uploaded: Vec::new(), in_flight: VecDeque::new(), _transfer: transfer })
     }
 
     /// Sends the first `length` buffered bytes as a part.
@@ -130,22 +104,22 @@ impl S3Upload {
             self.multipart = Some(self.begin().await?);
             self.is_multipart = true;
         }
-        let payload = self.take(length);
+        let payload = self.buffer.take(length);
         let multipart = self.multipart.as_mut().expect("begun above");
         multipart.wait_for_parts(PARTS_IN_FLIGHT - 1).await?;
         let index = multipart.uploaded.len() + multipart.in_flight.len();
-        let (http, store) = (self.http.clone(), self.store.clone());
+        let (http, client) = (self.http.clone(), multipart.client.clone());
         let (name, id) = (self.name.clone(), multipart.id.clone());
         multipart.in_flight.push_back(InFlight::start(async move {
-            http.retries.run(|| store.put_part(&name, &id, index, payload.clone()).err_into()).await
+            http.retries.run(|| client.send(|store| store.put_part(&name, &id, index, payload.clone()))).await
         }));
         Ok(())
     }
 
     /// Sends all parts that haven't arrived yet.
     async fn send_rest(&mut self) -> Result<(), AttemptError> {
-        if self.length > 0 {
-            self.send(self.length).await?;
+        if self.buffer.length() > 0 {
+            self.send(self.buffer.length()).await?;
         }
         match &mut self.multipart {
             Some(multipart) => multipart.wait_for_parts(0).await,
@@ -209,7 +183,7 @@ impl S3Upload {
     /// Sends the request that makes the object visible. It doesn't wait for the end of an outage: a store that ignores the
     /// condition could get a newer object meanwhile.
     async fn commit(&self, form: ConditionForm) -> Result<PutResult, AttemptError> {
-        let Self { http, store, .. } = self;
+        let http = &self.http;
         let condition = match (&self.condition, form) {
             (_, ConditionForm::Omitted) => Condition::None,
             (Condition::Matches(etag), ConditionForm::Standard) => {
@@ -218,15 +192,24 @@ impl S3Upload {
             (Condition::Matches(etag), ConditionForm::Unquoted) => Condition::Matches(unquoted(etag).into()),
             (condition, _) => condition.clone(),
         };
-        let Some(Multipart { id, uploaded, .. }) = &self.multipart else {
+        let Some(Multipart { client, id, uploaded, .. }) = &self.multipart else {
             let mode = match condition {
                 Condition::None => PutMode::Overwrite,
                 Condition::Absent => PutMode::Create,
                 Condition::Matches(etag) => PutMode::Update(UpdateVersion { e_tag: Some(etag), version: None }),
             };
             let options = PutOptions { mode, attributes: self.attributes.clone(), ..PutOptions::default() };
-            let payload: PutPayload = self.buffered.iter().cloned().collect();
-            return self.repeat(|| store.put_opts(&self.name, payload.clone(), options.clone()).err_into()).await;
+            let put = || async {
+                Ok(self.clients.writer(http)?.put_opts(&self.name, self.buffer.all(), options.clone()).await?)
+            };
+            let has_checksum = http.wants_checksums();
+            return match self.repeat(put).await {
+                Err(failed) if !has_checksum && wants_checksum(&failed) => {
+                    http.want_checksums();
+                    self.repeat(put).await
+                }
+                written => written,
+            };
         };
         http.set_condition(match condition {
             Condition::None => None,
@@ -237,7 +220,8 @@ impl S3Upload {
                 Some((IF_MATCH, HeaderValue::from_str(&etag).map_err(invalid)?))
             }
         });
-        let completed = self.repeat(|| store.complete_multipart(&self.name, id, uploaded.clone()).err_into()).await;
+        let completed =
+            self.repeat(|| client.send(|store| store.complete_multipart(&self.name, id, uploaded.clone()))).await;
         http.set_condition(None);
         completed
     }
@@ -281,11 +265,8 @@ fn wants_checksum(failed: &AttemptError) -> bool {
 #[async_trait]
 impl Upload for S3Upload {
     async fn push(&mut self, bytes: Bytes) -> Result<(), Error> {
-        if !bytes.is_empty() {
-            self.length += bytes.len();
-            self.buffered.push_back(bytes);
-        }
-        while self.length >= self.part_bytes {
+        self.buffer.push(bytes);
+        while self.buffer.length() >= self.part_bytes {
             self.send(self.part_bytes).await.map_err(|failed| self.refused(failed))?;
         }
         Ok(())
@@ -327,7 +308,7 @@ impl Upload for S3Upload {
 
     async fn abort(&mut self) {
         let Some(id) = self.multipart.take().map(|multipart| multipart.id) else { return };
-        let Self { http, store, .. } = &*self;
+        let (http, store) = (&self.http, &self.clients.plain);
         // If this fails, a later upload removes the parts.
         let _ = http.retries.separate().run(|| store.abort_multipart(&self.name, &id).err_into()).await;
     }

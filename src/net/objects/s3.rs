@@ -11,21 +11,21 @@ use chrono::{DateTime, Utc};
 use futures::future::ready;
 use futures::{FutureExt, StreamExt, TryFutureExt, TryStreamExt, stream};
 use hyper::{Method, Uri};
-use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, AwsAuthorizer, Checksum};
-use object_store::client::{HttpRequest, HttpRequestBody, HttpService};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsAuthorizer};
+use object_store::client::{HttpRequest, HttpRequestBody, HttpResponse, HttpService};
 use object_store::multipart::MultipartStore;
 use object_store::path::Path;
 use object_store::{
     Attribute, AttributeValue, Attributes, GetOptions, GetRange, GetResult, ObjectStore, ObjectStoreExt, RetryConfig,
 };
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use super::aws::{Aws, partition};
+use super::clients::{Clients, ENCRYPTION_HEADER};
 use super::dialect::unquoted;
 use super::download::OpenRange;
-use super::http::{describe, read_body, status};
+use super::http::{describe, encoded, header, read_body, status};
 use super::parts::S3Upload;
 use super::refusal::{classify, is_cold};
 use super::retry::AttemptError;
@@ -35,6 +35,10 @@ use super::{
     has_time, split, with_scheme,
 };
 use rqlite_base::secret::Secret;
+
+/// The values of `server_side_encryption`.
+const SSE_S3: &str = "AES256";
+const SSE_KMS: &str = "aws:kms";
 
 /// The `sub` section of a configuration file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -50,15 +54,51 @@ pub struct Settings {
     /// The object's name.
     pub path: String,
     pub force_path_style: bool,
+    /// `AES256` or `aws:kms`. If empty, the bucket's default applies. Not in rqlite, like the next two.
+    pub server_side_encryption: String,
+    pub kms_key_id: String,
+    pub storage_class: String,
     /// `timeout` of the file, if the store is opened for a restore.
     #[serde(skip)]
     pub restore_timeout: Option<Duration>,
 }
 
+impl Settings {
+    /// Checks the settings for new objects. The error names the key.
+    pub fn check(&self) -> Result<(), String> {
+        let Self { server_side_encryption: encryption, kms_key_id, storage_class: class, .. } = self;
+        if !["", SSE_S3, SSE_KMS].contains(&encryption.as_str()) {
+            return Err(format!("invalid server_side_encryption {encryption:?}: use \"{SSE_S3}\" or \"{SSE_KMS}\""));
+        }
+        if !kms_key_id.is_empty() && encryption != SSE_KMS {
+            return Err(format!("kms_key_id needs \"server_side_encryption\": \"{SSE_KMS}\""));
+        }
+        if !kms_key_id.bytes().all(|byte| byte.is_ascii_graphic()) {
+            return Err(format!("invalid kms_key_id {kms_key_id:?}: use the id, the alias or the ARN of a key"));
+        }
+        if is_cold(class) {
+            return Err(format!(
+                "invalid storage_class {class:?}: its objects can't be read at once, so no backup could be checked or restored; \
+                 GLACIER_IR is the coldest class that works"
+            ));
+        }
+        if !class.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte)) {
+            return Err(format!("invalid storage_class {class:?}: use a name such as \"STANDARD_IA\""));
+        }
+        Ok(())
+    }
+
+    /// Whether any setting for new objects is given.
+    pub fn has_object_settings(&self) -> bool {
+        !self.server_side_encryption.is_empty() || !self.storage_class.is_empty()
+    }
+}
+
 #[derive(Clone)]
 pub struct S3 {
     http: Http,
-    store: AmazonS3,
+    clients: Clients,
+    settings: Arc<Settings>,
     region: String,
     /// URL of the bucket.
     url: String,
@@ -155,15 +195,25 @@ impl S3 {
             // The module `retry` does the retries.
             .with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() })
             .with_http_connector(http.clone());
-        if http.wants_checksums() {
-            builder = builder.with_checksum_algorithm(Checksum::SHA256);
-        }
         builder = match (settings.access_key_id.as_str(), settings.secret_access_key.reveal().as_str()) {
             ("", "") => aws.credentials(builder, &region),
             (id, secret) => builder.with_access_key_id(id).with_secret_access_key(secret),
         };
-        let store = builder.build().map_err(|error| failed(&error))?;
-        Ok(Self { http: http.clone(), store, region, url })
+        let plain = builder.clone().build().map_err(|error| failed(&error))?;
+        let mut writing = builder.with_credentials(plain.credentials().clone());
+        // The library doesn't export the type of these keys.
+        for (key, value) in [
+            ("aws_server_side_encryption", &settings.server_side_encryption),
+            ("aws_sse_kms_key_id", &settings.kms_key_id),
+        ] {
+            if !value.is_empty() {
+                writing = writing.with_config(key.parse().map_err(|error| failed(&error))?, value);
+            }
+        }
+        let encryption =
+            settings.server_side_encryption.parse().ok().filter(|_| !settings.server_side_encryption.is_empty());
+        let settings = Arc::new(settings.clone());
+        Ok(Self { http: http.clone(), clients: Clients { plain, writing, encryption }, settings, region, url })
     }
 
     /// Asks the store for a list, with these parameters. `object_store` has no call for some lists, and its others end at the first
@@ -177,28 +227,46 @@ impl S3 {
 
     /// Sends a GET request with these parameters to the bucket, and reads the response.
     async fn request<T: DeserializeOwned>(&self, parameters: &str) -> Result<T, AttemptError> {
-        let invalid = |why: String| AttemptError::permanent(Error::Failed(why));
-        let uri = format!("{}/?{parameters}", self.url).parse::<Uri>().map_err(|error| invalid(error.to_string()))?;
-        let body = self.http.retries.run(|| async {
-            let mut request = HttpRequest::new(HttpRequestBody::empty());
-            (*request.method_mut(), *request.uri_mut()) = (Method::GET, uri.clone());
-            let credential = self.store.credentials().get_credential().await?;
-            AwsAuthorizer::new(&credential, "s3", &self.region).try_authorize(&mut request, None)?;
-            let response =
-                self.http.call(request).await.map_err(|error| AttemptError::no_response(describe(&error)))?;
-            let error = match response.status() {
-                status if status.is_success() => return read_body(response.into_body()).await,
-                status => classify(Some(status.as_u16()), status.to_string()),
-            };
-            Err(AttemptError { error, status: Some(response.status().as_u16()) })
-        });
-        quick_xml::de::from_reader(&body.await?[..]).map_err(|error| invalid(error.to_string()))
+        let target = format!("?{parameters}");
+        let attempt = || async { read_body(self.attempt(Method::GET, &target).await?.into_body()).await };
+        let body = self.http.retries.run(attempt).await?;
+        quick_xml::de::from_reader(&body[..]).map_err(|error| AttemptError::permanent(Error::Failed(error.to_string())))
+    }
+
+    /// Sends a request without a body once. `target` follows the URL of the bucket.
+    async fn attempt(&self, method: Method, target: &str) -> Result<HttpResponse, AttemptError> {
+        let uri = format!("{}/{target}", self.url).parse::<Uri>();
+        let mut request = HttpRequest::new(HttpRequestBody::empty());
+        *request.method_mut() = method;
+        *request.uri_mut() = uri.map_err(|error| AttemptError::permanent(Error::Failed(error.to_string())))?;
+        let credential = self.clients.plain.credentials().get_credential().await?;
+        AwsAuthorizer::new(&credential, "s3", &self.region).try_authorize(&mut request, None)?;
+        let response = self.http.call(request).await.map_err(|error| AttemptError::no_response(describe(&error)))?;
+        let status = response.status();
+        if status.is_success() {
+            return Ok(response);
+        }
+        Err(AttemptError { error: classify(Some(status.as_u16()), status.to_string()), status: Some(status.as_u16()) })
+    }
+
+    /// Returns the response to a HEAD request for an object. The library passes on only a few of its headers.
+    async fn describe_object(&self, name: &str) -> Result<HttpResponse, Error> {
+        let target = name.split('/').map(encoded).collect::<Vec<_>>().join("/");
+        Ok(self.http.retries.run(|| self.attempt(Method::HEAD, &target)).await?)
+    }
+
+    /// Whether the store says that an object is under a legal hold, or that its retention period hasn't ended.
+    async fn is_locked(&self, name: &str) -> bool {
+        let Ok(response) = self.describe_object(name).await else { return false };
+        let until = DateTime::parse_from_rfc3339(header(&response, "x-amz-object-lock-retain-until-date"));
+        let now = DateTime::UNIX_EPOCH + self.http.world().clock.unix_now();
+        header(&response, "x-amz-object-lock-legal-hold") == "ON" || until.is_ok_and(|until| until > now)
     }
 
     /// Returns a function that reads ranges of one `version` of an object. It compares the ETag of each response,
     /// because stores differ in how they want `If-Match`, and some ignore it.
     fn ranges(&self, path: Path, version: &str) -> OpenRange {
-        let store = self.store.clone();
+        let store = self.clients.plain.clone();
         let version = unquoted(version).to_string();
         Arc::new(move |range| {
             let (store, path, version) = (store.clone(), path.clone(), version.clone());
@@ -223,7 +291,6 @@ impl S3 {
     /// Returns the objects whose names begin with `prefix` and come after `after`, in the order of the store. `options` are more
     /// parameters.
     fn objects(&self, prefix: &str, after: &str, options: &str) -> Listing {
-        let encoded = |text: &str| utf8_percent_encode(text, NON_ALPHANUMERIC).to_string();
         let parameters = format!("list-type=2&prefix={}{options}", encoded(prefix));
         let start = if after.is_empty() { String::new() } else { format!("&start-after={}", encoded(after)) };
         let after = after.to_string();
@@ -302,7 +369,7 @@ impl Bucket for S3 {
     async fn head(&self, name: &str) -> Result<Option<ObjectInfo>, Error> {
         let path = path(name)?;
         let options = GetOptions { head: true, ..GetOptions::default() };
-        match self.http.retries.run(|| self.store.get_opts(&path, options.clone()).err_into()).await {
+        match self.http.retries.run(|| self.clients.plain.get_opts(&path, options.clone()).err_into()).await {
             Ok(response) => Ok(Some(found(&response))),
             Err(AttemptError { status: Some(404), .. }) => Ok(None),
             Err(failed) => Err(failed.error),
@@ -311,7 +378,10 @@ impl Bucket for S3 {
 
     async fn read(&self, name: &str) -> Result<(ObjectInfo, Content), Error> {
         let path = path(name)?;
-        let response = match self.http.retries.run(|| self.store.get(&path).err_into()).await {
+        if let Some(read) = self.http.read_limited(self, name, |version| self.ranges(path.clone(), version)).await? {
+            return Ok(read);
+        }
+        let response = match self.http.retries.run(|| self.clients.plain.get(&path).err_into()).await {
             Err(AttemptError { error, status: Some(404) }) => return Err(Error::Missing(error.to_string())),
             response => response?,
         };
@@ -329,11 +399,11 @@ impl Bucket for S3 {
         let path = path(name)?;
         let attempt = || async {
             let options = GetOptions { range: Some(GetRange::Bounded(range.clone())), ..GetOptions::default() };
-            let content = match self.store.get_opts(&path, options).await.map_err(AttemptError::from) {
+            let content = match self.clients.plain.get_opts(&path, options).await.map_err(AttemptError::from) {
                 Ok(response) => cut(stream_of(response), 0..u64::MAX).await,
                 // The store has no ranges.
                 Err(failed) if failed.error.to_string().contains("non-partial response") => {
-                    cut(stream_of(self.store.get(&path).await?), range.clone()).await
+                    cut(stream_of(self.clients.plain.get(&path).await?), range.clone()).await
                 }
                 Err(failed) => return Err(failed),
             };
@@ -360,6 +430,32 @@ impl Bucket for S3 {
         Some(Rules { is_versioned: versioning.ok().map(|versioning| versioning.status == "Enabled"), lifecycle })
     }
 
+    async fn confirm_settings(&self, name: &str) -> Result<Vec<String>, Error> {
+        let Settings { server_side_encryption, kms_key_id, storage_class, .. } = &*self.settings;
+        let response = self.describe_object(name).await?;
+        let class = Some(header(&response, "x-amz-storage-class")).filter(|class| !class.is_empty());
+        let mut confirmed = Vec::new();
+        for (key, wanted, found) in [
+            ("server_side_encryption", server_side_encryption, header(&response, ENCRYPTION_HEADER)),
+            ("kms_key_id", kms_key_id, header(&response, "x-amz-server-side-encryption-aws-kms-key-id")),
+            ("storage_class", storage_class, class.unwrap_or("STANDARD")),
+        ] {
+            // The store answers with the ARN of a key, which ends with its id, but doesn't show its alias.
+            let is_same_key =
+                key == "kms_key_id" && (found.ends_with(wanted) || wanted.contains("alias/") && !found.is_empty());
+            if wanted.is_empty() {
+                continue;
+            } else if !found.eq_ignore_ascii_case(wanted) && !is_same_key {
+                let found = if found.is_empty() { "none" } else { found };
+                return Err(Error::Failed(format!(
+                    "the store ignores {key}: a new object has {found} instead of {wanted}"
+                )));
+            }
+            confirmed.push(format!("{key}: a new object has {found}"));
+        }
+        Ok(confirmed)
+    }
+
     async fn write(
         &self,
         name: &str,
@@ -372,8 +468,11 @@ impl Bucket for S3 {
         for (name, value) in labels {
             attributes.insert(Attribute::Metadata(name.clone().into()), value.clone().into());
         }
-        let (http, store) = (self.http.clone(), self.store.clone());
-        Ok(Box::new(S3Upload::new(http, store, Box::new(self.clone()), path(name)?, attributes, condition, size)))
+        if !self.settings.storage_class.is_empty() {
+            attributes.insert(Attribute::StorageClass, self.settings.storage_class.clone().into());
+        }
+        let (http, clients) = (self.http.clone(), self.clients.clone());
+        Ok(Box::new(S3Upload::new(http, clients, Box::new(self.clone()), path(name)?, attributes, condition, size)))
     }
 
     async fn names(&self, prefix: &str) -> Result<Vec<String>, Error> {
@@ -402,14 +501,18 @@ impl Bucket for S3 {
 
     async fn remove(&self, name: &str) -> Result<(), Error> {
         let path = path(name)?;
-        match self.http.retries.run(|| self.store.delete(&path).err_into()).await {
+        match self.http.retries.run(|| self.clients.plain.delete(&path).err_into()).await {
+            // Some stores don't say why they refuse. And a policy that forbids deletions does no harm while the lock would forbid them too.
+            Err(AttemptError { error: Error::Forbidden(why), .. }) if self.is_locked(name).await => {
+                Err(Error::Locked(why))
+            }
             Err(failed) if failed.status != Some(404) => Err(failed.error),
             _ => Ok(()),
         }
     }
 
     async fn remove_unfinished(&self, name: &str, now: Duration) -> Result<(), Error> {
-        let prefix = utf8_percent_encode(split(name).0, NON_ALPHANUMERIC);
+        let prefix = encoded(split(name).0);
         let Unfinished { uploads } = self.list(&format!("prefix={prefix}&uploads=")).await?;
         for UnfinishedUpload { key, upload_id, initiated } in uploads {
             let is_old = (now.as_secs() as i64) > initiated.timestamp() + ABANDONED_AFTER.as_secs() as i64;
@@ -417,7 +520,7 @@ impl Bucket for S3 {
             let is_ours = has_time(name, &key) || name.ends_with('/') && key.starts_with(name);
             if key == name || is_old && is_ours {
                 let path = path(&key)?;
-                self.http.retries.run(|| self.store.abort_multipart(&path, &upload_id).err_into()).await?;
+                self.http.retries.run(|| self.clients.plain.abort_multipart(&path, &upload_id).err_into()).await?;
             }
         }
         Ok(())

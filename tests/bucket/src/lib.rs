@@ -101,6 +101,8 @@ struct Contents {
     listings: Listings,
     /// From this many bytes on, nothing more is stored.
     quota: Option<u64>,
+    /// An object can't be removed until it is this old.
+    lock: Duration,
     traffic: Traffic,
 }
 
@@ -195,6 +197,11 @@ impl Objects {
     /// Refuses all uploads while the objects have `bytes` or more.
     pub fn set_quota(&self, bytes: Option<u64>) {
         self.state().quota = bytes;
+    }
+
+    /// Refuses to remove the objects of log archives before they are this old, as stores do that lock objects without versioning.
+    pub fn set_lock(&self, period: Duration) {
+        self.state().lock = period;
     }
 
     /// Returns the size of all objects whose keys contain `part`.
@@ -429,6 +436,11 @@ impl S3 for Objects {
     async fn delete_object(&self, request: S3Request<DeleteObjectInput>) -> S3Result<S3Response<DeleteObjectOutput>> {
         let input = request.input;
         let fate = self.fate("DeleteObject", &input.key).await?;
+        let lock = self.state().lock;
+        let object = self.get(&input.bucket, &input.key).filter(|_| input.key.contains(".history/"));
+        if object.is_some_and(|object| SystemTime::now() < object.modified + lock) {
+            return Err(s3_error!(AccessDenied, "Access Denied because object protected by object lock."));
+        }
         self.remove(&input.bucket, &input.key);
         if fate == Outcome::ReplyLost {
             return Err(refused(500));

@@ -216,7 +216,7 @@ pub const SLICES: &[Slice] = &[
             ),
             xtask(
                 "install the proxies and object stores",
-                &["servers", "proxies", "ceph", "seaweedfs", "minio", "rclone"],
+                &["servers", "proxies", "ceph", "seaweedfs", "minio", "minio-client", "azurite", "rclone"],
             ),
             tests("object stores", &["rqlite::it::real_stores::"], Release),
             tests("proxies", &["rqlite::it::proxies::"], Release),

@@ -183,8 +183,9 @@ impl Site {
             Line { cluster: "cluster".into(), timeline: "line".into(), standing: Standing::Current, ..Line::default() };
         let manifest = &Manifest { lines: vec![line], ..Manifest::default() };
         let (bucket, now) = (&self.bucket, self.world.clock.unix_now());
+        let (plain, names) = (&**bucket, &Default::default());
         let scope =
-            Scope { bucket, plain: &**bucket, archive: "h/", manifest, own: 0, tends_others: false, keep, tiers, now };
+            Scope { bucket, plain, archive: "h/", manifest, own: 0, tends_others: false, names, keep, tiers, now };
         let mut collector = Collector::default();
         let pass = collector.retire(&scope, false).await?;
         collector.remove(&scope, &pass).await.map(drop)

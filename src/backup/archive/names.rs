@@ -1,0 +1,190 @@
+//! Named recovery points: base backups that stay until somebody removes their names.
+//!
+//! Each name is a small object, `NAME.history/names/POINT.point`, that says which base backup it stands for. So a name is found with one
+//! request, is created with a conditional write, and depends neither on a cluster nor on the manifest, either of which may be lost before
+//! the name is needed. The object isn't encrypted, because retention has to read it even after the keys were changed. It tells no more
+//! than the name of the base backup's root does.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::{StreamExt, TryStreamExt, stream};
+use serde::{Deserialize, Serialize};
+
+use super::pages::{PagedBase, list_needed};
+use super::recovery_point::RecoveryPoint;
+use super::timelines;
+use crate::fetch::Error;
+use rqlite_base::{point_name, typed_time};
+use rqlite_net::objects::{self, Bucket, Condition, Http, Labels, Location, put};
+
+const SUFFIX: &str = ".point";
+
+/// Largest object that is read. A real one has about 160 bytes.
+const BYTES_MAX: u64 = 4096;
+
+/// Number of objects that are read at the same time.
+const READS_MAX: usize = 16;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NamedPoint {
+    #[serde(skip)]
+    pub name: String,
+    pub(crate) cluster: String,
+    pub timeline: String,
+    /// The last log entry in the base backup.
+    pub index: u64,
+    /// The last part of the name of its root, which is the same in `base/` and in `kept/`.
+    root: String,
+}
+
+impl NamedPoint {
+    /// Returns the point with this `name` for the base backup of pages whose root is the object `root`.
+    pub(crate) fn new(name: &str, root: &str, index: u64) -> Self {
+        let (_, path) = timelines::split_directory(timelines::directory_of(root));
+        let (cluster, timeline) = path.trim_end_matches('/').split_once('/').unwrap_or_default();
+        Self {
+            name: name.into(),
+            cluster: cluster.into(),
+            timeline: timeline.into(),
+            index,
+            root: objects::split(root).1.into(),
+        }
+    }
+
+    pub fn entry(&self) -> RecoveryPoint {
+        RecoveryPoint::Entry { timeline: self.timeline.clone(), index: self.index }
+    }
+
+    /// Returns the Unix time of its last log entry.
+    pub fn time(&self) -> Duration {
+        timelines::times(&self.root).map_or(Duration::ZERO, |(time, _)| time)
+    }
+
+    /// Returns the directory of its timeline in the `archive`.
+    fn directory(&self, archive: &str) -> String {
+        format!("{archive}{}/{}/", self.cluster, self.timeline)
+    }
+
+    /// Returns why its base backup can't be restored, if listings show that. It reads only the root, and says nothing if the keys for that
+    /// are missing: an operator may keep old ones in a safe.
+    pub(crate) async fn loss(&self, bucket: &Arc<dyn Bucket>, archive: &str) -> Result<Option<Error>, Error> {
+        // Retention copies a root to `kept/` before it removes it from `base/`, so in this order one of the two is always found.
+        let roots = ["base", "kept"].map(|kind| format!("{}{kind}/{}", self.directory(archive), self.root));
+        let mut opened = PagedBase::open(bucket, &roots[0]).await;
+        if matches!(opened, Err(Error::Store(objects::Error::Missing(_)))) {
+            opened = PagedBase::open(bucket, &roots[1]).await;
+        }
+        match opened {
+            Ok(base) => {
+                let listed = list_needed(&**bucket, base.objects().collect()).await?;
+                Ok(base.objects().find_map(|object| object.check_listed(&listed).err()))
+            }
+            Err(error @ Error::Store(objects::Error::Missing(_) | objects::Error::Cold(_))) => Ok(Some(error)),
+            Err(error) if error.affects_one_object() => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// The base backups that have a name, each as the directory of its timeline and its index.
+#[derive(Default)]
+pub(crate) struct NamedBases(BTreeSet<(String, u64)>);
+
+impl NamedBases {
+    pub(crate) fn has(&self, directory: &str, index: u64) -> bool {
+        self.0.contains(&(directory.into(), index))
+    }
+}
+
+/// The names in one log archive.
+pub struct Names {
+    /// It doesn't encrypt.
+    bucket: Box<dyn Bucket>,
+    archive: String,
+}
+
+impl Names {
+    /// Opens the names in the archive beside the backups at `location`.
+    pub fn open(http: &Http, location: &Location) -> Result<Self, Error> {
+        Ok(Self { bucket: location.unencrypted().open(http)?, archive: timelines::root(location) })
+    }
+
+    fn directory(&self) -> String {
+        format!("{}names/", self.archive)
+    }
+
+    fn object(&self, name: &str) -> String {
+        format!("{}{name}{SUFFIX}", self.directory())
+    }
+
+    pub async fn find(&self, name: &str) -> Result<Option<NamedPoint>, Error> {
+        let object = self.object(name);
+        let unread = |error| Error::from(error).naming(&object);
+        let (found, content) = match self.bucket.read(&object).await {
+            Err(objects::Error::Missing(_)) => return Ok(None),
+            read => read.map_err(unread)?,
+        };
+        if found.size > BYTES_MAX {
+            return Err(timelines::damaged(&object, &"it is too large"));
+        }
+        let bytes = content.try_collect::<Vec<_>>().await.map_err(unread)?.concat();
+        let point: NamedPoint = serde_json::from_slice(&bytes).map_err(|why| timelines::damaged(&object, &why))?;
+        Ok(Some(NamedPoint { name: name.into(), ..point }))
+    }
+
+    /// Returns all named points, the oldest first.
+    pub async fn list(&self) -> Result<Vec<NamedPoint>, Error> {
+        let directory = self.directory();
+        let listed: Vec<_> = self.bucket.list_under(&directory, "").try_collect().await?;
+        let name = |object: objects::ListedObject| {
+            Some(object.name.strip_prefix(&directory)?.strip_suffix(SUFFIX)?.to_string())
+        };
+        let names: Vec<String> =
+            listed.into_iter().filter_map(name).filter(|name| point_name::is_valid(name)).collect();
+        let found = stream::iter(names).map(|name| async move { self.find(&name).await }).buffered(READS_MAX);
+        // A listing that lags may still show a name that was removed.
+        let mut points: Vec<NamedPoint> = found.try_collect::<Vec<_>>().await?.into_iter().flatten().collect();
+        points.sort_by_key(NamedPoint::time);
+        Ok(points)
+    }
+
+    /// Returns the base backups that retention must keep. Fails if any name can't be read, because that could stand for any of them.
+    pub(crate) async fn bases(&self) -> Result<NamedBases, Error> {
+        let base = |point: NamedPoint| (point.directory(&self.archive), point.index);
+        Ok(NamedBases(self.list().await?.into_iter().map(base).collect()))
+    }
+
+    /// Adds a name unless it exists. Returns the point that has the name afterwards.
+    pub(crate) async fn add(&self, point: &NamedPoint) -> Result<NamedPoint, Error> {
+        // Some stores ignore the condition.
+        if let Some(existing) = self.find(&point.name).await? {
+            return Ok(existing);
+        }
+        let content = serde_json::to_vec(point).expect("a named point can be written as JSON");
+        match put(&*self.bucket, &self.object(&point.name), &Labels::new(), Condition::Absent, content.into()).await {
+            Ok(()) => Ok(point.clone()),
+            // Somebody else was faster, or the answer to this write was lost.
+            Err(error) => self.find(&point.name).await?.ok_or(error.into()),
+        }
+    }
+
+    /// Removes a name, also one that is damaged. Returns whether it existed.
+    pub(crate) async fn remove(&self, name: &str) -> Result<bool, Error> {
+        let object = self.object(name);
+        let exists = self.bucket.head(&object).await?.is_some();
+        if exists {
+            self.bucket.remove(&object).await?;
+        }
+        Ok(exists)
+    }
+}
+
+/// Returns the message for a `name` that no recovery point has. It may be a time that was mistyped.
+pub fn unknown(name: &str) -> String {
+    format!(
+        "{name} is neither a time such as {}, nor TIMELINE/INDEX, nor the name of a recovery point",
+        typed_time::EXAMPLES
+    )
+}

@@ -1,0 +1,69 @@
+//! Managed and workload identities for Azure, against a mock on loopback that plays both the issuer of tokens and the store.
+
+use std::fs;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpListener;
+use std::process::Command;
+use std::sync::mpsc::{Receiver, channel};
+use std::thread;
+
+use harness::node::write_config;
+use harness::programs;
+use serde_json::json;
+use tempfile::tempdir;
+
+/// Starts the mock. It gives a token to whoever asks, and has no blobs. Returns its URL, and the text of each request.
+fn mock() -> (String, Receiver<String>) {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let (url, (sender, requests)) = (format!("http://{}", listener.local_addr().unwrap()), channel());
+    thread::spawn(move || {
+        for stream in listener.incoming() {
+            let mut stream = BufReader::new(stream.unwrap());
+            let mut request = String::new();
+            while stream.read_line(&mut request).unwrap() > 2 {}
+            let length = request.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+            stream.by_ref().take(length.unwrap_or(0)).read_to_string(&mut request).unwrap();
+            let token = json!({"access_token": "issued", "expires_in": 3600, "expires_on": "4102444800"}).to_string();
+            let (status, body) = match request.lines().next().unwrap_or_default() {
+                line if line.contains("/token") => ("200 OK", &*token),
+                line if line.contains("comp=list") => ("200 OK", "<EnumerationResults><Blobs/></EnumerationResults>"),
+                _ => ("404 Not Found", ""),
+            };
+            drop(sender.send(request));
+            let head = format!("HTTP/1.1 {status}\r\nConnection: close\r\nContent-Length: {}", body.len());
+            write!(stream.get_mut(), "{head}\r\n\r\n{body}").unwrap();
+        }
+    });
+    (url, requests)
+}
+
+#[test]
+fn a_token_is_fetched_once_and_sent_with_each_request() {
+    let (directory, (url, requests)) = (tempdir().unwrap(), mock());
+    let sub =
+        json!({"endpoint": format!("{url}/account"), "account": "account", "container": "backups", "path": "db.gz"});
+    let config = write_config(directory.path(), "backup.json", &json!({"type": "azure", "sub": sub}));
+    let token_file = directory.path().join("federated");
+    fs::write(&token_file, "of-kubernetes").unwrap();
+    let workload = [
+        ("AZURE_TENANT_ID", "tenant".to_string()),
+        ("AZURE_AUTHORITY_HOST", format!("{url}/")),
+        ("AZURE_FEDERATED_TOKEN_FILE", token_file.display().to_string()),
+    ];
+    for (variables, beginning, proof) in [
+        (&[][..], "GET /managed/token?", "client_id=client"),
+        (&workload[..], "POST /tenant/oauth2/v2.0/token ", "client_assertion=of-kubernetes"),
+    ] {
+        let mut rqlited = Command::new(programs::rqlited());
+        // With this variable, the program never asks the address of a real machine's metadata.
+        rqlited.env("IDENTITY_ENDPOINT", format!("{url}/managed/token")).env("AZURE_CLIENT_ID", "client");
+        let output = rqlited.envs(variables.iter().cloned()).args(["-history", &config]).output().unwrap();
+        assert!(String::from_utf8_lossy(&output.stderr).contains("there is no log archive"), "{output:?}");
+        let requests: Vec<String> = requests.try_iter().collect();
+        assert!(requests[0].starts_with(beginning) && requests[0].contains(proof), "{requests:?}");
+        assert!(
+            requests.len() > 2 && requests[1..].iter().all(|request| request.contains("Bearer issued")),
+            "{requests:?}"
+        );
+    }
+}
