@@ -115,9 +115,9 @@ fn a_database_is_recovered_after_the_writer_has_deleted_everything() {
     assert_eq!([query(&of_restore, "latest"), query(&of_restore, "audit")], ["a\n0\n", "a\n1\n"]);
 
     let before_the_attack = now();
+    assert!(!store.mc(&format!("rm --versions --force w/backups/{NAME}")).output().unwrap().status.success());
     succeed(&mut store.mc(&format!("rm --recursive --force w/backups/{NAME}.history/ w/backups/{NAME}.owner/")));
     succeed(&mut store.mc(&format!("rm w/backups/{NAME}")));
-    assert!(!store.mc(&format!("rm --versions --force w/backups/{NAME}")).output().unwrap().status.success());
     assert_eq!(query(&of_restore, "latest"), "");
 
     let copy = directory.path().join("copy");
