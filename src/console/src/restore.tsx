@@ -111,6 +111,7 @@ export function Restore({ target, write }: Props) {
     if (at) location.hash = restoreUrl({ at });
     else restore(query);
   };
+  const point = new URLSearchParams(target).get('at');
   const begin = useEffectEvent(compare);
   useEffect(() => {
     begin();
@@ -122,6 +123,7 @@ export function Restore({ target, write }: Props) {
         <a href="#/past">All writes</a>
       </p>
       {write ? <Sql write={write} /> : target.startsWith('write=') && <h2>{describeWrites(new URLSearchParams(target))}</h2>}
+      {point && !point.includes('/') && <h2>Restore from {local(point)}</h2>}
       <div role="status">
         {state.is === 'busy' && (
           <p>
