@@ -54,7 +54,7 @@ pub(crate) struct Scope<'a> {
     pub own: usize,
     /// Whether this cluster is responsible for the other lines too.
     pub tends_others: bool,
-    /// It was read after the manifest. A new name is always that of the newest base backup, so it is long listed when that expires.
+    /// A new name is always that of the newest base backup, so it is long listed when that expires.
     pub names: &'a NamedBases,
     pub keep: Duration,
     pub tiers: Tiers,

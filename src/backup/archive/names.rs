@@ -93,6 +93,10 @@ impl NamedPoint {
 pub(crate) struct NamedBases(BTreeSet<(String, u64)>);
 
 impl NamedBases {
+    pub(crate) fn new(points: &[NamedPoint], archive: &str) -> Self {
+        Self(points.iter().map(|point| (point.directory(archive), point.index)).collect())
+    }
+
     pub(crate) fn has(&self, directory: &str, index: u64) -> bool {
         self.0.contains(&(directory.into(), index))
     }
@@ -134,7 +138,7 @@ impl Names {
         Ok(Some(NamedPoint { name: name.into(), ..point }))
     }
 
-    /// Returns all named points, the oldest first.
+    /// Returns all named points, the oldest first. Fails if any of them can't be read.
     pub async fn list(&self) -> Result<Vec<NamedPoint>, Error> {
         let directory = self.directory();
         let listed: Vec<_> = self.bucket.list_under(&directory, "").try_collect().await?;
@@ -148,12 +152,6 @@ impl Names {
         let mut points: Vec<NamedPoint> = found.try_collect::<Vec<_>>().await?.into_iter().flatten().collect();
         points.sort_by_key(NamedPoint::time);
         Ok(points)
-    }
-
-    /// Returns the base backups that retention must keep. Fails if any name can't be read, because that could stand for any of them.
-    pub(crate) async fn bases(&self) -> Result<NamedBases, Error> {
-        let base = |point: NamedPoint| (point.directory(&self.archive), point.index);
-        Ok(NamedBases(self.list().await?.into_iter().map(base).collect()))
     }
 
     /// Adds a name unless it exists. Returns the point that has the name afterwards.

@@ -67,7 +67,7 @@ pub fn prune<'a>(
         let lineage = dated.iter().filter(|(timeline, _)| line_of(timeline).is_none_or(|line| line.was_current));
         let chosen = chosen(tiers, now, lineage.flat_map(|(timeline, _)| timeline.kept.iter().chain(&timeline.bases)));
         let plain = location.unencrypted().open(&http)?;
-        let names = Names::open(&http, location)?.bases().await?;
+        let names = NamedBases::new(&Names::open(&http, location)?.list().await?, &archive);
         let mut all = Vec::new();
         for (mut timeline, written) in dated {
             let reason = reason_to_stay(line_of(&timeline), written, keep, now);

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use super::archiver::Archiver;
 use super::garbage::{Collector, Gone, Scope};
-use super::names::Names;
+use super::names::{NamedBases, NamedPoint, Names};
 use super::ranges::range;
 use super::timelines::{self, Timeline};
 use crate::duties::{Duty, QUORUM_TIMEOUT};
@@ -64,24 +64,27 @@ impl Archiver {
 
     async fn scan(&self, collector: &mut Collector) -> Result<(), Failure> {
         let bucket: Arc<dyn Bucket> = self.background_bucket()?.into();
-        let cleaned = match self.job.settings.keep {
-            Some(keep) => self.collect(&bucket, collector, keep).await,
-            None => Ok(()),
+        let named = Names::open(&self.http, &self.location)?.list().await;
+        let cleaned = match (&named, self.job.settings.keep) {
+            // A name that can't be read could stand for any base backup, so nothing may be removed.
+            (Err(error), _) => Err(error.clone().into()),
+            (Ok(named), Some(keep)) => self.collect(&bucket, collector, named, keep).await,
+            (Ok(_), None) => Ok(()),
         };
         if let Some(directory) = self.directory() {
             let timeline = Timeline::open(&*bucket, &directory).await?;
             self.record_progress(&timeline).await?;
             self.record_range(range(&*bucket, timeline).await?);
-            self.check_names(&bucket).await?;
+            self.check_names(&bucket, &named?).await?;
         }
         cleaned
     }
 
     /// Looks for named recovery points that have lost objects. The search for gaps covers only the timeline that this leader writes, and
     /// names outlast their timelines.
-    async fn check_names(&self, bucket: &Arc<dyn Bucket>) -> Result<(), Failure> {
+    async fn check_names(&self, bucket: &Arc<dyn Bucket>, named: &[NamedPoint]) -> Result<(), Failure> {
         let mut lost = Vec::new();
-        for point in Names::open(&self.http, &self.location)?.list().await? {
+        for point in named {
             let loss = point.loss(bucket, &timelines::root(&self.location)).await?;
             lost.extend(loss.map(|why| format!("the recovery point {} is lost: {why}", point.name)));
         }
@@ -113,6 +116,7 @@ impl Archiver {
         &self,
         bucket: &Arc<dyn Bucket>,
         collector: &mut Collector,
+        named: &[NamedPoint],
         keep: Duration,
     ) -> Result<(), Failure> {
         let Known { manifest, own: Some(own), is_stored } = self.keeper.read().await? else { return Ok(()) };
@@ -124,7 +128,7 @@ impl Archiver {
             own,
             // A copy for tests is current for a moment too, and may have other settings. It never owns the prefix.
             tends_others: is_stored && manifest.lines[own].standing == Standing::Current && self.keeper.owns_prefix(),
-            names: &Names::open(&self.http, &self.location)?.bases().await?,
+            names: &NamedBases::new(named, &timelines::root(&self.location)),
             keep,
             tiers: self.job.settings.tiers,
             now: self.world.clock.unix_now(),
