@@ -9,15 +9,15 @@ use futures::{Stream, TryStreamExt, stream};
 pub type Request = hyper::Request<Body>;
 pub type Response = hyper::Response<Body>;
 
-/// Returns the pieces of a body.
+/// Returns a body as a stream of chunks.
 pub fn pieces(body: Body) -> impl Stream<Item = io::Result<Bytes>> + Send + Unpin {
     body.into_data_stream().map_err(io::Error::other)
 }
 
-/// Makes a body fail unless it has exactly `length` bytes.
+/// Wraps a body so that it fails unless it has exactly `length` bytes.
 ///
-/// A client that was told the length takes the last byte for success. So the last piece waits until the body has ended
-/// without an error, such as a wrong checksum.
+/// A client that knows the length assumes success as soon as it has received the last byte. The last chunk is therefore
+/// held back until the inner body has ended without an error, such as a wrong checksum.
 pub fn of_length(body: Body, length: u64) -> Body {
     let wrong = || io::Error::other("the body doesn't have the announced length");
     Body::from_stream(stream::try_unfold((pieces(body), length), move |(mut pieces, left)| async move {

@@ -1,9 +1,10 @@
-//! Forms a new cluster of nodes that find each other. Each node tells all others that it waits for a cluster. A node
-//! that has heard from enough others forms the cluster, of all nodes that it has heard from. Several nodes may do so at
-//! once, with the same members.
+//! Forms a new cluster from nodes that discover each other (`-bootstrap-expect`). Each node tells all others that it is
+//! waiting for a cluster. A node that has heard from enough waiting nodes forms a cluster of all of them. Several nodes
+//! may do so at the same time, with the same members.
 //!
-//! A node that finds an existing cluster doesn't say that it waits. It joins as soon as that cluster has a leader.
-//! Otherwise a node that comes back without its data could form a second cluster beside its own.
+//! A node that finds an existing cluster doesn't announce that it is waiting. It joins that cluster as soon as the
+//! cluster has a leader. Otherwise a member that comes back without its data could form a second cluster beside its
+//! own.
 //!
 //! Source: `docs/reference/server.md`.
 
@@ -27,14 +28,15 @@ use rqlite_base::world::{Lane, World};
 use rqlite_peer as peer;
 use rqlite_store::{Node, Store, members};
 
-/// The first round begins almost at once. Later ones wait for the interval, plus jitter of up to the same time.
+/// The first round begins almost at once. Each later round waits for `ROUND_INTERVAL`, plus a jitter of up to the same
+/// length.
 const FIRST_ROUND_DELAY: Duration = Duration::from_millis(2);
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a node may take to answer whether it belongs to a cluster.
 pub(crate) const DESCRIBE_TIMEOUT: Duration = rqlite_peer::client::PROBE_TIMEOUT;
 
-/// How long a node may take to note that this one is waiting.
+/// How long another node may take to acknowledge that this node is waiting.
 const NOTIFY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The waiting nodes that this node has heard from.
@@ -49,7 +51,7 @@ pub struct WaitingNodes {
 /// Why this node is not part of a cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum Failed {
-    /// This took too long.
+    /// The node wasn't part of a cluster before the timeout.
     #[error("boot timeout")]
     TimedOut,
     #[error(transparent)]
@@ -72,15 +74,15 @@ pub(crate) enum NotifyError {
 }
 
 impl WaitingNodes {
-    /// Creates an empty list. `expect` is the number of nodes required to form a cluster, and `client` calls them. What this
-    /// node promises to them is noted in `data_dir`.
+    /// Creates an empty list. `expect` is the number of nodes required to form a cluster, and `client` calls the other
+    /// nodes. This node's [`Promise`] to form a cluster is stored in `data_dir`.
     pub fn new(world: &World, data_dir: &Path, expect: usize, client: Client) -> Self {
         let promise = Promise::new(world.disk.clone(), data_dir);
         let promise = Lane::serial_queue(&*world.lanes, "promise", promise);
         Self { expect, nodes: Mutex::default(), promise, client }
     }
 
-    /// Handles the message of a node that waits. If enough nodes are waiting now, this node forms the cluster.
+    /// Handles a notification from a waiting node. If enough nodes are waiting now, this node forms the cluster.
     pub(crate) async fn notified(&self, store: &Store, notify: Notify) -> Result<(), NotifyError> {
         if !notify.forming.is_empty() {
             return self.agree(store, notify).await;
@@ -97,14 +99,15 @@ impl WaitingNodes {
         if !self.promise(nodes.iter().map(|(id, node)| (id, &node.instance))).await? {
             return Ok(());
         }
-        // Another node with one of these ids may be waiting elsewhere. So all nodes have to agree first.
+        // A different node with one of these ids may be waiting elsewhere, so all nodes first have to agree on the
+        // members.
         if let Err(error) = self.propose(store, &nodes).await {
             tracing::info!(
                 "not forming a cluster yet, because not all waiting nodes have agreed: {error}; trying again soon"
             );
             return Ok(());
         }
-        // If this process has stalled, the promises of the others may expire soon.
+        // If this process has stalled since it began asking, the promises of the other nodes may be about to expire.
         if began.elapsed() > NOTIFY_TIMEOUT {
             return Ok(());
         }
@@ -116,11 +119,11 @@ impl WaitingNodes {
         Ok(())
     }
 
-    /// Handles the message of a node that is about to form a cluster, and notes the members. From now on this node
-    /// refuses any other node with the id of a member, as long as that member answers.
+    /// Handles the proposal of a node that is about to form a cluster, and records the proposed members. From then on,
+    /// this node refuses any other node that uses a member's id, as long as that member still answers.
     async fn agree(&self, store: &Store, notify: Notify) -> Result<(), NotifyError> {
-        // The cluster may be the same one, formed by another node at the same time. Then the node that asks will hear
-        // of it, too.
+        // This node's cluster may be the proposed one, which another node has formed at the same time. Refusing is
+        // harmless then, because the proposing node will hear from that cluster too.
         if store.members().has_peers().await? {
             return Err(NotifyError::AlreadyMember(store.id().into()));
         }
@@ -129,7 +132,8 @@ impl WaitingNodes {
             if node.id == own && node.instance != instance {
                 return Err(members::Error::InUse { id: own, address: raft_addr }.into());
             }
-            // Also if this node doesn't agree now: the next proposals have all nodes.
+            // Record the node even if this proposal is refused below, so that this node's later proposals include all
+            // nodes.
             self.add(node.clone()).await?;
         }
         if !self.promise(notify.forming.iter().map(|node| (&node.id, &node.instance))).await? {
@@ -144,8 +148,8 @@ impl WaitingNodes {
         self.promise.call(move |promise| promise.make(nodes)).await.map_err(NotifyError::PromiseFile)
     }
 
-    /// Asks all other nodes whether they know the same nodes by these ids. Forgets those that can't be reached: if they still
-    /// wait, they will say so again.
+    /// Asks all other nodes whether they know the same nodes under these ids. Forgets the nodes that can't be reached:
+    /// a node that is still waiting will announce itself again.
     async fn propose(&self, store: &Store, nodes: &BTreeMap<String, Node>) -> Result<(), Error> {
         let forming: Vec<Notify> = nodes.iter().map(|(id, node)| notify(id, node)).collect();
         let others = nodes.iter().filter(|(id, _)| *id != store.id());
@@ -159,7 +163,8 @@ impl WaitingNodes {
                 result
             }
         });
-        // All calls have to end. Otherwise a refusal would hide that another node is gone.
+        // Wait for all calls instead of returning at the first error. Otherwise an early refusal would cancel the call
+        // that detects that another node is gone.
         join_all(asked).await.into_iter().collect()
     }
 
@@ -226,8 +231,8 @@ pub(crate) async fn run(
                 continue;
             }
         };
-        // A member that hears from its leader needn't wait for unreachable nodes. A new node must wait until it is a
-        // voter.
+        // An existing member that hears from its leader needn't wait for calls to unreachable nodes. A new node must
+        // finish the join, which makes it a voter.
         let hears_leader = async {
             if joining.join.is_empty {
                 pending::<()>().await;
@@ -248,8 +253,9 @@ pub(crate) async fn run(
     }
 }
 
-/// Waits for up to `limit` until this node has a leader that counts it as a member. A node that was removed while it was down may still
-/// get the leader's last messages, and has to join again nevertheless.
+/// Waits up to `limit` for a leader, and returns whether that leader counts this node as a member. Hearing from a
+/// leader isn't enough: a node that was removed while it was down may still get the leader's last messages, but has to
+/// join again.
 async fn is_member(store: &Store, client: &Client, joining: &Joining, limit: Duration) -> bool {
     if !wait::for_leader(store, limit).await {
         return false;
@@ -258,7 +264,7 @@ async fn is_member(store: &Store, client: &Client, joining: &Joining, limit: Dur
     if joining.join.is_empty || leader.id == store.id() {
         return true;
     }
-    // Older versions name no members.
+    // Older releases send an empty list of members. In that case this node assumes that it is a member.
     let described = client.describe(&leader.node.raft_addr, DESCRIBE_TIMEOUT).await;
     if described.is_ok_and(|leader| leader.members.is_empty() || leader.members.contains(&joining.join.id)) {
         return true;

@@ -1,4 +1,5 @@
-//! Asks other nodes about their cluster, or to change it. Nodes are identified by their Raft addresses.
+//! Client of the cluster service: asks other nodes about their cluster, or asks them to change it. Nodes are identified
+//! by their Raft addresses.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,12 +12,12 @@ use super::proto::{self, Describe, Description, Join, Notify, Remove, StepDown};
 use rqlite_net::auth::Credentials;
 use rqlite_peer as peer;
 
-/// Number of nodes that a join tries while each one names another leader.
+/// Maximum number of nodes that a join contacts when each node redirects it to another leader.
 ///
 /// Source: `docs/reference/server.md`.
 const REDIRECTS_MAX: usize = 10;
 
-/// Why a request failed. Where rqlite has the same error, the text is rqlite's to the byte.
+/// Why a request failed. Where rqlite has the same error, the message is byte-identical to rqlite's.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error(transparent)]
@@ -26,7 +27,7 @@ pub enum Error {
     NoLeader,
     #[error("too many redirects")]
     Redirects,
-    /// Nothing was done. The node at this address leads; if the address is empty, no leader is known.
+    /// Nothing was done, because another node leads. Holds the leader's address, which is empty if no leader is known.
     #[error("not leader")]
     Moved(String),
     /// Nothing was done, because the node can't be reached.
@@ -54,7 +55,8 @@ pub struct Client {
 }
 
 impl Client {
-    /// Creates a client that calls other nodes through `peer`. `credentials` go with requests to change the cluster.
+    /// Creates a client that calls other nodes through `peer`. `credentials` authorise requests that change the
+    /// cluster.
     pub fn new(peer: peer::Client, credentials: Option<Credentials>) -> Self {
         Self { peer, credentials }
     }
@@ -94,8 +96,8 @@ impl Client {
         }
     }
 
-    /// Joins a cluster through the node at `address`, or through the leader that this node names. Returns the leader's
-    /// address.
+    /// Joins a cluster through the node at `address`, following its redirect if it isn't the leader. Returns the
+    /// leader's address.
     pub async fn join(&self, address: &str, join: Join, timeout: Duration) -> Result<String, Error> {
         let mut address = address.to_string();
         for _ in 0..REDIRECTS_MAX {

@@ -19,7 +19,7 @@ use rqlite_base::secret::Secret;
 use rqlite_base::world::World;
 use rqlite_base::world::disk::read_small;
 
-/// Environment variable with a list of `host:port`, separated by commas. It replaces the DNS look-up.
+/// Environment variable with a comma-separated list of `host:port`. If set, the list replaces the DNS look-up.
 const HOSTS_VARIABLE: &str = "RQLITE_DISCO_DNS_HOSTS";
 
 const CONFIG_BYTES_MAX: u64 = 1 << 20;
@@ -42,17 +42,17 @@ pub struct Options {
     pub file: Secret<PathBuf>,
     /// `-disco-key`
     pub key: String,
-    /// The port on which this node listens for other nodes. The others are expected at the same port, unless the
-    /// configuration names another one.
+    /// The port on which this node listens for other nodes. The other nodes are assumed to use the same port, unless
+    /// the configuration names a different port.
     pub port: u64,
 }
 
-/// Why discovery can't start. The texts begin with rqlite's.
+/// Why discovery can't start. The messages begin with the same words as rqlite's.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("failed to read discovery config: {source} (-disco-config {})", file.display())]
     Read { file: PathBuf, source: io::Error },
-    /// `origin` is the flag, with the file if it names one.
+    /// `origin` is the name of the flag, followed by the file's path if the flag names a file.
     #[error("failed to parse discovery config: {source} ({origin})")]
     Parse { origin: String, source: ConfigError },
 }
@@ -128,12 +128,12 @@ impl Discovery {
         Ok(Self { source, last_lookup: Mutex::default() })
     }
 
-    /// Returns the key that names the leader, if there is one.
+    /// Returns the key in Consul or etcd that names the leader, if the discovery uses such a key.
     pub(crate) fn registry(&self) -> Option<&Arc<Registry>> {
         if let AddressSource::Registry(registry) = &self.source { Some(registry) } else { None }
     }
 
-    /// Returns the name under which DNS knows all nodes, if there is one.
+    /// Returns the DNS name that resolves to all nodes, if the discovery uses DNS.
     pub fn name(&self) -> Option<&str> {
         match &self.source {
             AddressSource::Dns { name, .. } | AddressSource::DnsSrv { name, .. } => Some(name),
@@ -141,7 +141,8 @@ impl Discovery {
         }
     }
 
-    /// Returns the addresses that nodes have now, each with the id of its node if that is known. A failure finds none.
+    /// Returns the current addresses of nodes, each with the node's id if that is known. Returns an empty map if the
+    /// look-up fails.
     pub async fn find(&self, world: &World) -> BTreeMap<String, String> {
         match self.registry() {
             Some(registry) => {
@@ -151,13 +152,14 @@ impl Discovery {
         }
     }
 
-    /// Writes a node into the key in Consul or etcd, although it doesn't lead. The key is the only place where nodes that all have new
-    /// addresses can meet. DNS knows the nodes by itself.
+    /// Writes a node into the leader key in Consul or etcd, although that node isn't the leader. If all nodes have new
+    /// addresses, the key is the only place where they can find each other. Does nothing for DNS, which already lists
+    /// all nodes.
     pub async fn announce(&self, id: &str, api_addr: &str, raft_addr: &str) {
         if let Some(registry) = self.registry() {
             let node =
                 Leader { id: id.into(), api_addr: api_addr.into(), addr: raft_addr.into(), instance: String::new() };
-            // The caller tries again while it misses a node.
+            // An error can be ignored, because the caller retries as long as a node is missing.
             let _ = registry.write(&node).await;
         }
     }
@@ -225,7 +227,8 @@ impl Discovery {
 fn read(world: &World, options: &Options) -> io::Result<Option<String>> {
     let file = options.file.reveal();
     let value = options.config.reveal().trim();
-    // Errors show a path. Whatever resembles JSON may hold a token, even if it is malformed.
+    // An error about a missing file shows the path. A value that resembles JSON may contain a secret token, even if it
+    // is malformed, so such a value is never reported as a path.
     let is_path = !value.is_empty() && !value.contains(['{', '$', '"', ':', '=']);
     match world.disk.stat(file) {
         Ok(stat) if !stat.is_dir && !options.config.is_empty() => {

@@ -1,11 +1,13 @@
 //! Finds the leader again after nodes have changed their addresses.
 //!
-//! A leader connects to its followers. A follower whose new address it doesn't know gets no heartbeats, and can't win
-//! an election either, because the others have a leader. But they can say who leads. Connecting to that node is enough:
-//! each new connection tells both sides the other's address.
+//! The leader opens the connections to its followers. If the leader doesn't know a follower's new address, that
+//! follower gets no heartbeats. The follower can't win an election either, because the other nodes still have a leader.
+//! But it can ask the other nodes who leads. Connecting to the leader then solves the problem, because the handshake
+//! tells each side the other's address.
 //!
-//! Two nodes that have both moved may have told only a leader that is gone now. Each then has an outdated address of the other, and no
-//! election can succeed. So a member also tries the addresses of `-join`, where the operator has named the new ones.
+//! Two nodes that have both moved may have announced their addresses only to a leader that is gone now. Each then has
+//! an outdated address of the other, and no election can succeed. A member therefore also tries the addresses of
+//! `-join`, where the operator has listed the new addresses.
 
 use std::time::Duration;
 
@@ -17,10 +19,11 @@ use super::join::LastLogged;
 use super::proto::Description;
 use rqlite_store::Store;
 
-/// Pause between two searches. Normally an election is over before the first one begins.
+/// Pause between two searches. An ordinary election is over before the first search begins.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(3);
 
-/// Connects to the leader whenever this node has had none for a while. `join` has the addresses of `-join`. Never returns.
+/// Searches for the leader and connects to it whenever this node knows no leader. `join` has the addresses of `-join`.
+/// Never returns.
 pub async fn watch(store: Store, client: Client, join: Vec<String>) {
     let logged = LastLogged::default();
     loop {
@@ -49,8 +52,9 @@ pub async fn watch(store: Store, client: Client, join: Vec<String>) {
     }
 }
 
-/// Returns where to ask for the leader: first where the other members were last heard of, then at the rest of `join`. A node that knows no
-/// other members asks nobody, because it is alone or still joining.
+/// Returns the addresses at which to ask for the leader: first the last known address of each other member, then the
+/// remaining addresses of `join`. The list is empty if this node knows no other members, because the node is then alone
+/// or still joining.
 fn addresses(store: &Store, client: &Client, join: &[String]) -> Vec<String> {
     let others = store.members().list().into_iter().filter(|member| member.id != store.id());
     let mut addresses: Vec<String> = others

@@ -1,5 +1,5 @@
-//! Makes a node part of a cluster when it starts. What it does for that depends on the command line, and on what the
-//! node was part of before.
+//! Makes a starting node part of a cluster. Whether the node joins a cluster, forms a new one or stays in its own
+//! depends on the command line, and on whether the node is already a member.
 //!
 //! Source: `docs/reference/server.md`.
 
@@ -20,13 +20,14 @@ use super::wait;
 use rqlite_base::world::{World, spawn};
 use rqlite_store::{Node, Store, members};
 
-/// How long to wait for an HTTP answer from a join address. The Raft port of a node gives none.
+/// How long to wait for an HTTP response from a join address. A correct address is a Raft port, which sends no HTTP
+/// response.
 const PROBE_TIMEOUT: Duration = rqlite_peer::client::PROBE_TIMEOUT;
 
 /// How long a member waits for its leader if it can't reach the nodes that it joined through.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Time between the attempts of a node that had left the cluster of rqlite to join it again.
+/// Time between two attempts to rejoin, for a node that had left the rqlite cluster before the takeover.
 const REJOIN_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What the command line says about the cluster.
@@ -62,7 +63,7 @@ pub enum Error {
     Members(#[from] members::Error),
 }
 
-/// Returns how the nodes that form a cluster together find each other; `None` if this node doesn't take part in that.
+/// Returns the way in which this node discovers the nodes to form a cluster with; `None` if the node uses no discovery.
 pub fn discovery(world: &World, options: &Options) -> Result<Option<Discovery>, discovery::Error> {
     match &options.discovery {
         Some(discovery) => Discovery::new(world, discovery).map(Some),
@@ -71,7 +72,7 @@ pub fn discovery(world: &World, options: &Options) -> Result<Option<Discovery>, 
     }
 }
 
-/// Returns the error of a node that is stopped before it is part of a cluster.
+/// Returns the error message for a node that is stopped before it is part of a cluster.
 pub fn canceled(options: &Options) -> &'static str {
     if options.expect > 0 || options.discovery.is_some() {
         "boot canceled"
@@ -132,7 +133,8 @@ pub fn form<'a>(
                 joined = joining.run(client, &options.join) => joined,
                 never = warn_if_not_contacted(store) => never,
             };
-            // The nodes that a member once joined through may be gone. A leader only calls its members, so this node still is one.
+            // The nodes through which a member once joined may be gone. That is no error if a leader contacts this
+            // node: a leader only calls its members, so this node is still a member.
             if has_peers
                 && matches!(joined, Err(join::Failed::Unreachable))
                 && wait::for_leader(store, LEADER_TIMEOUT).await
@@ -154,9 +156,12 @@ pub fn form<'a>(
     })
 }
 
-/// Waits until a node that has handed its data of rqlite over to another node has got the database from there. Until then it knows
-/// no members, and would form a new cluster. A cluster that has removed it meanwhile is joined again through `members`, if the
-/// command line names other nodes. `has_left`: that is known to be so, and there is no need to wait for a call.
+/// Waits for the database during a takeover from rqlite, on a node whose own rqlite data wasn't chosen. Until the
+/// database arrives, this node knows no members, and [`form`] would create a new cluster.
+///
+/// If no leader calls, the cluster may have removed this node. The node then joins again through `members`, provided
+/// that the command line has `-join` or a discovery mode. `has_left` means that the removal is already known, so there
+/// is no need to wait for a leader's call first.
 pub fn await_takeover<'a>(
     store: &'a Store,
     client: &'a Client,
@@ -211,8 +216,8 @@ fn joining(store: &Store, options: &Options, has_peers: bool) -> Joining {
     }
 }
 
-/// Warns if no leader has called this node after some time. A leader that can't do that waits for ten minutes before it
-/// refuses the node. Never returns.
+/// Warns if no leader has called this node after some time. The warning matters because a leader that can't reach a
+/// joining node waits for ten minutes before it refuses the node. Never returns.
 async fn warn_if_not_contacted<T>(store: &Store) -> T {
     sleep(LEADER_TIMEOUT).await;
     if store.leadership().last_contact().is_none() {
@@ -225,7 +230,7 @@ async fn warn_if_not_contacted<T>(store: &Store) -> T {
     pending().await
 }
 
-/// Whether a server at `address` answers an HTTP request. A server that expects TLS does so, too.
+/// Whether the server at `address` answers a plain HTTP request. An HTTPS server does so too.
 async fn serves_http(world: &World, address: &str) -> bool {
     let probe = async {
         let mut stream = world.net.connect(address).await.ok()?;

@@ -1,15 +1,15 @@
-//! Forwards API requests to the leader, and its answers back. Bodies travel in chunks, as fast as the slowest of the
-//! client and the two nodes.
+//! Forwards API requests to the leader, and streams its responses back. Bodies travel in chunks with back-pressure, so
+//! the slowest of the client and the two nodes sets the pace.
 //!
 //! ```text
 //!  client ═► http (follower) ─► Client::forward ═► ClusterService ─► http (leader) ─► store
 //!         ◄═ body, chunk by chunk ◄════════════════ body, chunk by chunk ◄
 //! ```
 //!
-//! A body that is cut short is an error on both sides, and is never taken for a complete one.
+//! A truncated body is an error on both sides, and is never mistaken for a complete body.
 //!
-//! The leader may need long after the last piece of a request has arrived, for a load or a long statement. Meanwhile it
-//! sends keep-alives, and the other node waits as long as they come.
+//! For a load or a long statement, the leader may keep working long after the whole request has arrived. The leader
+//! sends keep-alives during that time, and the forwarding node waits as long as they arrive.
 
 use std::io;
 use std::net::IpAddr;
@@ -41,13 +41,13 @@ use rqlite_store::{self as store, Store};
 /// Longest wait for the next piece of a body.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long a batch of queued writes may take to arrive. The other node waits for less.
+/// How long the receiver waits for a whole batch of queued writes. The sender has a shorter timeout.
 const BATCH_TIMEOUT: Duration = Duration::from_secs(60);
 
 const CHUNK_BYTES_MAX: usize = 256 << 10;
 
-/// Maximum size of a batch of queued writes in bytes. `queue` refuses requests that wouldn't fit, since encoded statements
-/// can be larger than their body.
+/// Maximum size of a batch of queued writes in bytes. Encoded statements can be larger than the HTTP body that they
+/// came from, so `src/cluster/queue.rs` refuses requests that wouldn't fit.
 pub(crate) const BATCH_MAX: usize = BODY_MAX + (64 << 20);
 
 /// The headers that are forwarded, with a request or with its answer.
@@ -71,14 +71,14 @@ const HEADERS: [&str; 12] = [
 pub struct Timeouts {
     /// How long connecting may take.
     pub connecting: Duration,
-    /// How long the other node may work on the request after it was sent. `None`: as long as it sends keep-alives.
+    /// How long the other node may work on the request after it was sent. `None` waits as long as keep-alives arrive.
     pub working: Option<Duration>,
 }
 
-/// Answers forwarded requests: the API of this node.
+/// This node's HTTP API, which answers the requests that other nodes forward.
 pub type Api = Arc<dyn Fn(Request) -> BoxFuture<'static, Result<Response, NotLeader>> + Send + Sync>;
 
-/// The extension of a forwarded request that says where it has come from.
+/// Request extension that holds the IP address of the client that sent a forwarded request.
 #[derive(Clone, Copy)]
 pub struct ClientAddress(pub IpAddr);
 
@@ -87,11 +87,14 @@ pub struct ClientAddress(pub IpAddr);
 pub struct NotLeader(pub String);
 
 impl Client {
-    /// Sends `request` to the node at `address`, and returns its response. `limit` ends with the head of the response.
-    /// The body is received as fast as the caller reads it. `moved` returns the address of another leader, once there is one. Then this
-    /// stops connecting, and waits for the answer only as long as it hears from the node.
+    /// Sends `request` to the node at `address`, and returns its response. The timeouts in `limit` apply only until the
+    /// response head arrives. The response body is received as fast as the caller reads it.
     ///
-    /// Errors: [`Error::NotSent`] and [`Error::Moved`]: nothing was done; any other error: the outcome is unknown.
+    /// `moved` completes with the new leader's address when another node becomes the leader. From then on, this
+    /// function stops trying to connect, and waits for an answer only as long as keep-alives arrive without a gap.
+    ///
+    /// Errors: after [`Error::NotSent`] and [`Error::Moved`], nothing was done. After any other error, the outcome is
+    /// unknown.
     pub async fn forward(
         &self,
         address: &str,
@@ -114,7 +117,8 @@ impl Client {
         let mut moved = pin!(moved);
         let mut connection = self.connect(address, limit.connecting, moved.as_mut()).await?;
         connection.begin(request.into()).await.map_err(Error::NotSent)?;
-        // The other node does nothing with a body before it has its end.
+        // The other node doesn't act on a body before it has received the end marker, so an error up to here means that
+        // nothing was done.
         let crc32c = send_pieces(&mut connection, body).await.map_err(Error::NotSent)?;
         connection.end(crc32c).await?;
 
@@ -142,12 +146,12 @@ impl Client {
         Ok(response)
     }
 
-    /// Asks the node at `address` to write `execute`, an encoded [`Execute`], if it leads. `credentials` and `client`
-    /// are those of the client that sent the writes. The other node must receive the batch within `limit`, and may then
-    /// take as long as it sends keep-alives. `moved`: see [`Client::forward`].
+    /// Asks the node at `address` to write `execute`, an encoded [`Execute`], if that node leads. `credentials` and
+    /// `client` identify the client that sent the writes. The other node must receive the batch within `limit`, and may
+    /// then work for as long as it sends keep-alives. For `moved`, see [`Client::forward`].
     ///
-    /// Errors: [`Error::NotSent`], [`Error::Moved`], [`Error::Refused`] and [`Error::Unauthorized`]: nothing was
-    ///         written; any other error: the outcome is unknown.
+    /// Errors: after [`Error::NotSent`], [`Error::Moved`], [`Error::Refused`] and [`Error::Unauthorized`], nothing was
+    /// written. After any other error, the outcome is unknown.
     pub(crate) async fn write(
         &self,
         address: &str,
@@ -181,8 +185,9 @@ impl Client {
         }
     }
 
-    /// Connects to the node at `address`. Ends with [`Error::Moved`] as soon as `moved` returns the address of another leader: if the
-    /// machine of the old one is off, nothing answers there, and the attempt could go on for half a minute.
+    /// Connects to the node at `address`. Fails with [`Error::Moved`] as soon as `moved` returns the address of another
+    /// leader. If the old leader's machine is off, nothing answers there, and the attempt would otherwise last for up
+    /// to half a minute.
     async fn connect(
         &self,
         address: &str,
@@ -233,9 +238,9 @@ pub(super) async fn serve(connection: &mut Connection, forward: Forward, api: &A
     };
     let mut answering = pin!(api(request));
     let mut answered = None;
-    // The API may answer before it has read the whole body. The rest of the body is then received and dropped, because
-    // the other node listens for the answer only after it has sent everything. An error here drops the request with its
-    // body unfinished.
+    // The API may answer before it has read the whole body. The rest of the body is then still received and discarded,
+    // because the other node reads the answer only after it has sent everything. An error in this loop drops the API's
+    // future, so the API never sees a truncated body end normally.
     let mut last_keep_alive = Instant::now();
     loop {
         let part = tokio::select! {
@@ -269,7 +274,8 @@ pub(super) async fn serve(connection: &mut Connection, forward: Forward, api: &A
     drop(sender);
     let answered = match answered {
         Some(answered) => answered,
-        // If the client hangs up, the other node closes this connection. The API must learn of that as it does from a client of its own.
+        // If the client disconnects, the forwarding node closes this connection. The API's future is then dropped, just
+        // as when one of this node's own clients disconnects.
         None => connection.while_awaited(answering).await?,
     };
     match answered {
@@ -285,8 +291,8 @@ pub(super) async fn serve(connection: &mut Connection, forward: Forward, api: &A
     }
 }
 
-/// Writes the batch that comes over `connection`. It is received only with one of the `permits`, so that few batches
-/// are in memory at once.
+/// Receives a batch of queued writes on `connection`, and writes it. Receiving requires one of the `permits`, which
+/// limits the number of batches in memory.
 pub(super) async fn serve_write(
     connection: &mut Connection,
     store: &Store,
@@ -304,7 +310,8 @@ pub(super) async fn serve_write(
     let receiving = async {
         loop {
             match connection.next_part().await? {
-                // The other node listens for the answer only after it has sent everything.
+                // Read and discard the chunks, because the other node reads the answer only after it has sent
+                // everything.
                 Received::Chunk(_) if !is_allowed => {}
                 Received::Chunk(chunk) if bytes.len() + chunk.len() <= BATCH_MAX => {
                     crc32c = crc32c::crc32c_append(crc32c, &chunk);
@@ -323,7 +330,7 @@ pub(super) async fn serve_write(
         return connection.reply(Ok(encode(Answer::Unauthorized(proto::Unauthorized {})))).await;
     }
     let execute = Execute::decode(bytes.freeze()).ok();
-    // Once the batch is in the log, every node has to be able to read it.
+    // Validate the batch before it enters the log, where every node must be able to decode it.
     let is_valid = |execute: &Execute| sum == crc32c && execute.statements.iter().all(|statement| statement.is_ok());
     let execute = execute.filter(is_valid);
     let execute = execute.ok_or(peer::Error::Protocol("the batch is damaged"))?;
@@ -344,13 +351,14 @@ pub(super) fn encode(answer: Answer) -> Bytes {
     proto::Answer { kind: Some(answer) }.encode_to_vec().into()
 }
 
-/// Sends a body in chunks. If the body breaks off, its end is not sent, so the receiver notices.
+/// Sends a body in chunks. If reading the body fails, the end marker isn't sent, so the receiver knows that the body is
+/// incomplete.
 async fn send(connection: &mut Connection, body: Body) -> Result<(), peer::Error> {
     let crc32c = send_pieces(connection, body).await?;
     connection.end(crc32c).await
 }
 
-/// Sends a body without its end. Returns the checksum that belongs to the end.
+/// Sends the chunks of a body, but not the end marker. Returns the checksum for the end marker.
 async fn send_pieces(connection: &mut Connection, body: Body) -> Result<u32, peer::Error> {
     let mut body = body.into_data_stream();
     let mut crc32c = 0;
@@ -365,12 +373,13 @@ async fn send_pieces(connection: &mut Connection, body: Body) -> Result<u32, pee
     Ok(crc32c)
 }
 
-/// Returns the next piece of a body. Sends keep-alives while it waits for that.
+/// Returns the next piece of a body, and sends keep-alives while it waits for that piece.
 async fn next<S: Stream + Unpin>(connection: &mut Connection, body: &mut S) -> Result<Option<S::Item>, peer::Error> {
     if let Some(next) = body.next().now_or_never() {
         return Ok(next);
     }
-    // Earlier pieces may still be in the buffer. The other node must not wait for them until the next piece comes.
+    // Earlier pieces may still be in the send buffer. Flush them, or the other node would get them only with the next
+    // piece.
     timeout(IDLE_TIMEOUT, connection.flush()).await.map_err(|_| peer::Error::Timeout)??;
     connection.with_keep_alives(body.next()).await
 }

@@ -12,10 +12,10 @@ use super::client::{Client, Error};
 use super::proto::Join;
 use rqlite_peer as peer;
 
-/// How long one attempt may take. A node that joins as a voter first receives all data, which takes long.
+/// Timeout of one attempt. It is long because a node that joins as a voter first has to receive all data.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// For this long after a start, it is normal that other nodes aren't there yet.
+/// For this long after a start, it is normal that other nodes aren't running yet.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// The last message on each topic, so that attempts which fail in the same way are logged once.
@@ -23,7 +23,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 pub(crate) struct LastLogged(Mutex<BTreeMap<String, String>>);
 
 impl LastLogged {
-    /// Records `message` as the last one on `topic`. Returns whether it differs from the one before.
+    /// Records `message` as the last message on `topic`. Returns whether it differs from the previous message.
     pub(crate) fn is_new(&self, topic: &str, message: &str) -> bool {
         self.0.lock().insert(topic.into(), message.into()).as_deref() != Some(message)
     }
@@ -61,18 +61,18 @@ enum RoundOutcome {
     Unreachable,
 }
 
-/// What it means if the other nodes aren't there yet.
+/// How serious it is that the other nodes aren't running yet. This decides the log level.
 #[derive(Clone, Copy)]
 enum Absence {
-    /// A cluster is being formed.
+    /// A cluster is being formed, so missing nodes are normal.
     Expected,
-    /// They may start at the same time.
+    /// The other nodes may be starting at the same time as this node.
     Likely,
-    /// There is no further attempt.
+    /// This is the last attempt to join.
     Fatal,
 }
 
-/// Whether the node that was asked, or its leader, isn't there yet.
+/// Whether the error means that the called node isn't running yet, or has no leader yet.
 pub(crate) fn is_absent(error: &Error) -> bool {
     matches!(error, Error::NoLeader | Error::Peer(peer::Error::Dial { .. } | peer::Error::Timeout))
 }
@@ -87,7 +87,8 @@ fn is_unreachable(error: &Error) -> bool {
 }
 
 impl Joining {
-    /// Logs why this node is still waiting, unless that is known. This is a warning only if it lasts.
+    /// Logs why this node is still waiting, unless the same message was just logged. The message is a warning only
+    /// after [`PATIENCE`] has passed.
     pub(crate) fn log_wait(&self, topic: &str, text: &str) {
         if self.began.elapsed() < PATIENCE {
             if self.logged.is_new(topic, text) {
@@ -121,7 +122,7 @@ impl Joining {
         Err(failed)
     }
 
-    /// Tries to join through each of `addresses` once, until one attempt succeeds. Returns whether one did.
+    /// Tries each of `addresses` once, and stops at the first successful join. Returns whether this node has joined.
     ///
     /// Errors: [`Failed::InUse`].
     pub(crate) async fn round(&self, client: &Client, addresses: &[String]) -> Result<bool, Failed> {

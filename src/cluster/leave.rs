@@ -1,4 +1,4 @@
-//! What a node does for the other nodes before it stops.
+//! Hands over leadership and leaves the cluster before a node stops.
 //!
 //! Source: `docs/reference/server.md`.
 
@@ -17,7 +17,7 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 const ATTEMPTS: usize = 5;
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How long another node may take to become the leader, even if the deadline of the stop is sooner.
+/// Minimum time that another node gets to become the leader, even if the shutdown deadline is sooner.
 const STEP_DOWN_TIME_MIN: Duration = Duration::from_secs(2);
 
 /// What the command line says about stopping.
@@ -50,7 +50,8 @@ impl Options {
     }
 }
 
-/// Hands over leadership, and then removes this node from the cluster, as `options` say. The node wants to end at `deadline`.
+/// Hands over leadership, and then removes this node from the cluster, as far as `options` ask for these steps.
+/// `deadline` is the time by which the node should have stopped.
 pub async fn leave(store: &Store, client: &Client, options: Options, deadline: Instant) -> Result<(), Failed> {
     if options.hands_over(store) {
         tracing::info!("stepping down as Leader before shutdown");
@@ -64,7 +65,8 @@ pub async fn leave(store: &Store, client: &Client, options: Options, deadline: I
     if options.remove {
         remove(store, client).await.map_err(Failed)?;
         tracing::info!("this node has left the cluster");
-        // A leader has to let another node take over. A follower gets no more entries, so it may never learn of its removal.
+        // A removed leader waits until it has lost its leadership, so that another node can take over. A removed
+        // follower doesn't wait: it gets no more entries, so it may never learn of its removal.
         wait::for_loss_of_leadership(store, LEAVE_TIMEOUT).await;
     }
     Ok(())
@@ -75,8 +77,8 @@ async fn remove(store: &Store, client: &Client) -> Result<(), RemoveError> {
     let deadline = Instant::now() + LEAVE_TIMEOUT;
     let mut last_error = RemoveError::NoLeader;
     for attempt in 0..ATTEMPTS {
-        // A leader that removes itself may be replaced before the removal is committed. It may never hear who leads
-        // then, so it asks the other members, too.
+        // A leader that removes itself may be replaced before the removal is committed. This node may then never hear
+        // who the new leader is, so it also asks the other members in turn.
         let others =
             store.members().list().into_iter().filter(|member| member.id != id).map(|member| member.node.raft_addr);
         let others: Vec<String> = others.collect();

@@ -1,5 +1,6 @@
-//! The nodes with which this one has agreed to form a cluster. The file `forming.json` in the data directory names them, so that
-//! the promise also holds for a node that is restarted in between.
+//! A node's *promise* to form a cluster only with one particular set of nodes. The promise keeps two overlapping groups
+//! of waiting nodes from each forming a cluster. It is stored in the file `forming.json` in the data directory, so that
+//! it survives a restart.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,32 +14,33 @@ use tokio::time::Instant;
 use rqlite_base::world::Disk;
 use rqlite_base::world::disk::{read_small, replace_small};
 
-/// How long a node that has agreed to form a cluster with some nodes agrees to no others. The cluster is formed long before
-/// that, or not at all.
+/// How long a node that has agreed to one set of nodes refuses all other sets. An attempt to form a cluster succeeds or
+/// fails long before this time is over.
 const PROMISE_DURATION: Duration = Duration::from_secs(15);
 
-/// The instance of each node, by its id.
+/// The instance (the random name of the data directory) of each node, by node id.
 pub(crate) type Nodes = BTreeMap<String, String>;
 
 pub(crate) struct Promise {
     disk: Arc<dyn Disk>,
     file: PathBuf,
     started: Instant,
-    /// The nodes, and when they were last agreed on.
+    /// When the promise was last made or renewed, and the nodes that it names.
     made: Option<(Instant, Nodes)>,
 }
 
 impl Promise {
-    /// Begins with what the last process has noted in `data_dir`.
+    /// Creates the state for `data_dir`. A promise that an earlier process has stored there still counts.
     pub(crate) fn new(disk: Arc<dyn Disk>, data_dir: &Path) -> Self {
         Self { disk, file: data_dir.join("forming.json"), started: Instant::now(), made: None }
     }
 
-    /// Agrees to form a cluster of `nodes`. Returns false if this node has recently agreed to another one: otherwise
-    /// both could form, each with a quorum that includes this node.
+    /// Promises to form a cluster of `nodes`. Returns false if this node has recently promised a different set of
+    /// nodes. Otherwise both clusters could form, each with a quorum that includes this node.
     pub(crate) fn make(&mut self, nodes: Nodes) -> io::Result<bool> {
         let made = match self.made.take() {
-            // How long ago the last process has promised this isn't known. The clock may have been set meanwhile.
+            // The age of an earlier process's promise is unknown, and the wall clock may have been changed since. To be
+            // safe, the promise counts from the start of this process.
             None => self.read()?.map(|nodes| (self.started, nodes)),
             made => made,
         };
@@ -55,7 +57,8 @@ impl Promise {
     }
 
     fn read(&self) -> io::Result<Option<Nodes>> {
-        // Nobody else writes the file. If it is damaged all the same, nothing equals what was promised.
+        // Only this module writes the file. If the file is damaged anyway, it is read as an empty set. No proposal
+        // matches that set, so all are refused until the promise expires.
         let parse = |bytes: Vec<u8>| serde_json::from_slice(&bytes).unwrap_or_default();
         Ok(read_small(&*self.disk, &self.file)?.map(parse))
     }

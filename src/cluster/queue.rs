@@ -1,13 +1,15 @@
-//! Queued writes. Clients needn't wait for them, and several requests are written together, as one log entry.
+//! Queued writes (`/db/execute?queue`). Clients needn't wait for these writes, and several requests are batched into
+//! one log entry.
 //!
 //! ```text
 //!   push ─► channel (bounded) ─► batch ─┬─► store.execute, if this node leads ─┬─► clients that wait
 //!                                       └─► client.write, to the leader ───────┘
 //! ```
 //!
-//! A batch is written when it has enough requests, or when its first request has waited for long enough. All its
-//! requests come from the same user, because the leader checks who may write. After an error, the batch is tried again
-//! only if it was certainly not written. If that is unknown, the batch is given up: trying again could write it twice.
+//! A batch is written when it has enough requests, or when its first request has waited long enough. All requests in a
+//! batch come from the same user, because the leader checks that user's permission to write. After an error, the batch
+//! is retried only if it was certainly not written. If the outcome is unknown, the batch is dropped, because a retry
+//! could write it twice.
 //!
 //! Source: rqlite `queue/queue.go`, `http/service.go` `runQueue`; `docs/reference/http.md`.
 
@@ -32,13 +34,15 @@ use rqlite_store::{self as store, Store};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A batch of this size takes no more requests.
+/// A batch that has reached this size in bytes takes no more requests.
 const BATCH_BYTES: usize = 4 << 20;
 
-/// Maximum size of the encoded statements of one request, in bytes. A leader refuses a batch with a larger one.
+/// Maximum size of the encoded statements of one request, in bytes. A larger request could make its batch exceed the
+/// size that a leader accepts.
 pub const REQUEST_BYTES_MAX: usize = cluster::forward::BATCH_MAX - BATCH_BYTES;
 
-/// How long another node that leads may take to receive a batch. Writing it has no limit.
+/// How long a remote leader may take to receive a batch. There is no limit on the time that the leader then takes to
+/// write the batch.
 ///
 /// Source: `docs/reference/server.md`.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -47,7 +51,7 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// probably updating the `-auth` files node by node.
 const UNAUTHORIZED_GRACE: Duration = Duration::from_secs(30);
 
-/// How long a node that stops tries to write what is queued.
+/// How long a stopping node keeps trying to write the queued requests.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The `-write-queue` flags.
@@ -73,7 +77,7 @@ pub struct Queue<H> {
 }
 
 /// The sending side of the queue. One lock covers both fields, so that requests are queued in the order of their
-/// numbers.
+/// sequence numbers.
 struct Producer<H> {
     /// `None` once the queue is closed.
     sender: Option<mpsc::Sender<Queued<H>>>,
@@ -156,7 +160,7 @@ impl<H: Send + 'static> Queue<H> {
         self.written.load(Ordering::Relaxed)
     }
 
-    /// Closes the queue for new requests, and waits until the others are written, but not longer than [`DRAIN_TIMEOUT`].
+    /// Closes the queue for new requests, and waits up to [`DRAIN_TIMEOUT`] for the queued requests to be written.
     pub async fn close(&self) {
         self.producer.lock().sender = None;
         let runner = self.runner.lock().take();
@@ -174,7 +178,7 @@ impl<H: Send + 'static> Queue<H> {
 struct Batch<H> {
     statements: Statements,
     credentials: Option<Credentials>,
-    /// It has no address if the requests come from several.
+    /// The author's address is empty if the requests come from several addresses.
     author: Author,
     waiters: Vec<oneshot::Sender<Outcome>>,
     requests: usize,
@@ -201,8 +205,9 @@ impl<H> Batch<H> {
         self._held.push(request.held);
     }
 
-    /// `is_stopping`: the node has only seconds left, and small batches may be too many for a slow cluster. So their size doesn't count,
-    /// unless it decides which requests share a transaction.
+    /// Whether the batch takes no more requests. A node that `is_stopping` has only seconds left, and a slow cluster
+    /// may not manage many small batches in that time. The limit on the number of requests is therefore ignored then,
+    /// except if each batch is a transaction: there, the limit decides which requests commit together.
     fn is_full(&self, options: &Options, is_stopping: bool) -> bool {
         let may_be_larger = is_stopping && !options.transaction;
         (self.requests >= options.batch_size && !may_be_larger) || self.statements.size() >= BATCH_BYTES
@@ -214,7 +219,8 @@ impl<H> Batch<H> {
 struct UnauthorizedSince(Option<Instant>);
 
 impl UnauthorizedSince {
-    /// Whether `error` is another refusal of the user, and the first one is longer ago than [`UNAUTHORIZED_GRACE`].
+    /// Whether `error` is a refusal of the user, and more than [`UNAUTHORIZED_GRACE`] has passed since the first
+    /// refusal.
     fn has_expired(&mut self, error: &Error) -> bool {
         matches!(error, Error::Remote(cluster::client::Error::Unauthorized))
             && self.0.get_or_insert_with(Instant::now).elapsed() > UNAUTHORIZED_GRACE
@@ -232,7 +238,8 @@ struct Runner {
 
 impl Runner {
     async fn run<H>(self, mut queue: mpsc::Receiver<Queued<H>>) {
-        // A request that was taken from the queue, but comes from another user. It begins the next batch.
+        // A request that was taken from the queue, but belongs to another user than the current batch. It begins the
+        // next batch.
         let mut carried_over = None;
         let mut last = None;
         loop {
@@ -279,7 +286,7 @@ impl Runner {
         }
     }
 
-    /// Writes a batch, and tries again until it is written, or until it is unknown whether it was.
+    /// Writes a batch, and retries as long as each error guarantees that nothing was written.
     async fn write(
         &self,
         statements: Statements,
@@ -293,7 +300,7 @@ impl Runner {
         let counters = &self.metrics.http;
         counters.queued_executions_num_stmts_tx.add(statements.len());
         let request = Execute { statements, transaction: self.options.transaction };
-        // The last error in the log. It isn't repeated at each attempt.
+        // The last error that was logged, so that the same error isn't logged at each attempt.
         let mut last_logged = String::new();
         let mut unauthorized = UnauthorizedSince::default();
         loop {
@@ -329,7 +336,7 @@ impl Runner {
                 tracing::warn!("cannot write queued writes: {text}; trying again until it works");
                 last_logged = text;
             }
-            // A new leader is tried at once.
+            // A change of leader ends the pause, so that the new leader is tried at once.
             let _ = timeout(RETRY_INTERVAL, self.store.wait_for_role_change()).await;
         }
     }

@@ -1,7 +1,7 @@
-//! Finds the cluster through Consul or etcd (`-disco-mode consul-kv` or `etcd-kv`): a key there names the leader.
+//! Finds the cluster through Consul or etcd (`-disco-mode consul-kv` or `etcd-kv`), where one key names the leader.
 //!
-//! A new node joins the cluster of the leader that the key names. If there is no such key, the first node that creates it
-//! forms the cluster. From then on each leader writes its name there.
+//! A new node joins the cluster of the leader that the key names. If the key doesn't exist, the first node that creates
+//! it forms the cluster. From then on, each leader writes its own id and addresses to the key.
 //!
 //! Source: `docs/reference/server.md`; the HTTP APIs of Consul (`/v1/kv`) and etcd (`/v3/kv`).
 
@@ -33,10 +33,10 @@ use rqlite_store::Store;
 /// Time between two reads of the key. A new node adds jitter of up to the same time.
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
 
-/// The time doubles with each failure, up to this limit.
+/// The delay between requests doubles with each failure, up to this limit.
 const BACKOFF_MAX: Duration = Duration::from_secs(24);
 
-/// How often a leader writes its name.
+/// How often the leader writes itself to the key.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The key in Consul or etcd.
@@ -80,7 +80,7 @@ impl Registry {
         Ok(Self { service: Service::Etcd(Box::new(Etcd::new(world, config, &key)?)), key })
     }
 
-    /// Returns what the key says; `None` if there is no such key.
+    /// Returns the leader that the key names; `None` if the key doesn't exist.
     pub(crate) async fn read(&self) -> Result<Option<Leader>, ServiceError> {
         let value = match &self.service {
             Service::Consul(consul) => consul.read().await?.map(Vec::from),
@@ -118,8 +118,8 @@ impl Registry {
         let mut logged_wait = false;
         loop {
             let result = match self.read().await {
-                // This node has created the key, but ended before it formed the cluster. Only its own data directory has
-                // this name.
+                // The key has the instance of this node's own data directory. This node therefore created the key in an
+                // earlier run, but stopped before it had formed the cluster.
                 Ok(Some(leader)) if leader.instance == ours.instance && joining.join.voter => break,
                 Ok(Some(leader)) => match joining.run(client, &[leader.addr]).await {
                     Err(Failed::Attempts | Failed::Unreachable) => {
@@ -130,7 +130,7 @@ impl Registry {
                 },
                 Ok(None) if joining.join.voter => match self.create(&ours).await {
                     Ok(true) => break,
-                    // Another node has just created it.
+                    // Another node has just created the key. Read it again at once.
                     Ok(false) if !mem::replace(&mut lost_race, true) => continue,
                     Ok(false) => Err(ServiceError::Inaccessible(self.key.clone())),
                     Err(error) => Err(error),
@@ -149,7 +149,8 @@ impl Registry {
         Ok(true)
     }
 
-    /// Lets a node that has data join again if it has no leader: it may have left its cluster when it was stopped.
+    /// Makes a node that already has data join again, until it knows a leader. The node may have left its cluster when
+    /// it was stopped, and then no leader would call it.
     pub(crate) async fn join_again(&self, store: &Store, client: &Client, joining: &Joining) {
         let ours = leader(store);
         let mut backoff = Backoff::default();
@@ -163,14 +164,14 @@ impl Registry {
             if let Ok(Some(leader)) = &found
                 && leader.instance != ours.instance
             {
-                // The attempt logs why it fails.
+                // The result can be ignored, because a failed attempt logs its own error.
                 let _ = joining.round(client, std::slice::from_ref(&leader.addr)).await;
             }
             delay = self.next_delay(&mut backoff, found.map(drop));
         }
     }
 
-    /// Writes the name of this node while it leads. Never returns.
+    /// Writes this node to the key regularly while it leads. Never returns.
     pub(crate) async fn report_leader(&self, store: &Store) {
         let mut backoff = Backoff::default();
         let mut warned_id = None;
@@ -190,7 +191,8 @@ impl Registry {
             let written = self.write(&leader(store)).await;
             let delay = if written.is_ok() { REPORT_INTERVAL } else { backoff.delay };
             self.next_delay(&mut backoff, written);
-            // A node that leads again writes its name at once.
+            // The wait ends when this node loses its leadership, so that the node writes the key at once if it is
+            // elected again.
             wait::for_loss_of_leadership(store, delay).await;
         }
     }

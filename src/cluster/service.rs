@@ -37,14 +37,16 @@ pub struct ClusterService {
     pub metrics: Arc<Metrics>,
     /// Limits how many batches of queued writes from other nodes are in memory at once.
     pub batch_permits: Semaphore,
-    /// Becomes true when this node is about to end. Each connection has a receiver until its last request is answered.
+    /// Becomes true when this node is about to stop. Each connection holds a receiver until its last request is
+    /// answered.
     pub closing: watch::Sender<bool>,
 }
 
 /// Maximum size of a request in bytes, without the path and the query string of a forwarded request.
 const STRUCTURE_MAX: usize = 64 << 10;
 
-/// Path to these in a request, as field numbers of `cluster.proto`: `forward`, `path_and_query`.
+/// Location of the field that [`STRUCTURE_MAX`] doesn't count, as field numbers of `src/cluster/cluster.proto`:
+/// `path_and_query` inside `forward`.
 const FORWARDED_PATH: [u32; 2] = [7, 2];
 
 /// Number of permits in [`ClusterService::batch_permits`].

@@ -6,8 +6,9 @@ use tokio::time::timeout;
 
 use rqlite_store::Store;
 
-/// How often a node that has heard from a leader checks again. The leader's first message may come before the
-/// membership that names it, and a new membership is no change of role.
+/// How often a node that has heard from a leader checks again whether it knows that leader. Polling is needed because
+/// the leader's first message may arrive before the membership that lists the leader, and a new membership isn't
+/// signalled as a change of role.
 const MEMBERSHIP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Waits until this node knows a leader, for `limit` at most. Returns whether it does.
@@ -33,7 +34,8 @@ pub(crate) async fn for_loss_of_leadership(store: &Store, limit: Duration) {
     let _ = timeout(limit, waiting).await;
 }
 
-/// Waits for a change of role, unless `is_done`. The wait begins before that check, so that no change is missed.
+/// Waits for a change of role, or returns at once if `is_done`. The wait is registered before `is_done` is called, so
+/// that a change between the two isn't missed.
 async fn role_change_unless(store: &Store, is_done: impl Fn() -> bool) {
     tokio::select! {
         biased;

@@ -13,7 +13,8 @@ use tokio::time::Instant;
 use super::{Connection, Error, Hello, Identity, Peers, Purpose, greeting, identity};
 use rqlite_base::world::Net;
 
-/// An older idle connection isn't reused. The other side closes it after [`super::server::IDLE_TIMEOUT`].
+/// A connection that has been idle for longer isn't reused, because the other side closes it after
+/// [`super::server::IDLE_TIMEOUT`].
 const REUSE_AGE_MAX: Duration = Duration::from_secs(25);
 
 /// Maximum number of idle connections to one node.
@@ -24,16 +25,18 @@ pub const IDLE_CONNECTIONS_MAX: usize = 64;
 /// Longest wait for a frame from the cluster service, which sends keep-alives while it works on a request.
 pub const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A connection that was used this recently is reused without a ping. The other node could just as well fail right
-/// after it has answered one.
+/// A connection that was used this recently is reused without a ping. A ping would add little, because the other node
+/// could just as well fail right after answering it.
 const PING_AFTER: Duration = Duration::from_secs(1);
 
-/// Timeout for a question that a node answers at once, on a new connection. That takes four round trips: TCP, TLS, the hellos and the
-/// question. Between distant regions, these add up to 1.6 seconds.
+/// Timeout for a request on a new connection that the other node answers at once. Such a request takes four round
+/// trips: TCP, TLS, the exchange of hellos, and the request itself. Between distant regions, these add up to 1.6
+/// seconds.
 pub const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Timeout of the first handshake, after which another connection is opened: a firewall or a broken route may have
-/// dropped the packets. It doubles with each attempt, because a busy node needs longer.
+/// Timeout of the first handshake. After the timeout, a new connection is tried, because a firewall or a broken route
+/// may have dropped the packets of the first. The timeout doubles with each attempt, because the other node may just be
+/// busy.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 
 const PING_TIMEOUT: Duration = Duration::from_secs(1);
@@ -86,15 +89,15 @@ impl Client {
         let mut connection = self.acquire(address, timeout).await?;
         let left = deadline.saturating_duration_since(Instant::now());
         let answered = connection.call(message, left, KEEP_ALIVE_TIMEOUT).await;
-        // An answer that reports an error is complete, too.
+        // An error response is a complete answer too, so the connection can be reused.
         if matches!(answered, Ok(_) | Err(Error::Remote(_))) {
             self.release(address, connection);
         }
         answered
     }
 
-    /// Returns a connection to the cluster service at `address` that works. If it was idle for a while, the other side
-    /// has to answer a ping first. So a broken connection costs time, but no request.
+    /// Returns a working connection to the cluster service at `address`. A connection that has been idle for a while is
+    /// pinged first. A broken connection then only costs time, and no request is lost on it.
     pub async fn acquire(&self, address: &str, timeout: Duration) -> Result<Connection, Error> {
         match self.reuse(address, timeout / 2).await {
             Some(connection) => Ok(connection),
@@ -122,12 +125,12 @@ impl Client {
         idle.iter().map(|(address, connections)| (address.clone(), connections.len())).collect()
     }
 
-    /// Returns what other nodes have said about themselves.
+    /// Returns the latest hello of each other node.
     pub fn peers(&self) -> &Peers {
         &self.shared.peers
     }
 
-    /// Returns how this node introduces itself.
+    /// Returns the identity with which this node introduces itself.
     pub fn identity(&self) -> &Identity {
         &self.shared.identity
     }
@@ -139,12 +142,13 @@ impl Client {
         tokio::time::timeout(PROBE_TIMEOUT, asked).await.ok().flatten()
     }
 
-    /// Whether a process listens at `address`. A node that is starting does, but doesn't answer yet.
+    /// Whether a process listens at `address`. A starting node already listens, although it doesn't answer yet.
     pub async fn is_listening(&self, address: &str) -> bool {
         tokio::time::timeout(PROBE_TIMEOUT, self.shared.net.is_listening(address)).await.unwrap_or(false)
     }
 
-    /// Whether another process than `run` uses the node id `id` of this cluster at `address`.
+    /// Whether the process at `address` belongs to this cluster, has the node id `id`, and is a different process from
+    /// `run`.
     pub async fn is_in_use(&self, id: &str, run: &str, address: &str) -> bool {
         let ours = self.shared.identity.hello();
         let is_duplicate =
@@ -152,18 +156,20 @@ impl Client {
         self.probe(address).await.is_some_and(is_duplicate)
     }
 
-    /// Records the node at the other end of a connection. If its node id was last used at another address, and the node
-    /// there still answers, this fails. So this node talks to only one of two copies of a node.
+    /// Records the node at the other end of a connection. Fails if the same node id was last used at another address,
+    /// and the node at that address still answers. If two copies of a node are running, this node therefore talks to
+    /// only one of them.
     pub(super) async fn admit(&self, theirs: &Hello) -> Result<(), InUseAt> {
         let Some(address) = self.shared.peers.other_address(theirs) else {
             self.shared.peers.record(theirs);
             return Ok(());
         };
-        // A process never changes its address. So this hello is a forged copy with another address.
+        // A process never changes its address. A hello with the known run id but another address must therefore be
+        // forged.
         if self.shared.peers.is_current(theirs) {
             return Err(InUseAt(address));
         }
-        // This is a task, so that the result is noted even if the caller has given up.
+        // The probe runs in its own task, so that its result is recorded even if the caller times out.
         let (client, theirs) = (self.clone(), theirs.clone());
         let asked = rqlite_base::world::spawn(async move {
             if client.is_in_use(&theirs.node_id, &theirs.run, &address).await {
@@ -180,7 +186,7 @@ impl Client {
         let ours = self.shared.identity.hello();
         let mut handshake_timeout = HANDSHAKE_TIMEOUT;
         let exchanged = loop {
-            // With TLS, connecting already waits for an answer.
+            // The timeout includes connecting, because the TLS handshake already waits for the other side.
             let exchanged = greeting::greet(&*self.shared.net, address, purpose, &ours);
             match tokio::time::timeout(handshake_timeout, exchanged).await {
                 Ok(exchanged) => break exchanged,
@@ -213,7 +219,8 @@ impl Client {
         Ok(handshake.complete(theirs, purpose))
     }
 
-    /// Returns an idle connection that still works. If the one that was used last doesn't, all are closed.
+    /// Returns an idle connection that still works. If the most recently used connection doesn't work, all idle
+    /// connections to `address` are closed.
     async fn reuse(&self, address: &str, timeout: Duration) -> Option<Connection> {
         let (used, mut connection) = {
             let mut idle = self.shared.idle.lock();
@@ -229,14 +236,14 @@ impl Client {
         if works {
             return Some(connection);
         }
-        // The others have been idle for even longer.
+        // The other connections have been idle for even longer, so they are unlikely to work.
         self.shared.idle.lock().remove(address);
         self.shared.reconnects.fetch_add(1, Ordering::Relaxed);
         None
     }
 }
 
-/// Returns why a node is refused whose id belongs to the process at `address`.
+/// Returns the reason for refusing a node whose id is already used by the process at `address`.
 pub(super) fn in_use(id: &str, address: &str) -> String {
     Error::InUse { id: id.into(), address: address.into() }.to_string()
 }

@@ -20,14 +20,14 @@ use rqlite_base::world::Stream;
 /// Maximum size of a hello in bytes.
 const HELLO_MAX: usize = 16 << 10;
 
-/// Maximum size of a frame in bytes: the largest log entry (`PAYLOAD_MAX` in `raft/log/record`), and 16 MiB for what is
-/// sent with it.
+/// Maximum size of a frame in bytes: the largest log entry (`PAYLOAD_MAX` in `src/raft/log/record.rs`), plus 16 MiB for
+/// the rest of the message.
 pub const FRAME_MAX: usize = (1 << 30) + (16 << 20);
 
 /// Maximum size of a frame in bytes for [`Purpose::Cluster`]: twice the longest head of a client's request.
 const CLUSTER_FRAME_MAX: usize = 2 << 20;
 
-/// How long the other side may leave an answer unread.
+/// Timeout for sending, which expires if the other side doesn't read.
 const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Interval between the keep-alives that are sent while a request is worked on.
@@ -39,7 +39,7 @@ const SUSPICIOUS_SILENCE: Duration = Duration::from_millis(1_250);
 /// A chunk of at least this many bytes is written directly, without copying it into a frame.
 const ZERO_COPY_BYTES_MIN: usize = 64 << 10;
 
-/// Field number of `chunk` in peer.proto.
+/// Field number of `chunk` in `src/peer/peer.proto`.
 const CHUNK_TAG: u32 = 3;
 
 /// A connection whose handshake is complete.
@@ -56,7 +56,7 @@ pub struct Connection {
 pub enum Received {
     Message(Bytes),
     Chunk(Bytes),
-    /// The end, with the CRC32C of all chunks.
+    /// The end of a stream, with the CRC32C of all its chunks.
     End(u32),
 }
 
@@ -82,7 +82,7 @@ impl Handshake {
     pub(crate) async fn receive(&mut self) -> Result<Hello, Error> {
         let bytes = self.0.next().await.ok_or(closed())??;
         let hello = Hello::decode(bytes).map_err(|_| Error::Protocol("the hello can't be decoded"))?;
-        // These texts are logged.
+        // These strings appear in log lines, so they must not contain control characters.
         let texts = [&hello.node_id, &hello.raft_addr, &hello.cluster_id, &hello.refusal, &hello.in_use_at];
         let chosen = hello.takeover.iter().flat_map(|takeover| [&takeover.candidate, &takeover.incarnation]);
         if texts.into_iter().chain(chosen).any(|text| text.contains(char::is_control)) {
@@ -114,8 +114,8 @@ impl Connection {
         }
     }
 
-    /// Begins a request that is followed by a stream. It is sent together with what follows, or by
-    /// [`Connection::flush`].
+    /// Begins a request that is followed by a stream. The message is only buffered, and is sent with the following
+    /// frames or by [`Connection::flush`].
     pub async fn begin(&mut self, message: Bytes) -> Result<(), Error> {
         self.id += 1;
         self.feed(Kind::Message(message)).await
@@ -137,8 +137,8 @@ impl Connection {
         }
     }
 
-    /// Does the same as [`Connection::answer`], but is less patient once `replaced` has completed: if another node has taken over
-    /// the other side's job, a short silence is enough to conclude that no answer will come.
+    /// Like [`Connection::answer`], but with a shorter timeout once `replaced` has completed. If another node has taken
+    /// over the other side's role, a short silence is enough to conclude that no answer will come.
     pub async fn answer_unless_replaced(&mut self, idle: Duration, replaced: impl Future) -> Result<Received, Error> {
         let mut replaced = pin!(maybe_done(replaced));
         loop {
@@ -157,7 +157,7 @@ impl Connection {
         }
     }
 
-    /// Waits for the next frame of an answer. Returns `None` if that is a keep-alive.
+    /// Waits for the next frame of an answer. Returns `None` if the frame is a keep-alive.
     async fn part_of_answer(&mut self, idle: Duration) -> Result<Option<Received>, Error> {
         let frame = timeout(idle, self.frame()).await.map_err(|_| Error::Timeout)??;
         let frame = frame.ok_or(closed())?;
@@ -186,8 +186,8 @@ impl Connection {
         }
     }
 
-    /// Server side: returns the next request, and answers pings before it. Returns `None` if the other side has closed
-    /// the connection.
+    /// Server side: returns the next request, and answers any pings that arrive first. Returns `None` if the other side
+    /// has closed the connection.
     pub async fn next_request(&mut self) -> Result<Option<Bytes>, Error> {
         loop {
             let Some(frame) = self.frame().await? else { return Ok(None) };
@@ -221,8 +221,8 @@ impl Connection {
         self.send(answer.map_or_else(Kind::Error, Kind::Message)).await
     }
 
-    /// Server side: closes the connection, after answering the next request in advance. That request may be on its way already. If
-    /// the connection just ended, its sender couldn't know that it was never read.
+    /// Server side: answers the next request in advance, and closes the connection. That request may already be in
+    /// flight. If the connection were simply closed, the sender couldn't know that its request was never read.
     pub async fn refuse_next(mut self, answer: Bytes) -> Result<(), Error> {
         self.id += 1;
         self.reply(Ok(answer)).await
@@ -233,8 +233,8 @@ impl Connection {
         self.send(Kind::Signal(Signal::Working.into())).await
     }
 
-    /// Sends a keep-alive to a side that may be sending and not reading. If the buffers are full, the keep-alive is
-    /// dropped: the other side already has enough of them to read.
+    /// Sends a keep-alive without blocking, for a peer that may be busy sending and not reading. If the buffers are
+    /// full, the keep-alive is dropped, because the peer already has enough unread keep-alives.
     pub fn try_send_keep_alive(&mut self) {
         let _ = self.send_keep_alive().now_or_never();
     }
@@ -250,8 +250,9 @@ impl Connection {
         }
     }
 
-    /// Server side: does the same as [`Connection::with_keep_alives`] after the whole request has arrived. The other side has nothing more
-    /// to send then, so this also listens, and fails as soon as the connection is closed. Keep-alives alone notice that a second later.
+    /// Server side: like [`Connection::with_keep_alives`], for use after the whole request has arrived. The other side
+    /// has nothing more to send then, so this function also reads from the connection, and fails as soon as the
+    /// connection is closed. Sending keep-alives alone would detect the close a second later.
     pub async fn while_awaited<T>(&mut self, work: impl Future<Output = T>) -> Result<T, Error> {
         let mut work = pin!(work);
         loop {
@@ -266,14 +267,15 @@ impl Connection {
         }
     }
 
-    /// Server side: begins an answer that is followed by a stream. It is sent together with what follows, or by
-    /// [`Connection::flush`].
+    /// Server side: begins an answer that is followed by a stream. The message is only buffered, and is sent with the
+    /// following frames or by [`Connection::flush`].
     pub async fn begin_reply(&mut self, answer: Bytes) -> Result<(), Error> {
         timeout(SEND_TIMEOUT, self.feed(Kind::Message(answer))).await.map_err(|_| Error::Timeout)?
     }
 
-    /// Sends a piece of a stream. A small piece is sent together with what follows, or by [`Connection::flush`]. A
-    /// large one is sent at once, because it would be copied twice on the usual way: into a frame, and into the buffer.
+    /// Sends a chunk of a stream. A small chunk is buffered, and is sent with the following frames or by
+    /// [`Connection::flush`]. A large chunk is written directly to the socket, which avoids copying it twice: into a
+    /// frame, and into the buffer.
     pub async fn chunk(&mut self, bytes: Bytes) -> Result<(), Error> {
         if bytes.len() < ZERO_COPY_BYTES_MIN {
             return self.feed(Kind::Chunk(bytes)).await;

@@ -15,7 +15,7 @@ pub enum Error {
          start this program in their data directories (see the guide \"Migrate from rqlite\")"
     )]
     Rqlite { address: String },
-    /// The node at the address waits to take over the data of a cluster of rqlite.
+    /// The node at the address is waiting to take over the data of an rqlite cluster.
     #[error("the node at {address} is still taking over the data of rqlite")]
     TakingOver { address: String },
     /// Another process with this node's id is at the address.
@@ -34,13 +34,13 @@ pub enum Error {
 }
 
 impl Error {
-    /// Whether the other node has data of rqlite.
+    /// Whether the other node runs rqlite, or is still taking over rqlite's data.
     pub fn is_of_rqlite(&self) -> bool {
         matches!(self, Self::Rqlite { .. } | Self::TakingOver { .. })
     }
 }
 
-/// Returns the text of a network error as rqlite shows it, because clients know it.
+/// Returns the message of a network error in rqlite's wording, which clients recognise.
 fn go_text(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::ConnectionRefused => "connect: connection refused".into(),

@@ -1,8 +1,10 @@
-//! The first bytes on a connection. They must not harm an rqlite, which may be at any address that a node is given.
+//! The first bytes on a connection. Any address that a node is given may belong to a running rqlite, so these bytes
+//! must not harm rqlite.
 //!
-//! rqlite has the first bytes 1 and 2, and closes the connection after any other. After a 2 it reads a length of eight bytes, and
-//! allocates that much before it checks a password. Earlier releases of this server know only the same two bytes, and rqlite takes
-//! their hello for a huge length. So a node says these things, and no others:
+//! rqlite accepts 1 and 2 as the first byte, and closes the connection after any other byte. After a 2, rqlite reads a
+//! length of eight bytes, and allocates that much memory before it checks a password. Earlier releases of this server
+//! accept only the same two first bytes, but rqlite would misread the hello that follows as a huge length. A node
+//! therefore sends only the following greetings. The table shows how each kind of server reacts:
 //!
 //! | | rqlite | an earlier release | this release |
 //! |---|---|---|---|
@@ -11,7 +13,9 @@
 //! | [`RQLITE_PROBE`] | answers | closes | closes |
 //! | `01` or `02`, and a hello | never gets it | answers | answers |
 //!
-//! The last goes only to an address at which an earlier release has just answered the second.
+//! A node begins with the first greeting. If the connection is closed, the second and third greetings identify the
+//! server. The fourth greeting, which would harm rqlite, goes only to an address at which an earlier release has just
+//! answered the second.
 //!
 //! Source: `docs/reference/server.md`.
 
@@ -29,13 +33,14 @@ use super::connection::Handshake;
 use super::{Error, Hello, Purpose};
 use rqlite_base::world::{Listener, Net, Stream};
 
-/// Is added to the number of a [`Purpose`].
+/// Added to the number of a [`Purpose`] to get a first byte that rqlite rejects.
 const SAFE: u8 = 0xa0;
 
-/// Asks rqlite's cluster service about its node. That needs no password.
+/// A request that asks rqlite's cluster service about its node. The request needs no password.
 pub const RQLITE_PROBE: [u8; 11] = [2, 2, 0, 0, 0, 0, 0, 0, 0, 0x08, 0x01];
 
-/// rqlite's answer has a URL and a version. Four bytes of this server's answers, read as its length, are far more.
+/// Maximum length of rqlite's answer, which contains only a URL and a version. If an answer of this server is misread
+/// as such a length, the value is far larger.
 const RQLITE_ANSWER_MAX: u64 = 4 << 10;
 
 /// Limits for [`refuse_all`].
@@ -49,7 +54,7 @@ pub enum Found {
     Rqlite,
 }
 
-/// The part of rqlite's answer that shows what it is.
+/// The part of rqlite's answer that identifies the server as rqlite.
 #[derive(Message)]
 struct RqliteNode {
     #[prost(string, tag = "1")]
@@ -65,7 +70,7 @@ pub(crate) fn purpose_of(byte: u8) -> Option<Purpose> {
 
 /// Connects to `address`, and exchanges hellos. Has no timeout of its own.
 ///
-/// Errors: [`Error::Rqlite`] if that is what runs there.
+/// Errors: [`Error::Rqlite`] if rqlite runs at `address`.
 pub(crate) async fn greet(
     net: &dyn Net,
     address: &str,
@@ -85,7 +90,8 @@ pub(crate) async fn greet(
     }
 }
 
-/// Finds out what is at `address`, and tells it `ours` if it is a node of this release. Has no timeout of its own.
+/// Finds out which kind of server runs at `address`. A node of this release also receives the hello `ours`. Has no
+/// timeout of its own.
 pub async fn meet(net: &dyn Net, address: &str, ours: &Hello) -> Option<Found> {
     let stream = net.connect(address).await.ok()?;
     match exchange(stream, Purpose::Cluster as u8 + SAFE, ours).await {
@@ -94,14 +100,14 @@ pub async fn meet(net: &dyn Net, address: &str, ours: &Hello) -> Option<Found> {
     }
 }
 
-/// Returns the hello of the node at `address`, of any release. It gets an empty one, so it doesn't check the caller in turn. Has no
-/// timeout of its own.
+/// Returns the hello of the node at `address`, whatever its release. This node sends an empty hello, so that the other
+/// node doesn't check the caller in turn. Has no timeout of its own.
 pub(crate) async fn probe(net: &dyn Net, address: &str) -> Option<Hello> {
     let stream = net.connect(address).await.ok()?;
     Some(exchange(stream, Purpose::Cluster as u8, &Hello::default()).await.ok()?.1)
 }
 
-/// Answers each caller with the hello that `answer` makes of the caller's, and closes the connection.
+/// Answers each caller with the hello that `answer` computes from the caller's hello, and closes the connection.
 pub async fn refuse_all<T>(listener: &mut dyn Listener, answer: &(dyn Fn(&Hello) -> Hello + Sync)) -> T {
     let refuse = async |mut stream: Box<dyn Stream>| {
         purpose_of(stream.read_u8().await.ok()?)?;
@@ -111,7 +117,8 @@ pub async fn refuse_all<T>(listener: &mut dyn Listener, answer: &(dyn Fn(&Hello)
     };
     let mut callers = FuturesUnordered::new();
     loop {
-        // The wait for a connection isn't cancelled: with TLS, it may be in the middle of one.
+        // The accept future is kept until it completes. With TLS, dropping it could abort a connection that is being
+        // accepted.
         let mut accepting = listener.accept();
         let accepted = loop {
             tokio::select! {
@@ -135,7 +142,7 @@ async fn exchange(mut stream: Box<dyn Stream>, first: u8, ours: &Hello) -> Resul
     Ok((handshake, theirs))
 }
 
-/// Asks both questions that tell an earlier release from rqlite.
+/// Sends both probes in parallel, to find out whether a node of this server or rqlite runs at `address`.
 async fn identify(net: &dyn Net, address: &str) -> Option<Found> {
     let as_rqlite = pin!(async { is_rqlite(net, address).await.map(|()| Found::Rqlite) });
     let as_node = pin!(async { probe(net, address).await.map(|theirs| Found::Node(theirs.into())) });

@@ -1,12 +1,12 @@
 //! Who a node is, and whether two nodes may talk to each other.
 //!
-//! A node is refused as soon as it connects if it has the wrong data directory, belongs to another cluster, or has data
-//! from before a recovery or boot. So its votes, entries and snapshots are never even looked at
+//! A node is refused in the handshake if it has the wrong data directory, belongs to another cluster, or has data from
+//! before a recovery or boot. Raft therefore never sees that node's votes, entries and snapshots
 //! (`docs/design/hazards.md#h12`, `docs/design/hazards.md#h19`).
 //!
-//! A node id belongs to one process. Each process draws a random name, its *run*. A node remembers which run of every
-//! other node it heard from last, and at which address. If another run appears at another address, it is accepted only
-//! if the last one no longer answers ([`super::Client::admit`]).
+//! Only one process at a time may use a node id. Each process draws a random id, its *run*. For every other node, a
+//! node remembers the run that it last heard from, and that run's address. If another run appears at another address,
+//! the new run is accepted only if the previous run no longer answers ([`super::Client::admit`]).
 
 use std::sync::Arc;
 
@@ -18,7 +18,8 @@ use super::Error;
 use super::proto::Hello;
 use rqlite_base::format_version::{self, LATEST};
 
-/// The cluster that this node's data belongs to. It is part of the replicated state, and changes with it.
+/// The cluster that this node's data belongs to. The values are copied from the replicated state, and are updated when
+/// that state changes.
 #[derive(Debug, Default)]
 pub struct Cluster(Mutex<ClusterInfo>);
 
@@ -34,14 +35,15 @@ pub struct ClusterInfo {
 }
 
 impl Cluster {
-    /// Notes that the data now belongs to `info`. The format version never falls.
+    /// Records that the data now belongs to the cluster `info`. The format version never decreases.
     pub fn set(&self, info: ClusterInfo) {
         let mut current = self.0.lock();
         let level = current.format_version.max(info.format_version);
         *current = ClusterInfo { format_version: level, ..info };
     }
 
-    /// From now on, talks only to nodes that know this format version. If this node doesn't, the others refuse it.
+    /// Raises the format version that other nodes must know to talk to this node. The version is capped at the latest
+    /// that this node knows. If the cluster's version is higher than that, the other nodes refuse this node.
     pub fn raise_format_version(&self, level: u32) {
         let mut current = self.0.lock();
         current.format_version = current.format_version.max(level.min(LATEST));
@@ -70,12 +72,13 @@ impl Identity {
         &self.node.fingerprint
     }
 
-    /// Whether `hello` is from another process that uses this node's id. This process may call itself.
+    /// Whether `hello` is from another process that uses this node's id. The run ids are compared because a process may
+    /// also call itself.
     pub(crate) fn is_claimed_by(&self, hello: &Hello) -> bool {
         hello.node_id == self.node.node_id && hello.run != self.node.run
     }
 
-    /// Returns what this node says about itself now.
+    /// Returns this node's current hello.
     pub fn hello(&self) -> Hello {
         let ClusterInfo { cluster_id, incarnation, skipped, format_version: level } = self.cluster.get();
         let cluster_level = format_version::named(level);
@@ -92,10 +95,10 @@ impl Identity {
     }
 }
 
-/// Number of nodes that are remembered. Anybody can connect under many names.
+/// Maximum number of nodes that are remembered. A limit is needed because anybody can connect under any number of ids.
 const PEERS_MAX: usize = 256;
 
-/// What other nodes last said about themselves, by node id.
+/// The latest hello of each other node, by node id.
 pub struct Peers {
     hellos: Mutex<LruCache<String, Hello>>,
     /// The reason why each node was last refused.
@@ -115,7 +118,7 @@ impl Default for Peers {
 }
 
 impl Peers {
-    /// Returns what the node `id` last said about itself, if it was ever heard.
+    /// Returns the latest hello of the node `id`, if one was received.
     pub fn get(&self, id: &str) -> Option<Hello> {
         self.hellos.lock().get(id).cloned()
     }
@@ -132,13 +135,13 @@ impl Peers {
         }
     }
 
-    /// Whether the process that sent `hello` is still the one that has its node id.
+    /// Whether the process that sent `hello` still owns its node id.
     pub fn is_current(&self, hello: &Hello) -> bool {
         let mut hellos = self.hellos.lock();
         hellos.get(&hello.node_id).is_none_or(|last| last.run == hello.run)
     }
 
-    /// Waits until another process has taken the place of the one that sent `hello`.
+    /// Waits until another process has taken over the node id of the process that sent `hello`.
     pub(super) async fn replaced(&self, hello: &Hello) {
         let mut replaced = self.replaced.subscribe();
         while self.is_current(hello) {
@@ -155,7 +158,7 @@ impl Peers {
         }
     }
 
-    /// Logs the `error` that rqlite runs at `address`, the first time. Returns the error.
+    /// Logs `error`, which says that rqlite runs at `address`, once per address. Returns the error.
     pub(super) fn met_rqlite(&self, address: &str, error: Error) -> Error {
         if self.refusals.lock().insert(address.into(), "rqlite".into()).is_none() {
             tracing::error!("{error}");
@@ -163,7 +166,7 @@ impl Peers {
         error
     }
 
-    /// Returns where the node of `hello` was last heard from, if that was at another address.
+    /// Returns the last known address of the node id in `hello`, if it differs from the address in `hello`.
     pub(super) fn other_address(&self, hello: &Hello) -> Option<String> {
         let last = self.get(&hello.node_id)?;
         let is_other = !last.run.is_empty() && last.raft_addr != hello.raft_addr;
@@ -176,11 +179,13 @@ pub fn is_new(hello: &Hello) -> bool {
     hello.cluster_id.is_empty() && hello.incarnation.is_empty()
 }
 
-/// Checks whether this node (`ours`) may talk to another one (`theirs`). The error says why not, as a text for the log.
+/// Checks whether this node (`ours`) may talk to another node (`theirs`). The error is the reason for a refusal, as a
+/// message for the log.
 ///
-/// A node that was never part of a cluster may talk to any other. Otherwise both must belong to the same cluster, have
-/// the same incarnation, and skip the same log entries. A boot or a recovery begins a new incarnation, because the data
-/// before and after it don't belong together. Each node must know the format version that the other one's cluster has.
+/// A node that was never part of a cluster may talk to any other node. Otherwise both nodes must belong to the same
+/// cluster, have the same incarnation, and skip the same log entries. A boot or a recovery begins a new *incarnation*
+/// of the cluster, because data from before and after that event must not be mixed. In all cases, each node must know
+/// the format version of the other node's cluster.
 pub(crate) fn check(ours: &Hello, theirs: &Hello) -> Result<(), String> {
     check_format_version(ours, theirs)?;
     check_format_version(theirs, ours)?;

@@ -1,5 +1,5 @@
-//! Connections between nodes: how they begin, who is at the other end, and the frames on them. *Knows neither Raft nor
-//! SQLite.*
+//! Connections between nodes: the handshake, the identity of the other end, and the framing of messages. *This crate
+//! knows neither Raft nor SQLite.*
 //!
 //! ```text
 //!  client ─ connect ─► [purpose: 1 byte][Hello] ──────────► server ─► Service::serve
@@ -7,10 +7,12 @@
 //!         ── call ───► [Frame][Frame]…          one request at a time on a connection
 //! ```
 //!
-//! There is one port for all services. A connection carries one request at a time, and can be used again after a
-//! complete answer. After any error, above all a timeout, it is closed, so that a late answer is never taken for the
-//! answer to the next request. A stream has a connection of its own. So TCP slows it down if its reader is slow, and it
-//! never delays a heartbeat. Every wait has a timeout, and every frame a maximum size.
+//! All services share one port. In the handshake, each side sends a *hello* that says who it is. A connection then
+//! carries one request at a time, and can be reused after a complete answer. After any error, especially a timeout, the
+//! connection is closed, so that a late answer is never mistaken for the answer to the next request.
+//!
+//! A stream has a connection to itself. TCP's flow control therefore slows the stream down if its reader is slow, and
+//! the stream never delays a heartbeat. Every wait has a timeout, and every frame has a maximum size.
 
 pub mod client;
 pub mod connection;
@@ -35,7 +37,7 @@ pub use error::Error;
 pub use identity::{Cluster, Identity, Peers};
 pub use proto::Hello;
 
-/// What a connection is for, which its first byte says ([`greeting`]).
+/// Which service a connection is for. The first byte of the connection encodes the purpose ([`greeting`]).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Purpose {
     Raft = 1,

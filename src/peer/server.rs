@@ -24,7 +24,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The service closes a connection on which no request comes for this long.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long a new connection waits while there are too many others for its purpose. Then it is closed.
+/// How long a new connection waits for a free slot when there are too many connections. After this time it is closed.
 const SLOT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Serves all connections for one purpose.
@@ -50,13 +50,13 @@ struct PendingHandshake(PendingHandshakes, u64);
 impl PendingHandshakes {
     /// Starts `task`, which serves connection `number`.
     fn start(&self, number: u64, task: impl Future<Output = ()> + Send + 'static) {
-        // The task may end at once, and remove the connection. It has to wait for the lock, so the connection is added
-        // before that.
+        // The task may end at once and remove its connection from the map. Holding the lock while spawning ensures that
+        // the insertion comes before that removal.
         let mut all = self.0.lock();
         all.insert(number, spawn(task).abort_handle());
     }
 
-    /// Closes the oldest of these connections. Returns false if there is none.
+    /// Closes the oldest connection that is still in its handshake. Returns false if there is none.
     fn close_oldest(&self) -> bool {
         let oldest = self.0.lock().pop_first();
         oldest.inspect(|(_, task)| task.abort()).is_some()
@@ -69,9 +69,9 @@ impl Drop for PendingHandshake {
     }
 }
 
-/// Serves at most `connections_max` connections at once. Never returns. Each purpose gets at most half of them, so that
-/// forwarded requests of clients can't keep Raft's messages out. If there are too many, the oldest one that is still
-/// in its handshake is closed.
+/// Serves at most `connections_max` connections at once. Never returns. Each purpose gets at most half of the
+/// connections, so that forwarded client requests can't crowd out Raft's messages. At the limit, a new connection
+/// replaces the oldest connection that is still in its handshake.
 pub fn serve(mut listener: Box<dyn Listener>, server: Server, connections_max: usize) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let server = Arc::new(server);
@@ -112,7 +112,7 @@ pub fn serve(mut listener: Box<dyn Listener>, server: Server, connections_max: u
                             "cannot accept connections from other nodes: {error}; trying again until it works"
                         );
                     }
-                    // Probably no more files can be opened, so the next connection would fail as well.
+                    // The process has probably run out of file descriptors, so an immediate retry would fail as well.
                     tokio::time::sleep(Duration::from_millis(100)).await;
                 }
             }

@@ -1,4 +1,4 @@
-//! Client and server on connections in memory.
+//! Tests of the client and the server, over in-memory connections.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -21,7 +21,7 @@ use rqlite_base::world::{Listener, Net, Stream, runtime, spawn};
 const ADDRESS: &str = "n2:4002";
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Connects callers to whoever listens at an address.
+/// An in-memory network, which connects a caller to the listener at an address.
 #[derive(Clone, Default)]
 struct Wires {
     ports: Arc<Mutex<BTreeMap<String, mpsc::UnboundedSender<DuplexStream>>>>,
@@ -92,7 +92,7 @@ impl Listener for Port {
     }
 }
 
-/// Sends each request back as its answer, except for a few that are special. Counts the requests.
+/// Echoes each request, except for a few requests that trigger special behaviour. Counts the requests.
 #[derive(Default)]
 struct Echo(AtomicU64);
 
@@ -211,7 +211,7 @@ fn a_call_that_cannot_connect_is_unsent() {
     });
 }
 
-/// A firewall that has forgotten a connection drops what comes later. Nobody tells the two nodes.
+/// A firewall that has forgotten a connection drops its later packets, and neither node is notified.
 #[test]
 fn a_connection_that_stays_silent_is_opened_again() {
     run(async {
@@ -227,7 +227,7 @@ fn a_connection_that_stays_silent_is_opened_again() {
     });
 }
 
-/// With TLS, the answer that is lost belongs to the handshake.
+/// With TLS, a lost packet can make the connect call itself hang, because that call includes the TLS handshake.
 #[test]
 fn a_connection_that_is_never_made_is_opened_again() {
     run(async {
@@ -267,7 +267,7 @@ fn a_node_id_belongs_to_one_process() {
         let in_use = |address: &str| Err(format!("node id 1 is in use at {address}"));
         assert_eq!(call(&copy, "h1:1").await, in_use("h1:1"));
         assert_eq!(call(&first, "h3:1").await, in_use("h3:1"));
-        // The other nodes keep to the process that they know, whoever calls.
+        // Other nodes stay with the process that they already know, whichever side opens the connection.
         assert_eq!(call(&copy, "h2:1").await, in_use("h1:1"));
         assert_eq!(call(&second, "h3:1").await, Err("h3:1: node id 1 is in use at h1:1".into()));
         assert_eq!(call(&second, "h1:1").await, Ok(()));
@@ -286,8 +286,8 @@ fn a_node_id_belongs_to_one_process() {
     });
 }
 
-/// Anybody can ask a node who it is, and then pretend to be that node, with another address. Requests of clients, with
-/// their passwords, must not go there.
+/// Anybody can ask a node for its hello, and then repeat that hello with another address. Clients' requests, which
+/// contain passwords, must not be forwarded to that address.
 #[test]
 fn nobody_can_redirect_a_node_by_repeating_what_it_says() {
     run(async {
@@ -313,7 +313,7 @@ fn silent_connections_make_room_for_others() {
             silent.push(fixture.wires.connect(ADDRESS).await.unwrap());
         }
         assert_eq!(fixture.call(b"hello").await.unwrap(), "hello");
-        // The oldest were closed, the last ones were not.
+        // The oldest silent connections were closed, and the newest were not.
         let mut is_closed = async |number: usize| tokio::time::timeout(SECOND, silent[number].read_u8()).await.is_ok();
         assert!(is_closed(0).await && !is_closed(199).await);
     });
@@ -324,7 +324,8 @@ fn a_caller_that_reads_no_answers_is_disconnected() {
     run(async {
         let fixture = Fixture::new("a").await;
         let mut connection = fixture.client.acquire(ADDRESS, SECOND).await.unwrap();
-        // The answers fill the buffers of the connection, and then the requests.
+        // The unread answers fill the connection's buffers first. The server then stops reading, so the requests fill
+        // the buffers too.
         let asking = async {
             loop {
                 connection.request(Bytes::from(vec![b'x'; 1 << 10])).await?;
@@ -355,7 +356,7 @@ fn connections_with_invalid_bytes_are_closed() {
     });
 }
 
-/// Serves as rqlite does. Records each length that it would allocate.
+/// Imitates an rqlite node. Records each length for which rqlite would allocate memory.
 async fn rqlite(mut listener: Box<dyn Listener>, lengths: Arc<Mutex<Vec<u64>>>) {
     while let Ok((mut stream, _)) = listener.accept().await {
         let lengths = lengths.clone();

@@ -1,12 +1,13 @@
-//! Checks how large protobuf messages may become in memory, before they are decoded. An empty submessage takes two
-//! bytes in a message, but a hundred in memory, so a message of many small parts could use up the memory of the node
-//! that decodes it.
+//! Estimates how much memory a protobuf message may need, before it is decoded. An empty submessage takes two bytes on
+//! the wire, but about a hundred bytes once decoded. A message with many small parts could therefore exhaust the memory
+//! of the node that decodes it.
 
 use bytes::Buf;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 
-/// Returns the size of `message` in bytes, without the content of its large fields. `path` leads to these fields: it
-/// has the numbers of the fields around them, from the outside in, and then their own number.
+/// Returns the size of `message` in bytes, not counting the content of its large payload fields. `path` locates these
+/// fields: it lists the field numbers of the enclosing fields, outermost first, and ends with the number of the payload
+/// field.
 pub fn structure_bytes(message: &[u8], path: &[u32]) -> usize {
     message.len() - content(message, path)
 }
@@ -45,7 +46,7 @@ mod tests {
         assert_eq!(structure_bytes(&message, &[2, 1]), message.len() - 1000);
         assert_eq!(structure_bytes(&message, &[2]), 5);
         assert_eq!(structure_bytes(&message, &[3, 1]), message.len());
-        // A field whose end is missing counts.
+        // A truncated field counts as structure.
         assert_eq!(structure_bytes(&message[..900], &[2]), 900);
         assert_eq!(structure_bytes(b"", &[2]), 0);
     }

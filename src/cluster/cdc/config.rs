@@ -1,6 +1,6 @@
-//! Parses `-cdc-config`: `stdout`, the endpoint's URL, or the path of a JSON file.
+//! Parses `-cdc-config`, which is `stdout`, the endpoint's URL, or the path of a JSON file.
 //!
-//! Source: `docs/reference/server.md`. Besides rqlite's numbers, durations may be texts such as `250ms`.
+//! Source: `docs/reference/server.md`. A duration may be a number, as in rqlite, or a string such as `250ms`.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -27,14 +27,14 @@ pub struct Settings {
     /// Only changes of tables whose names match are delivered.
     pub(crate) tables: Option<Regex>,
     pub(crate) tls: Tls,
-    /// The most transactions in one request, and how long to wait for more of them.
+    /// Maximum number of transactions in one request, and how long a partial batch waits for more transactions.
     pub(crate) batch_size: usize,
     pub(crate) batch_delay: Duration,
     /// How often the high watermark, the number of delivered changes, is replicated.
     pub(crate) watermark_interval: Duration,
     /// How long the endpoint may take to answer.
     pub(crate) timeout: Duration,
-    /// After this many retries a batch is dropped. `None`: it never is.
+    /// Number of retries after which a batch is dropped. `None` retries for ever.
     pub(crate) retries: Option<u64>,
     /// Delay before a retry. If `is_exponential`, it doubles each time, up to `backoff_max`.
     pub(crate) backoff: Duration,
@@ -85,7 +85,7 @@ struct File {
     max_disk_bytes: u64,
 }
 
-/// Why `-cdc-config` can't be used. The texts begin as rqlite's do.
+/// Why `-cdc-config` can't be used. The messages begin with the same words as rqlite's.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("failed to create CDC config: {0}")]

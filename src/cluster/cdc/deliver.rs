@@ -1,4 +1,7 @@
-//! Delivers changes while this node leads.
+//! Delivers recorded row changes to the endpoint while this node is the leader.
+//!
+//! The *watermark* is the number of changes that have been delivered. The leader replicates the watermark regularly, so
+//! that the next leader knows where to continue.
 
 use std::io;
 use std::sync::Arc;
@@ -22,7 +25,7 @@ use rqlite_net::{tls, web};
 use rqlite_storage::changes;
 use rqlite_store::Store;
 
-/// How often a leader with pending changes checks whether the watermark is due.
+/// How often a leader with pending changes checks whether it is time to replicate the watermark.
 const WATERMARK_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Delay before delivery starts again, after an error or while no changes are recorded yet.
@@ -78,12 +81,12 @@ struct Progress {
 /// The state of delivery while this node leads.
 struct LeaderTerm {
     envelopes: Lane<Envelopes>,
-    /// Tells how many changes are committed. It is closed when the changes are recorded in another queue.
+    /// The number of committed changes. The channel is closed when the node starts to record changes in another queue.
     committed: watch::Receiver<u64>,
-    /// Up to where changes are delivered.
+    /// The position up to which changes have been delivered.
     position: changes::Position,
-    /// The most transactions in the next request: fewer than the settings allow after the endpoint has refused a request as too
-    /// large.
+    /// Maximum number of transactions in the next request. This is lower than the configured batch size after the
+    /// endpoint has refused a request as too large.
     transactions_max: usize,
     /// The number of delivered changes in the replicated state, and when it was set.
     watermark: u64,
@@ -117,7 +120,7 @@ impl Delivery {
         })
     }
 
-    /// Delivers changes until this node leads no more.
+    /// Delivers changes until this node is no longer the leader.
     async fn lead(&self) -> io::Result<()> {
         let Some((reader, delivered)) = self.store.recorded_changes().changes().await else { return Ok(()) };
         let committed = reader.committed();
@@ -151,7 +154,7 @@ impl Delivery {
         Ok(())
     }
 
-    /// Replicates the number of delivered changes, if that is due.
+    /// Replicates the watermark if it has advanced and the configured interval has passed.
     async fn replicate_watermark(&self, term: &mut LeaderTerm) {
         if term.position.number > term.watermark && term.watermark_at.elapsed() >= self.settings.watermark_interval {
             match self.store.recorded_changes().set_delivered(term.position.number).await {
@@ -168,9 +171,9 @@ impl Delivery {
         self.store.is_leader() && term.committed.has_changed().is_ok()
     }
 
-    /// Waits, but only while this node leads, and returns whether it still does. A former leader must not resend
-    /// changes that its successor has delivered. The watermark is replicated meanwhile, so that a successor knows it
-    /// even if the endpoint is down for long.
+    /// Sleeps for `delay`, or until this node loses its leadership. Returns whether the node still leads, because a
+    /// former leader must not resend changes that its successor has delivered. The watermark is replicated during the
+    /// wait, so that a successor knows it even if the endpoint is down for a long time.
     async fn wait(&self, term: &mut LeaderTerm, delay: Duration) -> bool {
         let end = Instant::now() + delay;
         while self.leads(term) {
@@ -178,7 +181,7 @@ impl Delivery {
             if left.is_zero() {
                 return true;
             }
-            // This may block until another node leads, so the loop checks again.
+            // This call may block until another node leads, so the loop checks the leadership again.
             self.replicate_watermark(term).await;
             wait::for_loss_of_leadership(&self.store, left.min(WATERMARK_CHECK_INTERVAL)).await;
         }
@@ -234,7 +237,7 @@ impl Delivery {
                 return Ok(());
             }
             retries += 1;
-            // Some changes may have been removed meanwhile.
+            // Build the batch again, because some of its changes may have been removed during the wait.
             batch = next(term.transactions_max).await?;
             counters.retries.increment();
             backoff = if self.settings.is_exponential { (backoff * 2).min(self.settings.backoff_max) } else { backoff };
@@ -249,7 +252,8 @@ impl Delivery {
             let now = self.world.clock.unix_now();
             return endpoint::send(&self.client, address.reveal(), envelopes, batch, time_limit, now).await;
         }
-        // Whoever reads the standard output may be slow, or stand still. Only the lane waits for it.
+        // The process that reads standard output may be slow or stuck. Printing runs on the lane, so that only the lane
+        // blocks.
         let host = self.world.host.clone();
         let printing = envelopes.call(move |envelopes| {
             let number = envelopes.begin(batch.start, usize::MAX);
@@ -269,7 +273,7 @@ impl Delivery {
         }
     }
 
-    /// Logs why changes can't be delivered, unless that is known.
+    /// Records why changes can't be delivered, and logs the error unless it was just logged.
     fn report(&self, error: &str) {
         let mut progress = self.progress.lock();
         progress.error = Some(error.into());
@@ -278,7 +282,7 @@ impl Delivery {
         }
     }
 
-    /// Says why this leader can't deliver changes, if it can't.
+    /// Returns the latest delivery error, if this node leads and delivery is failing.
     pub fn failure(&self) -> Option<String> {
         let error = self.progress.lock().error.clone().filter(|_| self.store.is_leader())?;
         Some(format!("cannot deliver changes to {}: {error}", self.settings.sink.shown()))

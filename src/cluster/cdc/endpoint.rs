@@ -18,7 +18,7 @@ use rqlite_net::web;
 use rqlite_net::web::address::{Address, RedirectError};
 use rqlite_net::web::response::{self, StatusError};
 
-/// Slowest upload that doesn't time out, in bytes per second.
+/// Slowest upload rate that doesn't cause a timeout, in bytes per second.
 const UPLOAD_RATE_MIN: u64 = 50_000;
 
 /// How many redirects are followed for a request, as in Go.
@@ -40,7 +40,8 @@ pub(crate) enum Error {
     TooLarge { source: StatusError, bytes: u64 },
     #[error(transparent)]
     Redirect(#[from] RedirectError),
-    /// Clients turn a POST into a GET after this redirect. The endpoint would get no changes, and could still answer 200.
+    /// After this kind of redirect, HTTP clients turn a POST into a GET. The endpoint would then receive no changes,
+    /// but could still answer 200.
     #[error(
         "it redirects to {url} with status {status}, which drops the changes; deliver them to the right address, or \
          let it redirect with 307 or 308"
@@ -94,7 +95,7 @@ pub(crate) async fn send(
     Err(Error::TooManyRedirects)
 }
 
-/// Sends a batch once. An error doesn't tell whether it has arrived.
+/// Sends a batch once. After an error, it is unknown whether the batch has arrived.
 async fn post(
     client: &web::Client<Body>,
     address: &Address,

@@ -1,4 +1,5 @@
-//! The JSON that the endpoint gets: recorded changes, grouped by transaction.
+//! Builds the *envelope*, the JSON body that the endpoint receives. It contains recorded changes, grouped by
+//! transaction.
 //!
 //! ```text
 //! {"service_id":"…","node_id":"…","payload":[
@@ -6,7 +7,8 @@
 //!     {"op":"INSERT","table":"foo","new_row_id":1,"after":{"id":1,"name":"fiona"}} ]} ]}
 //! ```
 //!
-//! A transaction can change any number of rows, so the JSON is streamed in pieces. A first pass computes its length.
+//! A transaction can change any number of rows, so the JSON is streamed in pieces. The JSON is generated twice: the
+//! first pass only computes its length, and the second pass sends it.
 //!
 //! Source: `docs/reference/server.md`.
 
@@ -18,7 +20,7 @@ use super::config::Settings;
 use rqlite_base::go::json_writer::Json;
 use rqlite_storage::changes::{Change, Kind, Operation, Position, Reader, Value};
 
-/// A piece is returned once it has this size.
+/// A piece of JSON is returned as soon as it has reached this size.
 const PIECE_BYTES: usize = 64 << 10;
 
 /// What one request contains.
@@ -36,14 +38,14 @@ pub(crate) struct Batch {
     pub is_partial: bool,
 }
 
-/// Makes the JSON of batches.
+/// Generates the JSON of batches, one envelope at a time.
 pub(crate) struct Envelopes {
     reader: Reader,
     settings: Settings,
     node_id: String,
-    /// The number of the envelope that is being made.
+    /// Sequence number of the envelope that is being generated.
     current: u64,
-    /// The most transactions that it may contain.
+    /// Maximum number of transactions in the current envelope.
     transactions_max: usize,
     json: Json,
     position: Position,
@@ -73,13 +75,13 @@ impl Envelopes {
         }
     }
 
-    /// Returns the position of the first change that is to be delivered, if `delivered` are.
+    /// Returns the position of the first undelivered change, given the number of changes that are `delivered`.
     pub(crate) fn find(&mut self, delivered: u64) -> io::Result<Position> {
         self.reader.find(delivered)
     }
 
-    /// Returns the next batch from `start` on, with `transactions_max` transactions at most. All changes of a log entry are in the same
-    /// batch, even if these are more.
+    /// Returns the batch that begins at `start` and has at most `transactions_max` transactions. The changes of one log
+    /// entry are never split between batches, even if that exceeds the limit.
     pub(crate) fn batch(&mut self, start: Position, transactions_max: usize) -> io::Result<Batch> {
         let number = self.begin(start, transactions_max);
         let mut length = 0;
@@ -97,7 +99,7 @@ impl Envelopes {
         })
     }
 
-    /// Begins to make an envelope with `transactions_max` transactions at most. Returns its number.
+    /// Starts a new envelope with at most `transactions_max` transactions, and returns its sequence number.
     pub(crate) fn begin(&mut self, start: Position, transactions_max: usize) -> u64 {
         self.current += 1;
         (self.position, self.transaction, self.has_ended) = (start, None, false);
@@ -115,11 +117,11 @@ impl Envelopes {
         self.current
     }
 
-    /// Returns the next piece of the envelope with this number, which contains no change from the number `end` on. `None`: it
-    /// is complete.
+    /// Returns the next piece of the envelope `number`, or `None` if the envelope is complete. The envelope contains
+    /// only changes whose number is below `end`.
     ///
-    /// Errors: another envelope was begun. An endpoint may answer while it still reads, and must not get a piece of the next
-    /// request then.
+    /// Errors: another envelope has been started since. An endpoint may answer while it is still reading the body, so
+    /// the old request can outlive its response. That request must not consume pieces of the next one.
     pub(crate) fn piece(&mut self, number: u64, end: u64) -> io::Result<Option<Bytes>> {
         if number != self.current {
             return Err(io::Error::other("this request was given up"));
@@ -127,8 +129,8 @@ impl Envelopes {
         while self.json.buffered() < PIECE_BYTES && !self.has_ended {
             let before = self.position;
             let next = self.reader.next(&mut self.position)?.filter(|change| change.number < end);
-            // All changes of an entry come in one request, so that the endpoint can tell by the index whether it knows
-            // them.
+            // All changes of an entry go into one request, so that the endpoint can recognise duplicates by the entry's
+            // index.
             let is_full = |change: &Change| {
                 let is_other = self.transaction.is_some_and(|(index, _)| index != change.index);
                 is_other && self.is_wanted(change) && self.transactions >= self.transactions_max

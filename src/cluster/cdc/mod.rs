@@ -5,8 +5,9 @@
 //!                                                                └─► replicated state: what is delivered
 //! ```
 //!
-//! Each change is delivered at least once, in the order of the log. A new leader goes on after the last change that the
-//! replicated state says is delivered, so the endpoint may get those of the last second again.
+//! Each change is delivered at least once, in the order of the log. A new leader continues after the last change that
+//! the replicated state records as delivered. By default that record is updated once per second, so after a failover
+//! the endpoint may receive the changes of the last second again.
 
 pub mod config;
 mod deliver;

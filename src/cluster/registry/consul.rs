@@ -1,4 +1,4 @@
-//! Keys in Consul.
+//! Reads and writes a key in Consul.
 //!
 //! Source: <https://developer.hashicorp.com/consul/api-docs/kv>.
 
@@ -14,23 +14,24 @@ use super::http::{HttpClient, Response};
 use rqlite_base::world::World;
 use rqlite_net::web;
 
-/// What is encoded in the path of a key.
+/// The characters that are percent-encoded in the path of a key.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 
-/// Consul sends this with each response to a read, also if there is no such key.
+/// Consul sends this header with each response to a read, even if the key doesn't exist. The header therefore
+/// distinguishes Consul from other HTTP servers.
 const INDEX: &str = "x-consul-index";
 
 /// A key in Consul.
 pub(crate) struct Consul {
     url: String,
-    /// Parameters of each request, each with `&` before it.
+    /// Query parameters of each request, each preceded by `&`.
     query: String,
     settings: Settings,
     pub(crate) http: HttpClient,
 }
 
 impl Consul {
-    /// Reads the settings, and the variables of the environment that Consul's own clients have.
+    /// Reads the settings from `config`, and from the environment variables that Consul's own clients use.
     pub(crate) fn new(world: &World, config: &str, key: &str) -> Result<Self, ConfigError> {
         let settings = Settings::read(world, config)?;
         let scopes = [("dc", &settings.datacenter), ("ns", &settings.namespace), ("partition", &settings.partition)];

@@ -19,12 +19,12 @@ use rqlite_base::secret::Secret;
 use rqlite_base::trust::{self, Identity};
 use rqlite_base::world::World;
 
-/// How deep [`authorities`] searches. Symbolic links can form a cycle.
+/// Maximum directory depth that [`authorities`] searches. A limit is needed because symbolic links can form a cycle.
 const DEPTH_MAX: usize = 4;
 
 #[derive(Debug)]
 pub(crate) struct Settings {
-    /// Begins all URLs, such as `http://127.0.0.1:8500`.
+    /// Prefix of all URLs, such as `http://127.0.0.1:8500`.
     pub(crate) url: String,
     pub(crate) datacenter: String,
     pub(crate) namespace: String,
@@ -77,7 +77,7 @@ pub(crate) struct Tls {
 }
 
 impl Settings {
-    /// Reads `config`, and the environment for what it doesn't say.
+    /// Reads `config`, and takes missing settings from the environment.
     pub(crate) fn read(world: &World, config: &str) -> Result<Self, ConfigError> {
         let env = |name: &str| world.host.env(name).filter(|value| !value.is_empty());
         let or_env = |text: String, name| if text.is_empty() { env(name).unwrap_or_default() } else { text };
@@ -113,7 +113,7 @@ impl Settings {
 
 type Env<'a> = &'a dyn Fn(&str) -> Option<String>;
 
-/// Returns the value of a variable that is true or false. Any other value is ignored.
+/// Parses a boolean environment variable. An invalid value is ignored with a warning.
 fn env_bool(env: Env<'_>, name: &str) -> Option<bool> {
     match env(name)?.as_str() {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
@@ -157,8 +157,8 @@ fn token(world: &World, file: Option<PathBuf>, text: Secret, env: Env<'_>) -> Re
 }
 
 impl Tls {
-    /// Fills in settings from the environment. The authorities, and the certificate with its key, each come from one
-    /// source only.
+    /// Fills in missing settings from the environment. The certificate authorities come either all from the
+    /// configuration or all from the environment, and so does the client certificate with its key.
     fn with_env(mut self, env: Env<'_>) -> Self {
         let path = |name: &str| env(name).map(PathBuf::from);
         self.address = self.address.or_else(|| env("CONSUL_TLS_SERVER_NAME"));
@@ -172,7 +172,8 @@ impl Tls {
         self
     }
 
-    /// Returns the name that the server's certificate must have, if it isn't the one in the address. A port is ignored.
+    /// Returns the name that the server's certificate must have, if the settings override the host name of the address.
+    /// A port in that setting is ignored.
     pub(crate) fn server_name(&self) -> Option<String> {
         let address = self.address.as_deref()?;
         let name = split_host_port(address).map_or(address, |(name, _)| name);
@@ -216,7 +217,7 @@ impl Tls {
     }
 }
 
-/// Returns the certificates in all files of a directory, and of those in it. Other files are ignored.
+/// Returns the certificates in all files of a directory and its subdirectories. Files without certificates are ignored.
 fn authorities(world: &World, directory: &Path, depth: usize) -> Result<Vec<CertificateDer<'static>>, ConfigError> {
     let names = world.disk.list(directory);
     let names = names.map_err(|source| ConfigError::Directory { path: directory.into(), source })?;
@@ -251,7 +252,7 @@ mod tests {
     use rqlite_base::world::host::{Facts, Host};
     use rqlite_os as os;
 
-    /// A machine with these variables.
+    /// A machine with these environment variables.
     struct Machine(Vec<(&'static str, String)>);
 
     impl Host for Machine {

@@ -1,4 +1,4 @@
-//! Keys in etcd, by its JSON gateway.
+//! Reads and writes a key in etcd, through etcd's JSON gateway.
 //!
 //! Source: <https://etcd.io/docs/latest/dev-guide/api_grpc_gateway>.
 
@@ -19,8 +19,8 @@ use rqlite_base::trust;
 use rqlite_base::world::World;
 use rqlite_net::web;
 
-/// More settings that rqlite has for etcd. They have no effect here: nearly all tune rqlite's gRPC connection, and this client
-/// uses HTTP.
+/// Settings for etcd that rqlite has, and that are accepted but ignored here. Nearly all of them tune rqlite's gRPC
+/// connection, and this client uses HTTP.
 const IGNORED: [&str; 12] = [
     "auto-sync-interval",
     "backoff-jitter-fraction",
@@ -41,7 +41,7 @@ pub(crate) struct Etcd {
     endpoints: Vec<String>,
     username: String,
     password: Secret,
-    /// In base64.
+    /// The key, encoded in base64.
     key: String,
     pub(crate) http: HttpClient,
 }
@@ -124,7 +124,8 @@ impl Etcd {
         if response.status != 200 {
             return Err(response.error());
         }
-        // Each response of etcd says which member of its cluster has given it. Fields with a default value are missing.
+        // Each response of etcd has a `header` that names the etcd member that answered. That is the only reliable sign
+        // of etcd, because etcd omits fields that have their default value.
         let content = serde_json::from_slice::<Value>(&response.body).ok();
         content.filter(|content| content["header"].is_object()).ok_or_else(|| response.wrong_service("etcd"))
     }
