@@ -1,5 +1,6 @@
-//! Patches SQLite (`changes.rs`), and compiles it with the options in `sqlite.c`. Flags for the C compiler that are set
-//! outside, such as those of a package's build, can change the speed and the size of SQLite, but no result.
+//! Patches SQLite (`src/sqlite/changes.rs`), and compiles it with the options in `src/sqlite/sqlite.c`. C compiler
+//! flags from the environment, such as those of a distribution's package build, can change the speed and the size of
+//! SQLite, but never a result.
 #![allow(clippy::disallowed_methods)]
 
 mod changes;
@@ -7,8 +8,8 @@ mod changes;
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
-/// Flags that decide how the compiler treats floating-point numbers and the type `char`. They stand behind those of the
-/// variable CFLAGS, because the last one counts.
+/// Flags that decide how the compiler treats floating-point numbers and the type `char`. They are passed after the
+/// flags in `CFLAGS`, because the last of two conflicting flags wins.
 const LAST_FLAGS: &[&str] = &[
     // These undo `-ffast-math` and `-Ofast`.
     "-fno-fast-math",
@@ -18,12 +19,12 @@ const LAST_FLAGS: &[&str] = &[
     "-fno-finite-math-only",
     "-fsigned-zeros",
     "-ftrapping-math",
-    // No fused multiply-add, which has one rounding instead of two. This comes after `-fno-fast-math`, with which some
-    // versions of clang go back to their default.
+    // No fused multiply-add, which rounds once instead of twice. This flag must come after `-fno-fast-math`, which
+    // makes some versions of clang revert to their default.
     "-ffp-contract=off",
-    // On ARM, `char` has no sign by default.
+    // On ARM, `char` is unsigned by default.
     "-fsigned-char",
-    // rustc's linker may be unable to read what another compiler's link-time optimisation leaves behind.
+    // rustc's linker may be unable to read the object files that another compiler writes for link-time optimisation.
     "-fno-lto",
 ];
 
@@ -38,7 +39,8 @@ fn main() {
     for file in ["build.rs", "changes.rs"].into_iter().chain(own_c) {
         println!("cargo::rerun-if-changed={file}");
     }
-    // Clippy links nothing, and has its own copy of what this script makes.
+    // Don't compile SQLite for Clippy. Clippy links nothing, and has an output directory of its own, so it would cause
+    // a second, useless compilation.
     if cfg!(clippy) {
         return;
     }
@@ -52,7 +54,8 @@ fn main() {
     build.include(&directory).warnings(false);
     let compiler = build.get_compiler();
     for flag in compiler.args().iter().filter_map(|flag| flag.to_str()) {
-        // Without the value and without paths, as the project may lie in a directory with such a name.
+        // Check only the flag's name, without its value and without paths, because the project may be in a directory
+        // whose name contains `SQLITE_`.
         let name = flag.split(['=', '/']).next().unwrap_or_default();
         assert!(
             !name.contains("SQLITE_"),
@@ -65,7 +68,7 @@ fn main() {
     let status = command.status().expect("a C compiler is installed");
     assert!(status.success(), "{command:?} failed: {status}");
 
-    // libsqlite3-sys brings a SQLite with other options. As all of ours is linked, nothing remains for which the linker
-    // would look there.
+    // libsqlite3-sys also provides a SQLite, with other options. `+whole-archive` links all of ours, so no symbol
+    // remains that the linker would take from the other copy.
     build.object(object).link_lib_modifier("+whole-archive").compile("rqlite_sqlite");
 }

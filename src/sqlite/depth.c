@@ -1,24 +1,25 @@
 /*
-** Counted limits for SQLite's recursion.
+** Limits SQLite's recursion by counting it.
 **
-** SQLite limits how deep an expression is, and how many triggers fire each other. It doesn't limit what adds up: views
-** that use views, the subqueries in them, generated columns that use others, and virtual tables that read others. Then
-** the size of the thread's stack would decide whether a statement succeeds. How much stack a statement takes depends on
-** the compiler and on what the connection has done before, but all nodes of a cluster must get the same result.
+** SQLite limits the depth of an expression, and how many triggers fire each other. It doesn't limit recursion that adds
+** up over several definitions: views that use views, the subqueries in them, generated columns that use other generated
+** columns, and virtual tables that read other virtual tables. Without a limit, the size of the thread's stack would
+** decide whether a statement succeeds. How much stack a statement takes depends on the compiler and on what the
+** connection has done before, but all nodes of a cluster must get the same result.
 **
-** So the recursion is counted. Each kind has a fixed cost, which is about as many bytes as it takes of the stack without
-** any optimisation. A statement can't be prepared if its costs add up to more than DEPTH_MAX.
+** This file therefore gives each kind of recursion a fixed cost, which is about the number of bytes of stack that it
+** takes in an unoptimised build. A statement can't be prepared if its costs add up to more than DEPTH_MAX.
 **
-** Virtual tables prepare and run statements of their own inside a client's statement. Which ones depends on what the
-** connection has done before: a table is connected when it is first used, and FTS5 keeps what it has prepared. Two rules
-** make the result independent of that:
+** Virtual tables prepare and run statements of their own inside a client's statement. Which statements they prepare
+** depends on what the connection has done before: a table is connected when it is first used, and FTS5 caches what it
+** has prepared. Two rules make the result independent of that history:
 **
-** - What is prepared while another statement runs doesn't pay for what is around it. Instead, NESTED_MAX limits how many
-**   virtual tables read each other.
+** - A statement that is prepared while another statement runs starts with a cost of zero. Instead, NESTED_MAX limits
+**   how many virtual tables can read each other in a chain.
 ** - Using a virtual table costs as much as connecting it, even if it is connected already.
 **
-** A thread that runs SQL has more stack than all this takes together (`src/base/world/stack.rs`). `changes.rs` lists where
-** SQLite calls these functions.
+** A thread that runs SQL has more stack than all this takes together (`src/base/world/stack.rs`).
+** `src/sqlite/changes.rs` lists where SQLite calls these functions.
 */
 
 #define DEPTH_MAX (6 << 20)
@@ -31,7 +32,7 @@
 #define COST_TRIGGER 3072         /* a trigger while its program is made */
 #define COST_CONNECT (256 << 10)  /* a virtual table while it is connected, without the statements that it prepares */
 
-/* The costs of everything that is being prepared on this thread, up to the innermost statement that runs. */
+/* The sum of the costs of everything that this thread is preparing inside the innermost running statement. */
 static __thread int nDepth = 0;
 
 /* The highest value of nDepth since the innermost virtual table began to connect. */
@@ -67,8 +68,8 @@ static int heightOfQuery(const Select *p){
 }
 
 /*
-** Returns the height of an expression. SQLite's own number, Expr.nHeight, is that of the expression as it was written: it
-** stays when SQLite puts the definition of a view's column in place of the column.
+** Returns the height of an expression. SQLite's own Expr.nHeight can't be used: it is the height of the expression as
+** it was written, and isn't updated when SQLite replaces a view's column by the column's definition.
 */
 static int heightOfTree(const Expr *p){
   int nMax = 0;
@@ -87,8 +88,8 @@ static int heightOfTree(const Expr *p){
 }
 
 /*
-** Whether an expression of this height would get too high if the columns of pSub were replaced by their definitions. Then
-** SQLite runs the subquery as it is, instead of merging it with the query around it.
+** Whether an expression of height nHeight would exceed SQLite's limit if the columns of pSub were replaced by their
+** definitions. If so, SQLite runs the subquery as it is, instead of merging it with the query around it.
 */
 static int isTooHigh(sqlite3 *db, int nHeight, const Select *pSub){
   return nHeight + heightOfQuery(pSub) > db->aLimit[SQLITE_LIMIT_EXPR_DEPTH];
@@ -96,7 +97,9 @@ static int isTooHigh(sqlite3 *db, int nHeight, const Select *pSub){
 
 #define VIEWS "VIEWs and/or subqueries"
 
-/* Adds a cost, which the caller takes back later. Returns true, with an error in pParse, if that is too much. */
+/*
+** Adds nCost to nDepth; the caller subtracts it later. Returns true, with an error in pParse, if the sum is too high.
+*/
 static int isTooDeep(Parse *pParse, int nCost, const char *zWhat){
   nDepth += nCost;
   if( nDepth>nDeepest ) nDeepest = nDepth;
@@ -105,7 +108,9 @@ static int isTooDeep(Parse *pParse, int nCost, const char *zWhat){
   return 1;
 }
 
-/* Calls the original sqlite3Select, which makes the program of a SELECT, and calls this function for each subquery. */
+/*
+** Calls the original sqlite3Select, which generates the bytecode of a SELECT and calls this function for each subquery.
+*/
 SQLITE_PRIVATE int sqlite3Select(Parse *pParse, Select *p, SelectDest *pDest){
   int rc = isTooDeep(pParse, COST_CODED, VIEWS) || selectUncounted(pParse, p, pDest);
   nDepth -= COST_CODED;
@@ -137,14 +142,14 @@ static Table *nameColumnsCounted(Parse *pParse, Select *p){
   return pTab;
 }
 
-/* Makes the program of a generated column that is read. It may read other generated columns. */
+/* Generates the bytecode that reads a generated column. The column may read other generated columns. */
 static void codeGeneratedCounted(Parse *pParse, Table *pTab, Column *pCol, int regOut){
   int nCost = COST_LEVEL * (1 + sqlite3ColumnExpr(pTab, pCol)->nHeight);
   if( !isTooDeep(pParse, nCost, "generated columns") ) sqlite3ExprCodeGeneratedColumn(pParse, pTab, pCol, regOut);
   nDepth -= nCost;
 }
 
-/* Makes the program of a trigger. Its statements may fire other triggers. */
+/* Generates the bytecode of a trigger. Its statements may fire other triggers. */
 static TriggerPrg *codeTriggerCounted(Parse *pParse, Trigger *pTrigger, Table *pTab, int orconf){
   int isRefused = isTooDeep(pParse, COST_TRIGGER, "triggers");
   TriggerPrg *pPrg = isRefused ? 0 : codeRowTrigger(pParse, pTrigger, pTab, orconf);
@@ -153,8 +158,9 @@ static TriggerPrg *codeTriggerCounted(Parse *pParse, Trigger *pTrigger, Table *p
 }
 
 /*
-** Connects a virtual table that a statement uses. The table's module prepares statements meanwhile, which may use other
-** virtual tables, but can't read them. If the table is connected already, this only adds what that has cost.
+** Connects a virtual table that a statement uses. While it connects, the table's module prepares statements, which may
+** refer to other virtual tables, but can't read them. If the table is connected already, this only charges the cost
+** that connecting it had.
 */
 static int connectCounted(Parse *pParse, Table *pTab){
   const char *zWhat = "virtual tables";
@@ -168,7 +174,7 @@ static int connectCounted(Parse *pParse, Table *pTab){
     nDepth -= pVTab->nCost;
     return rc;
   }
-  /* Like a view, the table gets columns now. schema.c removes them after the next change of the schema. */
+  /* Like a view, the table caches its columns now. `src/sqlite/schema.c` removes them after the next schema change. */
   pTab->pSchema->schemaFlags |= DB_UnresetViews;
   nDeepest = nDepth;
   nRunning = NESTED_MAX;
@@ -176,7 +182,7 @@ static int connectCounted(Parse *pParse, Table *pTab){
   nRunning = nRunningBefore;
   nDepth -= COST_CONNECT;
   if( rc==SQLITE_OK && nDeepest>DEPTH_MAX ){
-    /* The module goes on without a statement that was refused. */
+    /* One of the module's statements was refused as too deep, but the module has ignored that error. */
     sqlite3VtabDisconnect(db, pTab);
     sqlite3ErrorMsg(pParse, "%s nested too deep", zWhat);
     rc = SQLITE_ERROR;
@@ -186,7 +192,7 @@ static int connectCounted(Parse *pParse, Table *pTab){
   return rc;
 }
 
-/* Runs a statement. What is prepared meanwhile may be as deep as if nothing else ran. */
+/* Runs a statement. Statements that are prepared while it runs start with a cost of zero. */
 static int execCounted(Vdbe *p){
   int nDepthBefore = nDepth;
   int nDeepestBefore = nDeepest;
@@ -201,8 +207,9 @@ static int execCounted(Vdbe *p){
 }
 
 /*
-** Whether a running statement is so deep inside others that it can't read or write a virtual table. Statements on
-** ordinary tables have no such limit, because FTS5 leaves some out if it remembers their result.
+** Whether a running statement is nested so deep inside others that it must not read or write a virtual table.
+** Statements on ordinary tables have no such limit. FTS5 skips some of those if it has cached their result, so a limit
+** on them would depend on what the connection has done before.
 */
 static int isNestedTooDeep(Vdbe *p){
   if( nRunning<=NESTED_MAX ) return 0;

@@ -1,4 +1,6 @@
-/* What `depth.c` offers to SQLite's source. See there. */
+/*
+** Declares the functions of `src/sqlite/depth.c` that SQLite's patched source calls. They are documented there.
+*/
 
 struct Column;
 struct Expr;

@@ -1,15 +1,15 @@
 /*
 ** Reads the pages of a database directly from its WAL and its main file, without SQL and without the page cache.
 **
-** The connection only lends its open files and its view of the WAL. It must have read the database once, so that the WAL is open, and
-** must run no statement afterwards. `src/pages.rs` makes sure of both.
+** The connection is only used for its open files and its view of the WAL. It must have read the database once, so that
+** the WAL is open, and must run no statement afterwards. `src/sqlite/src/pages.rs` makes sure of both.
 */
 
-/* Must match the constants in `src/pages.rs`. */
+/* Must match the constants in `src/sqlite/src/pages.rs`. */
 #define RQLITE_FCNTL_HAS_WAL 0x72710001
 #define RQLITE_FCNTL_JOURNAL_MEMORY 0x72710002
 
-/* Must match `State` in `src/pages.rs`. */
+/* Must match `State` in `src/sqlite/src/pages.rs`. */
 typedef struct RqliteState {
   unsigned int salt;
   unsigned int nFrame;
@@ -28,8 +28,9 @@ void rqlite_pages_end(sqlite3 *db){
 }
 
 /*
-** Begins a read transaction, and describes the state that it sees. Sets *pChanged if that may differ from the state of the last one.
-** A database without a WAL isn't locked, because such a file never changes while a node has it open.
+** Begins a read transaction, and describes the state that it sees. Sets *pChanged if that state may differ from the
+** state of the previous transaction. A database without a WAL isn't locked, because such a file never changes while a
+** node has it open.
 */
 int rqlite_pages_begin(sqlite3 *db, RqliteState *pState, int *pChanged){
   Pager *pPager = mainPager(db);
@@ -83,8 +84,8 @@ static int shownJournalMode(Pager *pPager, int eMode){
 }
 
 /*
-** Returns the size from which a journal that SQLite keeps in memory moves to a temporary file, or -1 if it never does. Unlike a journal
-** of the other modes, such a file has no name, and small transactions need none.
+** Returns the size at which an in-memory journal moves to a temporary file, or -1 if it never does. Unlike the journal
+** file of the other journal modes, this file has no name, and small transactions don't create it at all.
 */
 static int journalMemory(Pager *pPager){
   int nByte = -1;

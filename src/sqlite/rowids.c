@@ -1,5 +1,6 @@
 /*
-** Lets the server choose the rowid of a new row, where SQLite would take the next one. The chooser is in `src/rowids.rs`.
+** Lets the server choose the rowid of a new row, where SQLite would take the next free one. The chooser is in
+** `src/sqlite/src/rowids.rs`.
 */
 
 int rqlite_has_rowid_chooser(void);
@@ -7,8 +8,8 @@ sqlite3_int64 rqlite_choose_rowid(const char *zTable, sqlite3_int64 iUsual, cons
 void rqlite_rowid_is_taken(const char *zTable);
 
 /*
-** Returns the table for whose new row the OP_NewRowid at pOp finds a rowid. The OP_Insert that follows names it. Returns 0 for the rows of
-** SQLite's own tables, and for those of CREATE TABLE ... AS.
+** Returns the table for which the OP_NewRowid at pOp generates a rowid. The table is found in the OP_Insert that
+** follows. Returns 0 for the rows of SQLite's own tables, and for those of CREATE TABLE ... AS.
 */
 static const Table *tableOfNewRow(const Vdbe *p, const Op *pOp){
   const Op *pNext;
@@ -31,8 +32,9 @@ static Mem *counterOfNewRow(const Vdbe *p, const Op *pOp){
 }
 
 /*
-** Called by OP_NewRowid. *piRowid is one more than the largest rowid in the table. If the chooser names another one that no row has, this
-** stores it there, and returns SQLITE_OK. It returns SQLITE_NOTFOUND if SQLite is to go on as usual.
+** Called by OP_NewRowid. On entry, *piRowid is one more than the largest rowid in the table. If the chooser returns a
+** rowid that no row has, this function stores it in *piRowid, and returns SQLITE_OK. It returns SQLITE_NOTFOUND if
+** SQLite should choose the rowid as usual.
 */
 static int chooseRowid(Vdbe *p, const Op *pOp, VdbeCursor *pC, i64 *piRowid){
   const Table *pTab;
@@ -44,7 +46,7 @@ static int chooseRowid(Vdbe *p, const Op *pOp, VdbeCursor *pC, i64 *piRowid){
   iChosen = rqlite_choose_rowid(pTab->zName, *piRowid, pCounter ? &pCounter->u.i : 0);
   if( iChosen==0 ) return SQLITE_NOTFOUND;
   if( iChosen<*piRowid ){
-    /* SQLite doesn't check a rowid of its own choice, and would overwrite the row that has it. */
+    /* SQLite assumes that the result of OP_NewRowid is unused, and would overwrite a row that has this rowid. */
     int isMissing = 0;
     int rc = sqlite3BtreeTableMoveto(pC->uc.pCursor, iChosen, 0, &isMissing);
     if( rc!=SQLITE_OK ) return rc;

@@ -1,25 +1,29 @@
 /*
-** Keeps the schema in memory as if it had just been read.
+** Keeps the schema in memory the same as if it had just been read from the file.
 **
-** SQLite reads the schema once, and then changes its copy with each CREATE and DROP. The two are almost the same, but not
-** quite. What differs decides about query plans and about the order in which ANALYZE, REINDEX and some pragmas go through
-** the tables. So a node that has just started would compute something else than one that hasn't, and their data would
-** differ. To read everything again after each change is safe, but takes long if there are thousands of tables.
+** SQLite reads the schema once, and then updates its copy in memory with each CREATE and DROP. The updated copy is
+** almost the same as a freshly read one, but not quite. The differences affect query plans, and the order in which
+** ANALYZE, REINDEX and some pragmas go through the tables. A node that has just restarted would therefore compute other
+** results than a node that hasn't, and their data would diverge. Reloading the schema after each change is safe, but
+** slow if there are thousands of tables.
 **
-** The functions here make up for the differences instead. These are:
+** The functions here remove the differences instead. These are:
 **
-** - The order of the tables. It follows from the order in which they were added to the hash table, and from how large that
-**   was meanwhile. A new table is added last, as a start would add it. But a dropped one leaves a trace, and sqlite_sequence
-**   is added before the table that precedes it in the file. Then the tables are added again, in the order of a start.
-** - Indexes without statistics get their estimates when they are created. A start does it at the end, when it knows the
-**   final columns of the key and the size of the table.
-** - Views remember the names of their columns, their width, and whether some are generated. A start knows none of this.
-** - Virtual tables stay connected, and their modules remember what the schema contained then. A start connects none.
+** - The order of the tables. It depends on the order in which they were added to the hash table, and on the size that
+**   the hash table had at the time. A new table is added last, as a reload would add it. But a dropped table can affect
+**   the order of the others, and sqlite_sequence is added before the table that precedes it in the file. In these cases
+**   all tables are added again, in the order of a reload.
+** - Indexes without statistics get their row estimates when they are created. A reload computes the estimates at its
+**   end, when it knows the final columns of the key and the size of the table.
+** - Views cache the names of their columns, their width, and whether some columns are generated. After a reload, none
+**   of this is known.
+** - Virtual tables stay connected, and their modules remember what the schema contained when they were connected. After
+**   a reload, no virtual table is connected.
 **
-** `src/storage/db/schema.rs` decides when this is enough.
+** `src/storage/db/schema.rs` decides when these functions are enough, and when the schema has to be reloaded.
 **
 ** Everything else is the same: in both cases, SQLite parses the text in sqlite_schema, and the newest index, trigger or
-** foreign key comes first. After ALTER TABLE, and after a change was rolled back, SQLite itself reads the schema again.
+** foreign key comes first. After ALTER TABLE, and after a change was rolled back, SQLite itself reloads the schema.
 */
 
 /*
@@ -35,11 +39,11 @@ static int areRowsAppended(sqlite3 *db){
 }
 
 /*
-** Fills aOrder with the elements of the hash table of tables, in the order in which a start reads them. Returns false if the
-** tables in memory aren't those in the file.
+** Fills aOrder with the elements of the hash table of tables, in the order in which a reload reads them. Returns false
+** if the tables in memory aren't those in the file.
 **
-** SQLite's hash tables have at most 64 buckets, so looking up each table there would take quadratic time. The elements are
-** put into aSlot instead, which is empty and has more slots than there are tables.
+** SQLite's hash tables have at most 64 buckets, so looking up each table there would take quadratic time. aSlot serves
+** as a larger, temporary hash table instead. It must be empty, and have more slots than there are tables.
 */
 static int listTables(sqlite3 *db, HashElem **aOrder, HashElem **aSlot, unsigned int nSlot){
   Hash *pTables = &db->aDb[0].pSchema->tblHash;
@@ -70,7 +74,9 @@ static int listTables(sqlite3 *db, HashElem **aOrder, HashElem **aSlot, unsigned
   return sqlite3_finalize(pStmt)==SQLITE_OK && rc==SQLITE_DONE && n==pTables->count;
 }
 
-/* Gives the tables the order that they have after a start. Returns false, and changes nothing, if that isn't possible. */
+/*
+** Gives the tables the order that they have after a reload. Returns false, and changes nothing, if that isn't possible.
+*/
 static int orderTables(sqlite3 *db){
   Hash *pTables = &db->aDb[0].pSchema->tblHash;
   unsigned int i, n = pTables->count;
@@ -100,7 +106,7 @@ static void disconnectTable(sqlite3 *db, Table *pTab){
   pTab->tabFlags &= ~(TF_WithoutRowid|TF_NoVisibleRowid|TF_HasHidden|TF_OOOHidden);
 }
 
-/* Removes what views and virtual tables have kept since they were used. */
+/* Removes what views and virtual tables have cached when they were used. */
 static void forgetColumns(sqlite3 *db){
   HashElem *k;
   sqliteViewResetAll(db, 0);
@@ -115,11 +121,12 @@ static void forgetColumns(sqlite3 *db){
 }
 
 /*
-** Makes the schema in memory the same as if it had just been read. It must have been so before the last statements, and no
-** table or index that remains may have gained or lost statistics. Returns false if the schema has to be read.
+** Makes the schema in memory the same as if it had just been read. Returns false if that isn't possible, and the schema
+** has to be reloaded. The schema must have been settled or freshly read before the last statements, and no remaining
+** table or index may have gained or lost statistics.
 **
-** isDisordered must be set if the statements may have dropped a table or a view, or have created sqlite_sequence or a virtual
-** table.
+** isDisordered must be set if the statements may have dropped a table or a view, or have created sqlite_sequence or a
+** virtual table.
 */
 int rqlite_settle_schema(sqlite3 *db, int isDisordered){
   int isSettled;
@@ -128,7 +135,7 @@ int rqlite_settle_schema(sqlite3 *db, int isDisordered){
   isSettled = areRowsAppended(db) && DbHasProperty(db, 0, DB_SchemaLoaded) && (!isDisordered || orderTables(db));
   if( isSettled ){
     HashElem *k;
-    /* A DROP clears the flag, but leaves some of this work undone. */
+    /* A DROP clears DB_UnresetViews, but does only part of what forgetColumns does. */
     if( isDisordered || DbHasProperty(db, 0, DB_UnresetViews) ) forgetColumns(db);
     for(k=sqliteHashFirst(&db->aDb[0].pSchema->idxHash); k; k=sqliteHashNext(k)){
       Index *pIdx = sqliteHashData(k);

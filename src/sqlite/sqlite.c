@@ -3,7 +3,7 @@
 ** Clients can see most options (PRAGMA compile_options), and the nodes of a cluster compare them.
 */
 
-/* sqlite3.c sets these before it includes the first header. Here, that is <math.h>. */
+/* sqlite3.c defines these before it includes its first header. They are needed here, since <math.h> comes earlier. */
 #define _GNU_SOURCE 1
 #define _FILE_OFFSET_BITS 64
 #define _LARGEFILE_SOURCE 1
@@ -17,7 +17,7 @@
 #error "SQLite would compute with more digits than other nodes: add -msse2 -mfpmath=sse to CFLAGS"
 #endif
 
-/* rqlite has these options too. */
+/* rqlite has these options too, except for the mathematical functions, which v10 lacks. */
 #define SQLITE_ENABLE_COLUMN_METADATA 1
 #define SQLITE_ENABLE_DBSTAT_VTAB 1
 #define SQLITE_ENABLE_FTS3 1
@@ -44,7 +44,8 @@
 #define HAVE_USLEEP 1
 
 /*
-** The functions of the C library differ between versions and processors in the last digits. These are in `src/math.rs`.
+** The results of the C library's functions differ in the last digits between versions and processors. SQLite calls
+** these replacements instead, which are defined in `src/sqlite/src/math.rs`.
 */
 double rqlite_acos(double);
 double rqlite_acosh(double);
@@ -104,7 +105,10 @@ double rqlite_trunc(double);
 #undef __VERSION__
 #undef __clang_major__
 
-/* The changed source uses these. The functions are in `pages.c`, `rowids.c` and `switches.c`. */
+/*
+** The patched source calls these functions, which are defined in `src/sqlite/pages.c`, `src/sqlite/rowids.c` and
+** `src/sqlite/switches.c`.
+*/
 struct BtShared;
 struct MemPage;
 struct Pager;
@@ -127,7 +131,7 @@ static void deleteRowsBeforeDrop(struct Parse*, struct SrcList*, struct Table*);
 #define RQLITE_OPEN_JOURNAL (SQLITE_OPEN_TEMP_JOURNAL | SQLITE_OPEN_READWRITE | SQLITE_OPEN_CREATE | SQLITE_OPEN_EXCLUSIVE \
                              | SQLITE_OPEN_DELETEONCLOSE)
 
-/* The source with the changes in `changes.rs`. */
+/* sqlite3.c is SQLite's source with the patches of `src/sqlite/changes.rs`. */
 #include "depth.h"
 #include "sqlite3.c"
 #include "depth.c"
@@ -173,8 +177,9 @@ void rqlite_set_next_auto_vacuum(sqlite3 *db, int mode){
 }
 
 /*
-** For a preupdate hook: returns the name of column n in the table whose row changes, and whether the column is computed when
-** it is read. Returns 0 if there is no such column. A table in which a virtual table keeps its data seems to have none.
+** For a preupdate hook: returns the name of column n in the table whose row changes, and sets *pIsVirtual if it is a
+** virtual generated column. Returns 0 if there is no such column, and for all columns of a shadow table, in which a
+** virtual table keeps its data.
 */
 const char *rqlite_changed_column(sqlite3 *db, int n, int *pIsVirtual){
   Table *pTab = db->pPreUpdate ? db->pPreUpdate->pTab : 0;
@@ -194,7 +199,7 @@ int rqlite_read_page(sqlite3 *db, unsigned int n, unsigned char *aOut, int *pSiz
   sqlite3BtreeEnter(p);
   *pSize = n<=sqlite3BtreeLastPage(p) ? sqlite3BtreeGetPageSize(p) : 0;
   if( n==PENDING_BYTE_PAGE(p->pBt) ){
-    /* SQLite locks this page, and keeps nothing in it. */
+    /* This is the lock-byte page, in which SQLite stores nothing. */
     memset(aOut, 0, *pSize);
   }else if( *pSize ){
     DbPage *pPage;
@@ -209,14 +214,15 @@ int rqlite_read_page(sqlite3 *db, unsigned int n, unsigned char *aOut, int *pSiz
   return rc;
 }
 
-/* Returns the number of the page that SQLite locks. Even if the database is so long, SQLite keeps nothing in it. */
+/* Returns the number of the lock-byte page. SQLite stores nothing in it, even if the database extends beyond it. */
 unsigned int rqlite_locked_page(sqlite3 *db){
   return PENDING_BYTE_PAGE(db->aDb[0].pBt->pBt);
 }
 
 /*
-** Replaces the content of page n of the main database with the nData bytes at aData. The caller has a write transaction open, and
-** knows what it does: SQLite checks only that there is such a page, and that it has this size.
+** Replaces the content of page n of the main database with the nData bytes at aData. The caller has a write transaction
+** open, and is responsible for the content: this function checks only that the page exists, and that nData is the page
+** size.
 */
 int rqlite_write_page(sqlite3 *db, unsigned int n, const unsigned char *aData, unsigned int nData){
   Btree *p = db->aDb[0].pBt;
@@ -225,7 +231,7 @@ int rqlite_write_page(sqlite3 *db, unsigned int n, const unsigned char *aData, u
   sqlite3_mutex_enter(db->mutex);
   sqlite3BtreeEnter(p);
   if( n>0 && n<=sqlite3BtreeLastPage(p) && nData==(unsigned int)sqlite3BtreeGetPageSize(p) && p->inTrans==TRANS_WRITE ){
-    /* A virtual table may keep a cursor open. It then looks for its row again. */
+    /* A virtual table may keep a cursor open. Save its position, so that it seeks its row again before its next use. */
     invalidateAllOverflowCache(p->pBt);
     rc = saveAllCursors(p->pBt, 0, 0);
   }
@@ -234,7 +240,7 @@ int rqlite_write_page(sqlite3 *db, unsigned int n, const unsigned char *aData, u
     rc = sqlite3PagerWrite(pPage);
     if( rc==SQLITE_OK ){
       memcpy(sqlite3PagerGetData(pPage), aData, nData);
-      /* SQLite remembers how many rows a page has, for example. */
+      /* Refresh what SQLite has cached about the page, such as its number of cells. */
       pageReinit(pPage);
     }
     sqlite3PagerUnref(pPage);
@@ -245,8 +251,8 @@ int rqlite_write_page(sqlite3 *db, unsigned int n, const unsigned char *aData, u
 }
 
 /*
-** Cuts the main database to nPage pages when the transaction is committed. The caller has written to it before, and has put this
-** number into the header of the file.
+** Truncates the main database to nPage pages when the transaction is committed. The caller has already written in this
+** transaction, and has put nPage into the header of the file.
 */
 void rqlite_cut_pages(sqlite3 *db, unsigned int nPage){
   Btree *p = db->aDb[0].pBt;
@@ -258,7 +264,7 @@ void rqlite_cut_pages(sqlite3 *db, unsigned int nPage){
   sqlite3_mutex_leave(db->mutex);
 }
 
-/* Whether a virtual table is being connected. The statements that are prepared meanwhile are its own. */
+/* Whether a virtual table is being connected. Statements that are prepared during that time belong to that table. */
 int rqlite_is_connecting(sqlite3 *db){
   return db->pVtabCtx!=0;
 }

@@ -19,8 +19,9 @@ int rqlite_pragmas(sqlite3 *db){
 }
 
 /*
-** Sets these pragmas. A PRAGMA statement would make all statements of the connection expire. This spares those that only read, because the
-** pragmas don't concern them, and those that were passed to rqlite_keep_statement().
+** Sets these pragmas. A PRAGMA statement would expire all prepared statements of the connection. This function doesn't
+** expire read-only statements, which the pragmas don't affect, or statements that were passed to
+** rqlite_keep_statement().
 */
 void rqlite_set_pragmas(sqlite3 *db, int bits){
   Vdbe *p;
@@ -74,8 +75,9 @@ unsigned int rqlite_page_changes(sqlite3 *db){
 }
 
 /*
-** Whether SQLite's counts of deferred violations of foreign keys differ from 0. A count is negative if a transaction has given parents to
-** old orphans. That would cancel out the violations of later statements.
+** Whether one of SQLite's counters of deferred foreign key violations isn't 0. A counter is negative if the transaction
+** has inserted parents for rows that were orphans before it began. A negative counter would hide violations by later
+** statements.
 */
 int rqlite_has_deferred_counts(sqlite3 *db){
   return db->nDeferredCons!=0 || db->nDeferredImmCons!=0;

@@ -1,9 +1,9 @@
 /*
-** Switches: behaviour of the changed SQLite that a connection can choose. All are off at first. Most exist because an old log entry must
-** have the result that it had under the rules of its time.
+** Switches turn behaviour of the patched SQLite on or off for one connection. All are off on a new connection. Most
+** exist because an old log entry must give the same result as under the rules that applied when it was written.
 */
 
-/* The same values are in `Switch` in `src/lib.rs`. */
+/* The same values are in `Switch` in `src/sqlite/src/lib.rs`. */
 #define RQLITE_DROP_SPARES_CHILDREN 1
 #define RQLITE_LEAVES_FREE_PAGES    2
 #define RQLITE_CLEARS_FREED_PAGES   4
@@ -26,9 +26,10 @@ static int sparesChildren(sqlite3 *db){
 }
 
 /*
-** While foreign keys are enforced, SQLite deletes all rows of a table before it drops it. That has two effects. Rows of other tables that
-** refer to these rows are deleted or changed, or the statement fails because of them. And deferred violations by the table's own rows are
-** resolved. To leave out only the first effect, the index of the foreign keys by their parent table is hidden meanwhile.
+** While foreign keys are enforced, SQLite deletes all rows of a table before it drops the table. That has two effects.
+** First, child rows in other tables are deleted or changed, or make the statement fail. Second, deferred violations by
+** the table's own rows are resolved. RQLITE_DROP_SPARES_CHILDREN suppresses only the first effect. To do so, it
+** temporarily hides the hash table in which SQLite looks up foreign keys by their parent table.
 */
 static void deleteRowsBeforeDrop(Parse *pParse, SrcList *pName, Table *pTab){
   Hash *pByParent = &pTab->pSchema->fkeyHash;
@@ -40,31 +41,34 @@ static void deleteRowsBeforeDrop(Parse *pParse, SrcList *pName, Table *pTab){
 }
 
 /*
-** Whether a free page must be saved in the journal before it is used again.
+** Whether a free page must be saved in the journal before it is reused.
 **
-** SQLite doesn't save it, because the content of a free page doesn't matter to it. After the rollback of a savepoint or a statement, such
-** a page has its old content if it had left the cache meanwhile, and otherwise the new one. Nodes compare all bytes of their files, and
-** their caches differ. Only connections with secure_delete write files that are compared.
+** An unpatched SQLite doesn't save the page, because it never looks at the content of a free page. After the rollback
+** of a savepoint or a statement, the content of such a page then depends on whether the page had left the cache in the
+** meantime. The caches of the nodes differ, but the nodes compare all bytes of their files. The page is saved only on
+** connections with secure_delete, since only these write files that are compared.
 */
 static int restoresFreePages(BtShared *pBt){
   return (pBt->btsFlags & BTS_SECURE_DELETE) && pBt->pPager->nSavepoint>0 && !(switchesOf(pBt->db) & RQLITE_LEAVES_FREE_PAGES);
 }
 
 /*
-** Whether a page is filled with zeros when it is freed, as secure_delete does in an unchanged SQLite. Dropping a table then writes all of it.
+** Whether a page is filled with zeros when it is freed, as secure_delete does in an unpatched SQLite. Dropping a table
+** then writes all its pages.
 **
-** Otherwise a free page keeps its last content, which is the same on all nodes: under secure_delete, SQLite never leaves out the write of a
-** changed page because it has become free.
+** Otherwise a free page keeps its last content. That content is the same on all nodes, because under secure_delete
+** SQLite writes every changed page, even if the page has been freed since the change.
 */
 static int clearsFreedPages(BtShared *pBt){
   return (pBt->btsFlags & BTS_SECURE_DELETE) && (switchesOf(pBt->db) & RQLITE_CLEARS_FREED_PAGES);
 }
 
 /*
-** Makes a page from the list of free pages writable, and fills it with zeros if that wasn't done when it was freed.
+** Makes a page from the freelist writable, and fills it with zeros if that wasn't done when it was freed.
 **
-** SQLite reads the old content of such a page only if the same transaction has freed it, and doesn't overwrite all of it: the rest of the
-** last page of a long value stays. Nodes divide their writes into transactions differently, so that rest would differ.
+** When SQLite reuses a free page, it reads the old content only if the same transaction has freed the page. It also
+** doesn't always overwrite the whole page: the unused end of the last overflow page of a long value keeps its bytes.
+** Nodes group their writes into transactions differently, so without the zeros these bytes would differ between nodes.
 */
 static int reuseFreePage(BtShared *pBt, MemPage *pPage){
   int rc = sqlite3PagerWrite(pPage->pDbPage);

@@ -1,7 +1,8 @@
 //! Reads the buckets of a BoltDB file, in the order of their keys.
 //!
-//! Only the two meta pages have checksums. So everything else that the format repeats is compared: a page has its own number, its
-//! keys and values follow its elements without gaps, and keys rise.
+//! Only the two meta pages have checksums. To detect damage elsewhere, the reader checks whatever the format stores
+//! redundantly: a page must contain its own number, its keys and values must follow its table of elements without gaps,
+//! and keys must ascend.
 
 use std::io::{self, Read};
 use std::vec;
@@ -13,24 +14,25 @@ use rqlite_base::world::File;
 const MAGIC: u32 = 0xed0c_daed;
 const VERSION: u32 = 2;
 
-/// Bytes of a page's header, and of each of its elements.
+/// Size in bytes of a page's header, and of each element in the table that follows the header.
 const HEADER: u64 = 16;
 const ELEMENT: u64 = 16;
 
 const BRANCH: u64 = 1;
 const LEAF: u64 = 2;
 
-/// No tree of pages that fits on a disk is deeper.
+/// Maximum depth of a B-tree. A valid tree that is deeper wouldn't fit on any disk.
 const DEPTH_MAX: usize = 64;
 
-/// No name or value in the bucket `conf` is longer.
+/// Maximum length of a name or a value in the bucket `conf`.
 const SETTING_MAX: u64 = 1024;
 
 /// A BoltDB file.
 pub(crate) struct Bolt {
     file: Box<dyn File>,
     meta: Meta,
-    /// Whether the other meta page is invalid. If that was the newer one, BoltDB itself has lost its last transaction.
+    /// Whether one of the two meta pages is invalid. If the invalid page was the newer one, BoltDB itself has lost its
+    /// last transaction.
     pub(crate) has_one_meta: bool,
 }
 
@@ -42,18 +44,18 @@ struct Meta {
     transaction: u64,
 }
 
-/// What a page's element leads to.
+/// An element of a page: a child page in a branch, or a key and its value in a leaf.
 enum Element<'a> {
     Page(u64),
     Pair { key: Region<'a>, value: Region<'a> },
 }
 
-/// The pairs of one bucket.
+/// Iterates over the key-value pairs of one bucket.
 pub(crate) struct Cursor<'a> {
     bolt: &'a Bolt,
-    /// What is left of each page from the root down.
+    /// The elements that haven't been visited yet, for each page from the root down to the current page.
     path: Vec<vec::IntoIter<Element<'a>>>,
-    /// More pages than the file has would mean a cycle.
+    /// Number of pages that the cursor may still visit. Visiting more pages than the file has would mean a cycle.
     pages_left: u64,
     last: Option<u64>,
 }
@@ -62,7 +64,8 @@ impl Bolt {
     pub(crate) fn open(file: Box<dyn File>) -> io::Result<Self> {
         let first = meta(&*file, 0)?;
         let mut second = None;
-        // Only a valid page says how large the pages are.
+        // The second meta page begins one page into the file. If the first meta page is invalid, the page size is
+        // unknown, so each possible size is tried.
         for size in first.map_or_else(|| (10..=16).map(|bits| 1 << bits).collect(), |first| vec![first.page_size]) {
             second = second.or(meta(&*file, size)?.filter(|second| second.page_size == size));
         }
@@ -102,7 +105,7 @@ impl Bolt {
                 continue;
             }
             let root = number(&bucket.array::<16>()?[..8]);
-            // A small bucket has its only page in its value.
+            // A small bucket is stored inline: its value contains its only page.
             let root = if root == 0 { elements(bucket)? } else { vec![Element::Page(root)] };
             return Ok(self.cursor(root));
         }
@@ -120,7 +123,8 @@ impl Bolt {
         }
         let header: [u8; HEADER as usize] = Region::new(&*self.file, id * page_size, HEADER).array()?;
         let count = number(&header[12..]) + 1;
-        // BoltDB removes a page that becomes empty, and keeps an empty bucket inline.
+        // A page without elements is damaged, because BoltDB removes a page that becomes empty, and stores an empty
+        // bucket inline.
         if number(&header[..8]) != id || id + count > pages || number(&header[10..12]) == 0 {
             return Err(invalid(format!("page {id} is damaged")));
         }
@@ -183,7 +187,7 @@ fn elements(mut page: Region<'_>) -> io::Result<Vec<Element<'_>>> {
     let mut table = page.split(count * ELEMENT)?;
     let length = page.left();
     let read = |_| {
-        // A position counts from the beginning of its element.
+        // An element stores the position of its key relative to the element's own beginning.
         let position = table.left() + length - page.left();
         let element: [u8; ELEMENT as usize] = table.array()?;
         let fields = if kind == LEAF { &element[4..] } else { &element[..] };
@@ -197,7 +201,7 @@ fn elements(mut page: Region<'_>) -> io::Result<Vec<Element<'_>>> {
     (0..count).map(read).collect()
 }
 
-/// Returns the little-endian number in `bytes`, which are eight at most.
+/// Decodes a little-endian number of at most eight `bytes`.
 fn number(bytes: &[u8]) -> u64 {
     bytes.iter().rfold(0, |number, byte| number << 8 | u64::from(*byte))
 }

@@ -8,28 +8,30 @@ use std::collections::BTreeMap;
 use super::differences::list;
 use rqlite_storage::db::rqlite::Contents;
 
-/// A hello has room for this many tables. The last checksum covers all others too.
+/// Maximum number of tables that get a checksum of their own in a hello. All further tables share one more checksum.
 const TABLES_MAX: usize = 1500;
 
-/// The name under which these are reported.
+/// The name under which the tables beyond [`TABLES_MAX`] are reported.
 const OTHERS: &str = "further tables";
 
-/// What a voter can say about its copy.
+/// What a voter tells the other nodes about its copy of the database.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Report {
-    /// It has nothing to say, and won't.
+    /// The voter has no checksums, and won't compute any.
     #[default]
     Unknown,
-    /// It will rebuild its copy as soon as the takeover can go on.
+    /// The voter will rebuild its copy as soon as the takeover can proceed.
     Pending,
-    /// The cluster is to go on with its copy, but an operator has to choose what that is.
+    /// The cluster should continue with this voter's copy, but an operator first has to choose its source with
+    /// `-takeover-from`.
     Undecided,
-    /// A number for each table, with the checksum of its name in the upper half, and that of its content in the lower one. Anybody can
-    /// ask for a hello, so it doesn't have the names themselves.
+    /// One number for each table: the checksum of the table's name in the upper half, and the checksum of its content
+    /// in the lower half. The names themselves aren't sent, because anybody can ask for a hello.
     Tables(Vec<u64>),
 }
 
-/// This node's own copy.
+/// A summary of this node's own copy. Maps the checksum of each table's name to the name and the checksum of the
+/// content.
 pub struct Copy(BTreeMap<u32, (String, u32)>);
 
 impl Copy {
@@ -56,7 +58,8 @@ impl Copy {
         self.0.iter().map(|(name, (_, content))| u64::from(*name) << 32 | u64::from(*content))
     }
 
-    /// Names the tables in which another copy differs, of which `theirs` is the report. Returns `None` if there are none.
+    /// Lists the tables that differ between this copy and another node's, given that node's report `theirs`. Returns
+    /// `None` if no table differs.
     pub(crate) fn differences(&self, theirs: &[u64]) -> Option<String> {
         let theirs: BTreeMap<u32, u32> = theirs.iter().map(|number| ((number >> 32) as u32, *number as u32)).collect();
         let differing = self.0.iter().filter(|(name, (_, content))| theirs.get(name) != Some(content));

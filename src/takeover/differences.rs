@@ -1,18 +1,19 @@
-//! Judges and describes how rqlite's own file differs from a replay.
+//! Classifies and describes the differences between rqlite's own file, `db.sqlite`, and a replay of its log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use rqlite_base::escape;
 use rqlite_storage::db::rqlite::{Contents, Difference};
 
-/// Number of tables that a message names.
+/// Maximum number of tables that a message names.
 const SHOWN_MAX: usize = 10;
 
 /// The tables in which rqlite's file differs from a replay.
 #[derive(Clone, Debug)]
 pub(crate) struct Differences(BTreeMap<String, Difference>);
 
-/// The columns whose values differ between two replays, because they depend on time or chance. `None`: all columns of that table.
+/// For each table, the columns whose values differ between two replays, because they depend on the time or on random
+/// numbers. `None` stands for all columns of the table.
 #[derive(Debug, Default)]
 pub(crate) struct Unstable(BTreeMap<String, Option<BTreeSet<String>>>);
 

@@ -1,8 +1,10 @@
-//! Decides whose data the cluster goes on with. Pure: [`super::together`] asks the other nodes, and acts.
+//! Decides which node's data the cluster continues with. This module is pure: [`super::together`] asks the other nodes,
+//! and carries out the steps.
 //!
-//! This is one election by Raft's rules: a voter wins with the support of most of *its* voters, and a node supports only a log that is
-//! as recent as its own. There are no terms. A candidacy has a random name, and a node stays with one until the candidate itself has
-//! given it up. So two can't win, whatever fails.
+//! The takeover holds a single election by Raft's rules. A voter wins with the support of a majority of the voters in
+//! *its own* log, and a node supports only a candidate whose log is at least as recent as its own. Unlike Raft, this
+//! election has no terms. Instead, each candidacy has a random name, and a node keeps supporting a candidacy until the
+//! candidate itself has withdrawn it. Two candidates can therefore never both win, whichever nodes or messages fail.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -12,17 +14,18 @@ use serde::{Deserialize, Serialize};
 use super::copies::Report;
 use super::entry::{Member, Position};
 
-/// Begins the name of each candidacy, which becomes the cluster's incarnation.
+/// Prefix of the name of each candidacy. The winner's name becomes the cluster's incarnation.
 const PREFIX: &str = "rqlite-";
 
-/// Whom a node supports. It may be the node itself.
+/// The candidacy that a node supports. The candidate may be the node itself.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct Choice {
     pub candidate: String,
     pub incarnation: String,
 }
 
-/// What a node has, and what it has chosen.
+/// A node's part in the election: where its log ends, and which candidacy it supports. Nodes exchange ballots in their
+/// hellos.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Ballot {
     pub position: Position,
@@ -31,9 +34,9 @@ pub(crate) struct Ballot {
     /// Whether it would replay its log with `-fk`.
     pub foreign_keys: bool,
     pub choice: Option<Choice>,
-    /// No write follows this entry in its log.
+    /// The node's log has no write after this entry.
     pub last_write: Position,
-    /// The node for which it has voted in the term of its last entry, under rqlite.
+    /// The node that this one voted for under rqlite, in the term of its last entry.
     pub vote: Option<String>,
     pub copy: Report,
 }
@@ -45,12 +48,12 @@ impl Ballot {
     }
 }
 
-/// What another node has said in this round.
+/// What another node has answered in the current round of questions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Seen {
     Rqlite,
     Waiting(Ballot),
-    /// The node is past the takeover, or never had one. It has this incarnation.
+    /// The node has finished the takeover, or never had one. The string is its incarnation.
     Running(String),
 }
 
@@ -63,11 +66,11 @@ impl Seen {
 /// What a node does next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// The text says for what.
+    /// Wait. The string says for what, and completes a sentence that ends in "waiting".
     Wait(String),
-    /// Wait for this node, which has the best claim to become a candidate.
+    /// Wait for the node with this id, which is best qualified to become a candidate.
     Defer(String),
-    /// Become a candidate. `is_complete`: all voters have been compared.
+    /// Become a candidate. `is_complete` says whether all voters have answered, so that all their logs were compared.
     Stand {
         is_complete: bool,
     },
@@ -142,7 +145,8 @@ pub(crate) fn next(id: &str, own: &Ballot, members: &[Member], seen: &BTreeMap<S
         let (all, absent) = (voters.len(), list(&absent, seen));
         return Step::Wait(format!("until {needed} of the {all} voters run this program: {absent}"));
     }
-    // Only one of them can have rqlite's flag, and the result must not depend on who replays.
+    // Voters that differ in `-fk` can't all have the setting that rqlite ran with, and the result must not depend on
+    // which node replays the log.
     if let Some((other, _)) = others().find(|(_, ballot)| ballot.is_voter && ballot.foreign_keys != own.foreign_keys) {
         let (with, without) = if own.foreign_keys { (id, other) } else { (other, id) };
         return Step::Wait(format!(
@@ -159,14 +163,14 @@ pub(crate) fn next(id: &str, own: &Ballot, members: &[Member], seen: &BTreeMap<S
     }
 }
 
-/// Returns how many nodes are known to have voted for the node `id` in `term`. Among equal logs, that of rqlite's last leader counts, since
-/// its data is what clients saw. It has the most votes of its term.
+/// Returns how many nodes are known to have voted for the node `id` in `term`. This breaks ties between equal logs:
+/// rqlite's last leader should win, since clients saw its data, and it is the node with the most votes in its term.
 pub(crate) fn votes(id: &str, term: u64, own: &Ballot, seen: &BTreeMap<String, Seen>) -> usize {
     let ballots = seen.values().filter_map(Seen::ballot).chain([own]);
     ballots.filter(|ballot| ballot.position.term == term && ballot.vote.as_deref() == Some(id)).count()
 }
 
-/// Says for each of `members` what is at its address.
+/// Describes what answers at the address of each of `members`.
 fn list(members: &[&Member], seen: &BTreeMap<String, Seen>) -> String {
     let describe = |Member { id, address, .. }: &&Member| {
         let state = match seen.get(id) {
@@ -210,7 +214,7 @@ mod tests {
         assert_eq!(next("1", &ballot(2, 9), &members(3), &seen("0", ballot(3, 5))), Step::Defer("0".into()));
     }
 
-    /// Node 0 stood in the same term, and lost.
+    /// Node 0 was a candidate in the same term, and lost.
     #[test]
     fn among_equal_logs_the_last_leader_wins() {
         let voted = |id: &str| Ballot { vote: Some(id.into()), ..ballot(3, 5) };
@@ -240,7 +244,8 @@ mod tests {
         check("1", Seen::Waiting(ballot(2, 9)), "until rqlite is stopped on all nodes: node 2 at h:2 runs rqlite");
     }
 
-    /// Nodes that ask and act in any order. A node acts on answers that are as old as its last round.
+    /// A model of nodes that ask and act in any order. A node acts on the answers that it has collected since its last
+    /// step, which may be outdated by then.
     struct Nodes {
         ballots: Vec<Ballot>,
         answers: Vec<BTreeMap<String, Seen>>,
@@ -291,7 +296,7 @@ mod tests {
             for (node, event) in events {
                 if event < count { nodes.ask(node % count, event) } else { nodes.act(node % count) }
             }
-            // The network is whole again.
+            // From here on, the network delivers every message.
             for node in (0..count).cycle().take(8 * count) {
                 (0..count).for_each(|other| nodes.ask(node, other));
                 nodes.act(node);

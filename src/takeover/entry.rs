@@ -1,4 +1,5 @@
-//! Decodes the entries of rqlite's log: MessagePack around protobuf around, perhaps, gzip.
+//! Decodes the entries of rqlite's log. An entry is MessagePack, its data is a protobuf command, and the body of that
+//! command may be gzipped.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -17,14 +18,15 @@ use super::region::Region;
 use rqlite_storage::command::{self, Parameter};
 use rqlite_storage::db::rqlite::{Request, Text};
 
-/// A request is held in memory, as rqlite held it. SQLite takes no longer SQL.
+/// Maximum size of a request, which is held in memory whole, as it was in rqlite. SQLite accepts no longer SQL.
 const REQUEST_MAX: u64 = 1 << 30;
 
 /// Limits on all other values of an entry.
 const VALUE_MAX: u64 = 1 << 20;
 const VALUE_DEPTH_MAX: usize = 32;
 
-/// Where a log ends. A later term counts for more than a higher index.
+/// The term and index of an entry, usually the last one of a log. Positions are ordered by term first, and then by
+/// index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Position {
     pub term: u64,
@@ -54,11 +56,11 @@ pub(crate) enum Content<'a> {
     Request(Request),
     /// A file that replaces the database.
     Load(Load<'a>),
-    /// The text says what it is.
+    /// An entry that this reader doesn't support. The string describes it for an error message.
     Unknown(String),
 }
 
-/// The file of a load, as a stream. Its checksum is checked at its end.
+/// The database file of a load, as a stream. The gzip checksum is verified when the end of the stream is reached.
 pub(crate) struct Load<'a>(io::Take<Box<GzDecoder<Region<'a>>>>);
 
 /// The members, in a snapshot's `meta.json` and in the log.
@@ -154,7 +156,7 @@ impl<'a> Entry<'a> {
         Self::read(index, value, true).map_err(|error| in_entry(index, error))
     }
 
-    /// Does the same, but leaves a request empty.
+    /// Like [`Self::decode`], but doesn't read the body of a request, and returns an empty request instead.
     pub(crate) fn outline(index: u64, value: Region<'a>) -> io::Result<Self> {
         Self::read(index, value, false)
     }
@@ -197,7 +199,7 @@ impl Read for Load<'_> {
     }
 }
 
-/// Names the entry in an error that means damage.
+/// Adds the entry's index to an error that indicates damage. Returns other errors unchanged.
 pub(crate) fn in_entry(index: u64, error: io::Error) -> io::Error {
     use io::ErrorKind::{InvalidData, InvalidInput, UnexpectedEof};
     match error.kind() {
@@ -209,7 +211,8 @@ pub(crate) fn in_entry(index: u64, error: io::Error) -> io::Error {
 fn command(mut data: Region<'_>, reads_request: bool) -> io::Result<Content<'_>> {
     let (mut kind, mut body, mut is_gzipped) = (0, data.split(0)?, false);
     while data.left() > 0 {
-        // The number of the field, and whether it is a number (0) or has a length (2).
+        // A protobuf key, written in octal: the first digit is the field's number, and the last digit is its wire type,
+        // 0 for a varint or 2 for a length followed by bytes.
         match (varint(&mut data)?, varint(&mut data)?) {
             (0o10, number) => kind = number,
             (0o22, length) => body = data.split(length)?,
@@ -282,7 +285,7 @@ fn varint(from: &mut impl Read) -> io::Result<u64> {
     Err(invalid("a number is too long"))
 }
 
-/// Passes over a string of bytes, and returns it.
+/// Skips a MessagePack byte string, and returns the region that holds its bytes.
 fn bytes<'a>(value: &mut Region<'a>) -> io::Result<Region<'a>> {
     let length = match Marker::from_u8(value.array::<1>()?[0]) {
         Marker::Null => 0,
@@ -307,7 +310,8 @@ fn unpacking(error: rmpv::decode::Error) -> io::Error {
     }
 }
 
-/// A server that lacks a field gets an empty name, which is invalid.
+/// Converts the members in a log entry. A server that lacks a field gets an empty name, so that
+/// [`Configuration::members`] rejects the list.
 fn configuration(value: &Value) -> Configuration {
     let server = |server: &Value| {
         let suffrage = server["Suffrage"].as_u64();
@@ -317,7 +321,8 @@ fn configuration(value: &Value) -> Configuration {
     Configuration { servers: value["Servers"].as_array().map(|servers| servers.iter().map(server).collect()) }
 }
 
-/// Returns the milliseconds since 1970 in one of the three forms of MessagePack's timestamps, or in Go's own.
+/// Converts a timestamp to milliseconds since 1970. The timestamp has one of MessagePack's three formats, or Go's own
+/// binary format.
 fn time(value: &Value) -> Option<u64> {
     const GO_EPOCH: u64 = 62_135_596_800;
     let bytes = value.as_slice().or(value.as_ext().map(|(_, bytes)| bytes))?;

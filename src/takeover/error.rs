@@ -1,13 +1,13 @@
-//! Why a directory isn't taken over, or isn't given back.
+//! The errors of a takeover, and of undoing one.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// What is left to do if rqlite's files can't be read here, but perhaps by rqlite.
+/// Advice for the case that this server can't read rqlite's files, while rqlite itself perhaps can.
 const BY_BACKUP: &str = "rqlite's files are unchanged. To move anyway, start rqlite, stop its writers, take a backup, and load \
                          that into nodes with empty directories";
 
-/// Each text is one line that says what to do.
+/// Why a takeover or its undo has failed. Each message is one line, and tells the operator what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error(
@@ -16,17 +16,18 @@ pub enum Error {
         path.display()
     )]
     Damaged { path: PathBuf, why: String },
-    /// The files are sound, but nothing shows that the result would be rqlite's.
+    /// The files are undamaged, but there is no way to show that the result would equal rqlite's data.
     #[error("cannot take over rqlite's data: {0}. {BY_BACKUP}")]
     Unprovable(String),
-    /// Both accounts of the data can be read, but nothing shows which is right. The text says how they differ.
+    /// Both `db.sqlite` and the log can be read, but they give different data, and nothing shows which is right. The
+    /// string describes the difference.
     #[error(
         "cannot take over rqlite's data: {0}, and nothing shows which is right. Check that this node has the -fk, the extensions and \
          the time zone that rqlite had. Then choose: `-takeover-from file` takes db.sqlite, which is what clients last saw on this \
          node, but may lack the last writes if rqlite was killed; `-takeover-from log` takes the replay. rqlite's files are unchanged"
     )]
     Undecided(String),
-    /// The text names a remedy.
+    /// The takeover is refused for another reason. The string includes the remedy.
     #[error("cannot take over rqlite's data: {0}")]
     Refused(String),
     #[error("{} is locked: rqlite or rqlited is running in this directory; stop it first", .0.display())]
@@ -42,13 +43,14 @@ impl Error {
         Self::Damaged { path: path.into(), why: why.into() }
     }
 
-    /// Returns a function that converts an error at `path`.
+    /// Returns a function that converts an I/O error of the file at `path`.
     pub(crate) fn io(path: &Path) -> impl Fn(io::Error) -> Self + use<> {
         let path = path.to_path_buf();
         move |error| Self::Io { path: path.clone(), error }
     }
 
-    /// Does the same for a file of rqlite that is being read. Its readers report damage as [`invalid`].
+    /// Like [`Self::io`], for reading one of rqlite's files. Errors that indicate damage, such as those of [`invalid`],
+    /// become [`Self::Damaged`].
     pub(crate) fn reading(path: &Path) -> impl Fn(io::Error) -> Self + use<> {
         let path = path.to_path_buf();
         move |error| match error.kind() {

@@ -1,13 +1,17 @@
-//! Who owns a data directory, and how it changes hands.
+//! Determines whether a data directory belongs to rqlite or to this server, and transfers it from one to the other.
 //!
-//! The name `raft.db` decides. rqlite starts as a new node if nothing has that name, and ends if it is no BoltDB file. So each of our
-//! directories has a short text there, the *guard*, and one rename replaces rqlite's log by it, or it by rqlite's log.
+//! The file `raft.db` decides. If it is missing, rqlite starts as a new node. If it isn't a BoltDB file, rqlite exits.
+//! Each of our directories therefore has a short text file of that name, the *guard*. A single rename replaces rqlite's
+//! log by the guard, or the guard by rqlite's log, so the directory changes its owner atomically.
+//!
+//! rqlite's files are *set aside* by giving each a second name (a hard link, or else a copy), and later removing the
+//! first name.
 //!
 //! ```text
-//! takeover/rqlite/      second names of rqlite's files. They are complete before the guard is set, and the first names go after it
-//! takeover/state.json   whom this node has chosen, and how far it is. It is written after the guard
+//! takeover/rqlite/      the second names. All exist before the guard is set; the first names are removed after that
+//! takeover/state.json   the candidate that this node supports, and its progress. Written after the guard
 //! takeover/new.sqlite   the rebuilt database
-//! takeover/undoing      the files are being put back. It names the directory for ours
+//! takeover/undoing      exists while rqlite's files are being put back. Names the directory to which our files move
 //! ```
 
 use std::any::Any;
@@ -29,7 +33,8 @@ use rqlite_storage::db::temporary::is_temporary;
 const GUARD: &str = "This is a data directory of rqlited, the server in Rust. This file keeps rqlite from starting here with an empty \
                      database.\nDon't remove it. To go back to rqlite, see the guide \"Migrate from rqlite\".\n";
 
-/// What rqlite has in its directory, besides its log. Both programs fill `extensions` anew at each start, so that stays.
+/// The files and directories of rqlite, besides its log. `extensions` isn't listed and stays in place, because both
+/// programs refill it at each start.
 pub const NAMES_OF_RQLITE: [&str; 9] = [
     snapshot::V10,
     snapshot::V8,
@@ -42,7 +47,8 @@ pub const NAMES_OF_RQLITE: [&str; 9] = [
     "cdc",
 ];
 
-/// What a node has in its directory. `node.json` is the last, so it shows that a move of them isn't complete.
+/// The files and directories of one of our nodes. `node.json` is moved last, so as long as it is there, the move isn't
+/// complete.
 const NAMES_OF_NODE: [&str; 10] =
     ["applying", "cdc", "db", "db.state", "forming.json", "past", "raft", "reserve", "tmp", "node.json"];
 
@@ -52,7 +58,7 @@ const STATE: &str = "takeover/state.json";
 const UNDOING: &str = "takeover/undoing";
 pub(crate) const REBUILT_NAME: &str = "new.sqlite";
 
-/// How far a node is. It never takes back a decision.
+/// The progress of this node's takeover, as stored in `takeover/state.json`. A node never takes back a decision.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct State {
     pub choice: Option<Choice>,
@@ -71,19 +77,19 @@ pub struct Outcome {
     pub members: Vec<Member>,
 }
 
-/// Whose a directory is.
+/// The program to which a data directory belongs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Owner {
-    /// It is ours, or nobody's yet.
+    /// The directory is ours, or no program has used it yet.
     Node,
-    /// It is ours since a takeover.
+    /// The directory is ours, as the result of a takeover.
     TakenOver(Outcome),
     Rqlite,
     /// rqlite's files are set aside, but the store hasn't been opened yet.
     Changing,
 }
 
-/// What has the name `raft.db`.
+/// What the file `raft.db` is.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Log {
     Nothing,
@@ -97,12 +103,12 @@ type Lock = Box<dyn Any + Send + Sync>;
 pub struct Directory {
     disk: Arc<dyn Disk>,
     path: PathBuf,
-    /// `None` while the files are rqlite's.
+    /// `None` until the guard is set, that is, while the directory still belongs to rqlite.
     state: Option<State>,
     locks: Vec<Lock>,
 }
 
-/// Finds out whose the directory at `path` is.
+/// Determines which program owns the directory at `path`.
 pub fn owner(disk: &dyn Disk, path: &Path) -> Result<Owner, Error> {
     if !disk.stat(path).is_ok_and(|stat| stat.is_dir) {
         return Ok(Owner::Node);
@@ -135,7 +141,8 @@ pub fn owner(disk: &dyn Disk, path: &Path) -> Result<Owner, Error> {
     })
 }
 
-/// Keeps rqlite from starting in a node's directory. If it has started there all the same, returns a sentence about that.
+/// Writes the guard, which keeps rqlite from starting in a node's directory. If rqlite has already run there, leaves
+/// its log in place and returns a warning for the operator.
 pub fn guard(disk: &dyn Disk, path: &Path) -> Result<Option<String>, Error> {
     let file = path.join(LOG);
     match log(disk, path)? {
@@ -159,13 +166,13 @@ pub fn kept(disk: &dyn Disk, path: &Path) -> Option<PathBuf> {
 /// Locks rqlite's log, or the guard. rqlite holds this lock while it runs.
 pub fn lock(disk: &dyn Disk, path: &Path) -> Result<Lock, Error> {
     let file = path.join(LOG);
-    // A lock would create the file.
+    // Check first that the file exists, because locking it would create it.
     disk.stat(&file).map_err(Error::reading(&file))?;
     lock_file(disk, &file)
 }
 
-/// Fails if rqlite had an extension in its directory at `path` that isn't among `ours`, which are names of files. The statements that
-/// use it would fail: those in the log, and the application's next ones.
+/// Fails if rqlite's directory at `path` has an extension that isn't among the file names in `ours`. Without that
+/// extension, the statements that use it would fail, both in the replay and when the application sends them later.
 pub fn check_extensions(disk: &dyn Disk, path: &Path, ours: &[String]) -> Result<(), Error> {
     let directory = path.join("extensions");
     let stem = |name: &String| name.split('.').next().unwrap_or_default().to_string();
@@ -198,7 +205,7 @@ impl Directory {
             Owner::Node | Owner::TakenOver(_) => return Err(Error::InUse(path.join(LOG))),
         };
         if state.is_none() {
-            // What an earlier attempt has left may be older than rqlite's files.
+            // Remove what an earlier attempt has left. rqlite may have run since, so those files may be outdated.
             clear(&*disk, path)?;
         }
         let mut directory = Self { disk, path: path.into(), state, locks };
@@ -220,7 +227,7 @@ impl Directory {
         self.path.join(WORK).join(REBUILT_NAME)
     }
 
-    /// Notes that the store has the outcome, and unlocks the directory.
+    /// Records that the store has been opened with the outcome, and unlocks the directory.
     pub fn finish(mut self) -> Result<(), Error> {
         self.save(State { is_done: true, ..self.state() })
     }
@@ -245,7 +252,8 @@ impl Directory {
         if is_first { self.remove_first_names() } else { Ok(()) }
     }
 
-    /// Creates the directories for the work and for SQLite's temporary files, and makes durable what a process before has left.
+    /// Creates the directories for the takeover and for SQLite's temporary files. Also fsyncs the directories, because
+    /// an earlier process may have left changes that aren't durable yet.
     fn prepare(&self) -> io::Result<()> {
         let temporary = self.path.join("tmp");
         self.disk.create_dir(&self.path.join(WORK))?;
@@ -268,13 +276,14 @@ impl Directory {
         let written = [&kept, &self.path.join(WORK)].into_iter().try_for_each(|directory| disk.sync_dir(directory));
         written.and_then(|()| replace_small(disk, &new, GUARD.as_bytes())).map_err(Error::io(&new))?;
         self.locks.push(lock_file(disk, &new)?);
-        // Even if the rename reports an error, the second names may be the only ones now.
+        // Set the state before the rename. The rename may take effect even if it reports an error. The second name is
+        // then the only one that rqlite's log has, and `drop` must not remove it.
         self.state = Some(State::default());
         disk.rename(&new, &file).and_then(|()| disk.sync_dir(&self.path)).map_err(Error::io(&file))
     }
 
     fn remove_first_names(&self) -> Result<(), Error> {
-        // From then on, some of these names are the node's.
+        // Once `node.json` exists, some of these names, such as `raft`, belong to the node's own files.
         if exists(&*self.disk, &self.path.join("node.json"))? {
             return Ok(());
         }
@@ -290,7 +299,7 @@ impl Directory {
 impl Drop for Directory {
     fn drop(&mut self) {
         if self.state.is_none() {
-            // What stays is harmless for rqlite, and the next attempt removes it.
+            // Errors are ignored: leftovers are harmless for rqlite, and the next attempt removes them.
             let _ = clear(&*self.disk, &self.path);
             let _ = self.disk.remove_dir(&self.path.join("tmp"));
         }
@@ -332,7 +341,7 @@ pub fn undo(disk: &dyn Disk, path: &Path) -> Result<Option<PathBuf>, Error> {
     }
     for name in NAMES_OF_RQLITE {
         if exists(disk, &kept_files.join(name))? {
-            // An attempt to start rqlite may have left something of this name.
+            // An attempt to start rqlite in the meantime may have created a file of this name, which has to make room.
             rename(path, &ours.join("left-by-rqlite"), name)?;
             rename(&kept_files, path, name)?;
         }
@@ -383,7 +392,7 @@ fn read_state(disk: &dyn Disk, path: &Path) -> Result<Option<State>, Error> {
     serde_json::from_slice(&bytes).map_err(|error| Error::io(&file)(error.into()))
 }
 
-/// Gives everything at `from` a durable second name at `to`, if there is anything.
+/// Links the file or directory tree at `from` to `to`, durably. Does nothing if `from` doesn't exist.
 fn link_all(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
     match disk.stat(from) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -398,13 +407,13 @@ fn link_all(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
     }
 }
 
-/// Removes what a takeover has made in a directory that is rqlite's.
+/// Removes the files that a takeover has created, from a directory that belongs to rqlite.
 fn clear(disk: &dyn Disk, path: &Path) -> Result<(), Error> {
     remove_rebuilt(disk, path)?;
     for name in [KEPT, "takeover/state.json.tmp", "takeover/undoing.tmp", "raft.db.tmp", "raft.db.tmp.tmp", UNDOING] {
         remove(disk, &path.join(name))?;
     }
-    // It stays if somebody else has put something there.
+    // This fails, and the directory stays, if somebody else has put a file into it.
     let _ = disk.remove_dir(&path.join(WORK));
     disk.sync_dir(path).map_err(Error::io(path))
 }

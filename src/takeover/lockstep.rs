@@ -1,11 +1,14 @@
-//! Goes through the log and rqlite's WAL side by side.
+//! Walks through the log and the WAL of rqlite's `db.sqlite` side by side, to find out how much of the log that file
+//! contains.
 //!
-//! A replay draws other random keys than rqlite did, so a later write that names such a key finds no row in it. From then on, neither
-//! its tables nor its number of commits say much. Here each request is tried on the state that rqlite really had before it. If it
-//! commits, its result is thrown away, and rqlite's next commit is taken from the WAL instead.
+//! A replay generates other random keys than rqlite did, so a later write that refers to such a key finds no row in the
+//! replay. From then on, neither the tables of the replay nor its number of commits prove much. The walk avoids this by
+//! trying each request on the state that rqlite really had before that request. If the request commits, its result is
+//! discarded, and rqlite's next commit is taken from the WAL instead.
 //!
-//! Requests see a later time than in rqlite. So one that only sets a time always commits here, while in rqlite it may have written the
-//! same second again, and so nothing. The count can therefore run ahead of rqlite's, but doesn't fall behind it.
+//! In the walk, requests see a later time than they did in rqlite. A request that only stores the current time
+//! therefore always commits here. In rqlite, it may have stored the same second again, which changes nothing and writes
+//! no commit. The walk's count of commits can thus be higher than rqlite's, but never lower.
 
 use super::Error;
 use super::replay::{SHIFT_MS, copy, create};
@@ -15,7 +18,7 @@ use super::work::Work;
 use rqlite_base::world::Open;
 use rqlite_storage::db::rqlite::copy_commit;
 
-/// What the WAL says about the log.
+/// The result of a walk.
 pub(crate) struct Walk {
     /// Index of the first entry that `db.sqlite` may lack. `None`: it has the whole log.
     pub lacks_from: Option<u64>,
@@ -23,7 +26,8 @@ pub(crate) struct Walk {
     pub idle: Vec<bool>,
 }
 
-/// Returns `None` if the log doesn't explain the WAL of `served`, which has so many `commits`, and begins where the requests do.
+/// Walks through the log and the WAL of `served`. That WAL must begin at the same state as the requests, and `commits`
+/// is its number of commits. Returns `None` if the log doesn't explain the WAL.
 pub(crate) fn walk(work: &Work<'_>, served: &Served, commits: u64) -> Result<Option<Walk>, Error> {
     match try_requests(work, served, commits) {
         Err(Error::Damaged { .. }) => Ok(None),

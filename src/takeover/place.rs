@@ -1,4 +1,5 @@
-//! Finds the place in the log at which `db.sqlite` stands, by comparing its tables with those of a replay.
+//! Finds the *place* of `db.sqlite`: the point in the log up to which that file contains the writes. To do so, it
+//! compares the file's tables with those of a replay.
 
 use super::Error;
 use super::differences::{Differences, Unstable};
@@ -6,7 +7,7 @@ use super::replay::{Pass, SHIFT_MS};
 use super::work::Work;
 use rqlite_storage::db::rqlite::{Contents, Session};
 
-/// A search reads the whole database after each of the last commits. These bound its work.
+/// Limits on the work of a search, which reads the whole database after each of the last commits.
 const SEARCH_BYTES: u64 = 256 << 20;
 const SEARCH_COMMITS_MAX: u64 = 500;
 
@@ -21,7 +22,7 @@ pub(crate) struct Stop {
 }
 
 impl Stop {
-    /// Runs `pass` until it has made so many `commits`, and reads its tables.
+    /// Runs `pass` until its number of commits reaches `commits`, and reads its tables.
     pub(crate) fn after(pass: &mut Pass<'_>, commits: u64) -> Result<Self, Error> {
         pass.advance(commits)?;
         Ok(Self {
@@ -40,9 +41,11 @@ impl Stop {
     }
 }
 
-/// Returns the place of the `served` tables, if there is only one at which they differ from a replay in nothing but time and chance.
+/// Returns the place of `db.sqlite`, whose tables are `served`. A place is accepted if the replay has equal tables
+/// there, or if it is the only place at which they differ just in columns that depend on the time or on random numbers.
 ///
-/// The replay has made so many `commits`, and has ended with the tables `end`. `counted` is its state after as many as the WAL has.
+/// The full replay has made `commits` commits, and has ended with the tables `end`. `counted` is its state after as
+/// many commits as the WAL has; this place is tried first.
 pub(crate) fn find(
     work: &Work<'_>,
     served: &Contents,
@@ -69,11 +72,13 @@ pub(crate) fn find(
             (fitting, count) = (Some(stop), count + 1);
         }
     }
-    // If the first place fits, one before it might too.
+    // If the match is at the first place that was searched, an earlier place might match too, so it isn't known to be
+    // the only one.
     Ok(equal.or(fitting.filter(|only| count == 1 && (first == 0 || only.commits > first))))
 }
 
-/// Replays the log once more, at other times and with other random numbers. Returns what that changes at the two places.
+/// Replays the log once more, with shifted times and other random numbers. Returns the columns that this changes,
+/// either at the place `counted` or at the `end` of the log.
 fn unstable_columns(work: &Work<'_>, counted: Option<&Stop>, end: &Contents) -> Result<Unstable, Error> {
     let (mut pass, mut unstable) = (work.begin(SHIFT_MS)?, Unstable::default());
     let again = counted.map(|first| Stop::after(&mut pass, first.commits)).transpose()?;

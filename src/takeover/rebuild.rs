@@ -1,8 +1,10 @@
-//! Makes the database that a takeover goes on with, from the two accounts that rqlite leaves of it.
+//! Builds the database with which the cluster continues. rqlite leaves two sources for it: the snapshot with the log,
+//! and `db.sqlite`.
 //!
-//! The snapshot and the log are durable and complete, but a replay of them only imitates rqlite. `db.sqlite` is exactly what rqlite
-//! computed, but may lack the end of the log. So the question is where in the log `db.sqlite` stands, and the answer must be shown by
-//! the tables of both. `docs/design/takeover.md#the-comparison` explains each kind of evidence.
+//! The snapshot and the log are durable and complete, but a replay of them only imitates rqlite. `db.sqlite` is exactly
+//! what rqlite computed, but may lack the last entries of the log. This module therefore looks for the *place* of
+//! `db.sqlite`, the point in the log up to which it is complete, and accepts only a place that a comparison of both
+//! sources confirms. `docs/design/takeover.md#the-comparison` explains each kind of evidence.
 
 use std::io;
 use std::path::Path;
@@ -21,7 +23,8 @@ use rqlite_base::world::disk::FREE_MIN;
 use rqlite_storage::db::check;
 use rqlite_storage::db::rqlite::{Contents, Replay, Rules};
 
-/// What an operator can choose where the two accounts differ, and nothing shows which is right (`-takeover-from`).
+/// The source that an operator chooses with `-takeover-from`, if `db.sqlite` and the replay differ and nothing shows
+/// which is right.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Source {
     /// `db.sqlite` as it is.
@@ -42,12 +45,12 @@ pub struct Options {
 pub struct Rebuilt {
     /// Size of the database.
     pub bytes: u64,
-    /// Says in a part of a sentence what the result is, and how it was checked.
+    /// A clause for the log line that says which source was used, and how it was checked.
     pub evidence: String,
     pub warnings: Vec<String>,
 }
 
-/// Writes the database as of the end of the log to `file`, ready for the store. What is there is overwritten.
+/// Writes the database as of the end of the log to `file`, ready for the store. An existing file is overwritten.
 pub fn rebuild(world: &World, survey: &Survey, options: Options, file: &Path) -> Result<Rebuilt, Error> {
     let disk = &*world.disk;
     check_space(world, survey, file.parent().expect("a file has a directory"))?;
@@ -66,7 +69,7 @@ pub fn contents(world: &World, file: &Path) -> Result<Contents, Error> {
     let read = Replay::open(&*world.disk, file, Rules { foreign_keys: false, is_v10: false })
         .and_then(|replay| replay.contents());
     let contents = read.map_err(failed(file, file))?;
-    // Opening it has made a WAL.
+    // Opening the file has created a WAL, so the file has to be prepared for the store again.
     check::prepare(&*world.disk, file).map_err(|error| Error::io(file)(io::Error::other(error)))?;
     Ok(contents)
 }
@@ -76,7 +79,7 @@ pub fn check_space(world: &World, survey: &Survey, directory: &Path) -> Result<(
     let disk = &*world.disk;
     let served = Served::bytes(disk, &survey.directory);
     let needed = survey.snapshot.as_ref().map_or(0, |snapshot| snapshot.database.bytes).max(served) + FREE_MIN;
-    // A rebuild before this one may have left its file, which this one replaces.
+    // An earlier rebuild may have left its file. This rebuild replaces that file, so its size counts as free space.
     let left = disk.stat(&directory.join(super::files::REBUILT_NAME)).map_or(0, |stat| stat.size);
     match disk.free_space(directory) {
         Ok(free) if free + left < needed => {
@@ -90,9 +93,9 @@ pub fn check_space(world: &World, survey: &Survey, directory: &Path) -> Result<(
 }
 
 enum Verdict {
-    /// The file has the result.
+    /// The evidence is sufficient, and the work file contains the result.
     Proved(Account),
-    /// The text says what stands in the way.
+    /// The evidence is insufficient. The string says why.
     Open(String),
 }
 
@@ -101,7 +104,8 @@ struct Account {
     warnings: Vec<String>,
 }
 
-/// Weighs the evidence. Whatever it returns as proved is in the file.
+/// Compares `db.sqlite` with a replay, trying each kind of evidence in turn. If the verdict is [`Verdict::Proved`], the
+/// work file contains the result.
 struct Comparison<'a>(Work<'a>);
 
 impl Comparison<'_> {
@@ -111,7 +115,8 @@ impl Comparison<'_> {
             Err(Error::Damaged { why, .. }) => return self.replay_unchecked(&why),
             served => served?,
         };
-        // This is the case after an orderly stop, and needs no look at the tables.
+        // After a clean shutdown there is no WAL and no request to replay. Comparing the pages is then enough, and no
+        // table has to be read.
         if served.wal_path().is_none() && work.requests()?.next()?.is_none() {
             work.replay()?;
             if work.starts_like(&served) {
@@ -135,7 +140,8 @@ impl Comparison<'_> {
     fn compare_tables(&self, served: &Served, theirs: &Reading) -> Result<Verdict, Error> {
         let work = &self.0;
         let mut pass = work.begin(0)?;
-        // Only if the WAL begins where the replay does, the number of its commits says where it ends.
+        // The number of commits in the WAL shows how far `db.sqlite` has got only if the WAL begins at the same state
+        // as the replay.
         let is_counted = work.starts_like(served);
         let counted = is_counted.then(|| Stop::after(&mut pass, theirs.commits)).transpose()?;
         if counted.as_ref().is_some_and(|stop| stop.contents == theirs.contents) {
@@ -158,7 +164,8 @@ impl Comparison<'_> {
             pass.advance(equal.commits)?;
             return self.replay_rest(pass);
         }
-        // A request that did nothing in the replay may have done something in rqlite. The place would be a coincidence then.
+        // A request that did nothing in the replay may have done something in rqlite. If it did, the tables match at
+        // this place only by coincidence. The walk finds out.
         let idle_before = place.as_ref().map_or(&[][..], |place| &idle[..idle.len().min(place.requests as usize)]);
         let needs_walk = is_counted && (place.is_none() || idle_before.contains(&true));
         let walk = if needs_walk { lockstep::walk(work, served, theirs.commits)? } else { None };
@@ -189,7 +196,8 @@ impl Comparison<'_> {
         )))
     }
 
-    /// Returns why nothing follows from a `db.sqlite` that differs from the replay, and doesn't begin where that does.
+    /// Decides whether to ignore a `db.sqlite` that differs from the replay, and whose main file isn't the replay's
+    /// starting point. Returns the reason if the file is useless as evidence.
     fn why_useless(&self, served: &Served) -> Option<&'static str> {
         let survey = self.0.survey;
         let is_before_all = served.is_as_recorded == Some(true) || (survey.snapshot.is_none() && served.pages == 0);
@@ -201,10 +209,10 @@ impl Comparison<'_> {
             .then_some("it differs from the snapshot, and only that has a checksum which fits")
     }
 
-    /// Takes `db.sqlite`, which has these `contents` and stands at `place`, and applies the rest of the log to it. That includes requests
-    /// that did nothing in the replay: they may name a random key that only `db.sqlite` has.
+    /// Makes `db.sqlite` the result, and applies the log after `place` to it. `contents` are its tables. Requests that
+    /// did nothing in the replay are applied too, because they may refer to a random key that only `db.sqlite` has.
     ///
-    /// Returns `None` if the rest may need something that was left on rqlite's connection, such as a temporary table.
+    /// Returns `None` if the rest of the log may depend on the state of rqlite's connection, such as a temporary table.
     fn continue_served(&self, served: &Served, contents: &Contents, place: &Stop) -> Result<Option<Verdict>, Error> {
         let mut warnings = self.0.write_served(served)?;
         let mut requests = self.0.requests()?;
@@ -229,7 +237,7 @@ impl Comparison<'_> {
         Ok(Some(Verdict::Proved(Account { evidence, warnings })))
     }
 
-    /// Ends a `pass` that now has the tables of `db.sqlite`.
+    /// Replays the rest of the log in `pass`, whose tables have just been found equal to those of `db.sqlite`.
     fn replay_rest(&self, mut pass: Pass<'_>) -> Result<Verdict, Error> {
         let confirmed = pass.commits();
         pass.failures = Failures::default();
@@ -250,7 +258,7 @@ impl Comparison<'_> {
         }
     }
 
-    /// Replays the log when `db.sqlite` is of no use, for the reason `why`.
+    /// Replays the log without a comparison. `why` is the reason why `db.sqlite` can't be used.
     fn replay_unchecked(&self, why: &str) -> Result<Verdict, Error> {
         let Survey { snapshot, directory, .. } = self.0.survey;
         if snapshot.as_ref().is_some_and(|snapshot| snapshot.is_merging) {
@@ -261,7 +269,8 @@ impl Comparison<'_> {
         Ok(self.unless_attached("the log is replayed, with nothing to compare".into(), warnings, self.0.replay()?))
     }
 
-    /// Judges a replay whose `failures` `db.sqlite` doesn't confirm.
+    /// Returns the verdict for a replay with `failures` that `db.sqlite` can't confirm. They only cause warnings,
+    /// unless a statement has failed after an `ATTACH`.
     fn unless_attached(&self, evidence: String, mut warnings: Vec<String>, failures: Failures) -> Verdict {
         if failures.follow_attach {
             let why = "the log attaches another database file, which a replay can't do, and db.sqlite doesn't show what the \
@@ -272,12 +281,13 @@ impl Comparison<'_> {
         self.replayed(evidence, warnings)
     }
 
-    /// Returns the verdict for a replay that the file has.
+    /// Returns the verdict that the replay, which is in the work file, is the result.
     fn replayed(&self, evidence: String, warnings: Vec<String>) -> Verdict {
         Verdict::Proved(Account { evidence, warnings: [self.0.start_warnings(), warnings].concat() })
     }
 
-    /// Takes the `source` that the operator has chosen, since the verdict is open for the reason `why`.
+    /// Writes the `source` that the operator has chosen to the work file. `why` is the reason why the comparison
+    /// couldn't decide.
     fn take(&self, source: Source, why: String) -> Result<Account, Error> {
         let work = &self.0;
         let (evidence, mut warnings) = match source {
@@ -297,7 +307,7 @@ impl Comparison<'_> {
         Ok(Account { evidence: evidence.into(), warnings })
     }
 
-    /// Returns how many commits rqlite can have made for the requests at most.
+    /// Returns an upper bound on the number of commits that rqlite has made for the requests.
     fn commits_max(&self) -> Result<u64, Error> {
         let (mut requests, mut commits) = (self.0.requests()?, 0);
         while let Some(request) = requests.next()? {

@@ -1,4 +1,5 @@
-//! Reads a part of a file as a stream. An entry of rqlite's log may hold a whole database.
+//! Reads a part of a file as a stream, because an entry of rqlite's log may hold a whole database, and needn't fit in
+//! memory.
 
 use std::io::{self, Read};
 
@@ -12,7 +13,7 @@ pub(crate) struct Region<'a> {
     file: &'a dyn File,
     at: u64,
     end: u64,
-    /// What was read last, from the offset `buffered` on.
+    /// The bytes that were last read from the file. They begin at the file offset `buffered`.
     buffer: Vec<u8>,
     buffered: u64,
 }
@@ -27,7 +28,7 @@ impl<'a> Region<'a> {
         self.end - self.at
     }
 
-    /// Returns the next `length` bytes as a region of their own, and goes on after them.
+    /// Returns the next `length` bytes as a region of their own, and advances past them.
     pub(crate) fn split(&mut self, length: u64) -> io::Result<Self> {
         if length > self.left() {
             return Err(io::ErrorKind::UnexpectedEof.into());

@@ -1,7 +1,8 @@
-//! Applies rqlite's log to a copy of its snapshot. SQLite changes what it opens, so it only gets copies.
+//! Applies rqlite's log to a copy of its snapshot. SQLite modifies the files that it opens, so it never gets rqlite's
+//! originals.
 //!
-//! A [`Pass`] goes through the log once. It can pause after a given number of commits, so that [`super::rebuild`] can compare its
-//! state with rqlite's own file.
+//! A [`Pass`] goes through the log once. It can pause after a given number of commits, so that [`super::rebuild`] can
+//! compare its state with rqlite's own file.
 
 use std::collections::BTreeSet;
 use std::io::{self, Read};
@@ -18,22 +19,23 @@ use rqlite_base::world::{Disk, File, Open, World};
 use rqlite_storage::db::check::CheckError;
 use rqlite_storage::db::rqlite::{self, Contents, Replay, Request, Rules, Session};
 
-/// Errors that rqlite may not have had: a replay can't tell a misspelled name from one that rqlite's SQLite knew.
+/// Prefixes of errors that may not have occurred in rqlite. A replay can't tell whether a name is misspelled, or was
+/// known to rqlite's SQLite but isn't to ours.
 const MISSING: [&str; 3] = ["no such function: ", "no such module: ", "no such collation sequence: "];
 const MISSING_SHOWN_MAX: usize = 10;
 
-/// With this shift, every time differs from that of the entry, whether it is in seconds or in milliseconds.
+/// An offset for the time that SQL sees. It changes every timestamp, whether that is in seconds or in milliseconds.
 pub(crate) const SHIFT_MS: u64 = 1001;
 
 /// The requests after the snapshot and after the last load, each [split](Request::split).
 pub(crate) struct Requests<'a> {
     survey: &'a Survey,
     entries: Cursor<'a>,
-    /// What is left of the current entry, its index, and when it was appended.
+    /// The remaining parts of the current entry, the entry's index, and the time at which it was appended.
     parts: vec::IntoIter<Request>,
     index: u64,
     time_ms: Option<u64>,
-    /// How many have been returned.
+    /// Number of requests that have been returned.
     pub count: u64,
 }
 
@@ -43,7 +45,7 @@ pub(crate) struct Pass<'a> {
     file: &'a Path,
     requests: Requests<'a>,
     replay: Replay,
-    /// Is added to the time of each entry.
+    /// Offset that is added to the time of each entry.
     shift_ms: u64,
     pub failures: Failures,
     /// For each request that has run, whether it has failed or found no row.
@@ -55,7 +57,7 @@ pub(crate) struct Pass<'a> {
 pub(crate) struct Failures {
     missing: BTreeSet<String>,
     violations: u64,
-    /// Whether a statement has failed after an ATTACH of a file, perhaps for lack of that file.
+    /// Whether a statement has failed after a refused `ATTACH` of a file, possibly because that file wasn't attached.
     pub follow_attach: bool,
 }
 
@@ -140,7 +142,8 @@ impl<'a> Pass<'a> {
         while self.commits() < commits
             && let Some(request) = self.requests.next()?
         {
-            // rqlite has replaced most uses of time and chance by values. The rest, such as defaults of columns, are computed anew.
+            // rqlite has replaced most calls of time and random functions by values before it wrote the entry. The
+            // remaining calls, such as those in the defaults of columns, are evaluated again.
             let mut seed = [0; 16];
             self.world.entropy.fill(&mut seed);
             let time_ms = self.requests.time_ms.unwrap_or_else(|| self.world.clock.unix_now().as_millis() as u64);
@@ -172,7 +175,7 @@ impl<'a> Pass<'a> {
         self.replay.contents().map_err(self.failed())
     }
 
-    /// Leaves the file complete without its WAL.
+    /// Checkpoints and closes the file, so that it is complete without its WAL.
     pub(crate) fn close(self) -> Result<Failures, Error> {
         let failed = self.failed();
         self.replay.close().map(|()| self.failures).map_err(failed)
@@ -191,12 +194,12 @@ impl Failures {
         }
     }
 
-    /// Whether a statement has failed for a reason that rqlite may not have had with the same flags.
+    /// Whether a statement has failed that may have succeeded in rqlite, even if rqlite ran with the same flags.
     pub(crate) fn may_have_succeeded(&self) -> bool {
         self.follow_attach || !self.missing.is_empty()
     }
 
-    /// Returns what an operator has to know if nothing shows that these statements failed in rqlite too.
+    /// Returns the warnings for the operator, for use when nothing confirms that these statements failed in rqlite too.
     pub(crate) fn warnings(self) -> impl Iterator<Item = String> {
         let Self { missing, violations, .. } = self;
         let missing = Vec::from_iter(missing).join(", ");
@@ -210,7 +213,8 @@ impl Failures {
     }
 }
 
-/// Writes the database with which the [`Requests`] begin to `file`: the last load, or else the snapshot, or else nothing.
+/// Writes the starting point of the [`Requests`] to `file`: the database of the last load, or else the snapshot, or
+/// else an empty file.
 pub(crate) fn write_start(
     disk: &dyn Disk,
     survey: &Survey,
@@ -249,8 +253,9 @@ fn write_load(disk: &dyn Disk, survey: &Survey, bolt: &Bolt, wanted: u64, file: 
     Err(Error::damaged(&survey.log_path(), "it has changed while it was read"))
 }
 
-/// Makes an empty file at `path`. What is there is removed, and not truncated: the store installs the result by renaming it into another
-/// directory, and after a power failure the installed database can have its old name too.
+/// Creates an empty file at `path`. An existing file is removed instead of truncated. The store installs the rebuilt
+/// database by renaming it into another directory, and after a power failure the file can exist under both names.
+/// Truncating the old name would then destroy the installed database.
 pub(crate) fn create(disk: &dyn Disk, path: &Path) -> Result<Box<dyn File>, Error> {
     match disk.remove(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Error::io(path)(error)),
@@ -280,7 +285,8 @@ fn write(disk: &dyn Disk, mut from: impl Read, to: &Path, reading: impl Fn(io::E
     }
 }
 
-/// Returns a function that converts an error while something from `source` is applied to `file`.
+/// Returns a function that converts an error that occurs while data from `source` is applied to `file`. A fault is
+/// reported as an I/O error of `file`, and anything else as damage in `source`.
 pub(crate) fn failed(source: &Path, file: &Path) -> impl Fn(rqlite::Error) -> Error + use<> {
     let (source, file) = (source.to_path_buf(), file.to_path_buf());
     move |error| match error {
@@ -289,7 +295,7 @@ pub(crate) fn failed(source: &Path, file: &Path) -> impl Fn(rqlite::Error) -> Er
     }
 }
 
-/// Does the same for the check of `file`.
+/// Like [`failed`], for an error from the check of `file`.
 pub(crate) fn refused(error: CheckError, source: &Path, file: &Path) -> Error {
     match error {
         CheckError::Invalid(why) => Error::damaged(source, why),

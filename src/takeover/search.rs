@@ -1,7 +1,8 @@
-//! Finds the other nodes of a takeover, and exchanges ballots with them in hellos.
+//! Finds the other nodes of a takeover, and exchanges ballots with them. A ballot travels in the *hello*, the first
+//! message on a connection between nodes.
 //!
-//! Members may have new addresses, for example because all containers were replaced at once. So a node asks at the addresses in its log,
-//! at those in `-join`, at those that discovery finds, and at those of the nodes that have asked it.
+//! Members may have new addresses, for example because all containers were replaced at once. A node therefore tries the
+//! addresses in its log, those in `-join`, those that discovery finds, and those of the nodes that have contacted it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -23,10 +24,12 @@ const ANSWER_TIMEOUT: Duration = rqlite_peer::client::PROBE_TIMEOUT;
 /// Time between two look-ups by discovery.
 const LOOK_UP_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A node that misses a member announces itself after one in so many look-ups. By chance, so that the nodes take turns.
+/// A node that can't reach a member announces itself after one in this many look-ups, on average. The choice is random,
+/// so that the nodes take turns: Consul and etcd store only one address.
 const ANNOUNCE_ONE_IN: u64 = 4;
 
-/// Number of nodes that are asked because they have called. Anybody can call under many addresses.
+/// Maximum number of addresses that are remembered because a node has called from them. The limit is needed because a
+/// caller can claim any number of addresses.
 const CALLERS_MAX: usize = 64;
 
 /// The discovery of `-disco-mode`.
@@ -34,7 +37,7 @@ pub trait Finder: Send + Sync {
     /// Returns the addresses that discovery knows now, each with the id of its node. The id is empty if it isn't known.
     fn look_up(&self) -> BoxFuture<'_, BTreeMap<String, String>>;
 
-    /// Lets other nodes find this one, if discovery only knows what nodes tell it.
+    /// Publishes this node's address, for the kinds of discovery that only know what nodes tell them.
     fn announce(&self) -> BoxFuture<'_, ()>;
 }
 
@@ -46,7 +49,8 @@ pub(crate) struct Search<'a> {
     finder: Option<&'a dyn Finder>,
     /// The members as rqlite knew them.
     members: Vec<Member>,
-    /// The addresses of nodes that count this one among their members. A log that is behind may not know them.
+    /// The addresses of nodes that have called this one as one of their members. If this node's log is behind, it may
+    /// not list them.
     callers: Mutex<BTreeSet<String>>,
     /// The last result of discovery, and when it came.
     found: Mutex<(BTreeMap<String, String>, Option<Instant>)>,
@@ -63,7 +67,7 @@ impl<'a> Search<'a> {
         Self { world, own, join, finder, members, callers: Mutex::default(), found: Mutex::default() }
     }
 
-    /// Asks all other nodes, and notes in `members` where they are now. Returns the answers by id.
+    /// Asks all other nodes for their hellos, and updates the addresses in `members`. Returns the answers by node id.
     pub(crate) async fn ask_all(&self, members: &mut [Member]) -> BTreeMap<String, Seen> {
         let own = self.own;
         let has_looked_up = self.look_up().await;
@@ -97,7 +101,8 @@ impl<'a> Search<'a> {
                 theirs.takeover.map_or(Seen::Running(theirs.incarnation), |theirs| Seen::Waiting(ballot(theirs)));
             seen.entry(theirs.node_id).or_insert(state);
         }
-        // A cluster that runs, whether with rqlite or with this program, needs discovery to name its leader.
+        // Announce this node only if no node is seen running. A running cluster, of rqlite or of this server, needs
+        // discovery to name its leader, and the announcement would overwrite that.
         let are_all_waiting = seen.values().all(|seen| seen.ballot().is_some());
         let misses_one = members.iter().any(|member| member.id != own.id && !seen.contains_key(&member.id));
         if let Some(finder) = self.finder.filter(|_| has_looked_up && are_all_waiting && misses_one)

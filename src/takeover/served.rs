@@ -1,7 +1,8 @@
 //! The database from which rqlite served its clients: `db.sqlite` and its WAL.
 //!
-//! rqlite doesn't sync these files, and doesn't record how much of the log they have. But it moves the WAL into the main file only when
-//! it takes a snapshot. So the main file is usually the snapshot, and the WAL has one commit for each transaction since.
+//! rqlite doesn't fsync these files, and doesn't record how much of the log they contain. But it checkpoints the WAL
+//! into the main file only when it takes a snapshot. The main file therefore usually equals the snapshot, and the WAL
+//! has one commit for each transaction since that snapshot.
 
 use std::io;
 use std::path::Path;
@@ -20,7 +21,8 @@ pub(crate) const NAME: &str = "db.sqlite";
 /// The header of a SQLite file has counters and a journal mode, which differ between copies with the same content.
 const HEADER_BYTES: u64 = 100;
 
-/// How the first page goes on after the header if the schema is empty: it is a leaf of a table, with no free block and no cell.
+/// The bytes that follow the file header if the schema is empty: the header of a table leaf page with no free block and
+/// no cell.
 const EMPTY_SCHEMA: [u8; 5] = [0x0d, 0, 0, 0, 0];
 
 /// The files as they are in rqlite's directory.
@@ -33,7 +35,7 @@ pub(crate) struct Served {
     pub is_as_recorded: Option<bool>,
 }
 
-/// What the files have.
+/// The result of reading `db.sqlite` with its WAL.
 pub(crate) struct Reading {
     pub contents: Contents,
     /// Number of transactions in the WAL.
@@ -82,7 +84,7 @@ impl Served {
         })
     }
 
-    /// Writes the database to `file`, complete without a WAL.
+    /// Writes the database to `file`, and checkpoints it, so that the file is complete without a WAL.
     pub(crate) fn write(&self, disk: &dyn Disk, rules: Rules, file: &Path) -> Result<(), Error> {
         self.open_copy(disk, rules, file)?.close().map_err(failed(&self.main.path, file))
     }
@@ -97,10 +99,11 @@ impl Served {
     }
 }
 
-/// Returns a checksum that is the same for all copies of the database at `path`. That of a database without tables is 0.
+/// Returns a checksum of the database at `path` that leaves out the file header, so that it is the same for all copies.
+/// It is 0 for a database without tables.
 pub(crate) fn pages_checksum(disk: &dyn Disk, path: &Path) -> Result<u32, Error> {
     let read = Part::new(disk, path.into(), None).and_then(|part| checksums(disk, &part));
-    // The file is ours, so no error means damage in one of rqlite's.
+    // This file is our own copy, so an error must not be reported as damage in rqlite's files.
     read.map(|(_, pages)| pages).map_err(|error| match error {
         Error::Damaged { why, .. } => Error::io(path)(io::Error::other(why)),
         error => error,

@@ -21,7 +21,7 @@ pub(crate) const V8: &str = "rsnapshots";
 
 const CHECKSUM: &str = ".crc32";
 
-/// The steps of a merge, in JSON. The file exists until the last one is done.
+/// The file in which rqlite lists the steps of a merge of snapshots, in JSON. It exists until the last step is done.
 const MERGE_PLAN: &str = "REAP_PLAN";
 
 /// The newest snapshot.
@@ -32,9 +32,10 @@ pub(crate) struct Snapshot {
     pub database: Part,
     /// To be applied to the database in this order.
     pub wals: Vec<Part>,
-    /// Checksums beside the database whose WALs are taken to be merged into it ([`files_of_v10`]).
+    /// Checksum files beside the database whose WALs are missing. These WALs are assumed to have been merged into the
+    /// database (see [`files_of_v10`]).
     leftovers: Vec<String>,
-    /// Whether rqlite has ended while it merged its snapshots. No checksum covers the result then.
+    /// Whether rqlite stopped in the middle of merging its snapshots. In that case no checksum covers the files.
     pub is_merging: bool,
 }
 
@@ -100,11 +101,12 @@ impl Snapshot {
         }))
     }
 
-    /// Returns the result of a merge that rqlite has begun by this `plan`, or `None` if the files don't say what that is.
+    /// Returns the snapshot that an interrupted merge with this `plan` would have produced, or `None` if the files
+    /// don't determine it.
     ///
-    /// rqlite checkpoints the WALs of all `snapshots` into the database, the oldest first, and then removes their directories. A WAL can
-    /// be applied twice, so the database and all WALs that are left give the newest state, wherever the merge has stopped. The result
-    /// counts only if `db.sqlite` confirms it.
+    /// rqlite checkpoints the WALs of all `snapshots` into the database, the oldest first, and then removes their
+    /// directories. Applying a WAL twice does no harm, so the database and all remaining WALs give the newest state, no
+    /// matter where the merge has stopped. The result is accepted only if `db.sqlite` confirms it.
     fn half_merged(disk: &dyn Disk, snapshots: &[(Position, PathBuf)], plan: &[u8]) -> Result<Option<Self>, Error> {
         let (mut database, mut wals) = (None, Vec::new());
         for (_, directory) in snapshots {
@@ -112,7 +114,7 @@ impl Snapshot {
             if names.iter().any(|name| name == "data.db") {
                 (database, wals) = (Some(Part::new(disk, directory.join("data.db"), None)?), Vec::new());
             }
-            // This is the one that was being applied.
+            // `data.db-wal` is the WAL that was being applied when rqlite stopped, so it comes first.
             for name in names
                 .iter()
                 .filter(|name| *name == "data.db-wal")
@@ -121,7 +123,8 @@ impl Snapshot {
                 wals.push(Part::new(disk, directory.join(name), None)?);
             }
         }
-        // The newest directory may be gone. The plan then has its name, and the description that the merged snapshot is to get.
+        // The directory of the newest snapshot may be gone already. The plan still contains that directory's name, and
+        // the metadata for the merged snapshot.
         let mut texts = Vec::new();
         collect_texts(&serde_json::from_slice(plan).unwrap_or_default(), &mut texts);
         let planned = texts.iter().filter_map(|text| serde_json::from_slice(&BASE64_STANDARD.decode(text).ok()?).ok());
@@ -139,7 +142,8 @@ impl Snapshot {
         Ok(members.map(|members| Self { position, members, database, wals, leftovers: Vec::new(), is_merging: true }))
     }
 
-    /// Returns what the operator has to know about this snapshot, unless `db.sqlite` confirms it.
+    /// Returns a warning if WALs may be missing from this snapshot. The warning is needed only if `db.sqlite` doesn't
+    /// confirm the result.
     pub(crate) fn doubt(&self) -> Option<String> {
         (!self.leftovers.is_empty()).then(|| {
             format!(
@@ -162,7 +166,8 @@ impl Part {
         Ok(Self { path, bytes, crc32c })
     }
 
-    /// Gives each piece of the file to `take`, with its offset. Fails at the end if the checksum is wrong.
+    /// Reads the file in chunks, and passes each chunk with its offset to `take`. Fails at the end if the checksum is
+    /// wrong.
     pub(crate) fn read(
         &self,
         disk: &dyn Disk,
@@ -187,7 +192,7 @@ impl Part {
     }
 }
 
-/// Returns the error for the sign at `path` that rqlite has begun something that only it can finish.
+/// Returns the error for the case that `path` shows an interrupted operation that only rqlite can finish.
 pub(crate) fn unfinished(path: &Path) -> Error {
     let path = path.display();
     Error::Refused(format!(
@@ -195,7 +200,7 @@ pub(crate) fn unfinished(path: &Path) -> Error {
     ))
 }
 
-/// Returns that error for a merge of the snapshots in the data directory `data`.
+/// Returns the [`unfinished`] error for an interrupted merge of the snapshots in the data directory `data`.
 pub(crate) fn unfinished_merge(data: &Path) -> Error {
     unfinished(&data.join(V10).join(MERGE_PLAN))
 }
@@ -218,7 +223,8 @@ pub(crate) fn names(disk: &dyn Disk, directory: &Path) -> Result<Vec<String>, Er
     }
 }
 
-/// Returns where the snapshot ends whose directory has this `name`, which is `TERM-INDEX-MILLISECONDS`.
+/// Parses the `name` of a snapshot's directory, which is `TERM-INDEX-MILLISECONDS`, and returns the position of the
+/// snapshot's last entry.
 fn position_in(name: &str) -> Option<Position> {
     let numbers: Vec<u64> = name.split('-').map(|number| number.parse().ok()).collect::<Option<_>>()?;
     let [term, index, _] = numbers[..] else { return None };
@@ -251,10 +257,11 @@ fn parts_of_v10(disk: &dyn Disk, snapshots: &[(Position, PathBuf)]) -> Result<(P
     Err(Error::damaged(&snapshots[0].1, "neither this snapshot nor a later one has a database"))
 }
 
-/// Takes the `names` in the directory of a snapshot. Returns, sorted, the database and the WALs that it must have.
+/// Returns the sorted names of the database and the WALs that a snapshot must have, given the `names` in its directory.
 ///
-/// A checksum names its file too, so that a missing file is noticed. But a node that joins a cluster can receive a database with WALs.
-/// When rqlite later merges these into the database, it removes all of them, and leaves their checksums behind.
+/// A file is also expected if only its checksum file exists, so that a missing file is noticed. There is one exception.
+/// A node that joins a cluster can receive a database with WALs. When rqlite later merges these WALs into the database,
+/// it removes all of them, but leaves their checksum files behind.
 fn files_of_v10(names: Vec<String>) -> Vec<String> {
     let is_merged = names.iter().any(|name| name == "data.db") && !names.iter().any(|name| name.ends_with(".wal"));
     let mut files: Vec<_> = names.iter().map(|name| name.replace(CHECKSUM, "")).collect();
@@ -282,7 +289,7 @@ fn parts_of_v8(disk: &dyn Disk, snapshots: &[(Position, PathBuf)]) -> Result<(Pa
     if !exists(&wal)? {
         return Ok((Part::new(disk, database, None)?, Vec::new()));
     }
-    // rqlite has crashed before it renamed the database of the snapshot before.
+    // If rqlite crashed before it renamed the database, the file still has the name of the previous snapshot.
     if let (false, Some((_, previous))) = (exists(&database)?, older.last()) {
         database = with_suffix(previous, ".db");
     }

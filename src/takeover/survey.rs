@@ -14,7 +14,8 @@ use rqlite_storage::db::check::MAGIC;
 
 pub(crate) const LOG: &str = "raft.db";
 
-/// While one of these exists, the snapshots or the members aren't what they seem.
+/// Files that show that rqlite has an upgrade or a recovery to finish. While one of them exists, the snapshots or the
+/// members on disk aren't final.
 const UNFINISHED: [&str; 3] = ["wsnapshots/UPGRADE_8_10_PLAN", "UPGRADE_8_10_PLAN", "raft/peers.json"];
 
 /// What the command line says about this node.
@@ -29,14 +30,14 @@ pub struct Node {
     pub leaves_at_shutdown: bool,
 }
 
-/// What a node of rqlite has: its newest snapshot, and the log after it.
+/// A description of an rqlite node's data: its newest snapshot, and the log after that snapshot.
 #[derive(Clone, Debug)]
 pub struct Survey {
     pub position: Position,
     pub members: Vec<Member>,
     /// Number of requests and loads after the snapshot.
     pub writes: u64,
-    /// No write follows this entry. It is the last write, if the log still has that.
+    /// The log has no write after this entry. If the log still contains the last write, this is its position.
     pub last_write: Position,
     /// Id of the node for which this one has voted in the term of its last entry, if that is still known.
     pub vote: Option<String>,
@@ -47,7 +48,7 @@ pub struct Survey {
     pub(crate) written_in: u64,
     pub(crate) directory: PathBuf,
     pub(crate) snapshot: Option<Snapshot>,
-    /// Index of the last load after the snapshot. Nothing before it matters.
+    /// Index of the last load after the snapshot. A load replaces the database, so the replay begins there.
     pub(crate) last_load: Option<u64>,
     pub(crate) is_v10: bool,
 }
@@ -61,7 +62,7 @@ impl Survey {
                 return Err(unfinished(&directory.join(name)));
             }
         }
-        // v7 has them there, and later versions convert them.
+        // rqlite v7 keeps its snapshots in this directory. Later versions of rqlite convert them.
         if !names(disk, &directory.join("snapshots"))?.is_empty() {
             return Err(unfinished(&directory.join("snapshots")));
         }
@@ -94,13 +95,16 @@ impl Survey {
         Ok(survey)
     }
 
-    /// Returns the member that this `node` is. `None`: it has left the cluster, and will join it again, as it would with rqlite.
+    /// Finds this `node` among the members. Returns `None` if the node has left the cluster and will join it again, as
+    /// it would under rqlite.
     pub fn member(&self, node: &Node) -> Result<Option<&Member>, Error> {
         let Node { id, raft_addr, can_join, leaves_at_shutdown } = node;
         if let Some(member) = self.members.iter().find(|member| member.id == *id) {
             return Ok(Some(member));
         }
-        // A wrong -node-id looks the same, and would keep the other voters waiting for this one. So something has to speak for it.
+        // A node that has left looks the same as a member that was started with a wrong `-node-id`, and the other
+        // voters would wait for such a member in vain. The node therefore counts as having left only if there is
+        // evidence for that.
         let is_another = self.members.iter().any(|member| member.address == *raft_addr);
         let has_left = self.ever_members.contains(id) || (*leaves_at_shutdown && !is_another);
         if has_left && *can_join {
@@ -118,7 +122,7 @@ impl Survey {
         )))
     }
 
-    /// Describes what the node has, in a part of a sentence.
+    /// Describes the node's snapshot and log, as a clause for a message.
     pub fn summary(&self) -> String {
         let start =
             self.snapshot().map_or("no snapshot".into(), |(position, _)| format!("a snapshot up to {position}"));
@@ -150,7 +154,8 @@ impl Survey {
         let reading = Error::reading(&path);
         let mut entries = bolt.logs().map_err(&reading)?;
         let snapshot = self.position;
-        // A node that was sent a snapshot keeps the entries that this has overruled, until later ones replace them.
+        // A node that has received a snapshot from the leader can still have entries of an older term with higher
+        // indexes. The snapshot has superseded them, but they stay in the log until new entries overwrite them.
         let mut is_overruled = false;
         let mut covered = None;
         while let Some((index, value)) = entries.next().map_err(&reading)? {
@@ -200,9 +205,11 @@ impl Survey {
         Ok(())
     }
 
-    /// Takes note of an `entry` that the snapshot covers. The data doesn't depend on it, so it may be unreadable.
+    /// Records the members that an `entry` names which is already covered by the snapshot. The data doesn't depend on
+    /// such an entry, so it is no error if the entry is unreadable (`None`).
     ///
-    /// Returns its position, and that of the last entry up to it that may have been a write. `before` is the result for the one before.
+    /// Returns the entry's position, and the position of the last entry up to it that may have been a write. `before`
+    /// is the result for the previous entry.
     fn read_covered(
         &mut self,
         before: Option<(Position, Position)>,
@@ -226,7 +233,8 @@ impl Survey {
     }
 }
 
-/// Reads the file of a load to its end. Returns whether rqlite has loaded it.
+/// Reads the file of a load to its end. Returns whether it begins like a SQLite database; otherwise rqlite hasn't
+/// loaded it.
 fn is_database(mut file: impl Read) -> io::Result<bool> {
     let mut start = Vec::new();
     file.by_ref().take(MAGIC.len() as u64).read_to_end(&mut start)?;

@@ -1,5 +1,5 @@
-//! Takes this node through the [`election`](super::election). Nodes learn of each other from their hellos, which any node gives to
-//! anybody, so no other service runs yet.
+//! Takes this node through the [`election`](super::election). The nodes communicate only through hellos, the first
+//! message on a connection. A node sends its hello to any caller, so no other service has to run yet.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -20,17 +20,20 @@ use super::survey::{Node, Survey};
 use rqlite_base::world::{Lane, Listener, World};
 use rqlite_peer::{Hello, greeting};
 
-/// Pause between two rounds of questions. rqlite logs each of them, so it is asked less often.
+/// Pause between two rounds of questions. The longer pause applies while a member still runs rqlite, because rqlite
+/// logs a line for each question.
 const ROUND_INTERVAL: Duration = Duration::from_millis(100);
 const RQLITE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How long a majority waits for the other voters, which are usually starting too.
 const GRACE_PERIOD: Duration = Duration::from_secs(3);
 
-/// How long the best voter waits for the others to rebuild their copies, beyond the time that its own has taken.
+/// How long the best voter waits for the others to rebuild their copies, in addition to the time that its own rebuild
+/// has taken.
 const COPIES_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long it waits for rqlite's last leader, if that is missing while the copies of the others differ.
+/// How long the best voter waits for rqlite's last leader, if that node doesn't answer and the copies of the other
+/// nodes differ.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A reason to wait is logged once it has lasted for this long, and then again in this interval.
@@ -43,19 +46,19 @@ pub struct Options {
     pub rebuild: rebuild::Options,
     /// More addresses at which members may be now (`-join`).
     pub join: Vec<String>,
-    /// Finds still more (`-disco-mode`).
+    /// The discovery service, which finds further addresses (`-disco-mode`).
     pub finder: Option<Box<dyn Finder>>,
-    /// Gets the reason why the node isn't ready, whenever that changes.
+    /// Called with the reason why the node isn't ready, whenever that reason changes.
     pub on_wait: Box<dyn Fn(String) + Send + Sync>,
 }
 
 struct Takeover<'a> {
     world: &'a World,
     options: &'a Options,
-    /// Is `None` only after the end.
+    /// The option is `None` only after the takeover has ended.
     directory: &'a Lane<Option<Directory>>,
     survey: Survey,
-    /// What others are told. Its choice is durable.
+    /// What this node tells the others. A choice is made durable before it is put here.
     ballot: Mutex<Ballot>,
     search: Search<'a>,
 }
@@ -70,8 +73,9 @@ struct Own {
     ended: Instant,
 }
 
-/// Runs until the cluster has decided whose data it goes on with. If that is this node's, it is in [`Directory::rebuilt`]. `world` has
-/// the network between the nodes, and `listener` is this node's port there.
+/// Runs until the cluster has decided which node's data it continues with. If this node wins, its database is in
+/// [`Directory::rebuilt`]. The network of `world` must be the one between the nodes, and `listener` is this node's port
+/// on that network.
 pub fn run<'a>(
     world: &'a World,
     directory: Directory,
@@ -82,7 +86,8 @@ pub fn run<'a>(
         let (state, source) = (directory.state(), directory.source());
         let directory = Lane::start(&*world.lanes, "takeover", Some(directory));
         let outcome = find_outcome(world, &directory, listener, options, state, source).await;
-        // After a failure, the directory removes what was made when it is dropped. On its lane, the process might end before that.
+        // After a failure, dropping the directory removes the files that the takeover has created. Take the directory
+        // off its lane so that it is dropped here. Otherwise the process might exit before the lane has dropped it.
         let directory = directory.call(Option::take).await.expect("it is taken once");
         Ok((directory, outcome?))
     })
@@ -115,7 +120,8 @@ async fn find_outcome(
     let takeover = Takeover { world, options, directory, survey, ballot, search };
     let deciding = async {
         match state.outcome {
-            // The store may not have got the file. Nobody has seen it then, so it doesn't matter if this one differs.
+            // This node had won before it restarted, but the store may not have installed the file, so rebuild it. In
+            // that case no client or node has seen the first file, and it doesn't matter if the new one differs.
             Some(outcome) if outcome.has_won => {
                 takeover.rebuild().await.map(|own| takeover.log(&own)).map(|()| outcome)
             }
@@ -137,14 +143,16 @@ impl Takeover<'_> {
         let mut members = self.survey.members.clone();
         let mut rebuilt: Option<Own> = None;
         let mut may_stand_since = None;
-        // The node that waits for an operator's choice, and the reason if it is this one.
+        // `undecided` is another node that waits for an operator's `-takeover-from`. `own_doubt` is the reason if this
+        // node waits for that flag itself.
         let (mut undecided, mut own_doubt): (Option<String>, Option<String>) = (None, None);
         let mut waiting = Waiting { why: String::new(), log_at: Instant::now() };
         loop {
             let seen = self.search.ask_all(&mut members).await;
             let own = self.ballot.lock().clone();
             let mut step = election::next(id, &own, &members, &seen);
-            // That node has to be restarted to get its flag. No other may take its place meanwhile.
+            // The undecided node is unreachable while the operator restarts it with the flag. No other node may become
+            // the candidate in the meantime.
             if let Some(away) = undecided.as_ref().filter(|id| !seen.contains_key(*id))
                 && matches!(step, Step::Stand { .. })
             {
@@ -178,10 +186,12 @@ impl Takeover<'_> {
                 Step::Stand { .. } | Step::Win if let Some(why) = &own_doubt => {
                     waiting.report(format!("for a restart with -takeover-from: {why}"), self.options);
                 }
-                // If the rebuild fails, no node has changed anything yet. It may take long, so the others are asked again after it.
+                // Rebuild before becoming a candidate, so that no node has changed anything yet if the rebuild fails. A
+                // rebuild may take long, so the other nodes are asked again afterwards.
                 Step::Stand { .. } | Step::Win if rebuilt.is_none() => {
                     match self.rebuild().await {
-                        // If this node ended, the others would go on with a copy that clients may never have seen.
+                        // Keep running. If this node exited, the others would continue with a copy that clients may
+                        // never have seen.
                         Err(error @ Error::Undecided(_)) if self.has_other_voters() => {
                             tracing::error!("{error}");
                             (self.ballot.lock().copy, own_doubt) = (Report::Undecided, Some(error.to_string()));
@@ -223,8 +233,9 @@ impl Takeover<'_> {
         }
     }
 
-    /// Fails if this node has writes from a later term than the log that was taken over. Perhaps they were never acknowledged. But
-    /// perhaps most nodes have gone back to rqlite since, and the node `other` was forgotten.
+    /// Fails if this node has writes from a later term than the log that was taken over. These writes may never have
+    /// been acknowledged. But it is also possible that most nodes have gone back to rqlite since the takeover, and that
+    /// the operator forgot to switch the node `other` back.
     fn check_is_not_newer(&self, other: &str, taken: Position) -> Result<(), Error> {
         if self.survey.written_in <= taken.term {
             return Ok(());
@@ -255,7 +266,7 @@ impl Takeover<'_> {
         Ok(())
     }
 
-    /// Rebuilds this node's database, and tells the others about it.
+    /// Rebuilds this node's database, and puts the checksums of its tables into the ballot for the other nodes.
     async fn rebuild(&self) -> Result<Own, Error> {
         (self.options.on_wait)("replaying the log of rqlite".into());
         let (world, options, began) = (self.world.clone(), self.options.rebuild, Instant::now());
@@ -275,7 +286,8 @@ impl Takeover<'_> {
         Ok(Own { rebuilt, copy, took: began.elapsed(), ended: Instant::now() })
     }
 
-    /// Does the same on a node whose data the cluster probably won't need.
+    /// Rebuilds the database only so that the best voter can compare its own with it. The cluster probably won't need
+    /// this node's data, so a failure is only logged.
     async fn rebuild_to_compare(&self) -> Option<Own> {
         let rebuilt = self.rebuild().await;
         if let Err(error) = &rebuilt {
@@ -302,7 +314,8 @@ impl Takeover<'_> {
     }
 }
 
-/// Compares the copy of the node `id` with those of the other voters, and logs the result. Or says what that has to wait for.
+/// Compares the copy of this node, `id`, with those of the other voters, and logs the result. Returns `Err` with the
+/// reason if the comparison has to wait for another node.
 fn compare_copies(id: &str, ballot: &Ballot, own: &Own, seen: &BTreeMap<String, Seen>) -> Result<(), String> {
     let Some(copy) = &own.copy else { return Ok(()) };
     let (mut same, mut other, mut unknown) = (Vec::new(), Vec::new(), Vec::new());

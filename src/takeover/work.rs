@@ -1,4 +1,5 @@
-//! The file in which a rebuild works. All copies are made in it, one after the other, so a takeover needs the space of only one.
+//! The work file of a rebuild. All copies of the database are made in this file, one after the other, so a takeover
+//! needs the disk space of only one copy.
 
 use std::cell::OnceCell;
 use std::path::{Path, PathBuf};
@@ -18,15 +19,15 @@ pub(crate) struct Work<'a> {
     pub rules: Rules,
     pub file: &'a Path,
     bolt: Bolt,
-    /// Is known once a replay has begun.
+    /// Set when the first replay begins.
     start: OnceCell<Start>,
 }
 
-/// The database with which the requests of the log begin.
+/// The starting point of a replay: the database to which the first request of the log is applied.
 struct Start {
     /// Its [`pages_checksum`].
     pages: u32,
-    /// What its check has found.
+    /// The warnings from the check of that database.
     warnings: Vec<String>,
 }
 
@@ -71,12 +72,13 @@ impl<'a> Work<'a> {
         pass.close()
     }
 
-    /// Returns what the check of the database has found with which a replay has begun.
+    /// Returns the warnings from the check of the replay's starting point.
     pub(crate) fn start_warnings(&self) -> Vec<String> {
         self.start.get().map(|start| start.warnings.clone()).unwrap_or_default()
     }
 
-    /// Whether a replay has begun with the pages of the main file of `served`. Its WAL then begins where the requests do.
+    /// Whether the replay's starting point has the same pages as the main file of `served`. If so, the WAL of `served`
+    /// begins at the same state as the requests.
     pub(crate) fn starts_like(&self, served: &Served) -> bool {
         self.start.get().is_some_and(|start| start.pages == served.pages)
     }
@@ -91,7 +93,8 @@ impl<'a> Work<'a> {
     pub(crate) fn write_served(&self, served: &Served) -> Result<Vec<String>, Error> {
         let disk = &*self.world.disk;
         served.write(disk, self.rules, self.file)?;
-        // The start has been checked, and each frame of the WAL has a checksum.
+        // If the main file equals the replay's starting point, it has already been checked, and each frame of the WAL
+        // has a checksum.
         let is_intact = self.starts_like(served);
         check::adapt(disk, self.file, is_intact).map_err(|error| refused(error, &served.main.path, self.file))
     }

@@ -1,10 +1,10 @@
-//! rusqlite, with a SQLite that computes the same on every machine.
+//! rusqlite, with a SQLite that computes the same results on every machine.
 //!
 //! rusqlite brings its own copy of SQLite, whose options come from environment variables and whose mathematical
-//! functions come from the C library. This crate patches that source (`changes.rs`), adds C code that uses SQLite's
-//! private structures, and compiles it with fixed options (`sqlite.c`) and with mathematical functions in Rust (`math`).
-//! `docs/design/sqlite.md` lists each change. All crates of the workspace depend on this one under the name `rusqlite`,
-//! so no program gets the other copy.
+//! functions come from the C library. This crate patches that source (`src/sqlite/changes.rs`), adds C code that uses
+//! SQLite's private structures, and compiles it with fixed options (`src/sqlite/sqlite.c`) and with mathematical
+//! functions in Rust (`math`). `docs/design/sqlite.md` lists each change. All crates of the workspace depend on this
+//! one under the name `rusqlite`, so no program links the unpatched copy.
 
 mod math;
 pub mod pages;
@@ -17,7 +17,7 @@ use std::ffi::{CStr, c_char, c_int, c_uint};
 pub use rusqlite::*;
 
 unsafe extern "C" {
-    /// In `sqlite.c`.
+    /// In `src/sqlite/sqlite.c`.
     fn rqlite_set_changes(db: *mut ffi::sqlite3, changes: i64, total: i64);
     fn rqlite_result_blob_to_fill(context: *mut ffi::sqlite3_context, length: c_int) -> *mut u8;
     fn rqlite_next_auto_vacuum(db: *mut ffi::sqlite3) -> c_int;
@@ -28,9 +28,9 @@ unsafe extern "C" {
     fn rqlite_write_page(db: *mut ffi::sqlite3, n: c_uint, data: *const u8, length: c_uint) -> c_int;
     fn rqlite_cut_pages(db: *mut ffi::sqlite3, pages: c_uint);
     fn rqlite_is_connecting(db: *mut ffi::sqlite3) -> c_int;
-    /// In `switches.c`.
+    /// In `src/sqlite/switches.c`.
     fn rqlite_set_switch(db: *mut ffi::sqlite3, bit: c_int, is_on: c_int) -> c_int;
-    /// In `schema.c`.
+    /// In `src/sqlite/schema.c`.
     fn rqlite_settle_schema(db: *mut ffi::sqlite3, is_disordered: c_int) -> c_int;
     fn rqlite_describe_schema(db: *mut ffi::sqlite3) -> *mut c_char;
 }
@@ -62,7 +62,8 @@ pub unsafe fn result_blob_with(
     }
 }
 
-/// Behaviour that a connection can choose (`switches.c`). All are off at first.
+/// Behaviour that can be turned on for each connection (`src/sqlite/switches.c`). All switches are off on a new
+/// connection.
 #[derive(Clone, Copy, Debug)]
 pub enum Switch {
     /// `DROP TABLE` leaves the rows of other tables alone, although foreign keys are enforced. A rename under `legacy_alter_table` leaves their
@@ -76,7 +77,7 @@ pub enum Switch {
     SamplesParameters = 8,
 }
 
-/// Sets a switch. Statements that are prepared already may not notice that.
+/// Sets a switch. Statements that are already prepared may keep the old behaviour.
 pub fn set_switch(connection: &Connection, switch: Switch, is_on: bool) -> Result<()> {
     // SAFETY: the connection is open.
     let code = unsafe { rqlite_set_switch(connection.handle(), switch as c_int, is_on.into()) };
@@ -95,8 +96,8 @@ pub fn set_next_auto_vacuum(connection: &Connection, mode: Option<u32>) {
     unsafe { rqlite_set_next_auto_vacuum(connection.handle(), mode.map_or(-1, |mode| mode as c_int)) }
 }
 
-/// Whether a virtual table is being connected, which happens at its first use on a connection. The statements that are prepared
-/// meanwhile are its own.
+/// Whether a virtual table is being connected, which happens at its first use on a connection. Statements that are
+/// prepared during that time belong to the virtual table, and not to the client.
 ///
 /// # Safety
 ///
@@ -109,8 +110,8 @@ pub unsafe fn is_connecting(db: *mut ffi::sqlite3) -> bool {
 /// Size of SQLite's largest pages, in bytes.
 pub const PAGE_BYTES_MAX: usize = 65_536;
 
-/// Copies the page `number` of the main database, counted from 1, to `page`, and returns its size. 0: there is no such page. A
-/// read transaction must be open.
+/// Copies the page `number` of the main database, counted from 1, to `page`. Returns the page size, or 0 if there is no
+/// such page. A read transaction must be open.
 pub fn read_page(connection: &Connection, number: u32, page: &mut [u8; PAGE_BYTES_MAX]) -> Result<usize> {
     let mut size = 0;
     // SAFETY: the connection is open, and no page is larger than `page`.
@@ -118,7 +119,8 @@ pub fn read_page(connection: &Connection, number: u32, page: &mut [u8; PAGE_BYTE
     if code == ffi::SQLITE_OK { Ok(size as usize) } else { Err(Error::SqliteFailure(ffi::Error::new(code), None)) }
 }
 
-/// Returns the number of the page that SQLite locks. Even if the database is that long, SQLite keeps nothing in it.
+/// Returns the number of the lock-byte page, which SQLite uses for file locks. SQLite never stores data in it, even if
+/// the database extends beyond it.
 pub fn locked_page(connection: &Connection) -> u32 {
     // SAFETY: the connection is open.
     unsafe { rqlite_locked_page(connection.handle()) }
@@ -132,15 +134,15 @@ pub fn write_page(connection: &Connection, number: u32, page: &[u8]) -> Result<(
     if code == ffi::SQLITE_OK { Ok(()) } else { Err(Error::SqliteFailure(ffi::Error::new(code), None)) }
 }
 
-/// Cuts the main database to `pages` pages when the open write transaction is committed. [`write_page`] must have put this number
-/// into the header of the file.
+/// Truncates the main database to `pages` pages when the open write transaction is committed. [`write_page`] must have
+/// put this number into the header of the file.
 pub fn cut_pages(connection: &Connection, pages: u32) {
     // SAFETY: the connection is open.
     unsafe { rqlite_cut_pages(connection.handle(), pages) }
 }
 
-/// Returns the columns of the table whose row changes: their names, and whether each is computed when it is read. A table in
-/// which a virtual table keeps its data seems to have none.
+/// Returns the columns of the table whose row changes: each name, and whether it is a virtual generated column. Returns
+/// no columns for a shadow table, in which a virtual table keeps its data.
 ///
 /// # Safety
 /// Must be called while SQLite reports a change on `db` to a preupdate hook.
@@ -155,9 +157,11 @@ pub unsafe fn changed_columns(db: *mut ffi::sqlite3) -> impl Iterator<Item = (St
     })
 }
 
-/// Makes the schema in memory the same as if it had just been read, if that is possible without reading it. `schema.c`
-/// says after which changes this may be used. `is_disordered`: they may have dropped a table or a view, or have created
-/// `sqlite_sequence` or a virtual table.
+/// Makes the schema in memory the same as if it had just been read from the file, but without reading it. Returns false
+/// if that isn't possible, and the schema has to be read.
+///
+/// `src/sqlite/schema.c` says after which schema changes this may be used. `is_disordered` must be true if the changes
+/// may have dropped a table or a view, or have created `sqlite_sequence` or a virtual table.
 pub fn settle_schema(connection: &Connection, is_disordered: bool) -> bool {
     // SAFETY: the connection is open.
     unsafe { rqlite_settle_schema(connection.handle(), is_disordered.into()) != 0 }

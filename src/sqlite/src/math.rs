@@ -1,11 +1,12 @@
-//! The mathematical functions that SQLite calls. `sqlite.c` declares them.
+//! The mathematical functions that SQLite calls. `src/sqlite/sqlite.c` declares them.
 //!
-//! The crate `libm` computes with additions, multiplications and the like, which every processor rounds in the same way.
+//! The crate `libm` uses only basic operations such as addition and multiplication, which every processor rounds in the
+//! same way. Its results therefore have the same bits on every machine.
 
 /// Defines functions for C. The name `sin` becomes `rqlite_sin`.
 macro_rules! export {
     ($($name:ident($($argument:ident),+))*) => {$(
-        // SAFETY: no other symbol has this name, as a second one would be an error of the linker.
+        // SAFETY: no other symbol has this name; a duplicate would be a linker error.
         #[unsafe(export_name = concat!("rqlite_", stringify!($name)))]
         extern "C" fn $name($($argument: f64),+) -> f64 {
             libm::$name($($argument),+)

@@ -1,4 +1,4 @@
-//! Reads the pages of a database directly from its WAL and its main file (`pages.c`).
+//! Reads the pages of a database directly from its WAL and its main file (`src/sqlite/pages.c`).
 
 use std::ffi::{c_int, c_uint};
 
@@ -8,8 +8,8 @@ use rusqlite::{Connection, Error, Result, ffi};
 /// to an `int`.
 pub const FCNTL_HAS_WAL: c_int = 0x7271_0001;
 
-/// The operation of `xFileControl` that asks a VFS from which size on a journal in memory moves to a temporary file. Its argument points
-/// to a `c_int` for the number of bytes. Without an answer, the journal stays in memory.
+/// The file control that asks a VFS at which size an in-memory journal moves to a temporary file. Its argument points
+/// to a `c_int` for the number of bytes. If the VFS doesn't answer, the journal stays in memory.
 pub const FCNTL_JOURNAL_MEMORY: c_int = 0x7271_0002;
 
 unsafe extern "C" {
@@ -41,7 +41,7 @@ pub struct PageReader {
 }
 
 impl PageReader {
-    /// Takes over a connection, which runs no more statements.
+    /// Takes ownership of a connection, which must not run statements afterwards.
     pub fn new(connection: Connection) -> Result<Self> {
         // This opens the WAL and finds the page size. Unlike a query, it doesn't load the schema.
         connection.execute_batch("PRAGMA schema_version")?;
@@ -65,12 +65,12 @@ impl PageReader {
         unsafe { rqlite_pages_end(self.connection.handle()) };
     }
 
-    /// Whether a transaction since the last call has seen another state than the transaction before it.
+    /// Whether the database has changed between two consecutive transactions, at any time since the last call.
     pub fn take_has_changed(&mut self) -> bool {
         std::mem::take(&mut self.has_changed)
     }
 
-    /// Returns the frame of the WAL from which `page` is read. 0: it is read from the main file.
+    /// Returns the frame of the WAL from which `page` is read, or 0 if it is read from the main file.
     pub fn frame_of(&self, page: u32) -> Result<u32> {
         assert!(self.state.is_some() && page > 0, "pages are read in a transaction, and counted from 1");
         let mut frame = 0;

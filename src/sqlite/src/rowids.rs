@@ -1,5 +1,5 @@
-//! Lets the caller choose the rowids of new rows. SQLite asks from deep inside a statement (`rowids.c`), so the chooser is in a thread-local
-//! variable.
+//! Lets the caller choose the rowids of new rows. SQLite asks for a rowid from deep inside a running statement
+//! (`src/sqlite/rowids.c`), so the chooser is passed in a thread-local variable.
 
 use std::cell::Cell;
 use std::ffi::{CStr, c_char, c_int};
@@ -7,11 +7,11 @@ use std::ptr::NonNull;
 
 /// Chooses the rowid of each row that is inserted into the main database without one.
 pub trait RowidChooser {
-    /// Returns a positive rowid, or `None` for SQLite's own choice. `usual` is one more than the largest rowid in the table. If the table has
-    /// AUTOINCREMENT, `counter` is the largest one that it has ever had.
+    /// Returns a positive rowid, or `None` to let SQLite choose. `usual` is one more than the largest rowid in the
+    /// table. If the table has AUTOINCREMENT, `counter` is the largest rowid that it has ever had.
     fn choose(&mut self, table: &[u8], usual: i64, counter: Option<i64>) -> Option<i64>;
 
-    /// Called if the table has a row with the chosen rowid. SQLite then makes its own choice.
+    /// Called if the table already has a row with the chosen rowid. SQLite then makes its own choice.
     fn note_taken(&mut self, table: &[u8]);
 }
 
@@ -19,7 +19,7 @@ thread_local! {
     static CHOOSER: Cell<Option<NonNull<dyn RowidChooser>>> = const { Cell::new(None) };
 }
 
-/// Runs `work`. The statements that it runs on this thread ask `chooser`, if there is one.
+/// Runs `work`. The statements that it runs on this thread get their new rowids from `chooser`, if there is one.
 pub fn choosing<R>(chooser: Option<&mut impl RowidChooser>, work: impl FnOnce() -> R) -> R {
     struct Restore(Option<NonNull<dyn RowidChooser>>);
     impl Drop for Restore {

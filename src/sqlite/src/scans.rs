@@ -1,5 +1,5 @@
-//! Compares what a database derives from its rows, such as indexes, with the rows. Each scan reads one table or index in its
-//! order, in constant memory. The statements are generated in `scans.c`.
+//! Checks that what a database derives from its rows, such as indexes, agrees with those rows. Each scan reads one
+//! table or index sequentially, in constant memory. `src/sqlite/scans.c` generates the statements.
 
 use std::ffi::{CStr, CString, c_char, c_int, c_void};
 use std::hash::{BuildHasher, Hasher};
@@ -27,7 +27,7 @@ pub enum Kind {
     Index = 0,
     /// The index in which a table WITHOUT ROWID is stored.
     PrimaryKey = 1,
-    /// A CHECK constraint. If it has no name, its text stands for the name.
+    /// A CHECK constraint. If it has no name, its SQL text is used as the name.
     Check = 2,
     /// A stored generated column, in a table that has an index on generated columns.
     StoredColumn = 3,
@@ -42,8 +42,8 @@ pub struct Item {
     pub kind: Kind,
     pub table: CString,
     pub name: CString,
-    /// Whether another SQLite may derive something else from the same rows: the item uses a function, arithmetic, a conversion or
-    /// a generated column.
+    /// Whether another version of SQLite may derive different values from the same rows. That is so if the item uses a
+    /// function, arithmetic, a conversion or a generated column.
     pub is_computed: bool,
     /// Position among the table's indexes, constraints or columns.
     number: c_int,
@@ -80,19 +80,20 @@ pub fn items(connection: &Connection) -> Result<Vec<Item>> {
     Ok(items)
 }
 
-/// Sums up the entries that an index has.
+/// Computes the checksum of the entries that an index actually has.
 ///
 /// Errors: `SQLITE_CORRUPT` if an entry is malformed or out of order, or if a UNIQUE index has a key twice.
 pub fn sum_entries(connection: &Connection, index: &Item, key: &impl BuildHasher) -> Result<Sum> {
     Scan::prepare(connection, index, true)?.sum(key)
 }
 
-/// Sums up the entries that an index should have, according to its table.
+/// Computes the checksum of the entries that an index should have, according to the rows of its table.
 pub fn sum_rows(connection: &Connection, index: &Item, key: &impl BuildHasher) -> Result<Sum> {
     Scan::prepare(connection, index, false)?.sum(key)
 }
 
-/// Whether a row violates a [`Kind::Check`], or has another value in a [`Kind::StoredColumn`] than its expression.
+/// Whether any row violates a [`Kind::Check`], or has a value in a [`Kind::StoredColumn`] that differs from the result
+/// of the column's expression.
 pub fn is_violated(connection: &Connection, item: &Item) -> Result<bool> {
     Scan::prepare(connection, item, false)?.step()
 }
@@ -119,7 +120,7 @@ impl<'a> Scan<'a> {
         match unsafe { ffi::sqlite3_step(self.statement) } {
             ffi::SQLITE_ROW => Ok(true),
             ffi::SQLITE_DONE => Ok(false),
-            // A statement without SQL text passes on its own code and message only when it is reset.
+            // A statement without SQL text reports its specific error code and message only when it is reset.
             // SAFETY: as above.
             _ => Err(self.error(unsafe { ffi::sqlite3_reset(self.statement) })),
         }
@@ -154,7 +155,8 @@ impl Drop for Scan<'_> {
     }
 }
 
-/// Hashes a value. Numbers that SQLite takes for equal have the same hash, and text stays in the database's encoding.
+/// Hashes a value. Numbers that SQLite considers equal, such as 1 and 1.0, have the same hash. Text is hashed in the
+/// database's encoding.
 ///
 /// # Safety
 /// `value` must be valid.

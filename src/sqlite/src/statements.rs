@@ -1,4 +1,4 @@
-//! The functions of `statements.c`, which let the server keep prepared statements and find out what they do.
+//! The functions of `src/sqlite/statements.c`, which let the server keep prepared statements and find out what they do.
 
 use std::ffi::{c_int, c_uint};
 
@@ -10,10 +10,12 @@ unsafe extern "C" {
     fn rqlite_page_changes(db: *mut ffi::sqlite3) -> c_uint;
     fn rqlite_has_deferred_counts(db: *mut ffi::sqlite3) -> c_int;
 
-    /// Lets a statement outlast [`set_pragmas`]. The caller must run it only under the pragmas for which it was prepared.
+    /// Marks a statement so that [`set_pragmas`] doesn't expire it. The caller must run it only under the pragmas for
+    /// which it was prepared.
     pub fn rqlite_keep_statement(statement: *mut ffi::sqlite3_stmt);
 
-    /// Prepares a statement that isn't running again, if the values of its parameters call for another plan. Returns SQLite's code.
+    /// Prepares a statement again if the values of its parameters call for another plan. The statement must not be
+    /// running. Returns SQLite's result code.
     pub fn rqlite_plan_statement(statement: *mut ffi::sqlite3_stmt) -> c_int;
 
     /// Whether a statement or one of its triggers reads or writes a virtual table that can be written.
@@ -58,7 +60,7 @@ pub fn page_changes(connection: &Connection) -> u32 {
     unsafe { rqlite_page_changes(connection.handle()) }
 }
 
-/// Whether the statements of the open transaction have left SQLite's counts of deferred violations of foreign keys above or below 0.
+/// Whether one of SQLite's counters of deferred foreign key violations is positive or negative in the open transaction.
 pub fn has_deferred_counts(connection: &Connection) -> bool {
     // SAFETY: the connection is open.
     unsafe { rqlite_has_deferred_counts(connection.handle()) != 0 }

@@ -1,5 +1,5 @@
-//! Tests the limits on what views, subqueries, generated columns, triggers and virtual tables add up to. They are counted,
-//! so they are the same for a connection that has used these before, and for a new one.
+//! Tests the limits on the combined nesting of views, subqueries, generated columns, triggers and virtual tables. The
+//! limits must be the same on a new connection and on one that has used these objects before.
 #![allow(clippy::disallowed_methods)]
 
 use std::ops::Range;
@@ -12,7 +12,7 @@ fn on_a_lane(test: impl FnOnce(&Connection) + Send + 'static) {
     thread.spawn(|| test(&Connection::open_in_memory().unwrap())).unwrap().join().unwrap();
 }
 
-/// Creates the views `NAME0` to `NAME{count}`. `?` in the definition stands for the view before.
+/// Creates the views `NAME0` to `NAME{count}`. `?` in the definition stands for the previous view.
 fn create_views(connection: &Connection, name: &str, count: usize, definition: &str) {
     let mut sql = format!("BEGIN; CREATE VIEW {name}0 AS SELECT x FROM t;");
     for n in 1..=count {
@@ -22,7 +22,8 @@ fn create_views(connection: &Connection, name: &str, count: usize, definition: &
     connection.execute_batch(&(sql + "COMMIT")).unwrap();
 }
 
-/// Returns the value or the error of a query. They must be the same if SQLite knows nothing about the views.
+/// Returns the value or the error of a query, and asserts that it is the same after SQLite has dropped its cached
+/// schema.
 #[track_caller]
 fn ask(connection: &Connection, sql: &str) -> String {
     let ask = || match connection.query_row(sql, [], |row| row.get::<_, i64>(0)) {
@@ -44,7 +45,8 @@ fn views_on_views_are_limited() {
         connection.execute_batch("CREATE TABLE t(x); INSERT INTO t VALUES (1)").unwrap();
         create_views(connection, "v", 2_100, "SELECT x FROM ?");
         assert_eq!(ask(connection, "SELECT x FROM v990"), "1");
-        // With SQLite's own limit, this would work now, and fail if v990 hadn't been used before.
+        // With SQLite's own limit, these statements would succeed only because v990 was used before, and would fail
+        // otherwise.
         for view in ["v700", "v1400"] {
             connection.prepare(&format!("SELECT x FROM {view}")).unwrap();
         }
@@ -53,7 +55,8 @@ fn views_on_views_are_limited() {
     });
 }
 
-/// Together, these expressions have more levels than SQLite allows for one. It must not make one of them.
+/// Together, these expressions have more levels than SQLite allows in one expression. The optimiser must not merge them
+/// into one.
 #[test]
 fn expressions_of_views_are_not_put_into_each_other_without_end() {
     let levels = "+1".repeat(900);
@@ -104,8 +107,9 @@ fn columns_of_views_keep_their_names() {
     });
 }
 
-/// Returns the first of the `numbers` for which a statement can't be prepared any more, or their end. Before each try,
-/// SQLite forgets the schema, and the virtual table `t` is connected only if `is_connected`. A try can take seconds.
+/// Returns the first of the `numbers` for which the statement can't be prepared, or the end of the range. Before each
+/// attempt, SQLite drops its cached schema, and the virtual table `t` is connected only if `is_connected`. An attempt
+/// can take seconds.
 fn limit(
     connection: &Connection,
     is_connected: bool,

@@ -2,8 +2,8 @@
 
 use sqlite::Connection;
 
-/// The same with every compiler and on every machine, because SQL can write these names to a table. rusqlite's own
-/// build would also name the compiler.
+/// The expected options. They must be the same with every compiler and on every machine, because SQL can write them to
+/// a table. rusqlite's own build would also list the compiler.
 const OPTIONS: &str = "\
 ATOMIC_INTRINSICS=1 DEFAULT_AUTOVACUUM DEFAULT_CACHE_SIZE=-2000 DEFAULT_FILE_FORMAT=4 DEFAULT_FOREIGN_KEYS \
 DEFAULT_JOURNAL_SIZE_LIMIT=-1 DEFAULT_MMAP_SIZE=0 DEFAULT_PAGE_SIZE=4096 DEFAULT_PCACHE_INITSZ=20 \

@@ -1,5 +1,5 @@
-//! A schema that SQLite has changed in memory must become the same as one that was just read (`schema.c`). Otherwise a
-//! node that has restarted would choose other query plans than the others.
+//! A schema that SQLite has changed in memory must become the same as one that was just read from the file
+//! (`src/sqlite/schema.c`). Otherwise a node that has restarted would choose other query plans than the other nodes.
 #![allow(clippy::disallowed_methods)]
 
 use sqlite::Connection;
@@ -38,12 +38,13 @@ fn open() -> Connection {
     connection
 }
 
-/// Reads the schema again, as a start does.
+/// Reloads the schema from the file, as a restart does.
 fn read(connection: &Connection) {
     connection.execute_batch("PRAGMA writable_schema=RESET; SELECT 1 FROM sqlite_schema").unwrap();
 }
 
-/// A few hundred changes, on one connection that reads its schema after each of them, and on one that never does.
+/// Makes a few hundred schema changes on two connections, and compares their schemas. `cold` reloads its schema after
+/// each change, and `warm` only settles it.
 fn compare(has_statistics: bool) {
     let [warm, cold] = [open(), open()];
     let both = |sql: &str| {
