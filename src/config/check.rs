@@ -1,6 +1,7 @@
-//! The checks that rqlite makes before it starts, in the same order and with the same messages, and those of the flags that it lacks.
+//! Validates the command line. The checks that rqlite also makes at startup run in rqlite's order and have rqlite's
+//! messages. The other checks are for flags that rqlite doesn't have.
 //!
-//! One is made later: whether extension paths exist ([`crate::extensions`]).
+//! Whether the extension paths exist is checked later, in `src/extensions.rs`, because this crate reads no files.
 
 use std::net::IpAddr;
 
@@ -9,10 +10,11 @@ use super::flags::FLAGS;
 use super::{Arguments, Error, Timing, non_empty};
 use rqlite_base::go::{Duration, split_host_port};
 
-/// The least memory in bytes with which a node can work.
+/// Minimum memory that a node needs to work, in bytes.
 const MEMORY_MIN: u64 = 64 << 20;
 
-/// The addresses on which the node listens (`addr`), and those under which others reach it (`adv`).
+/// The addresses on which the node listens (`addr`), and the advertised addresses at which others reach the node
+/// (`adv`).
 pub(crate) struct Addresses {
     pub http_addr: String,
     pub http_adv: String,
@@ -39,11 +41,14 @@ const TASKS: [&str; 8] = [
     "hash-password",
 ];
 
-/// Refuses a flag that asks for another result than the program would give. A task ignores a node's other flags and its data directory,
-/// because scripts and the container's entrypoint pass them along.
+/// Refuses a flag that would have no effect in the chosen mode, such as `-at` without `-restore-from`, or a second
+/// task. The user would expect a different result from the one that the program gives.
+///
+/// One of the [`TASKS`] does ignore the flags that configure a node, and the data directory, because scripts and the
+/// container's entrypoint pass them to every invocation.
 pub(crate) fn mode(args: &Arguments) -> Result<(), Error> {
     let is_set = |name: &&str| FLAGS.iter().any(|flag| flag.name == *name && args.value(name) != flag.default.value());
-    // An empty -at is most likely a variable that wasn't set.
+    // An empty `-at` counts as given, because it most likely comes from a shell variable that wasn't set.
     let advice =
         if args.has("auto-restore") { "; for -auto-restore, set \"at\" in its configuration file" } else { "" };
     refuse(args.0.given("at").is_some() && !args.has("restore-from"), format!("-at needs -restore-from{advice}"))?;
@@ -81,7 +86,8 @@ pub(crate) fn certificates(args: &Arguments) -> Result<(), Error> {
     {
         refuse(args.has(name) && !args.flag(verify), format!("-{name} requires -{verify}"))?;
     }
-    // Without a certificate there is no TLS. rqlite ignores these flags then, and lets everybody in.
+    // Without a certificate there is no TLS, so no client could be verified. rqlite silently ignores these flags in
+    // that case, and accepts every client.
     for (name, certificate) in [("http-verify-client", "http-cert"), ("node-verify-client", "node-cert")] {
         refuse(args.flag(name) && !args.has(certificate), format!("-{name} requires -{certificate}"))?;
     }
@@ -182,8 +188,8 @@ pub(crate) fn discovery(args: &Arguments) -> Result<(), Error> {
     }
 }
 
-/// Returns the limit on the node's memory, if there is one. A number that was meant as megabytes would leave the whole cluster without
-/// memory for its statements.
+/// Returns the node's memory limit in bytes, if one is set. Refuses a very small limit: a number that was meant as
+/// megabytes would leave the whole cluster without memory for its statements.
 pub(crate) fn memory(args: &Arguments) -> Result<Option<u64>, Error> {
     let limit = Some(args.uint("mem-limit")).filter(|limit| *limit > 0);
     let is_low = limit.is_some_and(|limit| limit < MEMORY_MIN);
@@ -250,12 +256,12 @@ fn split<'a>(address: &'a str, text: &str) -> Result<(&'a str, &'a str), Error> 
     split_host_port(address).ok_or_else(|| Error::Fatal(text.to_string()))
 }
 
-/// Accepts any integer. Whether the port can be used shows when the node listens on it.
+/// Accepts any integer. A port that can't be used is detected later, when the node tries to listen on it.
 fn is_port(text: &str) -> bool {
     text.parse::<i64>().is_ok()
 }
 
-/// Whether `host` is an address such as `0.0.0.0`. An empty host is no address, so it is accepted.
+/// Whether `host` is a wildcard address such as `0.0.0.0`. An empty host isn't an IP address, so it passes this check.
 fn is_unspecified(host: &str) -> bool {
     host.parse::<IpAddr>().is_ok_and(|address| address.to_canonical().is_unspecified())
 }

@@ -5,8 +5,8 @@ use std::net::IpAddr;
 use super::Config;
 use rqlite_base::go::split_host_port;
 
-/// Returns a warning for each way to gain unauthorised access. A node without users that listens only on loopback is
-/// meant to be open.
+/// Returns a warning for each way in which the configuration allows unauthorised access. A node without users that
+/// listens only on loopback gets no warning, because such a node is meant to be open.
 pub fn open_doors(config: &Config) -> Vec<String> {
     let Config { http_addr, raft_addr, .. } = config;
     let has_users = config.auth.is_some();

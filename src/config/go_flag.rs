@@ -2,8 +2,8 @@
 //!
 //! - A flag begins with one or two dashes. Its value follows as `-name value` or `-name=value`.
 //! - A boolean flag never takes the next argument as its value.
-//! - The first argument that is no flag ends the flags.
-//! - If a flag is repeated, the last one counts.
+//! - Flag parsing stops at the first argument that isn't a flag.
+//! - If a flag is repeated, the last value wins.
 
 use rqlite_base::go::{self, quote};
 
@@ -29,7 +29,7 @@ pub enum Value {
 /// A parsed command line.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Parsed {
-    /// In the order in which they were given.
+    /// The flags and their values, in the order in which they were given.
     flags: Vec<(&'static str, Value)>,
     /// The arguments after the flags.
     pub positionals: Vec<String>,
@@ -37,7 +37,7 @@ pub struct Parsed {
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// `-h` or `-help` where no such flag is defined.
+    /// The user gave `-h` or `-help`, and the program defines no flag of that name.
     #[error("help requested")]
     Help,
     #[error("bad flag syntax: {0}")]
@@ -104,7 +104,7 @@ pub fn parse(defined: &[(&'static str, Default)], arguments: &[String]) -> Resul
 }
 
 impl Parsed {
-    /// Returns the value that was given for a flag. If the flag was repeated, the last one counts.
+    /// Returns the value that was given for a flag. If the flag was repeated, the last value wins.
     pub fn given(&self, name: &str) -> Option<&Value> {
         self.flags.iter().rev().find(|(given, _)| *given == name).map(|(_, value)| value)
     }

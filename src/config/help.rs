@@ -32,7 +32,8 @@ pub fn usage() -> String {
     text
 }
 
-/// Returns the text of an error in the command line. For an unknown flag, it names the one that was probably meant.
+/// Returns the message for an error in the command line. For an unknown flag, the message suggests the flag that was
+/// probably meant.
 pub fn explain(error: &go_flag::Error) -> String {
     match error {
         go_flag::Error::NotDefined(name) => {

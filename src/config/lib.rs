@@ -1,6 +1,6 @@
-//! Turns the command line of `rqlited` into a checked [`Config`], or into a text to print.
+//! Turns the command line of `rqlited` into a checked [`Config`], or into a message to print.
 //!
-//! Nothing here reads a file. Whether a file exists shows later, when it is opened.
+//! This crate reads no files. A missing file is detected later, when the node opens it.
 
 pub mod doors;
 pub mod flags;
@@ -34,7 +34,7 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// The address on which the HTTP API listens.
     pub http_addr: String,
-    /// The address under which others reach the HTTP API.
+    /// The advertised address, at which others reach the HTTP API.
     pub http_adv: String,
     pub raft_addr: String,
     pub raft_adv: String,
@@ -50,24 +50,26 @@ pub struct Config {
     pub join_as: Option<String>,
     /// Value of the header `Access-Control-Allow-Origin` in every response.
     pub http_allow_origin: Option<String>,
-    /// More names under which clients may call this node; `*` stands for all.
+    /// Additional host names by which clients may address this node. `*` allows every name.
     pub http_allow_hosts: Vec<String>,
 
     /// The cluster's default for foreign key enforcement.
     pub foreign_keys: bool,
-    /// `None`: `-stream-fk` wasn't given.
+    /// Whether Hrana streams enforce foreign keys by default. `None` if `-stream-fk` wasn't given.
     pub stream_foreign_keys: Option<bool>,
-    /// What a takeover from rqlite goes on with if it can't decide by itself.
+    /// Which data a takeover from rqlite uses if rqlite's database file and its log differ, and nothing shows which is
+    /// right.
     pub takeover_from: Option<TakeoverFrom>,
     /// How many reads may run at the same time; `None`: no limit.
     pub readers_max: Option<usize>,
-    /// Bytes of memory that the node may use; `None`: what the machine and its limits allow.
+    /// Bytes of memory that the node may use. With `None`, the limit of the machine or container applies.
     pub memory: Option<u64>,
     pub write_lock: write_lock::Timeouts,
 
     pub write_queue: queue::Options,
     pub snapshot: Snapshot,
-    /// How long the node keeps what its checkpoints overwrite; zero: not at all.
+    /// How long the node keeps the pages that its checkpoints overwrite, for time-travel queries and undo. Zero turns
+    /// this off.
     pub recent_past: Duration,
     /// Time between two runs of `PRAGMA optimize`; zero: never.
     pub optimize_interval: Duration,
@@ -82,7 +84,7 @@ pub struct Config {
     pub retires: bool,
     /// Whether snapshots are compressed on their way to other nodes.
     pub compresses_snapshots: bool,
-    /// The longest wait for a connection to another node.
+    /// Timeout for connecting to another node.
     pub connect_timeout: Duration,
     pub log: Log,
     /// Indexes of log entries that are never applied.
@@ -91,7 +93,7 @@ pub struct Config {
     pub otlp: Option<otlp::Options>,
     /// Files, directories and archives with SQLite extensions.
     pub extensions: Vec<PathBuf>,
-    /// Where changes of rows are delivered: `stdout`, a URL, or the path of a file that says more.
+    /// Where change data capture delivers the changed rows: `stdout`, a URL, or the path of a configuration file.
     pub cdc: Option<Secret>,
     /// Configuration file of automatic backups.
     pub auto_backup: Option<PathBuf>,
@@ -120,20 +122,20 @@ pub enum TakeoverFrom {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Log {
     pub level: tracing::Level,
-    /// Log level of Raft, as given. An unknown level isn't an error.
+    /// Log level of Raft, exactly as the user gave it. An unknown level isn't an error.
     pub raft_level: String,
     /// Whether each line is a JSON object.
     pub is_json: bool,
-    /// Statements that take at least this long are logged. `None`: none are.
+    /// Statements that take at least this long are logged. `None` turns this logging off.
     pub slow: Option<Duration>,
 }
 
 /// When a snapshot is due.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Snapshot {
-    /// Number of log entries since the last snapshot.
+    /// A snapshot is due when the log has this many entries since the last snapshot.
     pub entries: u64,
-    /// Size of the WAL; `None`: the size doesn't matter.
+    /// A snapshot is also due when the WAL has this many bytes. With `None`, the size of the WAL doesn't matter.
     pub wal_bytes: Option<u64>,
     /// How often both conditions are checked.
     pub interval: Duration,
@@ -147,14 +149,16 @@ pub enum Outcome {
     Run(Box<Config>),
     /// Test the automatic backups that this configuration file describes, then exit.
     TestBackup(PathBuf),
-    /// List the recovery points in the log archive that this configuration file of automatic backups names, then exit.
+    /// List the recovery points in the log archive, then exit. `config` is the configuration file of the automatic
+    /// backups.
     ShowHistory {
         config: PathBuf,
         /// Whether to verify first that replaying the log archive reproduces the newest base backup.
         prove: bool,
         extensions: Vec<PathBuf>,
     },
-    /// Remove the old timelines of that log archive, then exit.
+    /// Remove the old timelines from the log archive, then exit. `config` is the configuration file of the automatic
+    /// backups.
     Prune {
         config: PathBuf,
         /// Whether to only list what would be removed.
@@ -174,7 +178,8 @@ pub enum Outcome {
         sql: String,
         extensions: Vec<PathBuf>,
     },
-    /// Recover the database from the store that the configuration file of automatic backups names, report it, then exit.
+    /// Run a disaster recovery drill: recover the database from the object store, report the result, then exit.
+    /// `config` is the configuration file of the automatic backups.
     Drill {
         config: PathBuf,
         /// Files for the report. Their extensions select the format.
@@ -187,7 +192,7 @@ pub enum Outcome {
     UndoTakeover(PathBuf),
     /// Read a password and print its hash, then exit.
     HashPassword,
-    /// Print the texts and exit. A text that isn't empty ends with a line break.
+    /// Print `stdout` and `stderr`, and exit with `code`. Each string is either empty or ends with a line break.
     Exit {
         code: u8,
         stdout: String,
@@ -195,7 +200,7 @@ pub enum Outcome {
     },
 }
 
-/// Parses the arguments that follow the program's name. Relative paths start at `cwd`.
+/// Parses the arguments that follow the program's name. Relative paths are resolved against `cwd`.
 ///
 /// Source: `docs/reference/server.md`; rqlite `cmd/rqlited/flags.go` `Config.Validate`; v10, df4edc42.
 pub fn parse(arguments: &[String], cwd: &Path) -> Outcome {
@@ -207,7 +212,8 @@ pub fn parse(arguments: &[String], cwd: &Path) -> Outcome {
     let args = match go_flag::parse(&defined, arguments) {
         Ok(parsed) => Arguments(parsed),
         Err(go_flag::Error::Help) => return exit(0, help::usage()),
-        // The list of flags is longer than a screen, so the error stands below it once more.
+        // The list of flags is longer than a screen and scrolls the error out of view, so the error is repeated below
+        // the list.
         Err(error) => return exit(2, format!("{error}\n{}\n{}\n", help::usage(), help::explain(&error))),
     };
     if args.flag("version") {
@@ -290,7 +296,7 @@ enum Error {
     Fatal(String),
     #[error("arguments after data directory ({0}) are not accepted ([{1}])")]
     Surplus(String, String),
-    /// rqlite finds these errors only when it opens the store, so its text says so.
+    /// Invalid Raft timeouts. rqlite detects them only when it opens the store, and the message is rqlite's.
     #[error("failed to open store: creating the raft system failed: {0}")]
     Raft(String),
 }
@@ -414,7 +420,7 @@ fn config(args: &Arguments, cwd: &Path) -> Result<Config, Error> {
     })
 }
 
-/// Returns what the flags for a port say about TLS. Their names begin with `port`.
+/// Returns the TLS options of a port. `port` is the prefix of the flags' names: `http` or `node`.
 fn tls(args: &Arguments, port: &str) -> Option<tls::Options> {
     let text = |name: &str| non_empty(args.text(&format!("{port}-{name}")));
     Some(tls::Options {
@@ -442,8 +448,8 @@ fn discovery(args: &Arguments, addresses: &check::Addresses, cwd: &Path) -> Opti
     Some(discovery::Options { mode, config, file, key: args.text("disco-key").to_string(), port })
 }
 
-/// Returns the absolute path, without `.` and `..`. Like Go's `filepath.Abs`, this looks at the text alone: symbolic
-/// links aren't resolved.
+/// Returns the absolute path, without `.` and `..`. As in Go's `filepath.Abs`, the processing is purely lexical:
+/// symbolic links aren't resolved.
 fn absolute(cwd: &Path, path: &str) -> PathBuf {
     let mut absolute = PathBuf::new();
     for component in cwd.join(path).components() {
@@ -480,7 +486,7 @@ impl Arguments {
         }
     }
 
-    /// Returns the value of a flag, unless it has its default because it wasn't given.
+    /// Returns the value of a boolean flag, or `None` if the flag wasn't given.
     fn given_flag(&self, name: &str) -> Option<bool> {
         self.0.given(name).map(|_| self.flag(name))
     }
@@ -506,7 +512,7 @@ impl Arguments {
         }
     }
 
-    /// Returns the text that was given for a flag, or else the default.
+    /// Returns the value of a string flag, or its default if the flag wasn't given.
     fn text(&self, name: &str) -> &str {
         match self.0.given(name) {
             Some(Value::Text(text)) => text,
@@ -518,7 +524,7 @@ impl Arguments {
         }
     }
 
-    /// Returns the text of a flag as a `T`, unless it is empty.
+    /// Returns the value of a string flag as a `T`, or `None` if the value is empty.
     fn optional<T: for<'a> From<&'a str>>(&self, name: &str) -> Option<T> {
         non_empty(self.text(name)).map(T::from)
     }
@@ -807,7 +813,7 @@ mod tests {
         check("-restore-from c -at a/8 -skip-entry 7 f", "fatal: -skip-entry cannot be used with -restore-from");
         check("-history c d -prove", "fatal: -prove comes after d, which ends the flags");
         config("-prove=false -history= d");
-        // The container's entrypoint adds these.
+        // The container's entrypoint adds these flags and the data directory, so a task has to tolerate them.
         assert_eq!(outcome("-http-addr=:4001 -node-id=1 -log-format=json -hash-password d"), Outcome::HashPassword);
     }
 

@@ -8,10 +8,10 @@ use hyper::header::HeaderName;
 /// A media type or an encoding that the client accepts.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Accepted {
-    /// In lower case, such as `text/plain` or `gzip`.
+    /// The name in lower case, such as `text/plain` or `gzip`.
     pub name: String,
     pub version: Option<String>,
-    /// Between 0 and 1.
+    /// The client's preference (the `q` value), between 0 and 1.
     weight: f32,
 }
 

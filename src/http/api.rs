@@ -1,4 +1,5 @@
-//! The parts of an endpoint: a handler, which takes a [`Call`] and its [`Params`], and its [`Route`] in the table.
+//! The types from which an endpoint is built. An endpoint consists of a handler, which takes a [`Call`] and its
+//! [`Params`], and of a [`Route`] in the table of endpoints (`src/http/routes.rs`).
 
 use std::convert::Infallible;
 use std::net::IpAddr;
@@ -28,18 +29,20 @@ use rqlite_store::Store;
 
 /// A row in the table of endpoints.
 pub struct Route {
-    /// The name of the endpoint in metrics and in the log. Except for a variant, it is also where it is served.
+    /// The path at which the endpoint is served, and its name in metrics and in the log. For a variant (see `variant`),
+    /// this is only the name.
     pub path: &'static str,
-    /// Further paths, in axum's syntax.
+    /// Further paths at which the endpoint is served, in axum's syntax.
     pub(crate) aliases: Vec<String>,
-    /// The route that takes the requests that have this parameter.
+    /// The name of a parameter, and the route that handles a request instead of this route if the request has that
+    /// parameter. For example, `/db/execute?queue` has a route of its own.
     pub(crate) variant: Option<(&'static str, Box<Route>)>,
     pub(crate) endpoint: Endpoint,
     /// Allowed methods; empty means any.
     pub(crate) methods: &'static [Method],
     /// A client needs all of these permissions.
     pub(crate) permissions: &'static [Permission],
-    /// Those of the handler's [`Params`].
+    /// Descriptions of the parameters that the handler takes as [`Params`].
     pub(crate) parameters: Vec<Description>,
     /// Whether unknown, empty and repeated parameters are refused.
     pub(crate) is_strict: bool,
@@ -78,7 +81,7 @@ impl Route {
         self
     }
 
-    /// Quirk: as in rqlite, the endpoint also takes every path that begins with its own.
+    /// Quirk: as in rqlite, the endpoint also serves every path that begins with the endpoint's path.
     pub(crate) fn prefix(self) -> Self {
         let pattern = format!("{}{{*rest}}", self.path);
         self.alias(pattern)
@@ -105,7 +108,7 @@ impl Route {
         [self].into_iter().chain(self.variant.as_ref().map(|(_, route)| &**route))
     }
 
-    /// Returns its parameters, and those that its variant adds.
+    /// Returns the parameters of this route, and the additional parameters of its variant.
     pub(crate) fn all_parameters(&self) -> Vec<Description> {
         let of_variant = self.variant.iter().flat_map(|(_, variant)| &variant.parameters);
         self.parameters.iter().chain(of_variant.filter(|parameter| !self.takes(parameter.name))).cloned().collect()
@@ -116,7 +119,8 @@ impl Route {
     }
 }
 
-/// The arguments of a handler, as axum names them.
+/// The tuple of a handler's argument types, as axum's `Handler` trait has it. This trait extracts the type of the
+/// handler's parameters from the tuple, so that a route can describe them.
 pub(crate) trait Arguments {
     type Params: Parameters;
 }
@@ -132,7 +136,7 @@ impl<M, P: Parameters> Arguments for (M, Call, Params<P>, Body) {
 /// What `/openapi.json` says about an endpoint, beside its path, methods, permissions and parameters.
 pub(crate) struct About {
     pub summary: &'static str,
-    /// The request body, except with GET.
+    /// The request body. It doesn't apply to GET.
     pub body: Content,
     /// The response body with status 200.
     pub response: Content,
@@ -142,7 +146,7 @@ pub(crate) struct About {
 #[derive(Clone, Copy)]
 pub(crate) enum Content {
     Nothing,
-    /// JSON with this schema of the file `openapi.json`.
+    /// JSON that follows the schema of this name in `src/http/openapi.json`.
     Json(&'static str),
     JsonLines,
     /// An SQLite file, or SQL text.
@@ -165,7 +169,8 @@ impl<P: Parameters> FromRequestParts<()> for Params<P> {
     }
 }
 
-/// Extracts a request that has passed all checks, without its body. Clones share it, until one is changed.
+/// A request that has passed all checks, without its body. Handlers take it as an axum extractor. Clones share the
+/// data, and a clone copies the data when it is changed (copy on write).
 #[derive(Clone)]
 pub(crate) struct Call(pub Arc<Checked>);
 
@@ -176,7 +181,7 @@ pub(crate) struct Checked {
     /// The table of all endpoints.
     pub routes: &'static [Route],
     pub method: Method,
-    /// The client's version of HTTP. In a forwarded request, it only tells HTTP/1.0 from the later ones.
+    /// The client's HTTP version. In a forwarded request, it only distinguishes HTTP/1.0 from the later versions.
     pub version: Version,
     pub uri: Uri,
     pub query: QueryString,
@@ -213,7 +218,8 @@ impl DerefMut for Call {
     }
 }
 
-/// The status and the text depend on the endpoint, so the response only carries the failure to `checks`.
+/// The status and the message for a failure depend on the endpoint, which isn't known here. The response therefore only
+/// carries the failure, as an extension, to `src/http/checks.rs`, which builds the real response.
 impl IntoResponse for Failure {
     fn into_response(self) -> Response {
         let mut response = Response::default();
@@ -227,12 +233,13 @@ impl Call {
         parts.extensions.get().expect("the checks run before every handler")
     }
 
-    /// Returns the path and the query string. Some clients send a whole URL, and all do with HTTP/2.
+    /// Returns the path and the query string, without scheme and host. The URI may have those too: some clients send a
+    /// whole URL, and with HTTP/2 all clients do.
     pub(crate) fn target(&self) -> &str {
         self.uri.path_and_query().map_or("/", |target| target.as_str())
     }
 
-    /// Returns the parts that need an open store, or [`Failure::NotOpen`].
+    /// Returns the parts of the node that exist only once the store is open, or [`Failure::NotOpen`].
     pub(crate) fn open(&self) -> Result<&Open, Failure> {
         self.api.open.get().ok_or(Failure::NotOpen)
     }
@@ -252,9 +259,10 @@ impl Call {
         Author::new(self.api.auth.user(self.credentials.as_ref(), permissions), self.from)
     }
 
-    /// Whether the client also has this permission.
+    /// Whether the client has `permission`, in addition to the permissions that the route has checked.
     pub(crate) async fn has_permission(&self, permission: Permission) -> Result<bool, Failure> {
-        // The node that forwards a request counts wrong passwords itself.
+        // A forwarded request isn't throttled here, because the node that has forwarded it counts wrong passwords
+        // itself.
         let from = self.from.filter(|_| !self.is_forwarded);
         match self.api.auth.check_from(from, self.credentials.as_ref(), &[permission]).await {
             Ok(()) => Ok(true),

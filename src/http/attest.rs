@@ -13,7 +13,7 @@ use rqlite_store::attest::Failed;
 /// How long a comparison may take if the client sets no `timeout`.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// Responds when all nodes have been compared, when one of them is unreachable or damaged, or at the timeout.
+/// Responds when all nodes have been compared, when a node turns out to be unreachable or damaged, or at the timeout.
 pub(crate) async fn handle(call: Call, Params(forwarding): Params<Forwarding>) -> Result<Response, Failure> {
     if let Some(response) = proxy::forward(&call, forwarding, Bytes::new()).await? {
         return Ok(response);

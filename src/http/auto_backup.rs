@@ -1,4 +1,5 @@
-//! POST /auto-backup: uploads what the store of the automatic backups lacks, and responds when it has it.
+//! POST /auto-backup: runs the automatic backup now. It uploads whatever the object store doesn't have yet, and
+//! responds when the upload is complete.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use rqlite_backup::backups::Backups;
 /// How long the request waits if the client sets no `timeout`.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// A longer `timeout` could overflow the clock.
+/// Upper limit on `timeout`. Adding a longer time to the current instant could overflow.
 const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// A follower waits this much longer than the leader, so that the client gets the leader's reason for a timeout.
@@ -42,8 +43,8 @@ pub(crate) async fn handle(call: Call, Params(params): Params<BackUpNow>) -> Res
     .await
 }
 
-/// Forwards a request that waits for the store, and returns the leader's response. If this node leads, it has to continue, and gets the
-/// deadline of the request.
+/// Forwards a request that has to wait for the object store, and returns the leader's response as `Break`. If this node
+/// is the leader, returns `Continue` with the request's deadline, and the caller has to handle the request itself.
 pub(crate) async fn forward(
     call: &Call,
     mut forwarding: Forwarding,
@@ -56,7 +57,8 @@ pub(crate) async fn forward(
     })
 }
 
-/// Does `work` with the automatic backups of this node. If their settings change meanwhile, begins again with the new ones.
+/// Runs `work` with the automatic backups of this node. If the backup settings change meanwhile, `work` is cancelled,
+/// and runs again with the new settings.
 pub(crate) async fn with_backups<T, F>(call: &Call, work: impl Fn(Arc<Backups>) -> F) -> Result<T, Failure>
 where
     F: Future<Output = Result<T, Failure>>,

@@ -1,8 +1,9 @@
 //! GET /db/backup: sends a copy of the database.
 //!
-//! A truncated backup must never look complete, so the response has a Content-Length whenever that is known. Without
-//! one, HTTP/1.1 and HTTP/2 still mark the end of a body. In HTTP/1.0, which nginx uses by default, a crash of the node
-//! looks like that end. So for HTTP/1.0 the backup is measured before its first byte is sent.
+//! A truncated backup must never look complete, so the response has a Content-Length whenever the length is known.
+//! Without that header, HTTP/1.1 and HTTP/2 still mark the end of a body explicitly. In HTTP/1.0, which nginx uses by
+//! default, the body simply ends when the connection closes, so a crash of the node would look like the end of the
+//! backup. For HTTP/1.0, the node therefore determines the length of the backup before it sends the first byte.
 
 use std::io;
 use std::time::Duration;
@@ -22,10 +23,10 @@ use rqlite_cluster::body::{of_length, pieces};
 use rqlite_storage::db::backup::Format;
 use rqlite_store::backup::{Backup, Options};
 
-/// The response header with the log index of the backup: it holds exactly the state after that entry.
+/// The response header with the log index of the backup. The backup holds exactly the state after that entry.
 const RAFT_INDEX: HeaderName = HeaderName::from_static("x-rqlite-raft-index");
 
-/// The response header with the recovery point of a backup of the past.
+/// The response header that names the recovery point of a backup which was requested with `at`.
 const AT: HeaderName = HeaderName::from_static("x-rqlite-at");
 
 /// After this long without a response, proxies and clients begin to give up.
@@ -78,7 +79,7 @@ pub(crate) async fn present(call: Call, Params(wanted): Params<Wanted>) -> Resul
     let transfer = call.transfer_permit()?;
     let options = Options { format, compress, noleader, timeout: forwarding.timeout.or_default() };
     let backup = match call.store()?.backups().backup(options).await {
-        // Nothing has been sent yet, so the new leader can make the backup.
+        // Nothing has been sent yet, so the request can be retried on the new leader.
         Err(rqlite_store::Error::LeadershipLost) => return Err(Failure::LeaderNotFound),
         backup => backup?,
     };
@@ -139,8 +140,8 @@ fn format(wanted: &Wanted) -> Result<Format, Failure> {
     }
 }
 
-/// Relays the leader's response. An older leader never sends a length, so for HTTP/1.0 its backup is first spooled to
-/// disk here.
+/// Relays the leader's response. A leader of an older version never sends a Content-Length. For an HTTP/1.0 client,
+/// this node then spools the backup to disk first, to learn its length.
 async fn relay(call: &Call, response: Response) -> Result<Response, Failure> {
     let length = response.headers().get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
     if length.is_some() || call.version != Version::HTTP_10 || response.status() != StatusCode::OK {
@@ -154,7 +155,8 @@ async fn relay(call: &Call, response: Response) -> Result<Response, Failure> {
     Ok(with_length(Response::from_parts(head, Body::from_stream(chunks(backup, transfer))), size))
 }
 
-/// Waits for `measuring`. If that takes long, the log explains the timeout that the client may get.
+/// Waits for `measuring`, which determines the length of a backup. If that takes long, logs a warning that explains why
+/// the client may time out.
 async fn warn_if_slow<T>(measuring: impl Future<Output = T>) -> T {
     let mut measuring = std::pin::pin!(measuring);
     if let Ok(measured) = tokio::time::timeout(SLOW_START, measuring.as_mut()).await {

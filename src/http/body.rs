@@ -1,12 +1,12 @@
 //! Parses request bodies: SQL statements with their parameters.
 //!
-//! The brackets in a valid body are at most four levels deep: the list of statements, a statement with parameters, an
-//! object of named parameters, and a blob as a list of bytes. A deeper bracket is refused, so no body can use up the
-//! stack.
+//! The brackets in a valid body are nested at most four levels deep: the list of statements, a statement with
+//! parameters, an object of named parameters, and a blob as a list of bytes. Deeper nesting is refused, so no body can
+//! overflow the stack.
 //!
 //! JSON is read token by token, and the first wrong token decides the error, as in rqlite (Go's `json.Decoder.Token`).
-//! So malformed text after that token doesn't matter, nor does anything after the end of the array. The text of a
-//! number decides its type: `1` is an integer, `1.0` and `1e3` are not.
+//! Malformed JSON after that token therefore doesn't matter, nor does anything after the end of the array. The way in
+//! which a number is written decides its type: `1` is an integer, `1.0` and `1e3` are not.
 
 use std::{borrow::Cow, collections::BTreeMap};
 
@@ -37,17 +37,17 @@ pub enum Error {
 /// Maximum number of parameters that SQLite allows in a statement.
 const PARAMETERS_MAX: usize = 32_766;
 
-/// Whether a body with this Content-Type is SQL text, which is one statement. Case matters.
+/// Whether a body with this Content-Type is SQL text, which counts as one statement. The comparison is case-sensitive.
 ///
-/// Only `/db/execute` (without `queue`) and `/db/query` accept SQL text; all other endpoints take every body for JSON.
+/// Only `/db/execute` (without `queue`) and `/db/query` accept SQL text; all other endpoints parse every body as JSON.
 pub(crate) fn is_text(content_type: &[u8]) -> bool {
     content_type.starts_with(b"text/plain")
 }
 
-/// Returns how many bytes the parser needs for copies of `body`. It makes copies only if the body isn't valid UTF-8, or
-/// has escapes of surrogates.
+/// Returns how many bytes the parser needs for copies of `body`. The parser makes copies only if the body isn't valid
+/// UTF-8, or contains `\u` escapes of UTF-16 surrogates.
 pub(crate) fn copied_bytes(body: &[u8]) -> usize {
-    // Each invalid byte becomes three, and there may be two copies.
+    // Each invalid byte is replaced by U+FFFD, which takes three bytes, and there may be two copies.
     if std::str::from_utf8(body).is_err() {
         return 6 * body.len();
     }
@@ -61,9 +61,10 @@ pub fn parse_text(body: &[u8]) -> Statements {
 
 /// Parses a JSON body, such as `["SQL", ["SQL", 1, {"name": 2}]]`.
 ///
-/// `admit` is called with the statements parsed so far, every now and then and at the end. It can stop the parsing.
+/// `admit` is called with the statements parsed so far, at regular intervals and once at the end. It can stop the
+/// parsing by returning an error.
 ///
-/// Shape:  one statement per item of the array, including empty ones (`""`).
+/// Shape: one statement per item of the array, including empty ones (`""`).
 /// Errors: the error of the first wrong token, or of `admit`.
 /// Source: rqlite `http/request_parser.go` `ParseRequest`; v10, df4edc42.
 pub fn parse_json<E: From<Error>>(
@@ -123,8 +124,8 @@ fn statement(json: &mut Jiter, peek: Peek) -> Result<Statement, Error> {
     Ok(Statement { sql, parameters })
 }
 
-/// Parses an object: each key is the name of a parameter. The last of equal keys wins. The parameters are sorted by
-/// name; in rqlite their order is random.
+/// Parses an object in which each key is the name of a parameter. If a key is repeated, the last value wins. The
+/// parameters are sorted by name; in rqlite their order is random.
 fn named_parameters(json: &mut Jiter) -> Result<impl Iterator<Item = Parameter> + use<>, Error> {
     let mut named = BTreeMap::new();
     let mut key = json.known_object()?.map(str::to_string);
@@ -164,7 +165,7 @@ fn number(text: &str) -> Result<Value, Error> {
     }
 }
 
-/// Returns a blob if the text is an SQL blob literal such as `x'00ff'`, else the text.
+/// Returns a blob if the string is an SQL blob literal such as `x'00ff'`, and otherwise a text value.
 fn string(text: &str) -> Value {
     blob_literal(text.trim()).map_or_else(|| Value::Text(text.to_string()), |blob| Value::Blob(blob.into()))
 }
@@ -195,7 +196,7 @@ fn bytes(json: &mut Jiter) -> Result<Vec<u8>, Error> {
     Ok(bytes)
 }
 
-/// Returns the text of a number.
+/// Returns a number as the client wrote it.
 fn digits<'a>(json: &'a mut Jiter, peek: Peek) -> Result<&'a str, Error> {
     std::str::from_utf8(json.known_number_bytes(peek)?).map_err(|_| Error::InvalidJson)
 }

@@ -1,5 +1,5 @@
-//! The layer around every endpoint, for requests from clients and for forwarded ones: origin, permissions, tracing and
-//! metrics.
+//! The middleware around every endpoint, both for requests from clients and for requests that other nodes forward. It
+//! checks the origin and the permissions, and does the tracing and the metrics.
 //!
 //! ```text
 //!  client ────► origin ─┐                          ┌► 200, 204 …
@@ -7,8 +7,8 @@
 //!  other node ──────────┘                          └► failure ─► status and text (`error`)
 //! ```
 //!
-//! The order of the checks is rqlite's: OPTIONS is answered at once, then come the query string, the path, the
-//! permissions and the method.
+//! The checks run in rqlite's order: OPTIONS is answered at once, then come the query string, the path, the permissions
+//! and the method.
 //!
 //! Source: `docs/reference/http.md`.
 
@@ -43,26 +43,27 @@ use rqlite_base::world::net::BoxFuture;
 use rqlite_cluster::forward::{ClientAddress, NotLeader};
 use rqlite_net::auth::{Credentials, Denied};
 
-/// Maximum number of header fields in a request. hyper has the same limit for HTTP/1.1, but none for HTTP/2. There, a
-/// repeated field is sent as a single byte, but takes a hundred bytes of memory.
+/// Maximum number of header fields in a request. hyper has the same limit for HTTP/1.1, but none for HTTP/2. With
+/// HTTP/2's header compression, a repeated field is sent as a single byte, but takes a hundred bytes of memory.
 const HEADERS_MAX: usize = 100;
 
 /// How much [`drain`] reads, in bytes, and for how long.
 const DRAIN_BYTES_MAX: usize = 256 << 10;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a statement waits while the node starts. Failing at once would hurt, because few clients retry.
+/// How long a request with SQL waits for the store to open while the node starts. Waiting is better than failing at
+/// once, because few clients retry.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The extension of a request that comes from a client, not from another node.
+/// A request extension that marks a request as coming directly from a client, not from another node.
 #[derive(Clone)]
 pub(crate) struct Client {
     pub address: IpAddr,
-    /// Marks the client's connection as idle.
+    /// The handle with which the request can mark the client's connection as idle.
     pub idle: Idle,
 }
 
-/// The layer.
+/// The state of the middleware, which all endpoints share.
 pub(crate) struct Checks {
     api: Arc<Api>,
     routes: &'static [Route],
@@ -70,7 +71,8 @@ pub(crate) struct Checks {
     headers: CommonHeaders,
 }
 
-/// An endpoint inside the layer. Without a route, it answers unknown paths.
+/// An endpoint, wrapped in the checks. The instance without a route is the router's fallback, which answers unknown
+/// paths.
 #[derive(Clone)]
 pub(crate) struct Guarded(pub Arc<Checks>, pub Option<&'static Route>);
 
@@ -86,7 +88,8 @@ impl Service<Request> for Guarded {
     fn call(&mut self, mut request: Request) -> Self::Future {
         let Guarded(checks, route) = self.clone();
         Box::pin(async move {
-            // The node that forwards a request has checked its origin, and adds the common headers.
+            // A request without this extension was forwarded. The forwarding node has already checked the request's
+            // origin, and will add the common headers to the response.
             let Some(client) = request.extensions_mut().remove::<Client>() else {
                 return Ok(checks.check(route, None, &mut request).await);
             };
@@ -118,7 +121,8 @@ impl Checks {
         Self { api: api.clone(), routes, guard, headers }
     }
 
-    /// Answers a request of `client`, or of another node. If a check fails, the body stays in `request`, for [`drain`].
+    /// Checks a request, and runs its handler. `client` is `None` if another node has forwarded the request. If a check
+    /// fails, the body stays in `request`, so that [`drain`] can read it.
     async fn check(&self, route: Option<&'static Route>, client: Option<&Client>, request: &mut Request) -> Response {
         let call = match self.identify(route, client, request) {
             Ok(call) => call,
@@ -154,7 +158,10 @@ impl Checks {
         response
     }
 
-    /// Finds out who wants what. Errors: the response to a request that is for no endpoint.
+    /// Parses the request's query string and credentials, selects the route or its variant, and returns the resulting
+    /// [`Call`].
+    ///
+    /// Errors: the complete response, if the request is an OPTIONS, is malformed, or matches no endpoint.
     fn identify(
         &self,
         route: Option<&'static Route>,
@@ -211,15 +218,16 @@ impl Checks {
     }
 }
 
-/// Returns the node that the client wants to hear from, unless it is this one, and how long to wait for it.
+/// Returns the id of the node that the client has named with `node=`, and how long to wait for that node. Returns
+/// `None` if this node is to answer.
 fn other_node(call: &Call) -> Option<(String, Duration)> {
     let AnyNode { node, timeout } = AnyNode::read("", &call.query);
     let node = node.filter(|node| !call.is_forwarded && *node != call.api.config.node_id && !node.is_empty())?;
     Some((node, timeout.or_default()))
 }
 
-/// Reads the rest of a request's body, if it is short. If an HTTP/2 response ends before the request's body does, the
-/// request is also reset, and some versions of curl then report an error instead of the response.
+/// Reads and discards the rest of a request's body, if it is short. If an HTTP/2 response ends before the request's
+/// body does, the request's stream is reset, and some versions of curl then report an error instead of the response.
 async fn drain(body: Body) {
     let mut body = Limited::new(body, DRAIN_BYTES_MAX);
     let _ = timeout(DRAIN_TIMEOUT, async { while let Some(Ok(_)) = body.frame().await {} }).await;
@@ -231,7 +239,8 @@ async fn deny(call: &Call, client: Option<&Client>, denied: Denied) -> Response 
         (Denied::Busy, _) => return fail(call, Failure::TooBusy),
         (Denied::Unauthorized, None) => return fail(call, Failure::Unauthorized),
         (Denied::Unauthorized, Some(_)) => {}
-        // Password guessing on many connections must not lock out other clients.
+        // The connection counts as idle during the delay, so it can be evicted. Otherwise a client that guesses
+        // passwords on many connections could use them all up, and lock out other clients.
         (Denied::Throttled(wait), Some(client)) => client.idle.during(sleep(wait)).await,
         (Denied::Throttled(wait), None) => sleep(wait).await,
     }
@@ -252,7 +261,8 @@ fn refuse(route: &Route, status: StatusCode) -> Response {
     response
 }
 
-/// Adds the length of a body that is known, unless `serve` does. A HEAD gets only the headers.
+/// Sets the Content-Length if the body's length is known, except in the cases in which `src/http/serve.rs` adds that
+/// header later. For a HEAD request, also removes the body.
 fn set_length(response: &mut Response, call: &Call) {
     let is_head = call.method == Method::HEAD;
     if let Some(length) = response.body().size_hint().exact()
@@ -269,7 +279,7 @@ fn set_length(response: &mut Response, call: &Call) {
 fn fail(call: &Call, failure: Failure) -> Response {
     let mut response = response::failed(call.route.endpoint, &failure, Options::read("", &call.query));
     match failure {
-        // The node that has forwarded it waits for the next leader.
+        // This marker tells the forwarding node that nothing was done. That node then waits for the next leader.
         Failure::LeaderNotFound if call.is_forwarded => {
             response.extensions_mut().insert(NotLeader(String::new()));
         }
@@ -282,7 +292,7 @@ fn fail(call: &Call, failure: Failure) -> Response {
 }
 
 /// Parses the header `Authorization`: `Basic` and the base64 of `username:password`. libSQL's clients can only send a
-/// token, so `Bearer` with the same text is accepted too.
+/// token, so `Bearer` with the same base64 string is accepted too.
 pub(crate) fn credentials(value: &HeaderValue) -> Option<Credentials> {
     let (scheme, encoded) = value.to_str().ok()?.split_once(' ')?;
     let is_known = ["basic", "bearer"].iter().any(|known| scheme.eq_ignore_ascii_case(known));

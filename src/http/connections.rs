@@ -24,7 +24,8 @@ use super::memory::{Memory, Reservation};
 use super::streams::{self, STALL_TIMEOUT};
 use rqlite_base::world::Stream;
 
-/// Maximum size of all incomplete request heads together, in bytes. Heads of up to [`SMALL_HEAD_BYTES`] bytes don't count.
+/// Maximum size of all incomplete request heads (request line and headers) together, in bytes. Heads of up to
+/// [`SMALL_HEAD_BYTES`] bytes don't count.
 const HEADS_BYTES_MAX: usize = 64 << 20;
 
 /// Size up to which a request head isn't counted, in bytes: each connection has a buffer of this size anyway.
@@ -33,8 +34,10 @@ const SMALL_HEAD_BYTES: usize = 8 << 10;
 /// How often to look for an idle connection while all are busy.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Values of `Activity::phase`: up to [`BUSY_MAX`] it is the number of running requests, which can be several with HTTP/2.
-/// Above that the connection is idle, and the one with the lowest value has been idle for longest.
+/// Bounds for the values of `Activity::phase`. A value up to [`BUSY_MAX`] is the number of running requests, of which
+/// there can be several with HTTP/2. A higher value means that the connection is idle, and is the sequence number that
+/// the connection drew when it became idle. The idle connection with the lowest value has therefore been idle for
+/// longest.
 const BUSY_MAX: u64 = 1 << 32;
 const CLOSED: u64 = u64::MAX;
 
@@ -42,14 +45,15 @@ const CLOSED: u64 = u64::MAX;
 pub(crate) struct Connections {
     limit: usize,
     open: Mutex<BTreeMap<u64, Arc<Activity>>>,
-    /// The next number for a new connection, and for a connection that becomes idle.
+    /// The next sequence number. A connection draws a number when it is accepted, and each time that it becomes idle.
     next: AtomicU64,
     closed: Notify,
     heads: Memory,
 }
 
 struct Activity {
-    /// See [`BUSY_MAX`]. [`CLOSED`] once the connection is to be closed.
+    /// Whether the connection is busy or idle; see [`BUSY_MAX`]. The value is [`CLOSED`] once the connection has been
+    /// evicted.
     phase: AtomicU64,
     task: OnceLock<AbortHandle>,
 }
@@ -61,7 +65,8 @@ pub(crate) struct Connection {
     activity: Arc<Activity>,
 }
 
-/// Marks the connection of a running request as idle, while the request only waits for its client.
+/// A handle with which a running request marks its connection as idle while the request only waits for its client. An
+/// idle connection may be evicted.
 #[derive(Clone)]
 pub(crate) struct Idle {
     all: Arc<Connections>,
@@ -96,7 +101,8 @@ impl Connections {
                 }
                 evict_longest_idle(&open);
             }
-            // An evicted connection frees its slot soon. If all were busy, one may be idle at the next try.
+            // An evicted connection frees its slot soon. If all connections were busy, one of them may be idle at the
+            // next attempt.
             let _ = timeout(POLL_INTERVAL, self.closed.notified()).await;
         }
     }
@@ -121,7 +127,7 @@ fn evict_longest_idle(open: &BTreeMap<u64, Arc<Activity>>) {
 }
 
 impl Activity {
-    /// Counts one more running request. Returns false if the connection is to be closed.
+    /// Counts one more running request. Returns false if the connection has been evicted.
     fn begin(&self) -> bool {
         let count = |phase| match phase {
             CLOSED => None,
@@ -131,7 +137,8 @@ impl Activity {
         self.phase.fetch_update(Ordering::Relaxed, Ordering::Relaxed, count).is_ok()
     }
 
-    /// Counts one running request less. If it was the last one, the connection is idle from now on, with this `order`.
+    /// Counts the end of a running request. If no other request is running, the connection becomes idle, with the
+    /// sequence number `order`.
     fn end(&self, order: u64) {
         let count = |phase| match phase {
             CLOSED => None,
@@ -168,7 +175,7 @@ impl Connection {
         }
     }
 
-    /// Returns what a request needs to mark its connection as idle.
+    /// Returns the handle with which a request can mark its connection as idle.
     pub(crate) fn idle(&self) -> Idle {
         Idle { all: self.all.clone(), activity: self.activity.clone() }
     }
@@ -205,7 +212,7 @@ impl Drop for Connection {
 }
 
 impl Idle {
-    /// Marks the connection as busy. `None`: it has been evicted.
+    /// Marks the connection as busy. Returns `None` if the connection has been evicted.
     pub(crate) fn busy(&self) -> Option<Busy> {
         self.activity.begin().then(|| Busy(self.clone()))
     }
@@ -215,7 +222,7 @@ impl Idle {
         self.activity.end(self.all.next_number());
         waiting.await;
         if !self.activity.begin() {
-            // The connection's task is about to be aborted.
+            // The connection was evicted meanwhile, and its task is about to be aborted.
             std::future::pending().await
         }
     }
@@ -256,7 +263,7 @@ pub(crate) struct MonitoredStream {
     stream: Box<dyn Stream>,
     all: Arc<Connections>,
     activity: Arc<Activity>,
-    /// Bytes that the next reads return again.
+    /// Bytes that were read and then put back. The next reads return them first.
     unread: BytesMut,
     /// Whether the connection carries HTTP, not a WebSocket.
     has_heads: bool,
@@ -265,17 +272,17 @@ pub(crate) struct MonitoredStream {
     /// Bytes of the next request that have arrived so far.
     head: usize,
     held: Reservation,
-    /// Runs while the client reads nothing of a response; the connection fails when it ends.
+    /// A timer that runs while the client reads nothing of a response. When the timer expires, the connection fails.
     stalled: Option<Pin<Box<Sleep>>>,
 }
 
 impl MonitoredStream {
-    /// Makes the next reads return `bytes`, which were read before.
+    /// Puts back `bytes` that were read before, so that the next reads return them again.
     pub(crate) fn unread(&mut self, bytes: BytesMut) {
         self.unread = bytes;
     }
 
-    /// Whether the next bytes are `prefix`. They stay unread.
+    /// Whether the next bytes are `prefix`. This only peeks: the next reads still return these bytes.
     pub(crate) async fn begins_with(&mut self, prefix: &[u8]) -> bool {
         let mut read = std::mem::take(&mut self.unread);
         while read.len() < prefix.len() && prefix.starts_with(&read) {
@@ -287,7 +294,8 @@ impl MonitoredStream {
         self.unread.starts_with(prefix)
     }
 
-    /// Returns the stream for a WebSocket, which counts its own memory. Its first bytes have been `read` already.
+    /// Converts the stream for use as a WebSocket, which accounts for its memory itself. `read` holds the WebSocket's
+    /// first bytes, which hyper has already read from the stream.
     pub(crate) fn upgraded(self, read: &[u8]) -> Self {
         let unread = BytesMut::from(&[read, &self.unread[..]].concat()[..]);
         Self { unread, has_heads: false, head: 0, held: self.all.heads.reservation(), ..self }
@@ -323,7 +331,8 @@ impl AsyncRead for MonitoredStream {
             return Poll::Ready(Ok(()));
         }
         let phase = self.activity.phase.load(Ordering::Relaxed);
-        // If it has changed, the bytes that were counted belong to a request that is complete.
+        // If the phase has changed since the last read, the head that was being counted is complete, so its memory is
+        // released.
         if std::mem::replace(&mut self.phase, phase) != phase && self.head > 0 {
             (self.head, self.held) = (0, self.all.heads.reservation());
         }

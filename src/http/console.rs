@@ -23,7 +23,8 @@ const FILES: [(&str, &str, &[u8]); 4] = [
     ("favicon.svg", "image/svg+xml", include_bytes!("../console/dist/favicon.svg")),
 ];
 
-/// The content security policy. If a bug let data from the database into the page, it could run no script.
+/// The content security policy. If a bug injected data from the database into the page as HTML, this policy would keep
+/// the data from running scripts.
 const CSP: &str = "default-src 'self'; style-src 'self' 'unsafe-inline'; img-src 'self' data:; frame-ancestors 'none'";
 
 pub(crate) async fn handle(call: Call, _: Params<AnyNode>) -> Result<Response, Failure> {
@@ -53,8 +54,8 @@ pub(crate) async fn handle(call: Call, _: Params<AnyNode>) -> Result<Response, F
     Ok(response)
 }
 
-/// Lists the `/db/` endpoints that the client may not use, each with the missing permissions. The page can't find out
-/// by trying: after a 401, the browser would ask for another password.
+/// Lists the `/db/` endpoints that the client may not use, each with the missing permissions. The console can't simply
+/// try the endpoints, because after a 401 the browser would prompt for another password.
 async fn missing_permissions(call: &Call) -> Result<Response, Failure> {
     let mut granted = BTreeMap::new();
     let mut missing = BTreeMap::<_, Vec<_>>::new();
@@ -72,7 +73,8 @@ async fn missing_permissions(call: &Call) -> Result<Response, Failure> {
     Ok(response::ok(response::JSON, json!(missing).to_string()))
 }
 
-/// Redirects from `/console`, where relative links would lead elsewhere.
+/// Redirects `/console` to `/console/`. Without the trailing slash, the page's relative links would resolve to the
+/// wrong paths.
 pub(crate) async fn add_slash(call: Call, _: Params<NoParameters>) -> Response {
     redirect(StatusCode::MOVED_PERMANENTLY, location(&call.headers), Response::default())
 }
@@ -91,12 +93,15 @@ pub(crate) async fn root(call: Call, _: Params<NoParameters>) -> Response {
     redirect(StatusCode::FOUND, location, response)
 }
 
-/// Returns where the console is for the browser. A proxy may serve the node below a path of its own, and may not say which.
+/// Returns the `Location` for a redirect to the console. A reverse proxy may serve the node below a path prefix, and
+/// doesn't always announce that prefix in `X-Forwarded-Prefix`. Without the header, browsers and proxies get a relative
+/// location, which works below any prefix.
 fn location(headers: &HeaderMap) -> String {
     let is_plain = |part: &str| {
         !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._~%".contains(&byte))
     };
-    // Anything else could lead to another site.
+    // Only a plain absolute path is accepted as a prefix. Anything else, such as `//example.com`, could redirect to
+    // another site.
     let is_path = |prefix: &&str| prefix.strip_prefix('/').is_some_and(|path| path.split('/').all(is_plain));
     let prefix = headers.get("x-forwarded-prefix").and_then(|prefix| prefix.to_str().ok());
     let is_of_proxy =
@@ -105,7 +110,7 @@ fn location(headers: &HeaderMap) -> String {
     match prefix.map(|prefix| prefix.trim_end_matches('/')).filter(is_path) {
         Some(prefix) => format!("{prefix}/console/"),
         None if is_browser || headers.keys().any(|name| is_of_proxy(name.as_str())) => "console/".into(),
-        // Other clients may compare it with rqlite's.
+        // Other clients get the same absolute location as from rqlite, because they may compare the two.
         None => "/console/".into(),
     }
 }

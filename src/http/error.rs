@@ -1,6 +1,7 @@
-//! Decides which status and text the client gets for each [`Failure`].
+//! Decides which HTTP status and message the client gets for each [`Failure`].
 //!
-//! rqlite answers the same error differently at different endpoints, so the response depends on both.
+//! rqlite answers the same error differently at different endpoints, so the response depends on both the failure and
+//! the endpoint.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -8,8 +9,8 @@ use std::sync::Arc;
 use crate::body;
 use rqlite_base::panics::Panicked;
 
-/// The kind of an endpoint. It decides how failures are answered, whether requests wait for a node that starts, and how
-/// forwarded ones are counted.
+/// The kind of an endpoint. The kind decides how failures are answered, whether requests wait for the store while the
+/// node starts, and which counters record forwarded requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Endpoint {
     Execute,
@@ -17,7 +18,7 @@ pub(crate) enum Endpoint {
     Queue,
     Query,
     Request,
-    /// A stream of statements (`/v3/pipeline`).
+    /// The endpoints of Hrana streams, such as `/v3/pipeline`.
     Stream,
     Sql,
     Load,
@@ -31,14 +32,15 @@ pub(crate) enum Endpoint {
 }
 
 impl Endpoint {
-    /// Whether its requests contain SQL or data.
+    /// Whether requests to this endpoint contain SQL or data, and so can't be served before the store is open.
     pub(crate) fn needs_store(self) -> bool {
         use Endpoint as E;
         matches!(self, E::Execute | E::Queue | E::Query | E::Request | E::Stream | E::Sql | E::Load)
     }
 }
 
-/// The error behind a [`Failure`]. It is shared, because the retries of a COMMIT get the same failure.
+/// The error behind a [`Failure`]. It is in an `Arc` so that a failure can be cloned: all retries of a COMMIT get the
+/// same failure.
 pub(crate) type Cause = Arc<dyn Error + Send + Sync>;
 
 /// Converts an error, or a message for the client, into a [`Cause`].
@@ -62,7 +64,7 @@ pub(crate) enum Failure {
     #[error("timeout reading request body")]
     BodyTimeout,
 
-    /// Another node has forwarded the request, and this node doesn't allow it.
+    /// Another node has forwarded the request, but this node doesn't accept the client's credentials or permissions.
     #[error("not authorized")]
     Unauthorized,
 
@@ -87,7 +89,8 @@ pub(crate) enum Failure {
     NoSuchNode(String),
     #[error("not leader")]
     NotLeader,
-    /// Another node has forwarded the request, but the node at this address leads. Nothing was done.
+    /// Another node has forwarded the request to this node, but the leader is the node at the given address. Nothing
+    /// was done.
     #[error("not leader")]
     OtherLeader(String),
     #[error("leadership lost while committing log")]
@@ -100,13 +103,13 @@ pub(crate) enum Failure {
     NotOpen,
     #[error("store not ready")]
     NotReady,
-    /// The operation may still have been done.
+    /// The node is shutting down. The operation may nevertheless have been carried out.
     #[error("node is stopping")]
     Stopping,
 
     #[error("disallowed pragma")]
     DisallowedPragma,
-    /// A request that rqlite would run was refused as a whole.
+    /// This server has refused the whole request, although rqlite would run it (`src/store/precheck.rs`).
     #[error("{0}")]
     Refused(String),
     /// SQLite's message for a request that failed as a whole, for example because its COMMIT failed.
@@ -135,7 +138,7 @@ pub(crate) enum Failure {
     Download(#[source] Cause),
     #[error("cannot read the log archive: {0}")]
     Archive(#[source] Cause),
-    /// The database at a recovery point isn't available yet.
+    /// Something that the request needs, such as the database at a recovery point, isn't available yet.
     #[error("{0}")]
     RetryLater(#[source] Cause),
 
@@ -187,9 +190,10 @@ impl From<Panicked> for Failure {
 pub(crate) enum Reply {
     /// 200 with `{"results":[],"error":text}`.
     Envelope(String),
-    /// 200 with `{"results":[{"error":text}],"error":text}`. Some clients look for errors only in the results, and crash without one.
+    /// 200 with `{"results":[{"error":text}],"error":text}`. Some clients look for errors only in the results, and
+    /// crash if there is no result.
     EnvelopeWithResult(String),
-    /// The status, with this text and a line break as text/plain.
+    /// A response with this status, whose text/plain body is `text` and a line break.
     Plain { status: u16, text: String, retry_after_secs: Option<u32> },
     /// A 301 to this URL.
     Redirect { location: String },
@@ -216,7 +220,8 @@ pub(crate) fn answer(endpoint: Endpoint, failure: &Failure) -> Reply {
         F::Stopping | F::Spool(_) | F::Download(_) | F::Archive(_) | F::Stepdown(_) => plain(500, failure.to_string()),
         F::LeaderNotFound | F::TooBusy | F::LoadInProgress => plain(503, failure.to_string()),
         F::NotSingleNode | F::BootTooShort | F::OtherLeader(_) => plain(503, failure.to_string()),
-        // rqlite answers with status 200, which some clients take for success: they lose writes, and see no rows.
+        // rqlite answers these failures with status 200. Some clients treat that as success, so they lose writes or see
+        // no rows.
         F::NotOpen | F::NotReady if endpoint.needs_store() => plain(503, failure.to_string()),
         F::BackupBlockedByLoad => Reply::Plain { status: 503, text: failure.to_string(), retry_after_secs: Some(1) },
         F::RetryLater(_) => Reply::Plain { status: 503, text: failure.to_string(), retry_after_secs: Some(5) },

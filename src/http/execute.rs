@@ -23,13 +23,14 @@ pub(crate) async fn handle(call: Call, Params(params): Params<Execution>, body: 
     results::executed(&call, &params, executed, index, held, slow).await
 }
 
-/// Whether the statements run in a transaction. SQLite ignores some pragmas in a transaction, and some clients always
-/// ask for one. So a lone pragma runs without.
+/// Whether the statements run in a transaction. A request with only a pragma never does: SQLite ignores some pragmas in
+/// a transaction, and some clients ask for a transaction in every request.
 pub(crate) fn is_transaction(params: &Execution, statements: &Statements) -> bool {
     params.transaction && !is_pragma(statements)
 }
 
-/// Returns in which transaction the statements of a request run that isn't queued.
+/// Returns the kind of transaction that encloses the statements of a request. Not for queued writes, which may share a
+/// transaction.
 pub(crate) fn enclosure(is_transaction: bool) -> Enclosure {
     if is_transaction { Enclosure::Own } else { Enclosure::None }
 }

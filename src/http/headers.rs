@@ -1,4 +1,5 @@
-//! Headers that concern all endpoints: those of every response to a client, and those that ask for a WebSocket.
+//! Headers that concern all endpoints: the headers that every response to a client has, and the request headers of a
+//! WebSocket handshake.
 
 use std::time::Duration;
 
@@ -10,7 +11,8 @@ use rqlite_base::version::RQLITE_VERSION;
 
 pub(crate) struct CommonHeaders {
     constant: Vec<(HeaderName, HeaderValue)>,
-    /// The last `Date` header, with its Unix time in seconds.
+    /// The most recent `Date` header, with its Unix time in seconds. It is cached, so that a date is formatted only
+    /// once per second.
     date: Mutex<(u64, HeaderValue)>,
 }
 
@@ -30,7 +32,7 @@ impl CommonHeaders {
         Self { constant, date: Mutex::new(date(0)) }
     }
 
-    /// `now` is the Unix time.
+    /// Adds the common headers to a response. `now` is the Unix time.
     pub(crate) fn add(&self, headers: &mut HeaderMap, now: Duration) {
         for (name, value) in &self.constant {
             headers.insert(name, value.clone());
@@ -54,7 +56,7 @@ pub(crate) fn is_websocket_handshake(method: &Method, headers: &HeaderMap) -> bo
     method == Method::GET && tokens(headers, header::UPGRADE).any(|token| token.eq_ignore_ascii_case("websocket"))
 }
 
-/// Returns the items of a header that is a list.
+/// Returns the items of a header whose value is a comma-separated list.
 pub(crate) fn tokens(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &str> {
     headers.get_all(name).into_iter().flat_map(|value| value.to_str().unwrap_or_default().split(',')).map(str::trim)
 }

@@ -1,12 +1,15 @@
-//! The one judgement of a node's health. `/readyz`, `/status`, `/metrics` and the log show it, and with them the shell and the console.
+//! Judges a node's health in one place. A *judgement* is the list of the problems that the node has at one moment.
+//! `/readyz`, `/status`, `/metrics` and the log all show the same judgement, and the shell and the console get it from
+//! these endpoints.
 //!
 //! ```text
 //! store, backups, files ──► examine ──► problems ──► judge ─┬─► a line in the log for each change
 //!       calls to the leader ──┘                             └─► /readyz, /status, /metrics
 //! ```
 //!
-//! A node is ready unless one of its problems has a line for `/readyz`. To add a problem: a row in `problem`, a check in `examine`, a
-//! section in `docs/guide/troubleshooting.md`, and an alert.
+//! A node is ready unless one of its problems has a *refusal*, which is the text with which `/readyz` reports the
+//! failed check. A new kind of problem needs a row in `src/http/health/problem.rs`, a check in
+//! `src/http/health/examine.rs`, a section in `docs/guide/troubleshooting.md`, and an alert.
 
 pub mod memory;
 
@@ -27,10 +30,11 @@ use rqlite_base::go::time::rfc3339;
 use rqlite_cluster::client::Error;
 use rqlite_store::Store;
 
-/// How often the health is judged if nobody asks.
+/// How often the health is judged in the background, independently of requests.
 const JUDGE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A transfer of leadership is over after this time, and isn't worth a warning.
+/// How long the next judgement is delayed after a change, such as a change of role. A transfer of leadership is over
+/// within this time, so the short gap without a leader causes no warning.
 const SETTLING_TIME: Duration = Duration::from_millis(200);
 
 /// How often a follower calls its leader, and how long it waits for the answer.
@@ -40,9 +44,9 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// A node's health at one moment.
 pub(crate) struct Judgement {
     problems: Vec<(Problem, Duration)>,
-    /// How often this process has seen a leader begin a term, after the first one.
+    /// Number of times that this process has seen a leader begin a term, not counting the first leader.
     pub leader_changes: u64,
-    /// For how long this node has led.
+    /// How long this node has been the leader, if it is the leader.
     pub leading: Option<Duration>,
 }
 
@@ -56,7 +60,7 @@ impl Judgement {
         self.problems.iter().any(|(problem, _)| problem.kind == kind)
     }
 
-    /// Returns `health` in /status.
+    /// Returns the value of the key `health` in `/status`.
     pub(crate) fn status(&self) -> Value {
         let problem = |(problem, since): &(Problem, Duration)| {
             json!({
@@ -91,10 +95,12 @@ pub(crate) fn judge(api: &Api) -> Judgement {
     Judgement { problems: memory.problems.clone(), leader_changes: memory.leader_changes, leading }
 }
 
-/// Calls the leader, and remembers the outcome. Fails only if the call has timed out sooner than the node's own calls would: that says
-/// nothing about its health.
+/// Calls the leader, and records the outcome for the next judgement. An unreachable leader is such an outcome, not an
+/// error. This function fails only if the call has timed out under a `limit` that is shorter than [`CALL_TIMEOUT`].
+/// Such a timeout says nothing about the node's health, so it isn't recorded.
 ///
-/// A connection that is open may outlive a new rule of a firewall. So only a new one counts after a failure, or if `is_thorough`.
+/// An established connection may keep working after a firewall has begun to block new connections. The call therefore
+/// opens a new connection if the previous call has failed, or if `is_thorough` is set.
 pub(crate) async fn call_leader(api: &Api, limit: Duration, is_thorough: bool) -> Result<(), Error> {
     let Some(open) = api.open.get() else { return Ok(()) };
     let Some(leader) = open.store.leader().filter(|leader| leader.id != api.config.node_id) else {
@@ -144,7 +150,8 @@ pub fn watch(api: Arc<Api>) -> BoxFuture<'static, ()> {
                 }
             }
         };
-        // Leaders may follow each other faster than judgements.
+        // Leaders are counted in a loop of their own, because the leader may change several times between two
+        // judgements.
         let counting = async {
             let store = &api.open.wait().await.store;
             loop {
@@ -156,7 +163,8 @@ pub fn watch(api: Arc<Api>) -> BoxFuture<'static, ()> {
     })
 }
 
-/// Waits for what may be over again before the next judgement.
+/// Waits for a change of the node's role or of its damage. Such a state may be over again before the next regular
+/// judgement, which would then miss it.
 async fn changed(store: &Store) {
     tokio::select! {
         biased;

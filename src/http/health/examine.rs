@@ -1,4 +1,4 @@
-//! Finds the problems that a node has now. Nothing here waits, so a node that is stuck can still say why.
+//! Finds the problems that a node has now. Nothing here waits, so even a node that is stuck can report why.
 
 use std::time::Duration;
 
@@ -14,25 +14,29 @@ use rqlite_storage::db::database::Paths;
 use rqlite_store::Store;
 use rqlite_store::members::Lag;
 
-/// Free bytes below which the disk is reported.
+/// The disk is reported as low if it has fewer free bytes than this.
 const DISK_FREE_MIN: u64 = 1_000_000_000;
 
-/// Silence, and missing log entries, from which on another node is reported.
+/// The leader reports another node that has been silent for longer than `SILENCE_MAX`, or that is more than `LAG_MAX`
+/// log entries behind.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 const LAG_MAX: u64 = 10_000;
 
-/// For how long the last measurement of an fsync or of a round trip is reported, if no newer one follows.
+/// Measurements of an fsync or of a round trip are ignored once they are older than this.
 const SYNC_AGE_MAX: Duration = Duration::from_secs(60);
 const ROUND_TRIP_AGE_MAX: Duration = Duration::from_secs(10);
 
-/// Changes of the leader within [`ELECTION_WINDOW`] that are normal. A rolling restart may have one for each voter.
+/// Number of leader changes within [`ELECTION_WINDOW`] that still counts as normal. If the cluster has more voters than
+/// this, their number is the limit, because a rolling restart may cause one change for each voter.
 const ELECTIONS_MAX: usize = 5;
 
-/// How long a backup may be overdue, and the log archive may lack a write, even if no error is known.
+/// How long a backup may be overdue, and how long a write may be missing from the log archive, before this is reported
+/// as a failure even though no error is known.
 const BACKUP_DELAY_MAX: Duration = Duration::from_secs(3600);
 const ARCHIVE_DELAY_MAX: Duration = Duration::from_secs(600);
 
-/// From this delay on, backups count as behind. They still work, but a loss of all nodes would cost more than the settings promise.
+/// Backups that are delayed by more than this are reported as behind. They still work, but a loss of all nodes would
+/// lose more writes than the settings promise.
 const BEHIND_AFTER: Duration = Duration::from_secs(60);
 
 /// How long a repair is reported if there was no space to keep the old file.
@@ -42,7 +46,7 @@ const REPAIR_REPORTED: Duration = Duration::from_secs(24 * 3600);
 const NO_LEADER: &str = "[+]leader does not exist";
 const NOT_READY: &str = "[+]leader ok\n[+]store not ready";
 
-/// Returns all problems. Those that `/readyz` shows first come first.
+/// Returns all problems. The order matters, because `/readyz` shows the first problem that makes the node unready.
 pub(super) fn examine(api: &Api, memory: &mut Memory, has_stepped_down: bool) -> Vec<Problem> {
     let blocker = api.not_ready_reason.get();
     let mut found = Vec::new();
@@ -113,7 +117,8 @@ fn service(store: &Store, memory: &mut Memory, blocker: Option<String>, has_step
             let lines = format!("[+]leader not contactable: {error}");
             return Some(Problem::new(&kind::LEADER_UNREACHABLE, text).refusing(lines));
         }
-        // A leader without a quorum still sends heartbeats to the nodes that it reaches.
+        // The leader has answered, but no longer regards itself as the leader. This node may not have noticed, because
+        // a leader without a quorum still sends heartbeats to the nodes that it reaches.
         Some((id, Ok(answer))) if answer.leader_raft_addr.is_empty() => {
             let text = format!("the leader, node {id}, has lost its quorum, and no other one is known");
             return Some(Problem::new(&kind::NO_LEADER, text).refusing(NO_LEADER));
@@ -121,8 +126,9 @@ fn service(store: &Store, memory: &mut Memory, blocker: Option<String>, has_step
         Some((_, Ok(answer))) => answer.is_outvoted,
         None => false,
     };
-    // A node whose SQLite fingerprint the cluster doesn't require yet forwards all requests to the leader. While the cluster switches
-    // fingerprints, no node can serve them, and a rolling upgrade has to wait: only the old nodes have the database.
+    // A node whose SQLite fingerprint the cluster doesn't require yet forwards all requests to the leader, and so
+    // counts as ready. While the cluster switches fingerprints, no node can serve the requests. The node then reports
+    // that it isn't ready, so that a rolling upgrade waits: at that time only the old nodes have the database.
     let is_forwarding = store.awaits_database() && !store.is_leader();
     let why = if store.attester().is_distrusted() || store.damage().is_damaged() {
         return None;
@@ -167,8 +173,9 @@ fn damage(api: &Api, store: &Store) -> Option<Problem> {
     Some(unready(Problem::new(&kind::DAMAGED, format!("the database is damaged: {finding}. {next}")).about(about)))
 }
 
-/// Says how an operator can mend damage that no other node can repair. The second text tells the kinds of advice apart, so that each
-/// is logged.
+/// Returns advice on how an operator can recover from damage that no other node can repair. The second string
+/// identifies the kind of advice. It becomes the problem's subject, so that the problem is logged again when the advice
+/// changes.
 fn remedy(api: &Api, store: &Store) -> (String, &'static str) {
     const ALONE: &str = "No other node can repair it";
     let Some(config) = &api.config.auto_backup else {
@@ -183,7 +190,7 @@ fn remedy(api: &Api, store: &Store) -> (String, &'static str) {
             format!("{ALONE}. Don't restore a backup yet, or writes are lost: the log archive still lacks {lacking}");
         return (text, "archiving");
     }
-    // Without its first base backup, which a damaged node can't make, the timeline has nothing.
+    // Nothing can be restored from a timeline without its first base backup, and a damaged node can't make that backup.
     let has_timeline = backups.archiver().is_some() && !store.archive().awaits_first_base();
     let source = if has_timeline {
         "the end of the log archive, which has all writes".into()
@@ -294,7 +301,9 @@ fn backups(backups: Option<&Backups>) -> Vec<Problem> {
         let text = format!("the next backup is overdue by {}", seconds(delay));
         found.push(Problem::new(&kind::BACKUPS_BEHIND, text).about("backup"));
     }
-    // While uploads fail, the other duties mostly fail for the same reason. The removal is the exception that may help.
+    // While uploads fail, the other duties usually fail for the same reason, so failed checks aren't reported as well.
+    // A failed removal of old backups is the exception: it is always reported, because the removal may help to get
+    // uploads working again.
     let has_failed = backups.failure().or(backups.archiver().and_then(|archiver| archiver.failure())).is_some();
     let of_archive = |duty| backups.archiver().and_then(|archiver| archiver.duty_error(duty));
     let check = backups

@@ -1,4 +1,5 @@
-//! What a node remembers from one judgement of its health to the next, and the lines in the log when something changes.
+//! The state that a node keeps from one judgement of its health to the next. This module also logs what has changed
+//! between two judgements.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -15,13 +16,14 @@ use rqlite_store::Store;
 /// For this long after its start, a node may be unready without a warning.
 const STARTING_TIME: Duration = Duration::from_secs(60);
 
-/// Changes of the leader are counted for this long.
+/// Length of the sliding window in which leader changes are counted.
 pub(super) const ELECTION_WINDOW: Duration = Duration::from_secs(600);
 
 /// What a node remembers to judge its health.
 pub struct Health {
     pub(super) began: Instant,
-    /// One for each group of files that is read again when it changes.
+    /// One element for each group of files that the node reloads when they change. Each element says why the current
+    /// content of its files was rejected, if it was.
     pub(super) rejections: Vec<Rejection>,
     pub(super) memory: Mutex<Memory>,
 }
@@ -30,7 +32,7 @@ pub struct Health {
 pub(super) struct Memory {
     /// The problems of the last judgement, each with the Unix time since which it exists.
     pub(super) problems: Vec<(Problem, Duration)>,
-    /// Since when the node isn't ready, if it ever was.
+    /// When the node stopped being ready. `None` if it is ready, or has never been ready.
     unready_since: Option<Instant>,
     was_ready: bool,
     is_overdue: bool,
@@ -40,12 +42,14 @@ pub(super) struct Memory {
     pub(super) leads_since: Option<Instant>,
     pub(super) elections: VecDeque<Instant>,
     pub(super) leader_changes: u64,
-    /// The id of the leader that was called last, and its answer, or why there was none.
+    /// The id of the leader that this node called last, and the leader's answer or the error of the call.
     pub(super) called: Option<(String, Result<Description, String>)>,
     pub(super) is_unreadable: bool,
-    /// The number of repairs, and when the last one was seen, unless its file was kept.
+    /// The number of repairs, and when the last repair was noticed. The time is `None` if the old database file was
+    /// kept.
     pub(super) repairs: (u64, Option<Instant>),
-    /// Whether `db/different.sqlite` exists. `None`: it wasn't looked for since the last repair.
+    /// Whether `db/different.sqlite`, the old database file that a repair keeps, exists in the data directory. `None`
+    /// if that hasn't been determined since the last repair.
     pub(super) has_kept_file: Option<bool>,
 }
 
@@ -60,7 +64,7 @@ impl Memory {
     pub(super) fn note_leader(&mut self, store: &Store) {
         let leader = store.leader().map(|leader| (leader.id, store.leadership().term()));
         if let Some((id, term)) = leader.filter(|leader| self.leader.as_ref() != Some(leader)) {
-            // A leader says so itself, once it has applied the log.
+            // A new leader logs its election itself, once it has applied the log.
             if id != store.id() {
                 tracing::info!("node {id} is the leader, in term {term}");
             }
@@ -72,7 +76,7 @@ impl Memory {
         self.elections.retain(|at| at.elapsed() < ELECTION_WINDOW);
     }
 
-    /// Notes whether this node leads. Returns whether it has just lost its lead.
+    /// Records whether this node is the leader. Returns whether it has just lost the leadership.
     pub(super) fn note_role(&mut self, store: &Store) -> bool {
         self.note_leader(store);
         let leads = store.is_leader();
@@ -82,7 +86,7 @@ impl Memory {
         self.leads_since.take_if(|_| !leads).is_some()
     }
 
-    /// Logs the problems that have begun or ended. Returns whether one has begun that is about the leader.
+    /// Logs the problems that have begun or ended. Returns whether it has logged that there is no leader.
     pub(super) fn log_changes(&mut self, found: &[Problem], uptime: Duration) -> bool {
         let is_starting = !self.was_ready && uptime < STARTING_TIME;
         let was_overdue = std::mem::replace(&mut self.is_overdue, !self.was_ready && !is_starting);
@@ -96,7 +100,8 @@ impl Memory {
             }
         }
         for (known, _) in &self.problems {
-            // One problem may have led to another of its kind, or to a repair.
+            // A problem isn't logged as over if another problem of the same kind remains, or if it has turned into
+            // another problem, as damage turns into a repair.
             let goes_on = found.iter().any(|problem| problem.kind == known.kind || known.is_followed_by(problem));
             if let Some(text) = known.kind.end.filter(|_| !goes_on && known.is_resolved(self.leads_since.is_some())) {
                 tracing::info!("{text}");

@@ -1,6 +1,6 @@
 //! The kinds of problems that a node can have.
 
-/// How soon a person is needed.
+/// How urgently an operator has to act.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Severity {
     Error,
@@ -22,12 +22,13 @@ impl Severity {
 /// A kind of problem.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Kind {
-    /// Its name in `/status` and `/metrics`.
+    /// The name of this kind in `/status` and `/metrics`.
     pub name: &'static str,
     pub(super) severity: Severity,
-    /// The anchor of its section in `docs/guide/troubleshooting.md`.
+    /// The anchor of the section about this kind in `docs/guide/troubleshooting.md`.
     pub help: &'static str,
-    /// What the log says when the problem is over. `None`: the node is ready again then, or the part that had it says so.
+    /// The line that is logged when the problem is over. `None` if another line already says so: either the line that
+    /// the node is ready again, or a line of the component that had the problem.
     pub(super) end: Option<&'static str>,
 }
 
@@ -77,7 +78,7 @@ impl Kind {
         [STARTING, NO_LEADER].contains(self)
     }
 
-    /// Whether only a leader knows of it.
+    /// Whether only the leader can observe problems of this kind.
     fn is_leaders(&self) -> bool {
         let of_backups = [
             BACKUPS_FAIL,
@@ -97,12 +98,13 @@ impl Kind {
 #[derive(Clone, Debug)]
 pub(super) struct Problem {
     pub kind: &'static Kind,
-    /// Tells it from others of its kind. The text may change while it lasts.
+    /// Distinguishes the problem from others of the same kind, for example by a node's id. `text` can't do that,
+    /// because it may change while the problem lasts.
     subject: String,
     pub text: String,
-    /// The last lines of `/readyz`, if the node isn't ready because of it.
+    /// The last lines of `/readyz`, if this problem makes the node unready.
     pub refusal: Option<String>,
-    /// Whether the part that has met it has already logged it.
+    /// Whether the component that ran into the problem has already logged it.
     pub is_logged: bool,
 }
 
@@ -127,14 +129,15 @@ impl Problem {
         self.kind == other.kind && self.subject == other.subject
     }
 
-    /// Whether `next` is what has become of this problem.
+    /// Whether this problem has turned into the problem `next`, and so isn't really over.
     pub(super) fn is_followed_by(&self, next: &Self) -> bool {
         [DAMAGED, CHECKING].contains(self.kind) && [DAMAGED, REPAIRED].contains(next.kind)
             || *self.kind == NODES_DIFFER && *next.kind == DAMAGED
             || *self.kind == BACKUPS_BEHIND && [BACKUPS_FAIL, ARCHIVE_FAILS].contains(next.kind)
     }
 
-    /// Whether the problem is really over if this node no longer sees it.
+    /// Whether the problem is really over when this node no longer observes it. A node that has lost the leadership
+    /// stops observing the leader's problems, although they may persist.
     pub(super) fn is_resolved(&self, leads: bool) -> bool {
         leads || !self.kind.is_leaders()
     }
@@ -146,7 +149,8 @@ impl Problem {
             _ if is_starting && kind.is_usual_at_start() => tracing::info!("not ready yet: {text}"),
             Severity::Error => tracing::error!("{state}{text}"),
             Severity::Warning => tracing::warn!("{state}{text}"),
-            // It is true of most trials, and the console shows it.
+            // Advice applies to most trial installations, and the console shows it, so it is logged only at the debug
+            // level.
             Severity::Advice => tracing::debug!("{text}"),
         }
     }

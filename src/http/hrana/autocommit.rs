@@ -1,4 +1,5 @@
-//! Runs a statement outside of a transaction. It takes the same path as in `/db/request`.
+//! Runs a statement outside of a transaction. Such a statement takes the same path as one in `/db/request`: a read runs
+//! on a reader, and a write becomes a log entry.
 
 use super::messages::{Error, Rows};
 use super::params::StreamParams;
@@ -18,7 +19,7 @@ use rqlite_store::Store;
 use rqlite_store::query::{Query, Reads};
 use rqlite_store::stream::Sender;
 
-/// The functions that return a connection's counts.
+/// The SQL functions that return the counts of a connection: its last rowid, and its numbers of changed rows.
 const COUNTS: [&str; 3] = ["last_insert_rowid", "changes", "total_changes"];
 
 impl Runner<'_> {
@@ -40,7 +41,8 @@ impl Runner<'_> {
         let statements = [Statement { sql: sql.into(), parameters: self.logged_arguments(step) }].into();
         let mut executed = self.write(Execute { statements, transaction: false }).await?;
         let result = executed.results.pop();
-        // A VACUUM has no counts, and neither has an entry without the state of the stream.
+        // A VACUUM returns no `row_counts`, and neither does an entry without the state of the stream. In these cases
+        // the counts are derived from the result.
         let changes = match &result {
             Some(StatementResult::Write { rows_affected, .. }) => *rows_affected,
             Some(StatementResult::Rows { rows, .. }) => rows.len() as i64,
@@ -65,15 +67,16 @@ impl Runner<'_> {
         read
     }
 
-    /// Returns what a read finds on its connection.
+    /// Returns the state of the stream that a reader's connection is given for a read.
     pub(super) async fn state_of_reads(&mut self) -> Outcome<StreamState> {
         Ok(StreamState { foreign_keys: self.has_foreign_keys().await?, ..self.state() })
     }
 
-    /// Writes one entry.
+    /// Executes `request` as one log entry.
     pub(super) async fn write(&mut self, request: Execute) -> Outcome<Executed> {
         let mut ledger = Ledger::new(&self.stream.memory);
-        // The request has reserved memory for what it contains itself, but a stored text may be used many times.
+        // Memory has already been reserved for the request's body. But the statements may be much larger than the body,
+        // because they can use a stored SQL text many times.
         ledger.add(STEP_COPIES * request.statements.size().saturating_sub(self.body_bytes))?;
         let (term, author) = (self.check_unwritten().await?, self.author());
         let busy_timeout = self.stream.baton.settings.busy_timeout();
@@ -91,7 +94,8 @@ impl Runner<'_> {
     }
 }
 
-/// Starts to read `sql`, with the arguments of `step`. The rows may be sent only after the read's lease was confirmed.
+/// Starts the read `sql`, with the arguments of `step`. The caller may send the rows only after it has confirmed the
+/// read's lease.
 pub(super) async fn begin_read(
     call: &Call,
     store: &Store,
@@ -110,7 +114,8 @@ pub(super) async fn begin_read(
     Ok(store.query_for(Some(state), query).await?)
 }
 
-/// Refuses a statement that calls one of [`COUNTS`].
+/// Refuses a statement that calls one of [`COUNTS`]. This is for clusters with older nodes, where log entries don't
+/// carry the stream's counts, so these functions would return wrong values.
 fn refuse_counts(sql: &str) -> Outcome<()> {
     let mut calls = words(sql).zip(words(sql).skip(1)).filter(|(_, next)| next.is("("));
     let called = calls.find_map(|(word, _)| COUNTS.into_iter().find(|name| word.is(name)));

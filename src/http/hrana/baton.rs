@@ -1,5 +1,9 @@
-//! A baton names a stream in its next request, and holds all of its state but an open transaction and stored texts. So every leader
-//! can go on with the stream, however long it was idle. A client could forge one, but would only change its own pragmas and counts.
+//! A *baton* is a string that the client gets with each response, and sends back with its next request to continue the
+//! stream.
+//!
+//! The baton holds all state of the stream except an open transaction and stored SQL texts. Any leader can therefore
+//! continue the stream, however long the stream was idle. A client could forge a baton, but that would only change its
+//! own pragmas and counts.
 
 use std::fmt;
 
@@ -7,39 +11,44 @@ use rqlite_storage::command::RowCounts;
 use rqlite_storage::db::stream_settings::StreamSettings;
 use rqlite_store::transaction::TransactionId;
 
-/// Counts in a baton stay far from an overflow.
+/// Upper limit on the counts in a baton, so that adding to them can't overflow.
 const COUNT_MAX: i64 = 1 << 60;
 
-/// Stands with a term in place of the savepoint's checksum, which an untouched transaction never has. Release 0.3.0 reads it as no savepoint.
+/// The prefix of `untouched_term` in a baton's string. The term shares a field with the savepoint's checksum, because
+/// an untouched transaction never has a savepoint. Release 0.3.0 reads such a field as "no savepoint".
 const UNTOUCHED: &str = "new";
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Baton {
-    /// Makes each baton unique. 0: it isn't.
+    /// A random number that makes each baton unique. It is 0 in a baton that isn't unique, such as that of a new
+    /// stream.
     pub random: u128,
-    /// No entry of the next request can have a lower index.
+    /// Lower bound on the log index of any entry that the next request writes. The search for an earlier attempt of
+    /// that request can stop at this index.
     pub from: u64,
     /// The transaction that the client hasn't ended yet.
     pub transaction: Option<TransactionId>,
-    /// A checksum of the name of the savepoint that has begun this transaction, if one has.
+    /// If a `SAVEPOINT` has begun the transaction, a checksum of the savepoint's name.
     pub savepoint: Option<u32>,
-    /// The transaction is a plain deferred one that hasn't read or written anything, and has begun in this term. The leader of a later
-    /// term can begin it again.
+    /// The term in which the transaction began, if the transaction is *untouched*: a plain deferred transaction that
+    /// hasn't read or written anything yet. Such a transaction has no state to lose, so the leader of a later term can
+    /// begin it again.
     pub untouched_term: Option<u64>,
     pub ending: Ending,
     pub counts: RowCounts,
     pub settings: StreamSettings,
 }
 
-/// How the last transaction has ended. That decides what a further COMMIT or ROLLBACK is told.
+/// How the last transaction has ended. This decides the response to a further COMMIT or ROLLBACK.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Ending {
-    /// As it would have in SQLite, so both fail.
+    /// The transaction has ended as it would have in SQLite, so a further COMMIT or ROLLBACK fails.
     #[default]
     Usual,
-    /// It has failed where SQLite would have left it open, so the client may roll it back.
+    /// The transaction has failed in a situation in which SQLite would have left it open. The client may therefore
+    /// still send a ROLLBACK, which succeeds.
     Failed,
-    /// The client hasn't got the answer to its COMMIT.
+    /// The transaction was committed, but the client hasn't received the response to its COMMIT.
     Committed,
     Unknown,
 }
@@ -81,8 +90,8 @@ impl Baton {
         Some(Self { random: u128::from_str_radix(random, 16).ok()?, transaction, ..Self::default() })
     }
 
-    /// Returns the text that a leader of release 0.2.0 understands, if it says all that matters. `is_kept`: this node keeps the
-    /// stream.
+    /// Returns the baton in the format of release 0.2.0, for leaders of that release. Returns `None` if that format
+    /// can't express the stream's state. `is_kept` says whether this node keeps the stream in memory.
     pub(crate) fn to_old_text(&self, is_kept: bool) -> Option<String> {
         if is_kept {
             return Some(format!(

@@ -1,11 +1,14 @@
-//! Runs the batch of a cursor, whose results go to the client in constant memory.
+//! Runs the batch of a *cursor*. A cursor streams its results to the client as lines of JSON, one for each row, so it
+//! needs only a constant amount of memory.
 //!
-//! The first line of the response has the stream's next baton. A baton holds the state of the stream *after* the request, so no row can
-//! be sent before the last step has run that may change this state. A batch therefore has two parts:
+//! The first line of the response has the stream's next baton. A baton holds the state of the stream *after* the
+//! request, so no row can be sent until every step that may change this state has run. A batch therefore has two parts:
 //!
-//! 1. The steps up to the last one that isn't a read outside of a transaction. They run before the response begins. If their lines are
-//!    many, they wait in a temporary file.
-//! 2. The reads after it, which leave the stream as it is. They run while the client receives their rows, at its pace.
+//! 1. The steps up to and including the last step that may change the state, which is any step except a read outside of
+//!    a transaction. These steps run before the response begins. If they produce many lines, the lines are spooled to a
+//!    temporary file.
+//! 2. The remaining reads, which don't change the stream. They run while the client receives their rows, at the
+//!    client's pace.
 //!
 //! Most cursors have only a single query, which belongs to the second part.
 
@@ -35,13 +38,14 @@ use rqlite_storage::db::value::RowSink;
 use rqlite_store::Store;
 use rqlite_store::backup::Backup;
 
-/// Bytes of lines from the first part that stay in memory.
+/// Maximum bytes of lines from the first part that are buffered in memory. More lines go to a temporary file.
 const UNSPOOLED_BYTES_MAX: usize = 1 << 20;
 
-/// Bytes of lines that may wait in the file. No client slows these down, so an endless query would fill the disk.
+/// Maximum bytes of lines in the temporary file. The client exerts no back-pressure on the first part, so without a
+/// limit an endless query would fill the disk.
 const SPOOLED_BYTES_MAX: u64 = 1 << 30;
 
-/// A later chunk of the response is sent once it has this many bytes.
+/// In the second part, a chunk of the response is sent once it has this many bytes.
 const CHUNK_BYTES: usize = 64 << 10;
 
 /// The batch of a cursor while it runs.
@@ -51,22 +55,23 @@ pub(super) struct Cursor {
     steps: Vec<Step>,
     /// Index of the first of the plain reads at the end of the batch.
     reads_from: usize,
-    /// The outcomes so far, without their rows.
+    /// The outcomes of the finished steps, without their rows.
     done: Done,
-    /// The read of the first step that isn't done, if it has begun.
+    /// The read in progress, if the first step that isn't done has begun one.
     reading: Option<Reading>,
-    /// `None` only while a reader has them.
+    /// The lines that haven't been sent or spooled yet. `None` only while a reader is writing rows to them.
     lines: Option<Lines>,
     spooled: Option<Backup>,
     spooled_bytes: u64,
-    /// What reads find on their connection. It is known once the second part has begun.
+    /// The state of the stream for the reads of the second part. It is set when the second part begins.
     final_state: Option<StreamState>,
 }
 
 impl Cursor {
-    /// Runs the first part of a batch, and enough of the second one to tell whether the response is short.
+    /// Runs the first part of a batch, and enough of the second part to tell whether the response is short enough to be
+    /// sent in one piece.
     pub(super) async fn begin(runner: &mut Runner<'_>, steps: Vec<Step>) -> Result<Self, Failure> {
-        // While older nodes are in the cluster, each statement needs a check of the runner.
+        // While older nodes are in the cluster, the runner has to check each statement, so the second part is empty.
         let is_free = |step: &Step| step.is_plain_read() && runner.is_logged;
         let mut cursor = Self {
             call: runner.call.clone(),
@@ -130,7 +135,7 @@ impl Cursor {
         self.lines.as_mut().expect("no reader has the lines")
     }
 
-    /// Runs steps until there are as many lines as may stay in memory.
+    /// Runs steps until the batch is finished, or the buffered lines have reached their limit.
     async fn fill(&mut self, runner: &mut Runner<'_>) {
         loop {
             let first = self.done.len();
@@ -152,7 +157,8 @@ impl Cursor {
         }
     }
 
-    /// Goes on with a read outside of a transaction, and leaves the stream as any other statement would.
+    /// Begins or continues a read outside of a transaction, and updates the stream's state as the runner does for any
+    /// other statement.
     async fn read_for(&mut self, runner: &mut Runner<'_>, enough: usize) {
         let state = runner.state_of_reads().await;
         runner.stream.baton.ending = Ending::Usual;
@@ -163,7 +169,7 @@ impl Cursor {
         runner.lacks_leader |= matches!(self.done.get(step), Some(Some(Err(error))) if error.lacks_leader);
     }
 
-    /// Whether the next step is to run, outside of a transaction.
+    /// Whether the condition of the next step is met, given that no transaction is open.
     fn is_due(&self) -> bool {
         self.steps[self.done.len()].is_due(&|at| succeeded(&self.done, at), true)
     }
@@ -198,11 +204,12 @@ impl Cursor {
             return Err(Error::new("SQLITE_TOOBIG", why));
         }
         let lines = self.lines.take().expect("no reader has the lines");
-        // The read has to get as far as its first row, which decides the state that it sees.
+        // The read has to get at least as far as its first row before the lease is confirmed, because only then is it
+        // fixed which state of the database the read sees.
         let enough = enough.max(lines.buffered() + 1);
         let (lines, progress) = self.reading.as_ref().expect("it has begun").next(lines, enough).await;
         self.lines = Some(lines);
-        // One check is enough: later rows come from the same state.
+        // The lease has to be confirmed only once, because later rows come from the same state of the database.
         if let Some(basis) = basis {
             self.store.confirm_lease(basis).await?;
         }

@@ -1,4 +1,5 @@
-//! Describes a statement without running it. Drivers ask for that in their `prepare()`, so whatever a stream can run must have a description.
+//! Describes a statement without running it. Drivers ask for a description in their `prepare()`, so every statement
+//! that a stream can run must also be describable.
 
 use super::messages::Description;
 use super::pragmas::Handling;
@@ -15,9 +16,9 @@ impl Runner<'_> {
     pub(super) async fn describe(&mut self, sql: &str) -> Outcome<Description> {
         let described = match classify(sql) {
             Class::Pragma(pragma) => self.describe_pragma(sql, &pragma).await?,
-            // SQLite doesn't know libSQL's kinds of BEGIN.
+            // SQLite can't parse libSQL's additional forms of BEGIN, so a plain BEGIN is described instead.
             Class::Begin => self.describe_apart("BEGIN").await?,
-            // Many pragmas take effect when they are prepared, even after EXPLAIN.
+            // Many pragmas take effect as soon as they are prepared, even with EXPLAIN in front of them.
             _ if Pragma::named(sql).is_some() => self.describe_apart(sql).await?,
             class => self.describe_in_place(sql, matches!(class, Class::Select | Class::Explain)).await?,
         };
@@ -26,7 +27,7 @@ impl Runner<'_> {
 
     async fn describe_pragma(&self, sql: &str, pragma: &Pragma) -> Outcome<session::Description> {
         let columns = match Handling::of(sql, pragma)? {
-            // This changes no setting of the stream.
+            // The pragma runs only to get its columns. This changes no setting of the stream.
             Handling::Setting(name) => match self.stream.baton.settings.run(name, sql, false)?.0 {
                 StatementResult::Rows { columns, .. } => *columns,
                 _ => Columns::default(),
@@ -47,7 +48,7 @@ impl Runner<'_> {
         })
     }
 
-    /// Describes a statement where preparing it can't affect the stream.
+    /// Describes a statement in a separate transaction, so that preparing the statement can't affect the stream.
     async fn describe_apart(&self, sql: &str) -> Outcome<session::Description> {
         Ok(self.new_transaction(Locking::Never).await?.describe(sql.into(), false).await?)
     }

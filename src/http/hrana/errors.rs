@@ -1,4 +1,4 @@
-//! Errors of statements and transactions, with the codes by which clients know them.
+//! Errors of statements and transactions, with the codes by which clients recognise them.
 
 use super::messages::Error;
 use crate::error::Failure;
@@ -12,7 +12,7 @@ const RETRYABLE: &str = "SQLITE_BUSY";
 /// Tells the client that its write may or may not have happened.
 const OUTCOME_UNKNOWN: &str = "OUTCOME_UNKNOWN";
 
-/// Tells the client that its write has happened.
+/// Tells the client that its write was committed, although the results are lost.
 const ANSWER_LOST: &str = "ANSWER_LOST";
 
 /// libSQL's code for arguments that don't match a statement.
@@ -23,7 +23,7 @@ impl Error {
         Self { message: message.into(), code, extended_code: None, lacks_leader: false }
     }
 
-    /// An error of ours, with SQLite's generic code.
+    /// Returns an error with a message of this server, and SQLite's generic code.
     pub(crate) fn text(message: impl Into<String>) -> Self {
         SqlError::generic(message).into()
     }
@@ -32,7 +32,7 @@ impl Error {
         Self::new(ARGUMENTS, message)
     }
 
-    /// SQLite would run the statement, but a stream can't.
+    /// Returns the error for a statement that SQLite would run, but that isn't supported on a stream.
     pub(crate) fn refused(why: &str) -> Self {
         Self::new("SQLITE_AUTH", format!("not authorized: {why}"))
     }
@@ -49,7 +49,8 @@ impl Error {
         Self::new(ANSWER_LOST, "the transaction was committed, but the results of its last statements are lost")
     }
 
-    /// The client has sent this request before. Its entry may have failed, or hold only one of its writes.
+    /// The client has sent this request before, and the log has an entry of that attempt. The outcome is still unknown,
+    /// because the entry may have failed, or may hold only one of the request's writes.
     pub(crate) fn repeated() -> Self {
         let message =
             "this request was sent before, and may have written then; its results are lost, and it doesn't write again";
@@ -71,7 +72,8 @@ impl Error {
         self.code == OUTCOME_UNKNOWN
     }
 
-    /// The statement needs the state of its stream in a log entry.
+    /// The statement works only if its log entry carries the state of the stream, which the older nodes in the cluster
+    /// don't support.
     pub(crate) fn needs_upgrade(what: &str) -> Self {
         Self::text(format!("{what} needs rqlited 0.3.0 or later on all nodes"))
     }

@@ -25,7 +25,7 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 /// What a client sends: requests that belong to one stream.
 #[derive(Debug, Deserialize)]
 pub(crate) struct Pipeline {
-    /// Names the stream. `None`: a new one.
+    /// The baton of the stream that the requests continue. `None` opens a new stream.
     pub baton: Option<String>,
     pub requests: List<Request>,
 }
@@ -62,7 +62,8 @@ pub(crate) enum Request {
     GetAutocommit,
 }
 
-/// The fields of all requests. For a tagged enum, serde would first copy the whole request into a tree.
+/// The union of the fields of all requests. A tagged enum would be simpler, but serde would then first copy the whole
+/// request into an intermediate tree.
 #[derive(Deserialize)]
 struct RequestFields {
     #[serde(rename = "type")]
@@ -96,7 +97,7 @@ impl TryFrom<RequestFields> for Request {
 }
 
 impl Request {
-    /// Returns the SQL texts that it contains.
+    /// Returns the SQL texts in this request.
     pub(crate) fn texts(&self) -> impl Iterator<Item = &str> {
         let (text, steps) = match self {
             Self::Execute(statement) => (statement.sql.as_deref(), &[][..]),
@@ -108,7 +109,8 @@ impl Request {
         text.into_iter().chain(steps.iter().filter_map(|step| step.stmt.sql.as_deref()))
     }
 
-    /// Returns the bytes of its largest statement, with the arguments. A stored text doesn't count.
+    /// Returns the size in bytes of the request's largest statement, including its arguments. A stored SQL text doesn't
+    /// count.
     pub(crate) fn largest_statement(&self) -> usize {
         match self {
             Self::Execute(statement) => statement.bytes(),
@@ -132,7 +134,7 @@ impl Statement {
     }
 }
 
-/// SQL text, or the id of a stored one.
+/// Either SQL text, or the id of an SQL text that the client has stored on the stream with `store_sql`.
 #[derive(Debug)]
 pub(crate) struct SqlRef {
     pub sql: Option<String>,
@@ -350,7 +352,8 @@ impl<'de> Deserialize<'de> for Argument {
 
         let Fields { kind, value, base64 } = Fields::deserialize(from)?;
         let json = value.map_or("", RawValue::get);
-        // Clients write numbers with and without quotes. Unlike serde, Rust takes 1e999 for infinity.
+        // Clients write numbers with and without quotes. The digits are parsed by Rust's `parse` and not by serde,
+        // because only `parse` reads 1e999 as infinity.
         let digits = json.trim_matches('"');
         let value = match kind.as_str() {
             "null" => return Ok(Self(None)),
@@ -364,7 +367,8 @@ impl<'de> Deserialize<'de> for Argument {
     }
 }
 
-/// A value that a client gets. Integers are texts, because some clients would read them as floating-point numbers.
+/// A value that a client gets. Integers are sent as strings, because some clients would read JSON numbers as
+/// floating-point numbers, and lose digits.
 pub(crate) struct Value<'a>(pub ValueRef<'a>);
 
 impl Serialize for Value<'_> {
@@ -379,7 +383,7 @@ impl Serialize for Value<'_> {
             ValueRef::Null => to.collect_map([("type", "null")]),
             ValueRef::Integer(integer) => object(to, "integer", "value", itoa::Buffer::new().format(integer)),
             ValueRef::Real(real) if real.is_finite() => object(to, "float", "value", real),
-            // JSON has no infinity, but this is read as one. SQLite has no NaN.
+            // JSON has no infinity, but clients read 1e999 as infinity. NaN can't occur, because SQLite has no NaN.
             ValueRef::Real(real) => {
                 let json = if real > 0.0 { "1e999" } else { "-1e999" };
                 object(to, "float", "value", serde_json::from_str::<&RawValue>(json).expect("this is a number"))

@@ -1,5 +1,8 @@
-//! Hrana: the protocol of libSQL's client libraries. Each of its streams behaves like a connection to SQLite
-//! (`docs/design/transactions.md`).
+//! Hrana, the protocol of libSQL's client libraries (`docs/design/transactions.md`).
+//!
+//! A *stream* behaves like one connection to SQLite, and spans several HTTP requests. Each response has a *baton*, a
+//! string that the client sends back with its next request to continue the stream. An HTTP request is converted to
+//! *tasks*, in which each statement is a *step*. The *runner* decides where each step runs:
 //!
 //! ```text
 //! POST /v3/pipeline … ─► baton, streams ─► task ─► runner ─┬─ BEGIN … COMMIT in one request ─► whole ───────► a log entry
@@ -9,7 +12,8 @@
 //!                                                          └─ anything else ─────────────────► autocommit ──► a reader, an entry
 //! ```
 //!
-//! The batch of `/v3/cursor` is driven by `cursor`, which streams the rows of its reads, and leaves all other steps to the runner.
+//! The batch of `/v3/cursor` is driven by `src/http/hrana/cursor.rs`, which streams the rows of the batch's reads, and
+//! leaves all other steps to the runner.
 
 mod autocommit;
 mod baton;
@@ -56,7 +60,8 @@ use state::Stream;
 use streams::Completed;
 use task::Task;
 
-/// The texts and blobs of a request take up to this many times the memory of its body, with its log entry. [`parse`] counts the rest.
+/// The strings and blobs of a request, including their copies in the log entry, take up to this many times the size of
+/// the request's body. [`parse`] reserves the memory for everything else.
 const MEMORY_FACTOR: usize = 3;
 
 /// GET /v1, /v2 and /v3: tells a client that this server supports the protocol.
@@ -118,7 +123,8 @@ enum Results {
     Cursor(Box<cursor::Cursor>),
 }
 
-/// Answers a request, or lets the leader do that. `split` returns the baton and the requests in its body.
+/// Answers a request, or forwards it to the leader. `split` takes the parsed body apart into the baton and the Hrana
+/// requests.
 async fn answer<T: DeserializeOwned>(
     call: Call,
     params: StreamParams,
@@ -138,14 +144,16 @@ async fn answer<T: DeserializeOwned>(
         baton.settings.busy_timeout().into_iter().for_each(|limit| call.resend.limit_wait(limit));
         Ok::<_, Failure>((baton, requests, held))
     };
-    // A node that forwards the request parses it only if the leader fails.
+    // A node that forwards the request parses it only if the leader fails to answer, to find out whether the request
+    // only reads and can be retried.
     let is_read =
         || parse(call.api.memory.reservation()).is_ok_and(|(_, requests, _)| !requests.iter().any(task::may_write));
     let forwarded = match proxy::forward_read(&call, params.forwarding, bytes.clone(), &is_read).await {
         Ok(Some(response)) => return Ok(response),
         forwarded => forwarded,
     };
-    // After a failure too, because the baton says how long the request may wait for a leader.
+    // The request is parsed even if forwarding has failed, because the `busy_timeout` in its baton limits how long the
+    // request may wait for a new leader.
     let (baton, requests, held) = parse(held)?;
     forwarded?;
     let may_write = requests.iter().any(task::may_write);
@@ -165,7 +173,8 @@ async fn answer<T: DeserializeOwned>(
             (done.body, is_error)
         }
     };
-    // The reads may have met damage, and another node has taken over.
+    // The reads may have detected that this node's database is damaged. If another node has become the leader since,
+    // that node answers the request instead.
     if !may_write
         && call.store().is_ok_and(|store| store.damage().avoids_own_file())
         && let Some(response) = Box::pin(proxy::forward_read(&call, params.forwarding, bytes, &|| true)).await?
@@ -186,8 +195,10 @@ fn user(call: &Call) -> Option<&str> {
 }
 
 impl Work {
-    /// Runs the requests on the stream that this node has `kept`, or that the baton describes. Also returns whether the whole
-    /// response is an error. Only a request that can outlive its client has `waiters`.
+    /// Runs the requests on the stream that this node has `kept` in memory, or else on a stream that is rebuilt from
+    /// the baton. Returns the response, and whether the whole response is an error.
+    ///
+    /// `waiters` is set only for a request that may keep running after its client has disconnected.
     async fn run(
         self,
         kept: Option<Stream>,
@@ -211,7 +222,8 @@ impl Work {
             _ => Results::Whole(runner.tasks(tasks).await),
         };
         let Runner { results: ledger, is_logged, is_outcome_known, lacks_leader, may_have_written, .. } = runner;
-        // The baton describes the whole stream, so another leader can run the request from its start.
+        // Nothing has been written, and the baton describes the whole stream. The request can therefore be retried from
+        // its start on another leader.
         if is_portable && lacks_leader && !may_have_written {
             return Err(Failure::LeaderNotFound);
         }
@@ -219,7 +231,8 @@ impl Work {
             let mut random = [0; 16];
             call.api.world.entropy.fill(&mut random);
             stream.pause(call.is_forwarded);
-            // The client will never get this baton, unless it sends the request again. Other writes must not wait for that.
+            // The client has disconnected, so it will never get this baton unless it sends the request again. Its
+            // transaction must not keep other writes waiting for that retry.
             if waiters.is_some_and(|waiters| waiters.are_gone()) {
                 stream.release_write_lock();
             }
@@ -253,7 +266,7 @@ fn lines(baton: Option<String>, mut cursor: cursor::Cursor, held: Reservation) -
     }
 }
 
-/// Writes any other response. Also returns whether all of it is an error.
+/// Renders the response of any request except a cursor. Also returns whether the whole response is an error.
 fn render(
     form: Form,
     baton: Option<String>,
@@ -282,7 +295,8 @@ fn render(
             _ => unreachable!("the first request is a statement or a batch"),
         },
     }
-    // A large response is counted until it is sent. A small one may stay in the cache, which has its own limit.
+    // The memory of a large response stays reserved until the response is sent. A small response releases its
+    // reservation now, because it may stay in the response cache, which has its own limit.
     let bytes = if body.bytes.len() > RESPONSE_BYTES_MAX { Bytes::from_owner(body) } else { body.bytes.into() };
     (ResponseBody::Whole(bytes), is_error)
 }
@@ -296,7 +310,7 @@ struct Output {
 impl Output {
     fn write<T: Serialize>(&mut self, message: &T) {
         if self.ledger.used() > RESPONSE_BYTES_MAX {
-            // A vector that grows would take twice as much.
+            // Allocate the exact size, because a vector that grows by doubling could take twice as much memory.
             self.bytes.reserve_exact(rows::json_length(message));
         }
         serde_json::to_writer(&mut self.bytes, message).expect("messages can be written as JSON");

@@ -1,8 +1,9 @@
-//! Parses a request, and reserves memory for it meanwhile.
+//! Parses a request, and reserves memory for it during the parsing.
 //!
-//! The size of a body says little about the memory that it needs. A step of ten bytes takes as much as one of a hundred: it is parsed,
-//! planned, written to the log, and answered. So each element of each list in a request has a price, which is reserved before the element
-//! is kept. A request that is too large is thus refused in the middle of its parsing.
+//! The size of a body says little about the memory that the request needs. A step of ten bytes takes about as much
+//! memory as a step of a hundred bytes, because each step is parsed, planned, written to the log, and answered. Each
+//! element of each list in a request therefore has a fixed cost, which is reserved before the element is added to its
+//! list. A request that is too large is thus refused in the middle of its parsing.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -17,17 +18,18 @@ use crate::memory::Reservation;
 use rqlite_base::panics::contain;
 
 thread_local! {
-    /// The memory of the request that this thread parses, or why it has got no more. serde passes no context to a type.
+    /// The memory reservation of the request that this thread is parsing, or the failure with which more memory was
+    /// refused. It is a thread-local because serde passes no context to `Deserialize`.
     static MEMORY: RefCell<Option<Result<Reservation, Failure>>> = const { RefCell::new(None) };
 }
 
-/// Something that a request may contain any number of.
+/// An element of a list, of which a request may contain any number.
 pub(crate) trait Element {
-    /// The memory that one takes until its request is answered, beside its texts and blobs.
+    /// The memory that one element takes until its request is answered, not counting its strings and blobs.
     const BYTES: usize;
 }
 
-/// A list in a request.
+/// A list in a request. Deserializing it reserves memory for each element.
 #[derive(Debug, PartialEq)]
 pub(crate) struct List<T>(pub Vec<T>);
 
@@ -35,7 +37,8 @@ pub(crate) struct List<T>(pub Vec<T>);
 pub(super) fn parse<T: DeserializeOwned>(json: &[u8], held: Reservation) -> Result<(T, Reservation), Failure> {
     MEMORY.set(Some(Ok(held)));
     let parsed = contain(|| match std::str::from_utf8(json) {
-        // JavaScript cuts texts between the two halves of an emoji.
+        // JavaScript programs may cut a string between the two UTF-16 halves of an emoji. serde would refuse the
+        // resulting unpaired surrogate.
         Ok(text) => serde_json::from_str(&paired_surrogates(text)),
         Err(_) => serde_json::from_slice(json),
     });
@@ -43,7 +46,7 @@ pub(super) fn parse<T: DeserializeOwned>(json: &[u8], held: Reservation) -> Resu
     Ok((parsed?.map_err(|error| Failure::InvalidJson(cause(error)))?, held))
 }
 
-/// Returns false if there is no more memory.
+/// Adds `bytes` to the reservation of the request that is being parsed. Returns false if the memory was refused.
 fn reserve(bytes: usize) -> bool {
     MEMORY.with_borrow_mut(|memory| {
         if let Some(Ok(held)) = memory

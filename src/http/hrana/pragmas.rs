@@ -23,7 +23,8 @@ const CONSTANT: [&str; 10] = [
     "trusted_schema",
 ];
 
-/// Limits of the whole node. SQLite answers a request for another limit with the one that holds, and so does a stream.
+/// Pragmas for limits that apply to the whole node. When SQLite doesn't grant a requested limit, it returns the limit
+/// that is in effect. A stream does the same: it ignores the new value, and returns the current one.
 const LIMITS: [&str; 4] = ["hard_heap_limit", "mmap_size", "soft_heap_limit", "threads"];
 
 /// Pragmas that would change the results of later statements, and that a stream can't change. Many applications set them to SQLite's
@@ -39,15 +40,15 @@ const FIXED: [&str; 8] = [
     "writable_schema",
 ];
 
-/// How a stream runs a pragma. Describing one follows the same decision.
+/// How a stream runs a pragma. `src/http/hrana/describe.rs` uses the same decision to describe a pragma.
 pub(super) enum Handling {
-    /// The stream keeps its value.
+    /// The pragma is a setting of the stream, whose value is kept in the baton.
     Setting(&'static str),
-    /// It sets what holds anyway, and has no answer.
+    /// The pragma is a no-op: it sets a value that is always in effect, and returns no rows.
     Nothing,
-    /// A reader runs this text instead, even while a transaction is open.
+    /// A reader runs this SQL instead of the pragma, even while a transaction is open.
     Read(String),
-    /// It runs like any other statement.
+    /// The pragma runs like any other statement.
     Statement,
 }
 
@@ -73,7 +74,7 @@ impl Handling {
             ("trusted_schema", Some(_)) => fixed(),
             (name, Some(value)) if sets_what_always_holds(name, value) => Ok(Self::Nothing),
             (name, Some(_)) if FIXED.contains(&name) => fixed(),
-            // Only the database knows whether the value holds.
+            // Only the database knows whether the requested value is already in effect.
             ("encoding" | "page_size", Some(_)) => Ok(Self::Read(sql.into())),
             _ => Ok(Self::Statement),
         }
@@ -86,7 +87,8 @@ impl Runner<'_> {
             Handling::Setting(name) => self.setting(step, sql, name, pragma.value.as_deref()).await,
             Handling::Nothing => Ok(Rows::default()),
             Handling::Read(sql) => self.read(step, &sql).await,
-            // A client that may not write can still ask for the mode that the database has.
+            // A client that may not write can still query the `auto_vacuum` mode, or set the mode that the database
+            // already has.
             Handling::Statement if pragma.name == "auto_vacuum" && self.write_refusal().await.is_some() => {
                 self.read(step, sql).await
             }
@@ -116,7 +118,8 @@ impl Runner<'_> {
         };
         let changes = value != settings.get(name).unwrap_or(0);
         if is_in_transaction && LOGGED.contains(&name) {
-            // Later steps depend on it. Even `foreign_keys`, which SQLite ignores here, decides what a DROP TABLE does.
+            // Later steps depend on the pragma, so it has to be a step of the transaction too. This holds even for
+            // `foreign_keys`: SQLite ignores that pragma in a transaction, but it still decides what a DROP TABLE does.
             self.in_transaction(step, sql).await?;
         } else if changes && !self.is_logged && (LOGGED.contains(&name) || name == "query_only") {
             return Err(Error::needs_upgrade(&format!("PRAGMA {name} on a stream")));

@@ -1,4 +1,4 @@
-//! Refuses requests of libSQL's clients in a form that they show to their users.
+//! Refuses requests of libSQL's clients in a form that these clients show to their users.
 
 use hyper::StatusCode;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
@@ -7,7 +7,8 @@ use crate::api::{Call, Params, Response};
 use crate::params::NoParameters;
 use crate::response;
 
-/// Why a client's token isn't accepted. Those who come from Turso still send a JWT.
+/// The message for a token that isn't accepted. It mentions JWTs, because applications that migrate from Turso still
+/// send one.
 pub(crate) const BAD_TOKEN: &str =
     "not authorized: the token must be the base64 of user:password, of a user who may query; JWTs aren't supported";
 
@@ -27,10 +28,11 @@ pub(crate) fn make_readable(response: &mut Response) {
     }
 }
 
-/// GET /info: the first request of an embedded replica.
+/// GET /info: the first request of an embedded replica, which this server doesn't support.
 ///
-/// After any status but 200, the client tries an older protocol, and then reports a timeout. After a 200 it expects an object, and its
-/// error quotes what it has got instead. So a string is the only answer that reaches the user.
+/// After any status but 200, the client tries an older protocol, and then reports a timeout. After a 200 it expects a
+/// JSON object, and if it gets something else, its error message quotes the body. A 200 with a JSON string is therefore
+/// the only way to get an explanation to the user.
 pub(crate) async fn replica_info(_: Call, _: Params<NoParameters>) -> Response {
     response::ok(response::JSON, serde_json::Value::from(NO_EMBEDDED_REPLICAS).to_string())
 }

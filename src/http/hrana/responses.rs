@@ -1,5 +1,6 @@
-//! Caches the responses to requests that may have written. A client that has lost one can't know the outcome, so the same request
-//! with the same baton gets the same response.
+//! Caches the responses to requests that may have written. A client that has lost such a response can't know whether
+//! the write has happened. If the client sends the same request with the same baton again, it gets the cached response,
+//! and nothing is written twice.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -30,7 +31,7 @@ pub(crate) const RESPONSE_BYTES_MAX: usize = 256 << 10;
 #[derive(Clone)]
 pub(crate) enum ResponseBody {
     Whole(Bytes),
-    /// It is made while it is sent, so only one client can get it.
+    /// A body that is produced while it is sent, so only one client can receive it.
     Streamed(Arc<Mutex<Option<Body>>>),
 }
 
@@ -48,7 +49,7 @@ impl ResponseBody {
         }
     }
 
-    /// Returns its length, if it can be sent more than once.
+    /// Returns the length of the body, or `None` if the body is streamed, and so can't be sent more than once.
     pub(crate) fn length(&self) -> Option<usize> {
         match self {
             Self::Whole(bytes) => Some(bytes.len()),
@@ -60,7 +61,8 @@ impl ResponseBody {
 /// A response that may still be pending: a client may retry before its first request is done.
 pub(crate) type SharedResponse = Shared<BoxFuture<'static, Result<ResponseBody, Failure>>>;
 
-/// Counts the clients that wait for a response: the one that sent the request, and any that have sent it again. Cloning is cheap.
+/// Counts the clients that wait for a response: the client that sent the request, and any retries of the request.
+/// Cloning is cheap.
 #[derive(Clone, Default)]
 pub(crate) struct Waiters(watch::Sender<()>);
 
@@ -85,9 +87,9 @@ pub(crate) type Waiter = watch::Receiver<()>;
 /// Identifies a request, and its retries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct RequestKey {
-    /// The random part of its baton.
+    /// The random part of the request's baton.
     pub baton: u128,
-    /// A checksum of its user and its body.
+    /// A checksum of the request's user and body.
     pub mark: u64,
 }
 
@@ -136,7 +138,8 @@ impl ResponseCache {
         self.cancelled.contains(&request)
     }
 
-    /// Records the length of the completed response to `request`; `None` drops the response.
+    /// Records that the response to `request` is complete, and has `length` bytes. If `length` is `None` or too large,
+    /// the response is removed from the cache.
     pub(crate) fn completed(&mut self, request: RequestKey, length: Option<usize>) {
         let Some(bytes) = length.filter(|length| *length <= RESPONSE_BYTES_MAX).map(|length| length + OVERHEAD_BYTES)
         else {

@@ -20,15 +20,16 @@ use rqlite_storage::db::value::{Columns, RowSink, StatementResult, ValueRef};
 /// Memory that a row or a column takes beside its text.
 const OVERHEAD: usize = 64;
 
-/// A row counts this many times: its block may be twice as large as its JSON, the response is another copy, and the allocator keeps
-/// some of what the row was made from.
+/// The memory that is reserved for a row, as a multiple of the size of its JSON. The row's allocation may be twice as
+/// large as the JSON, the response is another copy, and the allocator keeps some of the memory from which the row was
+/// built.
 const COPIES: usize = 4;
 
-/// A row with more bytes than this is measured before it is written.
+/// For a row with more bytes than this, the length of its JSON is computed and reserved before the JSON is written.
 const LARGE_ROW: usize = 16 << 10;
 
-/// Converts the result of a step, after which the connection has these `counts`. `is_final`: the step has written, so its result
-/// must reach the client even if memory is short.
+/// Converts the result of a step. `counts` are the connection's counts after the step. `is_final` means that the step
+/// has written, so its result must reach the client even if memory is short.
 pub(crate) fn result(
     step: &Step,
     result: StatementResult,
@@ -122,7 +123,7 @@ impl RowSink for RowCollector {
     }
 }
 
-/// Reserves memory, or refuses to.
+/// A function that reserves the given number of bytes, or refuses them.
 trait Count: FnMut(usize) -> Result<(), Refusal> {}
 
 impl<F: FnMut(usize) -> Result<(), Refusal>> Count for F {}

@@ -1,4 +1,5 @@
-//! Runs one request of a stream: decides which of its statements run, and where.
+//! Runs one HTTP request of a stream. The runner decides which statements of the request run, and where each runs: in
+//! an overlay, on a reader, or as a log entry.
 
 use super::baton::{Baton, Ending};
 use super::messages::{BatchResult, Condition, Error, Response, Rows};
@@ -17,16 +18,17 @@ use rqlite_store::gate::Pass;
 use rqlite_store::stream::RequestWrites;
 use rqlite_store::transaction::TransactionOutcome;
 
-/// The result of a statement or of a request. Further ones run even after an error.
+/// The result of a statement or of a Hrana request. An error doesn't stop the later statements and requests.
 pub(super) type Outcome<T> = Result<T, Error>;
 
-/// The results of steps. `None`: the step hasn't run.
+/// The results of the steps so far. `None` stands for a step that was skipped.
 pub(super) type Done = Vec<Option<Outcome<Rows>>>;
 
 /// Memory that a statement and its result take, beside texts and rows.
 pub(super) const STEP_BYTES: usize = 512;
 
-/// With the value `cluster`, a new stream treats foreign keys as rqlite's endpoints do. The shell sends it, because it uses both.
+/// If this header has the value `cluster`, a new stream treats foreign keys as rqlite's endpoints do. The shell sends
+/// the header, because it uses both streams and rqlite's endpoints.
 const FOREIGN_KEYS_HEADER: &str = "x-rqlite-foreign-keys";
 
 /// A request while it runs.
@@ -36,14 +38,15 @@ pub(super) struct Runner<'a> {
     pub stream: &'a mut Stream,
     /// Memory for the results.
     pub results: Ledger,
-    /// Whether log entries have the state of their stream. While older nodes are in the cluster, they don't.
+    /// Whether log entries carry the state of their stream. They don't while older nodes are in the cluster.
     pub is_logged: bool,
-    /// Identifies the request in log entries; 0: nothing does, because it has no baton of its own.
+    /// A checksum that identifies this request in its log entries, so that a retry can be recognised. It is 0 if the
+    /// request can't be identified, for example because it has no unique baton.
     pub mark: u64,
     /// Size of the request.
     pub body_bytes: usize,
     history: History,
-    /// Whether the client has the permission `execute`, once that was needed.
+    /// Whether the client has the permission `execute`. `None` until the permission is first checked.
     has_permission: Option<bool>,
     /// Whether the outcome of every write is known.
     pub is_outcome_known: bool,
@@ -51,10 +54,11 @@ pub(super) struct Runner<'a> {
     pub lacks_leader: bool,
     /// Whether an entry of this request may be in the log.
     pub may_have_written: bool,
-    /// Keeps a transfer of leadership from coming between two writes of this request.
+    /// Makes a transfer of leadership wait briefly for this request, so that the leader doesn't change between two of
+    /// the request's writes.
     pub pass: Option<Pass>,
     pub writes: &'a RequestWrites,
-    /// Why the remaining statements of this request don't run.
+    /// If this is set, the remaining statements of this request don't run, and fail with this error.
     pub abandoned: Option<Error>,
 }
 
@@ -62,7 +66,7 @@ pub(super) struct Runner<'a> {
 #[derive(Clone, Copy)]
 enum History {
     Unchecked,
-    /// It has none as long as this term lasts.
+    /// The log has no such entry. That stays true for as long as this term lasts.
     New(u64),
     Repeated,
 }
@@ -105,10 +109,13 @@ impl<'a> Runner<'a> {
         })
     }
 
-    /// Finds out what the stream has done before, and whatever else can fail the request as a whole. This comes before its `tasks` run.
+    /// Does the checks that can fail the request as a whole, before any of its `tasks` run. They find out whether an
+    /// earlier attempt of the request has written, and what has become of the stream's transaction.
     pub(super) async fn prepare(&mut self, tasks: &[Task]) -> Result<(), Failure> {
         if !matches!(self.stream.state, TransactionState::Open(_)) {
-            // A failure here must not become the error of a statement, which would say that nothing was written.
+            // This check comes before the statements, so that its failure fails the whole request. As the error of a
+            // statement, the failure would tell the client that nothing was written, although an earlier attempt may
+            // have written.
             self.check_history().await?;
             let classes = tasks.iter().flat_map(Task::classes);
             if classes.filter(|class| matches!(class, Class::Write(..))).nth(1).is_some() {
@@ -161,13 +168,16 @@ impl<'a> Runner<'a> {
         responses
     }
 
-    /// Looks up the outcome of a transaction that this node doesn't have.
+    /// If the baton names a transaction that this node doesn't have, looks up whether that transaction was committed,
+    /// and sets the stream's state accordingly.
     async fn resolve_transaction(&mut self, may_begin_again: bool) -> Result<(), Failure> {
         let (TransactionState::InDoubt, Some(name)) = (&self.stream.state, self.stream.baton.transaction) else {
             return Ok(());
         };
-        // In the term in which it began, a transaction is missing only because a request has taken it whose response never arrived. That
-        // request may have written in it, so the client must not go on as if nothing had happened. It may only repeat that request.
+        // An untouched transaction can begin again in a later term. In its own term, it is missing only because another
+        // request has taken it, and the response to that request never arrived. That request may have written in the
+        // transaction, so the client must not continue as if nothing had happened. The client may only repeat that same
+        // request.
         let is_later_term = || self.stream.baton.untouched_term < Some(self.store.leadership().term());
         let request = RequestKey { baton: self.stream.baton.random, mark: self.mark };
         let is_repeated = || self.call.api.streams.was_cancelled(request);
@@ -191,7 +201,7 @@ impl<'a> Runner<'a> {
         Ok(())
     }
 
-    /// Runs those `steps` whose conditions are met. The request goes on with the `later` tasks.
+    /// Runs those `steps` whose conditions are met. `later` are the tasks that follow in the same request.
     async fn steps(&mut self, steps: &[Step], later: &[Task]) -> Done {
         let mut done = Done::with_capacity(steps.len());
         while done.len() < steps.len() {
@@ -200,7 +210,8 @@ impl<'a> Runner<'a> {
         done
     }
 
-    /// Runs the first of the `steps` that isn't `done`, or the whole transaction that it begins. Adds the results to `done`.
+    /// Runs the first of the `steps` that isn't `done`. If that step begins a transaction that can run as a whole, runs
+    /// the whole transaction. Adds the results to `done`.
     pub(super) async fn next_steps(&mut self, steps: &[Step], done: &mut Done, later: &[Task]) {
         let (first, step) = (done.len(), &steps[done.len()]);
         if !step.is_due(&|at| succeeded(done, at), self.stream.is_autocommit()) {
@@ -224,8 +235,8 @@ impl<'a> Runner<'a> {
             done[first..].iter().any(|result| matches!(result, Some(Err(error)) if error.lacks_leader));
     }
 
-    /// Runs the statements of a text up to the first error. Those of a transaction run together, and so do those that share a
-    /// temporary table.
+    /// Runs the statements in `text`, and stops at the first error. The statements of a transaction are run as one
+    /// group of steps, and so are statements that share a temporary table.
     async fn sequence(&mut self, text: &str, later: &[Task]) -> Outcome<()> {
         let mut statements = sql::statements(text).peekable();
         while statements.peek().is_some() {
@@ -249,7 +260,8 @@ impl<'a> Runner<'a> {
         Ok(())
     }
 
-    /// Runs one statement. `is_whole`: it begins a transaction that writes, and that this request commits.
+    /// Runs one statement. `is_whole` means that the statement begins a transaction which writes, and which this same
+    /// request commits.
     pub(super) async fn step(&mut self, step: &Step, is_whole: bool) -> Outcome<Rows> {
         let result = self.run_step(step, is_whole).await;
         result.inspect_err(|error| self.results.add_allocated(2 * error.message.len()))
@@ -267,7 +279,7 @@ impl<'a> Runner<'a> {
             return Err(error);
         }
         self.stream.baton.ending = Ending::Usual;
-        // Fails if the results before have taken more memory than there is.
+        // Adding zero bytes fails if the earlier results have already exceeded the memory limit.
         self.results.add(0)?;
         match &step.class {
             Class::Pragma(pragma) => self.pragma(step, sql, pragma).await,
@@ -275,7 +287,7 @@ impl<'a> Runner<'a> {
         }
     }
 
-    /// Runs a statement that doesn't concern the stream itself.
+    /// Runs an ordinary statement: one that neither begins or ends a transaction, nor changes a setting of the stream.
     pub(super) async fn statement(&mut self, step: &Step, sql: &str) -> Outcome<Rows> {
         if let TransactionState::Open(_) = self.stream.state {
             return self.in_transaction(step, sql).await;
@@ -285,7 +297,7 @@ impl<'a> Runner<'a> {
         done
     }
 
-    /// Returns the error that every statement gets now, if there is one.
+    /// Returns the error with which every statement fails in the stream's current state, if there is such an error.
     fn state_error(&self) -> Option<Error> {
         match &self.stream.state {
             TransactionState::Autocommit | TransactionState::Open(_) => None,
@@ -294,12 +306,12 @@ impl<'a> Runner<'a> {
         }
     }
 
-    /// Returns what statements find on their connection.
+    /// Returns the state of the stream (its settings and counts) that a connection is given before it runs a statement.
     pub(super) fn state(&self) -> StreamState {
         StreamState { request: self.mark, ..self.stream.baton.settings.state(self.stream.baton.counts) }
     }
 
-    /// Returns the same for a log entry.
+    /// Returns the state of the stream for a log entry, or `None` while log entries can't carry that state.
     pub(super) fn logged_state(&self) -> Option<StreamState> {
         self.is_logged.then(|| self.state())
     }
@@ -307,7 +319,7 @@ impl<'a> Runner<'a> {
     /// Returns the arguments of a step for a log entry.
     pub(super) fn logged_arguments(&self, step: &Step) -> Vec<Parameter> {
         let mut arguments = step.arguments.clone();
-        // Without the state of a stream, names have no prefix.
+        // In an entry without the state of a stream, the names of parameters have no prefix.
         for argument in arguments.iter_mut().filter(|_| !self.is_logged) {
             argument.name = argument.name.trim_start_matches([':', '@', '$']).into();
         }
@@ -323,7 +335,7 @@ impl<'a> Runner<'a> {
         self.has_permission == Some(true)
     }
 
-    /// Returns the error that a write gets now, if there is one.
+    /// Returns the error with which a write would be refused now, or `None` if the client may write.
     pub(super) async fn write_refusal(&mut self) -> Option<SqlError> {
         let is_readonly = matches!(self.stream.state, TransactionState::Open(Open { is_readonly: true, .. }));
         if is_readonly || self.stream.baton.settings.is_on("query_only") {
@@ -332,7 +344,8 @@ impl<'a> Runner<'a> {
         (!self.has_permission().await).then(SqlError::unauthorized)
     }
 
-    /// Describes a client that [has the permission](Runner::has_permission).
+    /// Returns the client as the author of a write. The client must [have the permission](Runner::has_permission) to
+    /// write.
     pub(super) fn author(&self) -> Author {
         self.call.author(&[Permission::Query, Permission::Execute])
     }
@@ -345,8 +358,8 @@ impl<'a> Runner<'a> {
         Ok(())
     }
 
-    /// Fails if an earlier attempt of this request has reached the log. Otherwise it may write in the returned term, or in any if
-    /// there is none.
+    /// Fails if an earlier attempt of this request has reached the log. Otherwise returns the term for which this check
+    /// is valid, and in which the request may therefore write. `None` means that the request may write in any term.
     pub(super) async fn check_unwritten(&mut self) -> Outcome<Option<u64>> {
         self.check_history().await?;
         match self.history {
@@ -366,10 +379,12 @@ impl<'a> Runner<'a> {
     }
 }
 
-/// Whether a leader that doesn't have the transaction of `baton` may run `tasks` in a new one instead.
+/// Whether a leader that doesn't have the transaction of `baton` may begin a new transaction, and run `tasks` in it
+/// instead.
 ///
-/// The tasks must not commit. If their response were lost, the client would be left with a baton that names the old transaction, and
-/// would be told that nothing was committed.
+/// The old transaction must be untouched, and the tasks must not commit. If the response to such a commit were lost,
+/// the client would be left with a baton that names the old transaction, and would wrongly be told that nothing was
+/// committed.
 pub(super) fn may_begin_again(baton: &Baton, tasks: &[Task]) -> bool {
     baton.untouched_term.is_some() && !tasks.iter().flat_map(Task::classes).any(|class| class == Class::Commit)
 }
@@ -378,8 +393,8 @@ pub(super) fn succeeded(done: &Done, at: usize) -> Option<bool> {
     Some(done.get(at)?.as_ref()?.is_ok())
 }
 
-/// Whether the transaction that a statement of the class `first` begins has a write, and then its commit, among the `following`
-/// ones.
+/// Whether a transaction both writes and commits within the `following` statements. `first` is the class of the
+/// statement that begins the transaction.
 fn writes_and_commits(first: &Class, following: impl Iterator<Item = Class>) -> bool {
     let mut writes = false;
     for class in following {

@@ -17,11 +17,11 @@ pub(crate) struct Stream {
     pub state: TransactionState,
     /// The part of the state that the client carries.
     pub baton: Baton,
-    /// The name of the user who has opened it.
+    /// The name of the user who has opened the stream.
     pub user: Option<String>,
-    /// Everything that the stream holds is charged to this.
+    /// The stream's share of the memory for reads. Everything that the stream holds is charged to this share.
     pub memory: Arc<Share>,
-    /// Stored SQL texts, by the client's numbers, and the memory that they take.
+    /// The SQL texts that the client has stored, by the ids that the client gave them. `ledger` counts their memory.
     texts: BTreeMap<i32, Arc<str>>,
     ledger: Ledger,
 }
@@ -30,10 +30,11 @@ pub(crate) enum TransactionState {
     /// Each statement is its own transaction.
     Autocommit,
     Open(Open),
-    /// The transaction has ended, but the client can't have known that when it sent this request. Its other statements in the
-    /// request fail, so that they don't run by themselves.
+    /// The transaction has ended, but the client couldn't know that when it sent this request. The transaction's
+    /// remaining statements in the request fail with this error, because otherwise each would be committed by itself.
     Skipping(Error),
-    /// The transaction was lost where SQLite would have kept it. Every statement fails until the client ends it.
+    /// The transaction was lost in a situation in which SQLite would have kept it open. Every statement fails with this
+    /// error until the client ends the transaction.
     Lost(Error),
     /// This node doesn't have the transaction. An earlier request may have committed it.
     InDoubt,
@@ -43,7 +44,7 @@ pub(crate) enum TransactionState {
 pub(crate) struct Open {
     pub transaction: Box<Transaction>,
     pub is_readonly: bool,
-    /// The names of its savepoints, oldest first.
+    /// The names of the transaction's savepoints, oldest first.
     pub savepoints: Vec<String>,
 }
 
@@ -58,12 +59,12 @@ impl Stream {
         matches!(self.state, TransactionState::Autocommit | TransactionState::Skipping(_))
     }
 
-    /// Whether its baton doesn't say everything.
+    /// Whether this node has to keep the stream in memory, because the baton can't hold all of the stream's state.
     pub(crate) fn must_be_kept(&self) -> bool {
         !self.is_autocommit() || self.has_texts()
     }
 
-    /// Whether it has an open transaction that has changed anything.
+    /// Whether the stream has an open transaction that has changed anything.
     pub(crate) fn has_written(&self) -> bool {
         matches!(&self.state, TransactionState::Open(open) if open.transaction.has_written())
     }
@@ -72,14 +73,14 @@ impl Stream {
         !self.texts.is_empty()
     }
 
-    /// Ends the transaction. Returns the state before.
+    /// Ends the transaction. Returns the previous state.
     pub(crate) fn end_transaction(&mut self, ending: Ending) -> TransactionState {
         (self.baton.transaction, self.baton.savepoint, self.baton.ending) = (None, None, ending);
         self.baton.settings.reset("defer_foreign_keys");
         std::mem::replace(&mut self.state, TransactionState::Autocommit)
     }
 
-    /// Ends the transaction, and lets its other statements in this request fail with `error`.
+    /// Ends the transaction, and makes its remaining statements in this request fail with `error`.
     pub(crate) fn skip_transaction(&mut self, ending: Ending, error: Error) {
         let savepoint = self.baton.savepoint;
         self.end_transaction(ending);
@@ -101,7 +102,7 @@ impl Stream {
         }
     }
 
-    /// Lets the open transaction, if there is one, go on without the write lock.
+    /// Releases the write lock of the open transaction, if there is one. The transaction continues without the lock.
     pub(crate) fn release_write_lock(&self) {
         if let TransactionState::Open(Open { transaction, .. }) = &self.state {
             transaction.release_write_lock();

@@ -1,5 +1,5 @@
-//! The streams that have an open transaction or stored texts on this node, between two of their requests. Of all others, the
-//! [baton](super::baton) says everything.
+//! Keeps streams in this node's memory between two of their requests. Only streams with an open transaction or with
+//! stored SQL texts are kept. For all other streams, the [baton](super::baton) holds the whole state.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,14 +18,15 @@ use rqlite_base::world::runtime::run_to_its_end;
 use rqlite_base::world::spawn;
 use rqlite_store::stream::RequestWrites;
 
-/// How long a request goes on without a client if it has written, or its transaction has. That is enough to finish most, such as a COMMIT,
-/// so that a retry gets the response and no work is lost.
+/// How long a request keeps running after its client has disconnected, if the request or its transaction has written.
+/// This is enough to finish most requests, such as a COMMIT, so that a retry gets the response and no work is lost.
 const FINISH_TIME: Duration = Duration::from_secs(1);
 
-/// A stream that is idle for longer loses its transaction and its texts.
+/// A stream that is idle for longer than this expires: it loses its transaction and its stored SQL texts.
 const IDLE_MAX: Duration = Duration::from_secs(300);
 
-/// For this long the node remembers that such a transaction wasn't committed. The log may not reach back that far.
+/// How long the node remembers that the transaction of an expired stream wasn't committed. Without this record the node
+/// would have to search the log, which may not reach back that far.
 const EXPIRED_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// Maximum number of streams that are kept.
@@ -37,10 +38,10 @@ pub struct Streams(Arc<Mutex<Registry>>);
 
 #[derive(Default)]
 struct Registry {
-    /// By the random parts of their batons.
+    /// The kept streams, by the random parts of their batons.
     streams: BTreeMap<u128, Kept>,
     responses: ResponseCache,
-    /// Whether a task closes idle streams.
+    /// Whether the task that closes idle streams is running.
     is_reaping: bool,
 }
 
@@ -50,9 +51,10 @@ struct Kept {
     is_expired: bool,
 }
 
-/// What a request has found when it began.
+/// The state of a request's stream when the request began.
 struct Start {
-    /// Whether it is the request that has taken the stream of its baton.
+    /// Whether this request has taken the stream of its baton out of the registry, or is a retry of a cancelled request
+    /// that had.
     has_stream: bool,
     /// Whether that stream's transaction had written.
     has_written: bool,
@@ -61,23 +63,25 @@ struct Start {
 /// The response to a request.
 pub(crate) struct Completed {
     pub body: ResponseBody,
-    /// Whether a retry should get it too. Otherwise that looks up the outcome of its transaction again.
+    /// Whether a retry should get this response too. If not, a retry looks up the outcome of the transaction again.
     pub is_final: bool,
 }
 
 impl Streams {
-    /// Returns the stream whose baton has this random part, if this node has it. Only the user who has opened it may go on with it.
+    /// Removes and returns the stream whose baton has the random part `baton`, if this node has that stream. Only the
+    /// user who has opened a stream may continue it.
     pub(crate) async fn take(&self, baton: u128, user: Option<&str>) -> Option<Stream> {
         let (kept, earlier) = self.0.lock().take(baton, user);
         join_all(earlier).await;
         kept
     }
 
-    /// Runs a request that may write, and gives it the stream as [`Streams::take`] does. A retry gets the same response.
+    /// Runs a request that may write, and passes it the stream as [`Streams::take`] does. A retry of the request
+    /// doesn't run again, but gets the same response.
     ///
-    /// The client counts among the request's [`Waiters`] for as long as the caller keeps the [`Waiter`]. When all are gone, the request
-    /// is cancelled, and its transaction ends. But that never happens while an entry of the request is on its way: a retry relies on the
-    /// log to tell what the request has done.
+    /// The client counts among the request's [`Waiters`] for as long as the caller keeps the [`Waiter`]. When all
+    /// waiters are gone, the request is cancelled, and its transaction ends. But a request is never cancelled while one
+    /// of its log entries is in flight, because a retry relies on the log to tell what the request has done.
     pub(crate) fn run_once<F: Future<Output = Result<Completed, Failure>> + Send, W>(
         &self,
         request: RequestKey,
@@ -117,7 +121,7 @@ impl Streams {
             let length = done.as_ref().ok().filter(|done| done.is_final).and_then(|done| done.body.length());
             streams.0.lock().responses.completed(request, length);
             let body = done.map(|done| done.body);
-            // Nobody receives it if the response isn't kept and no retry waits.
+            // The send fails, harmlessly, if the response isn't cached and no retry is waiting for it.
             let _ = for_retries.send(body.clone());
             body
         });
@@ -126,7 +130,8 @@ impl Streams {
         (Either::Right(running), waiter)
     }
 
-    /// Waits until a request may be cancelled, and removes it from the cache. A later retry is then a new request.
+    /// Waits until all clients of a request are gone and the request can safely be cancelled, and then removes the
+    /// request from the response cache. A later retry runs as a new request.
     async fn forget_when_abandoned(
         &self,
         request: RequestKey,
@@ -143,7 +148,8 @@ impl Streams {
                 sleep(FINISH_TIME).await;
                 has_proposed = writes.hold().await;
             }
-            // A retry joins the waiters under this lock.
+            // A retry joins the waiters while it holds this lock, so no retry can join between the check and the
+            // removal.
             let mut registry = self.0.lock();
             if waiters.are_gone() {
                 if has_stream {
@@ -156,13 +162,15 @@ impl Streams {
         }
     }
 
-    /// Whether `request` has taken the stream of its baton, and was then cancelled. So nothing else has happened in that stream.
+    /// Whether `request` has taken the stream of its baton, and was then cancelled. In that case no other request can
+    /// have run in that stream.
     pub(crate) fn was_cancelled(&self, request: RequestKey) -> bool {
         self.0.lock().responses.was_cancelled(request)
     }
 
-    /// Keeps a stream until its next request. If there are too many streams, the one that has been idle longest is dropped. Its client
-    /// has probably left, and such clients must not keep others from running transactions.
+    /// Keeps a stream until its next request. If there are too many streams, the stream that has been idle longest is
+    /// dropped. Its client has probably left, and abandoned streams must not prevent other clients from running
+    /// transactions.
     pub(crate) fn keep(&self, stream: Stream) {
         let mut registry = self.0.lock();
         if registry.streams.len() >= STREAMS_MAX {
@@ -199,8 +207,9 @@ impl Streams {
 }
 
 impl Registry {
-    /// Also returns the responses to other requests with this baton. Until these are complete, the log can't show what they have
-    /// done.
+    /// Removes and returns the stream of `baton`. If the registry doesn't have that stream, returns the responses to
+    /// other requests with the same baton instead. The caller has to wait for these responses, because until they are
+    /// complete, the log can't show what those requests have done.
     fn take(&mut self, baton: u128, user: Option<&str>) -> (Option<Stream>, Vec<SharedResponse>) {
         if self.streams.get(&baton).is_some_and(|kept| kept.stream.user.as_deref() == user) {
             return (self.streams.remove(&baton).map(|kept| kept.stream), Vec::new());

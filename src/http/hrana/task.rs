@@ -1,4 +1,5 @@
-//! What a stream is asked to do, with its stored texts looked up.
+//! Converts the Hrana requests of a pipeline into *tasks*, which the runner executes. In a task, each statement is a
+//! classified *step*, and ids of stored SQL texts have been replaced by the texts.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -10,40 +11,42 @@ use rqlite_storage::command::Parameter;
 use rqlite_storage::db::stream_settings::StreamSettings;
 
 pub(crate) enum Task {
-    /// Requests of the type `execute` that follow each other.
+    /// Consecutive requests of the type `execute`.
     Execute(Vec<Step>),
     Batch(Vec<Step>),
     Sequence(Result<Arc<str>, Error>),
     Describe(Result<Arc<str>, Error>),
     GetAutocommit,
     Close,
-    /// A request that doesn't depend on the statements before it, and its response.
+    /// The response to a request that was handled during the conversion, because it doesn't depend on the statements
+    /// before it.
     Done(Result<Response, Error>),
 }
 
 /// One statement.
 pub(crate) struct Step {
     pub condition: Option<Condition>,
-    /// A text with this statement alone. With an error, the step fails if it is to run.
+    /// An SQL text that contains exactly this one statement. If this is an error, the step fails with that error when
+    /// it is due to run.
     text: Result<Arc<str>, Error>,
-    /// Where the statement is in the text.
+    /// The position of the statement in `text`.
     range: Range<usize>,
     pub class: Class,
     pub arguments: Vec<Parameter>,
     pub wanted: Wanted,
 }
 
-/// What a client gets of a statement's result.
+/// Which parts of a statement's result the client gets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Wanted {
     Rows,
     /// Everything but the rows.
     Counts,
-    /// Only whether it has failed.
+    /// Only whether the statement has failed.
     Nothing,
 }
 
-/// Converts the requests of a pipeline, and stores and closes their texts.
+/// Converts the requests of a pipeline into tasks. `store_sql` and `close_sql` take effect on the stream right here.
 pub(crate) fn tasks(stream: &mut Stream, requests: Vec<Request>) -> Vec<Task> {
     let mut tasks = Vec::new();
     let mut is_closed = false;
@@ -97,7 +100,7 @@ pub(crate) fn may_write(request: &Request) -> bool {
 }
 
 impl Task {
-    /// Returns the classes of the statements that it may run.
+    /// Returns the classes of the statements that this task may run.
     pub(crate) fn classes(&self) -> impl Iterator<Item = Class> {
         let (steps, text) = match self {
             Task::Execute(steps) | Task::Batch(steps) => (&steps[..], ""),
@@ -123,12 +126,13 @@ impl Step {
         Self { condition, arguments: by_position.chain(by_name).collect(), wanted, ..Self::new(text) }
     }
 
-    /// Returns a step without a condition and without arguments, of whose result nothing is wanted.
+    /// Returns a step without a condition and without arguments. The client learns only whether the step has failed.
     pub(crate) fn new(text: Result<Arc<str>, Error>) -> Self {
         let mut range = 0..0;
         let text = text.and_then(|text| {
             let mut statements = sql::statements(&text);
-            // As in `/db/request`, a comment or a semicolon after the statement would replace its result with an empty one.
+            // Only the statement itself is run, without what follows it. As in `/db/request`, a comment or a semicolon
+            // after the statement would replace the statement's result with an empty result.
             if let Some(first) = statements.next() {
                 let start = first.as_ptr().addr() - text.as_ptr().addr();
                 range = start..start + first.len();
@@ -151,18 +155,20 @@ impl Step {
         self.text.as_ref().map(|text| &text[self.range.clone()]).map_err(Error::clone)
     }
 
-    /// Whether its text alone shows that it only reads.
+    /// Whether the SQL alone, without the schema, shows that the step only reads.
     pub(crate) fn is_plain_read(&self) -> bool {
         matches!(self.class, Class::Select | Class::Explain | Class::Empty)
     }
 
-    /// Whether the step is to run. `succeeded` says of each earlier step whether it has, or `None` if it hasn't run.
+    /// Whether the step's condition is met. `succeeded` takes the index of an earlier step, and returns whether that
+    /// step has succeeded, or `None` if it hasn't run.
     pub(crate) fn is_due(&self, succeeded: &impl Fn(usize) -> Option<bool>, is_autocommit: bool) -> bool {
         self.condition.as_ref().is_none_or(|condition| condition.is_met(succeeded, is_autocommit))
     }
 }
 
-/// Refuses a statement that would use the state of the connection on which it happens to run, instead of the stream's.
+/// Refuses a statement that would return a misleading result, because it would use the state of whichever connection it
+/// runs on, instead of the state of the stream.
 fn refuse_misleading(class: &Class, sql: &str) -> Result<(), Error> {
     let why = match class {
         Class::Explain if Pragma::named(sql).is_some_and(|(name, _)| StreamSettings::known(&name).is_some()) => {

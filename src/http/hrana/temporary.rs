@@ -1,9 +1,10 @@
-//! Runs the statements of a request that share a temporary table, although the client has begun no transaction.
+//! Runs the statements of a request that share a temporary table, when the client hasn't begun a transaction.
 //!
-//! Outside of a transaction each statement is a log entry of its own, and nothing temporary outlasts an entry. So the statements from the
-//! `CREATE TEMP` to the last `DROP` run in a transaction that the client hasn't asked for. It notices that only if the `DROP` doesn't
-//! happen: then none of them takes effect, and all report an error. That also keeps a migration from losing the rows that were only in its
-//! temporary table.
+//! Outside of a transaction each statement is a log entry of its own, and no temporary object survives the end of its
+//! entry. The statements from the `CREATE TEMP` to the last `DROP` therefore run in an implicit transaction. The client
+//! notices this transaction only if the `DROP` doesn't happen: then none of the statements takes effect, and all of
+//! them report an error. This rollback also keeps a migration from losing rows that existed only in its temporary
+//! table.
 
 use super::baton::Ending;
 use super::messages::Error;
@@ -27,13 +28,15 @@ impl Runner<'_> {
             && step.sql().is_ok_and(TemporaryObjects::are_created_by)
     }
 
-    /// Runs the first of the `steps` that isn't `done`, which creates a temporary object, and those up to the last `DROP`.
+    /// Runs the first of the `steps` that isn't `done`, which creates a temporary object, and the following steps up to
+    /// the last `DROP`.
     pub(super) async fn with_temporary_objects(&mut self, steps: &[Step], done: &mut Done) {
         match count_up_to_last_drop(&steps[done.len()..]) {
             Ok(count) => self.in_own_transaction(&steps[..done.len() + count], done).await,
             Err(error) => {
-                // SQLite wouldn't refuse this, so the client may not have given the following steps a condition. They could delete the rows
-                // that were to be copied.
+                // The following steps must not run. SQLite wouldn't have refused the `CREATE`, so the client may not
+                // have made them depend on its success. They could then delete the rows that were to be copied to the
+                // temporary table.
                 self.abandoned = Some(error.clone());
                 done.push(Some(Err(error)));
             }
@@ -43,17 +46,18 @@ impl Runner<'_> {
     /// Runs all `steps` that aren't `done` in one transaction.
     async fn in_own_transaction(&mut self, steps: &[Step], done: &mut Done) {
         let first = done.len();
-        // If this fails, each step gets its error.
+        // The error can be ignored here: if the transaction can't begin, each of its steps fails with that error.
         let _ = self.begin(BeginMode::Deferred, true).await;
         for step in &steps[first..] {
             let is_due = step.is_due(&|at| succeeded(done, at), true);
             done.push(if is_due { Some(self.step(step, false).await) } else { None });
         }
         let committed = self.commit().await;
-        // The client knows of no transaction, so it would never end one.
+        // The client doesn't know about this transaction, so it would never end the transaction itself.
         self.stream.end_transaction(Ending::Usual);
         let Err(error) = committed else { return };
-        // The client is to see the cause, and most look only at the first error.
+        // Most clients look only at the first error. The steps that were rolled back therefore report the error of the
+        // step that failed.
         let cause = done[first..].iter().flatten().find_map(|result| result.as_ref().err());
         let error = match cause {
             Some(cause) if !error.is_unknown() => {
@@ -68,7 +72,8 @@ impl Runner<'_> {
     }
 }
 
-/// Returns after how many of the `steps` nothing temporary is left. Fails if that never happens, or if they can't be one transaction.
+/// Returns the number of `steps` after which no temporary object is left. Fails if an object is never dropped, or if
+/// these steps can't run in one transaction.
 fn count_up_to_last_drop(steps: &[Step]) -> Outcome<usize> {
     let mut objects = TemporaryObjects::default();
     for (number, step) in steps.iter().enumerate() {

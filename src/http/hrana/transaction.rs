@@ -17,7 +17,7 @@ const ROLLED_BACK: &str =
     "an earlier statement of this request has rolled back the transaction, so its other statements don't run";
 
 impl Runner<'_> {
-    /// Runs a statement that begins or ends a transaction. `None`: it is another one.
+    /// Runs a statement that begins or ends a transaction. Returns `None`, and does nothing, for any other statement.
     pub(super) async fn control(&mut self, step: &Step, sql: &str, is_whole: bool) -> Option<Outcome<()>> {
         let is_control = match &step.class {
             Class::Begin | Class::Commit | Class::Rollback => true,
@@ -74,7 +74,8 @@ impl Runner<'_> {
         let wants_lock = !is_readonly && (is_whole || mode == BeginMode::Immediate);
         let refusal = if wants_lock { self.write_refusal().await } else { None };
         let locking = match mode {
-            // Whoever may not write keeps nobody waiting.
+            // A client that may not write must not block other writes. With this mode it never gets the lock, because
+            // its first write is refused.
             _ if refusal.is_some() => Locking::AtFirstWrite,
             BeginMode::Readonly => Locking::Never,
             _ if is_whole => Locking::ForThisRequest,
@@ -157,7 +158,8 @@ impl Runner<'_> {
         }
     }
 
-    /// Ends the transaction. Returns the state before, and how the transaction has ended: with `ending`, if it was still open.
+    /// Ends the transaction. Returns the previous state, and how the transaction has ended. The latter is `ending` if
+    /// the transaction was still open.
     fn end(&mut self, ending: Ending) -> (TransactionState, Ending) {
         let ending = match &self.stream.state {
             TransactionState::Open(_) => ending,
@@ -165,7 +167,8 @@ impl Runner<'_> {
             TransactionState::Lost(error) if !error.is_unknown() => Ending::Failed,
             TransactionState::Lost(_) | TransactionState::InDoubt => Ending::Unknown,
         };
-        // Outside of a transaction, `PRAGMA defer_foreign_keys` stays.
+        // Without a transaction there is nothing to end, and `end_transaction` would wrongly reset `PRAGMA
+        // defer_foreign_keys`.
         if let TransactionState::Autocommit = self.stream.state {
             return (TransactionState::Autocommit, ending);
         }
@@ -187,9 +190,11 @@ impl Runner<'_> {
             unreachable!("the caller checked that a transaction is open")
         };
         let ran = match (&step.class, refusal) {
-            // SQLite doesn't ask before it writes to its temporary database.
+            // A write is normally refused when SQLite requests the lock on the database file. SQLite makes no such
+            // request for its temporary database, so the write is refused here.
             (_, Some(refusal)) if TemporaryObjects::are_created_by(sql) => return Err(refusal.into()),
-            // After the first write, SQLite doesn't ask again.
+            // After the transaction's first write, SQLite already has that lock and doesn't request it again, so later
+            // writes are refused here too.
             (Class::Write(..), Some(refusal)) if open.transaction.has_written() => return Err(refusal.into()),
             (class, refusal) => {
                 open.transaction.run(logged, matches!(class, Class::Write(..)), refusal, busy_timeout).await
@@ -216,7 +221,7 @@ impl Runner<'_> {
 }
 
 impl Open {
-    /// Follows a statement that has succeeded.
+    /// Updates the list of savepoints after a statement of this class has succeeded.
     fn note_savepoint(&mut self, class: &Class) {
         let position = |name: &String| self.savepoints.iter().rposition(|other| other == name);
         let kept = match class {

@@ -1,5 +1,6 @@
-//! Hrana over WebSocket, in JSON. It is an adapter on the node that the client has reached: each request becomes one of
-//! Hrana over HTTP, and passes the same checks. So permissions, forwarding, failover and metrics are those of HTTP.
+//! Hrana over WebSocket, in JSON. This module is an adapter on the node that the client has reached: it converts each
+//! request into a request of Hrana over HTTP, which passes the usual checks. Permissions, forwarding, failover and
+//! metrics therefore work as they do for HTTP.
 //!
 //! ```text
 //! GET / ─► accept ─► socket ─► session ─┬─► stream ─► pipeline ─► POST /v3/pipeline, /v3/cursor
@@ -30,17 +31,19 @@ use crate::headers::{is_websocket_handshake, tokens};
 use crate::response;
 pub(crate) use session::serve;
 
-/// The subprotocols, best first. Each includes the later ones, so all are served alike.
+/// The supported subprotocols, newest first. Each version is a superset of the older versions, so the same code serves
+/// all of them.
 const PROTOCOLS: [&str; 3] = ["hrana3", "hrana2", "hrana1"];
 
 /// Answers a request as if the WebSocket's client had sent it over HTTP.
 pub(crate) type Endpoints = Arc<dyn Fn(Request) -> BoxFuture<'static, Response> + Send + Sync>;
 
-/// The extension of a response after which its connection is a WebSocket. It holds the handshake.
+/// A response extension that tells the server to upgrade the connection to a WebSocket after this response. It holds
+/// the handshake request.
 #[derive(Clone)]
 pub(crate) struct Accepted(Call);
 
-/// Answers a handshake. `None`: the request isn't one.
+/// Answers a WebSocket handshake. Returns `None` if the request isn't a handshake.
 pub(crate) fn accept(call: &Call) -> Option<Response> {
     let headers = &call.headers;
     if !is_websocket_handshake(&call.method, headers) || call.is_forwarded || call.version != Version::HTTP_11 {
@@ -57,7 +60,7 @@ pub(crate) fn accept(call: &Call) -> Option<Response> {
         return Some(response);
     }
     let protocol = PROTOCOLS.into_iter().find(|ours| tokens(headers, SEC_WEBSOCKET_PROTOCOL).any(|name| name == *ours));
-    // The first clients of Hrana name no subprotocol.
+    // A handshake without any subprotocol is accepted, because the earliest Hrana clients name none.
     if protocol.is_none() && headers.contains_key(SEC_WEBSOCKET_PROTOCOL) {
         let why = format!("only these subprotocols are supported: {}", PROTOCOLS.join(", "));
         return Some(response::plain(StatusCode::BAD_REQUEST, &why));

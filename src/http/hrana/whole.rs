@@ -1,8 +1,10 @@
-//! Runs a transaction that comes whole in one request as a single log entry. Its client has seen nothing yet, so there is nothing
-//! to check: it needs no overlay, runs once, and can't conflict.
+//! Runs a transaction that arrives whole in one request, from BEGIN to COMMIT, as a single log entry. The client hasn't
+//! seen any result yet, so there is nothing to check at the commit. Such a transaction needs no overlay, runs only
+//! once, and can't conflict.
 //!
-//! The entry has the statements that run if all of them succeed. If one fails, the entry has changed nothing, and the transaction
-//! runs again step by step, because the client decides what follows an error.
+//! The entry contains the statements whose conditions are met if no statement fails. If a statement does fail, the
+//! entry is rolled back and has changed nothing. The transaction then runs again step by step, because the client's
+//! conditions decide which statements follow an error.
 
 use super::baton::Ending;
 use super::messages::Rows;
@@ -15,8 +17,8 @@ use rqlite_storage::db::ledger::Ledger;
 use rqlite_storage::db::value::StatementResult;
 
 impl Runner<'_> {
-    /// Runs the transaction that the first step after those that are `done` begins. Returns the results up to its COMMIT; `None` if
-    /// it has to run step by step.
+    /// Runs the transaction that begins with the first step that isn't `done`. Returns the results of the steps up to
+    /// its COMMIT, or `None` if the transaction has to run step by step.
     pub(super) async fn whole(&mut self, steps: &[Step], done: &Done) -> Option<Done> {
         let runs = plan(steps, done).filter(|_| self.is_logged)?;
         if self.write_refusal().await.is_some() || self.results.add(0).is_err() {
@@ -52,8 +54,8 @@ impl Runner<'_> {
     }
 }
 
-/// Returns for each step from the BEGIN to the COMMIT whether it runs if all succeed. `None`: they don't write, or can't be one
-/// entry.
+/// Returns, for each step from the BEGIN to the COMMIT, whether the step runs if no step fails. Returns `None` if the
+/// transaction doesn't write, or can't be a single entry.
 fn plan(steps: &[Step], done: &Done) -> Option<Vec<bool>> {
     let (begin, rest) = steps[done.len()..].split_first()?;
     let is_plain = |step: &Step| step.arguments.is_empty() && step.sql().is_ok_and(is_plain_control);

@@ -1,4 +1,5 @@
-//! Writes the lines of a cursor's response, one for each entry.
+//! Writes the response of a cursor, which has one line of JSON for each [`Entry`]: the beginning of a step, a row, the
+//! end of a step, or an error.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,17 +16,18 @@ use rqlite_storage::db::ledger::Ledger;
 use rqlite_storage::db::read_memory::{Refusal, Share};
 use rqlite_storage::db::value::{Columns, RowSink, ValueRef};
 
-/// Room for what a line has beside the values of its row.
+/// Upper bound on the bytes that a row's line has in addition to the row's values.
 const LINE_OVERHEAD: usize = 32;
 
 /// The lines that haven't been sent yet.
 pub(super) struct Lines {
     chunk: Chunk,
     memory: Arc<Share>,
-    /// The step whose rows a reader is writing, and what its client wants of them.
+    /// The index of the step whose rows a reader is writing, and which parts of that step's result the client wants.
     step: usize,
     wanted: Wanted,
-    /// Where the lines of that step begin, unless some have been sent.
+    /// The offset in the buffer at which the lines of that step begin. `None` once some of them have been taken for
+    /// sending.
     step_start: Option<usize>,
     error: Option<Error>,
 }
@@ -48,13 +50,13 @@ impl Lines {
         Self { chunk, memory: memory.clone(), step: 0, wanted: Wanted::Rows, step_start: None, error: None }
     }
 
-    /// Returns the lines so far, and leaves none.
+    /// Removes the buffered lines, and returns them.
     pub(super) fn take(&mut self) -> Bytes {
         self.step_start = None;
         Bytes::from_owner(std::mem::replace(&mut self.chunk, Self::new(&self.memory).chunk))
     }
 
-    /// Writes the result of a step that has run as a whole. Its rows are moved out of it.
+    /// Writes the result of a step that has already run to its end. The rows are moved out of `result`.
     pub(super) fn write_result(&mut self, step: usize, result: &mut Outcome<Rows>) {
         let before = self.buffered();
         match result {
@@ -77,14 +79,16 @@ impl Lines {
         self.step_start = Some(self.buffered());
     }
 
-    /// Ends the lines of a read, and returns its outcome. `outcome` says whether it has failed outside of SQLite.
+    /// Ends the lines of a read, and returns the read's outcome. The argument `outcome` reports failures outside of
+    /// SQLite, such as a lease that couldn't be confirmed.
     pub(super) fn end_read(&mut self, outcome: Outcome<()>) -> Outcome<()> {
         let own_error = self.error.take();
         let outcome = outcome.and(own_error.map_or(Ok(()), Err));
         match &outcome {
             Ok(()) => self.write::<()>(&Entry::StepEnd { affected_row_count: 0, last_insert_rowid: None }),
             Err(error) => {
-                // The protocol allows an error after some rows. But rows whose lease has failed must not be sent.
+                // Remove the rows of the failed step if they are still buffered. The protocol would allow an error
+                // after some rows, but rows whose lease couldn't be confirmed must not be sent.
                 self.chunk.bytes.truncate(self.step_start.unwrap_or(usize::MAX));
                 self.write::<()>(&Entry::StepError { step: self.step, error });
             }

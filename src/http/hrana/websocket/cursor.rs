@@ -14,14 +14,14 @@ use crate::state::Api;
 /// A fetch returns no further entry once its response has this size.
 const FETCH_BYTES: usize = 256 << 10;
 
-/// A long line is in memory this many times: in the buffer, among the entries, and in the message.
+/// Number of copies of a long line that are in memory at once: in the buffer, among the entries, and in the message.
 const COPIES: usize = 3;
 
 pub(super) struct Cursor {
     api: Arc<Api>,
-    /// `None`: it has ended.
+    /// The body of the response from `/v3/cursor`. `None` once the body has ended.
     body: Option<Body>,
-    /// What has been received, but not fetched.
+    /// The bytes that have been read from the body, but that the client hasn't fetched yet.
     buffer: BytesMut,
     memory: Reservation,
 }
@@ -31,7 +31,9 @@ impl Cursor {
         Self { memory: api.memory.reservation(), api, body: Some(body), buffer: BytesMut::new() }
     }
 
-    /// Returns the response with the next entries, at most `max_count`. Errors: why the rest of the entries is lost.
+    /// Returns the response to a `fetch_cursor`, with at most `max_count` further entries.
+    ///
+    /// Errors: the reason why the remaining entries are lost.
     pub(super) async fn fetch(&mut self, max_count: u32) -> Result<String, String> {
         let mut response = br#"{"type":"fetch_cursor","entries":["#.to_vec();
         for count in 0..max_count {

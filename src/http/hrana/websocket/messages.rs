@@ -1,5 +1,5 @@
-//! The messages on a WebSocket. Arguments, conditions and results pass through as text: only the node that runs a
-//! statement reads them.
+//! The messages on a WebSocket. Arguments, conditions and results are passed through as raw JSON, because only the node
+//! that runs a statement needs to parse them.
 
 use std::fmt::Display;
 
@@ -9,7 +9,8 @@ use serde_json::value::RawValue;
 
 use crate::hrana::messages::Error;
 
-/// The fields of all messages of a client. A tagged enum can't contain raw values.
+/// The union of the fields of all messages of a client. This isn't a tagged enum, because serde doesn't support raw
+/// values in tagged enums.
 #[derive(Deserialize)]
 pub(super) struct ClientMessage<'a> {
     #[serde(rename = "type")]
@@ -27,7 +28,7 @@ pub(super) enum MessageKind {
     Request,
 }
 
-/// The fields of all requests. It is written as the same request of a pipeline.
+/// The union of the fields of all requests. Serializing it gives the equivalent request of an HTTP pipeline.
 #[derive(Deserialize, Serialize)]
 pub(super) struct Request<'a> {
     #[serde(rename = "type")]
@@ -96,7 +97,7 @@ impl<'a> Request<'a> {
         let steps = self.batch.iter_mut().flat_map(|batch| &mut batch.steps).map(|step| &mut step.stmt);
         let statements = self.stmt.iter_mut().chain(steps).map(|stmt| (&mut stmt.sql, &mut stmt.sql_id));
         for (sql, sql_id) in statements.chain([(&mut self.sql, &mut self.sql_id)]) {
-            // With both fields, the statement fails as it does over HTTP.
+            // A statement that has both `sql` and `sql_id` is left unchanged, so that it fails as it does over HTTP.
             if let Some(id) = sql_id.take_if(|_| sql.is_none()) {
                 let missing = || Error::new("SQL_NOT_FOUND", format!("no SQL text is stored with sql_id {id}"));
                 *sql = Some(stored(id).ok_or_else(missing)?);
@@ -119,7 +120,7 @@ pub(super) fn done(request_id: i32, kind: Kind) -> String {
     ok(request_id, json!({"type": kind}))
 }
 
-/// `response` is JSON.
+/// Returns the message for a successful request. `response` must already be JSON.
 pub(super) fn ok(request_id: i32, response: impl Display) -> String {
     format!(r#"{{"type":"response_ok","request_id":{request_id},"response":{response}}}"#)
 }

@@ -1,6 +1,8 @@
-//! Sends the requests of one stream to the endpoints of Hrana over HTTP, and carries its baton from one to the next.
+//! Sends the requests of one stream to the endpoints of Hrana over HTTP, and passes the baton of each response to the
+//! next request.
 //!
-//! If a request fails as a whole, the baton stays. With it, the leader finds out what has become of the transaction.
+//! If a request fails as a whole, the previous baton is kept. With that baton in the next request, the leader can find
+//! out what has become of the transaction.
 
 use std::sync::Arc;
 
@@ -22,16 +24,17 @@ use crate::memory::Reservation;
 use crate::response;
 use crate::state::Api;
 
-/// The header `Authorization` that stands for a client's `hello`, if that had a token.
+/// The token of a client's `hello`, as a value for the header `Authorization`. `None` if the `hello` had no token.
 pub(super) type Token = Option<HeaderValue>;
 
 pub(super) struct Pipeline {
     api: Arc<Api>,
     endpoints: Endpoints,
     baton: Option<String>,
-    /// The token with which the baton was received. Only its user can close the stream.
+    /// The token of the request that returned the baton. It is kept because only the same user can close the stream.
     token: Token,
-    /// Whether a request in the transaction has got no response, and no later one has either.
+    /// Whether the outcome of the transaction is unknown, because a request in the transaction got no response, and
+    /// neither did any later request.
     is_in_doubt: bool,
 }
 
@@ -66,7 +69,7 @@ impl Pipeline {
         self.baton.as_deref().and_then(Baton::parse).is_some_and(|baton| baton.transaction.is_some())
     }
 
-    /// Runs a request, which is JSON. Returns the message that answers it.
+    /// Runs a request, which is given as JSON. Returns the WebSocket message that answers the request.
     pub(super) async fn run(&mut self, request_id: i32, request: String, token: Token) -> Result<Held<String>, Error> {
         let body = format!(r#"{{"baton":{},"requests":[{request}]}}"#, json!(self.baton));
         drop(request);
@@ -80,7 +83,7 @@ impl Pipeline {
         Ok(Held { value, memory })
     }
 
-    /// Opens a cursor for a batch, which is JSON.
+    /// Opens a cursor for a batch, which is given as JSON.
     pub(super) async fn cursor(&mut self, batch: String, token: Token) -> Result<Cursor, Error> {
         let body = format!(r#"{{"baton":{},"batch":{batch}}}"#, json!(self.baton));
         drop(batch);
@@ -99,13 +102,15 @@ impl Pipeline {
         self.baton = None;
     }
 
-    /// Returns the error of a request that certainly hasn't run. After a COMMIT without a response, it must not tell the
-    /// client to run the transaction again.
+    /// Returns the error for a request that certainly hasn't run. This is normally `error`. But if the transaction is
+    /// in doubt, for example after a COMMIT without a response, the error says that the outcome is unknown. It must not
+    /// tell the client to run the transaction again, which could commit it twice.
     pub(super) fn refusal(&mut self, error: Error) -> Error {
         if self.is_in_doubt { self.unknown(&error.message) } else { error }
     }
 
-    /// Returns the body of a response with the status 200.
+    /// Posts `body` to an endpoint of this node, and returns the body of the response. Any status but 200 is converted
+    /// to an error.
     async fn post(&mut self, path: &'static str, body: String, token: &Token) -> Result<Body, Error> {
         let mut request = Request::new(Body::from(body));
         *request.method_mut() = Method::POST;
@@ -143,8 +148,8 @@ impl Pipeline {
     }
 }
 
-/// Receives a response, and reserves memory for it and for the message that is made of it. A small one never fails for
-/// lack of memory, since it may report a commit.
+/// Receives a response, and reserves memory for the response and for the message that is built from it. A small
+/// response never fails for lack of memory, since it may report a commit.
 async fn collect(api: &Api, mut body: Body) -> Result<Held<Bytes>, String> {
     let mut memory = api.memory.reservation();
     let mut bytes = Vec::new();
@@ -170,7 +175,7 @@ pub(super) fn busy(why: &str) -> Error {
     Error::new("SQLITE_BUSY", format!("{why}; the request has not run"))
 }
 
-/// Converts the failure of a reservation.
+/// Converts a failed memory reservation into an error for the client.
 pub(super) fn no_memory(failure: &Failure) -> Error {
     match failure {
         Failure::TooLarge => Error::new("SQLITE_TOOBIG", failure.to_string()),

@@ -1,5 +1,8 @@
-//! Serves one WebSocket: checks its `hello`, keeps its stored texts, and passes each request to its stream. It never waits
-//! for a stream, so one that waits for the write lock can't block the one that holds it.
+//! Serves one WebSocket: checks the client's `hello`, keeps the client's stored SQL texts, and passes each request to
+//! its stream.
+//!
+//! The session never waits for a stream. Otherwise a stream that waits for the write lock could block the requests of
+//! the stream that holds the lock.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -29,10 +32,11 @@ use rqlite_base::panics::contain;
 use rqlite_base::world::spawn;
 use rqlite_net::auth::Denied;
 
-/// Maximum number of requests without a response. At the limit, the next message isn't read.
+/// Maximum number of requests in flight. At the limit, the session stops reading messages.
 const REQUESTS_MAX: usize = 1024;
 
-/// While no message is read, only a write can show that the client has gone. So it gets a ping this often.
+/// How often the client is pinged while the session isn't reading messages. During that time, only a failed write to
+/// the socket can reveal that the client has disconnected.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Maximum number of open streams.
@@ -51,7 +55,7 @@ const PARSED_FACTOR: usize = 8;
 const SMALL_BYTES: usize = 32 << 10;
 
 struct Session {
-    /// The handshake.
+    /// The HTTP request that has opened the WebSocket.
     call: Call,
     endpoints: Endpoints,
     idle: Idle,
@@ -61,7 +65,8 @@ struct Session {
     streams: BTreeMap<i32, OpenStream>,
     /// Stored SQL texts, as JSON strings.
     texts: BTreeMap<i32, Held<Box<RawValue>>>,
-    /// The task of each stream has a receiver until it ends. The value that ends them says whether the client still waits.
+    /// Tells the tasks of the streams that the WebSocket has ended. The value that is sent says whether the client
+    /// still waits for responses. Each task keeps a receiver until it finishes, so the session can wait for all tasks.
     ended: watch::Sender<bool>,
 }
 
@@ -71,9 +76,9 @@ struct OpenStream {
     _memory: Reservation,
 }
 
-/// Who answers a request.
+/// Whether the session or a stream answers a request.
 enum Dispatch {
-    /// The session has done it.
+    /// The session has handled the request itself, with this result.
     Done(Result<(), Error>),
     Stream(mpsc::UnboundedSender<Job>, Action),
 }
@@ -146,7 +151,7 @@ impl Session {
         }
     }
 
-    /// Checks a token. Each request is checked again, since a user may lose a permission.
+    /// Checks the token of a `hello`. The token is checked again with each request, since a user may lose a permission.
     async fn hello(&mut self, jwt: Option<String>) -> Result<(), End> {
         let token = jwt.and_then(|jwt| HeaderValue::try_from(format!("Bearer {jwt}")).ok());
         let given = token.as_ref().and_then(credentials);
@@ -189,7 +194,9 @@ impl Session {
         Ok(())
     }
 
-    /// Streams and cursors that could not be opened aren't remembered. So an unknown id is an error, but no violation.
+    /// Handles a request in the session, or returns the stream that has to handle it. An unknown id of a stream or
+    /// cursor is an ordinary error, not a protocol violation that closes the WebSocket, because the id may belong to a
+    /// stream or cursor that could not be opened.
     fn dispatch(&mut self, request: Request<'_>) -> Result<Dispatch, End> {
         let stream_id = required(request.stream_id, "stream_id");
         let cursor_id = required(request.cursor_id, "cursor_id");
@@ -275,7 +282,8 @@ impl Session {
         })))
     }
 
-    /// Writes a request, or the batch of a cursor, with its stored texts. The client may close them before it runs.
+    /// Serializes a request, or the batch of a cursor, with the stored SQL texts in place of their ids. The texts are
+    /// inserted now, because the client may close them before the request runs.
     fn prepare<'a>(&'a self, mut request: Request<'a>) -> Prepared {
         request.resolve(|id| self.texts.get(&id).map(|text| &*text.value))?;
         if request.kind == Kind::OpenCursor { self.write(&request.batch) } else { self.write(&request) }
@@ -291,7 +299,8 @@ impl Session {
     }
 }
 
-/// Returns an upper bound for the memory of a parsed message. Only its steps take any, and each has two objects.
+/// Returns an upper bound for the memory of a parsed message. Only the steps of a message allocate memory, and each
+/// step has at least two JSON objects, so the number of `{` bounds the number of steps.
 fn parsed_bytes(text: &str) -> usize {
     let objects = memchr::memchr_iter(b'{', text.as_bytes()).count();
     (objects * OVERHEAD_BYTES / 2).min(PARSED_FACTOR * text.len())

@@ -26,7 +26,8 @@ use crate::state::Api;
 /// Maximum size of a client's message, in bytes.
 const MESSAGE_MAX: usize = 32 << 20;
 
-/// Size up to which a message isn't counted while it arrives. Before its `hello`, a client may send no larger one.
+/// No memory is reserved for an arriving message of up to this size. Until its `hello` is accepted, a client may not
+/// send larger messages.
 const SMALL_BYTES: usize = 32 << 10;
 
 const READ_BYTES: usize = 8 << 10;
@@ -45,9 +46,9 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why a WebSocket ends.
 pub(super) enum End {
-    /// The client has closed it, or can't be reached.
+    /// The client has closed the WebSocket, or can't be reached.
     Gone,
-    /// This node closes it, with this code and reason.
+    /// This node closes the WebSocket, with this code and reason.
     Close(CloseCode, String),
 }
 
@@ -61,7 +62,7 @@ pub(super) struct Writer {
     failed: Notify,
 }
 
-/// What a [`Reader`] tells the stream below it.
+/// The state that a [`Reader`] shares with the [`Counted`] stream from which it reads.
 #[derive(Default)]
 struct Arrival {
     /// Bytes that were read since the last message.
@@ -74,7 +75,8 @@ struct Counted {
     stream: MonitoredStream,
     api: Arc<Api>,
     arrival: Arc<Arrival>,
-    /// The read buffer keeps the size of the largest message, so this never shrinks.
+    /// The memory of the read buffer. The buffer keeps the size of the largest message, so this reservation never
+    /// shrinks.
     held: Reservation,
 }
 
@@ -91,8 +93,8 @@ pub(super) async fn open(stream: MonitoredStream, api: &Arc<Api>) -> (Reader, Wr
     (Reader { messages, arrival }, Writer { frames: Mutex::new(frames), failed: Notify::new() })
 }
 
-/// Tells the client why the WebSocket ends, and waits for its close frame. A socket that is closed with unread bytes is
-/// reset, and the client could lose the last messages.
+/// Tells the client why the WebSocket ends, and waits for the client's close frame. Closing a socket that still has
+/// unread bytes resets the TCP connection, and the client could then lose the last messages.
 pub(super) async fn close(mut reader: Reader, writer: &Writer, end: End) {
     let closing = async {
         let mut frames = writer.frames.lock().await;
@@ -129,14 +131,15 @@ impl From<Error> for End {
 }
 
 impl Reader {
-    /// Returns the next text. `None`: it was a ping or a pong.
+    /// Returns the next text message, or `None` after a ping or a pong.
     pub(super) async fn next(&mut self) -> Result<Option<Utf8Bytes>, End> {
         match self.messages.next().await.ok_or(End::Gone)?? {
             Message::Text(text) => {
                 self.arrival.bytes.store(0, Ordering::Relaxed);
                 Ok(Some(text))
             }
-            // These may come between the frames of a message.
+            // Pings and pongs may arrive between the frames of a message. Only their own bytes are therefore subtracted
+            // from the count.
             Message::Ping(data) | Message::Pong(data) => {
                 let rest = self.arrival.bytes.load(Ordering::Relaxed).saturating_sub(CONTROL_HEADER_BYTES + data.len());
                 self.arrival.bytes.store(rest, Ordering::Relaxed);

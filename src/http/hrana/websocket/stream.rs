@@ -17,8 +17,9 @@ use crate::hrana::messages::Error;
 /// fetched for this long is closed, because it may hold one of the node's readers.
 const IDLE_MAX: Duration = Duration::from_secs(300);
 
-/// How long a request may go on after its client has gone. Only its response has the baton that closes the stream, so a short request is
-/// better finished. Cancelling a longer one ends its transaction too.
+/// How long a request may keep running after its client has disconnected. It is better to let a short request finish,
+/// because only its response has the baton with which the stream can be closed. A longer request is cancelled, which
+/// ends its transaction too.
 const ABANDONED_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// How long a request may go on when the node stops, and how long closing a stream may take.
@@ -48,7 +49,7 @@ pub(super) struct Stream {
     pipeline: Pipeline,
     writer: Arc<Writer>,
     idle: Idle,
-    /// The open cursor, or why it has no more entries.
+    /// The open cursor, or the error that has ended it.
     cursor: Option<Result<Cursor, Error>>,
     /// Keeps the connection from being evicted while a transaction is open.
     in_transaction: Option<Busy>,
@@ -59,8 +60,8 @@ impl Stream {
         Self { pipeline, writer, idle, cursor: None, in_transaction: None }
     }
 
-    /// Runs `jobs` until there can be no more, or until `ended` changes. Jobs that haven't begun by then never run. The new value says
-    /// whether the client still waits for responses.
+    /// Runs `jobs` until their channel is closed, or until `ended` changes. Jobs that haven't begun by then never run.
+    /// The new value of `ended` says whether the client still waits for responses.
     pub(super) async fn serve(mut self, mut jobs: mpsc::UnboundedReceiver<Job>, mut ended: watch::Receiver<bool>) {
         let mut overdue = ended.clone();
         let working = async {
@@ -93,7 +94,8 @@ impl Stream {
         let _ = timeout(FINISH_TIMEOUT, self.pipeline.close()).await;
     }
 
-    /// Gives up what a stream holds that has been idle for long.
+    /// Releases what a stream holds after it has been idle for [`IDLE_MAX`]: its cursor, and its connection's
+    /// protection from eviction.
     fn expire(&mut self) {
         self.in_transaction = None;
         if let Some(cursor @ Ok(_)) = &mut self.cursor {
@@ -102,7 +104,8 @@ impl Stream {
         }
     }
 
-    /// Runs a job and sends its response. So a client that doesn't read has at most one response waiting for each stream.
+    /// Runs a job, and waits until its response is sent. If the client doesn't read, at most one response is therefore
+    /// buffered for each stream.
     async fn answer(&mut self, job: Job) {
         let Job { request_id, action, token, _permit, _busy } = job;
         let mut _memory = None;
