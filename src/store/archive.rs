@@ -1,5 +1,9 @@
-//! What the log archive (`backup/archive`) takes from the leader: the log as it was applied, and now and then the whole
-//! database. The cluster remembers how far the archive has got, so that every voter keeps the log from there on.
+//! Provides what the log archive (`src/backup/archive`) needs from the leader: the applied log entries, and from time
+//! to time a *base backup* of the whole database. A base backup and the entries after it allow point-in-time recovery.
+//! A *timeline* is one unbroken sequence of base backups and entries in the archive.
+//!
+//! The index of the last archived entry is replicated, so that every voter keeps the part of the log that isn't
+//! archived yet.
 
 use std::io;
 use std::sync::Arc;
@@ -33,23 +37,25 @@ use rqlite_storage::db::pin::{FilePin, RunningBackup};
 
 pub use rqlite_raft::archive::{Archived, Damaged, Decoder};
 
-/// How often a boot or a stop checks whether the archive is complete.
+/// How often a boot or a shutdown checks whether the archive has caught up.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How often a time-travel query checks whether the archive has an entry.
 const QUERY_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Pause before the end of the archive is proposed again.
+/// Pause before retrying the proposal that ends the archive.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// From this format version on, base backups consist of pages. An older leader would take such a timeline for one without any.
+/// First format version in which base backups are stored as pages. An older leader would conclude that such a timeline
+/// has no base backups.
 const PAGES_FORMAT_VERSION: u32 = 6;
 
-/// From this format version on, leaders keep a manifest in the store. An older leader would leave it outdated.
+/// First format version in which leaders keep a manifest in the object store. An older leader would not update the
+/// manifest.
 const MANIFEST_FORMAT_VERSION: u32 = 8;
 
-/// Whether `timeline` names a timeline in the archive. While a first base backup is uploaded, the cluster has a placeholder instead, which
-/// begins with a dash.
+/// Whether `timeline` names a timeline that exists in the archive. While the first base backup is being uploaded, the
+/// cluster's timeline is a placeholder, which begins with a dash.
 pub fn has_begun(timeline: &str) -> bool {
     !timeline.is_empty() && !timeline.starts_with('-')
 }
@@ -61,13 +67,13 @@ pub enum BaseContent {
     Pages(BasePages),
 }
 
-/// The pages of the database, in two forms.
+/// Two ways to read the pages of the database.
 pub struct BasePages {
-    /// For reading all of them, in order. A checkpoint has to copy what is left.
+    /// For reading all pages in order. A checkpoint must first copy all pages that haven't been read yet.
     pub pin: Arc<FilePin>,
-    /// For reading some of them. A checkpoint only has to save what it overwrites.
+    /// For reading only some pages. A checkpoint must save only the pages that it overwrites.
     pub image: Arc<dyn Image>,
-    /// Which of them have changed since the last base backup that this process began.
+    /// The pages that have changed since the last base backup that this process began.
     pub changes: Changes,
     pub running: RunningBackup,
 }
@@ -82,7 +88,8 @@ pub struct ArchiveProgress {
     pub archived: u64,
     /// Index of the last entry that changed the database.
     pub changed: u64,
-    /// Index of the entry that required another SQLite. A timeline that began before it ends there.
+    /// Index of the entry that switched the cluster to another SQLite fingerprint. A timeline that began before that
+    /// entry ends there.
     pub fingerprint_since: u64,
     /// Indexes of the entries that an operator wants skipped.
     pub skipped: Vec<u64>,
@@ -91,24 +98,27 @@ pub struct ArchiveProgress {
 /// Describes a base backup in the archive.
 #[derive(Clone, Debug, Default)]
 pub struct BaseBackup {
-    /// The last entry that the file contains.
+    /// Term and index of the last entry that the file contains.
     pub term: u64,
     pub index: u64,
     /// Index of the last entry that changed the database.
     pub changed: u64,
     /// The timeline that this database continues.
     pub timeline: String,
-    /// When that entry, or the last one before it with a command, was proposed, as time since 1970.
+    /// When the entry at `index` was proposed, as time since 1970. If that entry has no command, this is the time of
+    /// the last earlier entry that has one.
     pub time: Duration,
-    /// Fingerprint of the SQLite that applies what follows.
+    /// Fingerprint of the SQLite that applies the entries after this base backup.
     pub fingerprint: String,
     /// See [`ArchiveProgress::fingerprint_since`].
     pub fingerprint_since: u64,
     /// Release of rqlited that made the file.
     pub version: String,
-    /// The previous timeline, and the index of its last entry that this one shares. Empty if there is none.
+    /// The previous timeline, and the index of the last entry that both timelines share. Empty if there is no previous
+    /// timeline.
     pub previous: (String, u64),
-    /// The latest time of an entry since the previous base backup. If a clock was wrong, later entries have earlier times.
+    /// The highest timestamp of any entry since the previous base backup. It can be later than `time`, because
+    /// timestamps go backwards after a clock was wrong.
     pub latest: Duration,
     pub(crate) applied: Applied,
 }
@@ -153,12 +163,13 @@ impl BaseBackup {
         backup::state(&self.applied)
     }
 
-    /// Returns what the cluster's database was loaded from; empty if it began without a load.
+    /// Returns the SHA-256 of the file that the cluster's database was loaded from; empty if there was no load.
     pub fn origin(&self) -> &str {
         &self.applied.loaded_sha256
     }
 
-    /// Whether the entries after this base backup still have the effect that they had when it was made.
+    /// Whether the entries after this base backup are still applied as they were when it was made: neither the SQLite
+    /// fingerprint nor the list of skipped entries has changed.
     pub fn fits(&self, progress: &ArchiveProgress) -> bool {
         self.fingerprint_since == progress.fingerprint_since && self.applied.skipped == progress.skipped
     }
@@ -192,12 +203,13 @@ pub struct Archive {
     pub(crate) proposer: Arc<Proposer>,
     pub(crate) consistency: Arc<Consistency>,
     pub(crate) backups: Arc<Backups>,
-    /// Notified while somebody waits for the archive.
+    /// Notified while a caller waits for the archive to catch up, so that the archiver uploads at once.
     pub(crate) archive_wanted: Notify,
 }
 
 impl Archive {
-    /// Whether this node knows what there is to archive. It doesn't while it passes over entries, but damage is no obstacle.
+    /// Whether this node knows what there is to archive. A node that skips entries doesn't know, unless it skips them
+    /// only because it has abandoned a corrupt database.
     pub fn follows_log(&self) -> bool {
         self.proposer.applies_all_entries() || self.proposer.has_only_abandoned()
     }
@@ -216,8 +228,9 @@ impl Archive {
         })
     }
 
-    /// Returns the applied entries `from..=upto`, as the archive has them. Other voters are asked for what this node's log doesn't
-    /// have any more. An entry that they don't have either, or that a boot has discarded, is an error.
+    /// Returns the applied entries `from..=upto` in the archive's format. Entries that this node has already purged are
+    /// fetched from other voters. The stream yields an error for an entry that no voter has, or that a boot has
+    /// discarded.
     pub async fn archived(
         &self,
         from: u64,
@@ -227,7 +240,7 @@ impl Archive {
         let discarded = applied.discarded_by_boot.filter(|void| void.index >= from);
         let error =
             discarded.map(|void| Err(io::Error::other(format!("/boot has discarded entries up to {}", void.index))));
-        // After the error, nothing follows.
+        // An empty range makes the stream end after the error.
         let upto = if error.is_some() { 0 } else { upto };
         let skipped: Arc<[u64]> = applied.skipped.into();
         let purged = self.raft.state().purged().unwrap_or(log_id(0, 0));
@@ -244,16 +257,16 @@ impl Archive {
         purged == Some(log_id(term, index)) || self.archived(index, index).await.next().await.is_some_and(is_there)
     }
 
-    /// Waits until the archive has everything that was written before the call, if there is one. After the timeout, it warns that the
-    /// archive lacks the last entries.
+    /// Waits until the archive, if there is one, has everything that was written before the call. After the timeout,
+    /// logs a warning that the archive lacks the last entries.
     pub(crate) async fn wait_for_archive(&self, timeout: Duration) {
         if let Err(lacking) = self.flush(timeout).await {
             tracing::warn!("the log archive will lack {lacking}: the upload didn't finish in time");
         }
     }
 
-    /// Makes the archiver upload now, and waits until the archive has everything that was written before the call, if this node writes
-    /// one. The error describes what the archive lacks after the timeout.
+    /// Makes the archiver upload now, and waits until the archive has everything that was written before the call.
+    /// Returns at once if there is no archive. The error describes what the archive still lacks after the timeout.
     pub async fn flush(&self, timeout: Duration) -> Result<(), String> {
         let (wanted, began) = (self.last_change(), Instant::now());
         while let Some(lacking) = self.lacking_up_to(wanted) {
@@ -266,7 +279,8 @@ impl Archive {
         Ok(())
     }
 
-    /// Describes the writes that the archive doesn't have yet, if there is one that lacks any.
+    /// Describes the writes that the archive doesn't have yet. Returns `None` if it has all writes, or if there is no
+    /// archive.
     pub fn lacking(&self) -> Option<String> {
         self.lacking_up_to(self.last_change())
     }
@@ -297,20 +311,21 @@ impl Archive {
         self.observed.lock().command_bytes
     }
 
-    /// Waits until somebody waits for the archive.
+    /// Waits until another task asks for an immediate upload.
     pub async fn archive_wanted(&self) {
         self.archive_wanted.notified().await;
     }
 
-    /// Tells the cluster how far the archive has got. `timeline` is the one that this database now continues, if that has
-    /// changed; if it is empty, nobody writes an archive any more. Returns the index of the entry that says so.
+    /// Replicates the index of the last archived entry, and returns the index of the entry that records it. `timeline`
+    /// is `Some` if the database continues a different timeline from here on. An empty name means that the archive has
+    /// ended.
     pub async fn set_archived(&self, timeline: Option<String>, archived: u64) -> Result<u64, Error> {
         let settings = Settings { timeline, archived: Some(archived), ..Settings::default() };
         Ok(self.proposer.propose(Kind::Settings(settings)).await?.index)
     }
 
-    /// Notes whether this node's settings ask for an archive, after they have changed. If nobody writes it any more, the cluster must
-    /// not keep its log for it.
+    /// Records whether this node's reloaded configuration asks for an archive. If it doesn't and this node leads, ends
+    /// the archive, so that the nodes stop keeping their logs for it.
     pub async fn set_archives(&self, archives: bool) {
         self.options.archives.store(archives, Ordering::Relaxed);
         let has_timeline = || !self.observed.lock().timeline.is_empty();
@@ -325,22 +340,23 @@ impl Archive {
         }
     }
 
-    /// Whether base backups consist of pages, because all members know them.
+    /// Whether base backups are stored as pages, which requires that all members support that format.
     pub fn has_paged_bases(&self) -> bool {
         self.format_version.current() >= PAGES_FORMAT_VERSION
     }
 
-    /// Whether all members know the manifest.
+    /// Whether all members support the manifest.
     pub async fn has_manifest(&self) -> Result<bool, Error> {
         self.format_version.is_at_least(MANIFEST_FORMAT_VERSION).await
     }
 
-    /// Returns the node's recent past.
+    /// Returns the node's recent past: the pages that its recent checkpoints have overwritten.
     pub fn recent_past(&self) -> &Arc<RecentPast> {
         &self.backups.past
     }
 
-    /// Starts to read the leader's database for the archive. The caller adds what only the archive knows.
+    /// Starts a base backup of the leader's database. The caller fills in the fields that only the archive knows, such
+    /// as the previous timeline.
     pub async fn base_backup(&self, timeout: Duration) -> Result<(BaseBackup, BaseContent), Error> {
         let (content, applied) = if self.format_version.is_at_least(PAGES_FORMAT_VERSION).await? {
             let deadline = Instant::now() + timeout;
@@ -361,8 +377,8 @@ impl Archive {
         Ok((BaseBackup::new(applied, version).ok_or(Error::NotReady)?, content))
     }
 
-    /// Waits until the archive has everything that has changed the database up to the entry at `index`. Returns the last entry that
-    /// it then needs for this state, or `None` if that takes longer than `timeout`.
+    /// Waits until the archive has every change of the database up to the entry at `index`. Returns the index up to
+    /// which the archive must be replayed to reach that state, or `None` if the wait takes longer than `timeout`.
     pub async fn wait_until_archived(&self, index: u64, timeout: Duration) -> Option<u64> {
         let began = Instant::now();
         loop {
@@ -377,7 +393,7 @@ impl Archive {
             if began.elapsed() >= timeout {
                 return None;
             }
-            // Only a leader uploads. Another node has to wait for it.
+            // Only the leader uploads. On other nodes, this has no effect, and the loop just waits for the leader.
             self.archive_wanted.notify_one();
             sleep(QUERY_POLL_INTERVAL).await;
         }

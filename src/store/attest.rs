@@ -1,11 +1,14 @@
-//! Compares the data of all nodes while this one leads (`docs/design/attestation.md`).
+//! Compares the data of all nodes while this node leads (`docs/design/attestation.md`).
 //!
-//! The leader asks all nodes for their digest after the same entry. A node that differs from most voters takes over the
-//! database of another one. From time to time, the content of the whole database files goes into the digests too: the log
-//! then contains an entry for each piece of the file, so all nodes read it in the same state.
+//! Each node keeps a running hash, its *digest*, of the results of the statements that it has applied. The leader asks
+//! all nodes for their digest after the same entry. A node whose digest differs from that of the majority of voters
+//! replaces its database with another node's.
 //!
-//! This finds what a node can't know by itself, such as SQL that isn't deterministic. A node finds damage by its
-//! [checksums](super::damage), and then takes no part in the comparison.
+//! From time to time, an *inspection* also adds the content of the whole database file to the digests. The leader
+//! proposes one entry for each piece of the file, so that all nodes read that piece in the same state.
+//!
+//! The comparison finds what a node can't detect by itself, such as SQL that isn't deterministic. A node detects
+//! corruption by its own [checksums](super::damage), and then takes no part in the comparison.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,13 +37,15 @@ use rqlite_storage::command::{Distrust, Inspect, Kind};
 /// How often the leader compares the nodes.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often a comparison on demand looks for damaged nodes. A small database is repaired within a quarter of a second.
+/// How often an on-demand comparison checks for corrupt nodes. It must check often, because a small database is
+/// repaired within a quarter of a second.
 const DAMAGE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The leader asks for another digest after this time, even if a node hasn't answered.
+/// After this time, the leader moves on to a newer digest, even if a node hasn't answered.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Bytes of the database file that one entry inspects. Writes wait for about five milliseconds meanwhile.
+/// Number of bytes of the database file that one entry inspects. Such an entry blocks writes for about five
+/// milliseconds.
 const INSPECT_BYTES: u32 = 2 << 20;
 
 /// After each piece, the inspection pauses this many times as long as the piece took, so that writes go on.
@@ -55,21 +60,21 @@ pub enum Failed {
     Store(#[from] Error),
 }
 
-/// What a comparison on demand has found beside [`Attester::attestation_status`].
+/// Result of an on-demand comparison, in addition to what [`Attester::attestation_status`] reports.
 pub struct Attested {
-    /// Describes the damage that has ended it.
+    /// Describes the corruption that ended the comparison, if any was found.
     pub damage: Option<String>,
 }
 
-/// What the digests of the nodes say.
+/// Outcome of comparing the nodes' digests.
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
-    /// Nobody differs, but some nodes haven't answered yet.
+    /// No digest differs so far, but some nodes haven't answered yet.
     Pending,
     Equal,
-    /// These nodes differ from most voters.
+    /// These nodes differ from the majority of voters.
     Wrong(Vec<String>),
-    /// These nodes differ from the leader, but no data has a majority.
+    /// These nodes differ from the leader, but no digest has a majority.
     NoMajority(Vec<String>),
 }
 
@@ -80,7 +85,7 @@ struct NodeDigest {
     digest: Option<Digest>,
 }
 
-/// Compares digests after the same entry. The leader's is the first of `answers`.
+/// Compares digests that were taken after the same entry. The first of `answers` is the leader's.
 fn compare(answers: &[NodeDigest]) -> Verdict {
     let voters = answers.iter().filter(|answer| answer.is_voter);
     let mut counts = BTreeMap::new();
@@ -134,8 +139,8 @@ impl Attester {
         self.observed.lock().is_distrusted
     }
 
-    /// Compares the whole content of all nodes, which also verifies all their pages. To be called on the leader. After `limit`, returns
-    /// what is known by then.
+    /// Compares the whole content of all nodes' databases, which also verifies all their page checksums. Must be called
+    /// on the leader. After `limit`, returns what is known by then.
     pub async fn attest(&self, limit: Duration) -> Result<Attested, Failed> {
         let began = Instant::now();
         let mut damage = None;
@@ -155,7 +160,8 @@ impl Attester {
             }
             Ok(())
         };
-        // A damaged node has no digest to compare. It is soon repaired, and the operator wouldn't learn of the damage by waiting for that.
+        // A corrupt node has no digest to compare. If the comparison simply waited for its digest, the node would soon
+        // be repaired, and the operator would not learn of the corruption.
         let damaged = async {
             while damage.is_none() {
                 sleep(DAMAGE_POLL_INTERVAL).await;
@@ -185,9 +191,9 @@ impl Attester {
         self.damage.finding().or_else(|| other().map(of_other))
     }
 
-    /// Adds the content of the whole database to the digests. Returns the index of the last entry for that.
+    /// Adds the content of the whole database to the digests. Returns the index of the inspection's last entry.
     async fn inspect(&self) -> Result<u64, Error> {
-        // An older version would stop at such an entry.
+        // An older release would stop at an `Inspect` entry, which it doesn't know.
         if !self.format_version.is_at_least(FORMAT_VERSION_MIN).await? {
             return Err(Error::AttestationNotReady(format_version::release(FORMAT_VERSION_MIN)));
         }
@@ -203,7 +209,8 @@ impl Attester {
         Ok(last)
     }
 
-    /// Notes that an inspection that ended with the entry `last` has found no difference. Returns false if that isn't known yet.
+    /// Records that the inspection that ended with the entry `last` found no difference. Returns false, and records
+    /// nothing, if the nodes aren't yet known to be equal up to that entry.
     fn note_inspection(&self, last: u64) -> bool {
         let is_equal = self.attestation().findings().equal_index >= last;
         if is_equal {
@@ -213,12 +220,12 @@ impl Attester {
         is_equal
     }
 
-    /// The digests of all members after the entry of `ours`, which is this node's.
+    /// Returns the digests of all members at the same index as `ours`, which is this node's digest.
     fn answers(&self, ours: IndexedDigest) -> Vec<NodeDigest> {
         let others = self.members.others();
         let other = |Member { id, is_voter, .. }| {
             let report = self.raft.network.reports.of(&id);
-            // A node that waits for another database has been judged already.
+            // A node that waits for a replacement database is already known to be wrong, so its digest is ignored.
             let mark = report
                 .filter(|report| !report.is_waiting)
                 .and_then(|report| report.digest)
@@ -231,7 +238,8 @@ impl Attester {
 
     async fn act_on(&self, verdict: &Verdict) -> Result<(), Error> {
         let Findings { wanted, undecided_since, .. } = self.attestation().findings();
-        // A load gives all nodes the same file, but their digests still remember the difference. They take over this node's.
+        // A load gives all nodes the same file, but their digests still differ because of what came before it. In that
+        // case no majority is needed: the other nodes take over this node's database and digest.
         let was_loaded = (1..self.observed.lock().loaded_index).contains(&undecided_since);
         let (different, is_decided) = match verdict {
             Verdict::Pending => return Ok(()),
@@ -272,7 +280,8 @@ impl Attester {
             let answers = attestation.wanted().map(|ours| self.answers(ours));
             let verdict = answers.as_deref().map(compare);
             if let (Some(Verdict::Pending), Some(answers)) = (&verdict, &answers) {
-                // A node that was repaired agrees again, even if another one is down.
+                // A repaired node is removed from the findings once it agrees, even if another node is down and hasn't
+                // answered.
                 let agrees = |id: &str| answers.iter().any(|answer| answer.id == id && answer.digest.is_some());
                 attestation.update(|findings| {
                     findings.different.retain(|id| !agrees(id));
@@ -284,7 +293,8 @@ impl Attester {
             {
                 tracing::debug!(%error, "the nodes with wrong data can't be told yet");
             }
-            // A node that is being repaired will never have the digest of an entry before its new database.
+            // Don't wait for a node that is being repaired. It will never have the digest of an entry that is older
+            // than its new database.
             let different = attestation.findings().different;
             let is_awaited = |answer: &NodeDigest| answer.digest.is_none() && !different.contains(&answer.id);
             let waits = verdict == Some(Verdict::Pending) && answers.iter().flatten().any(is_awaited);
@@ -296,10 +306,11 @@ impl Attester {
         }
     }
 
-    /// Inspects the whole database at the interval of `-attest-int`, and when the cluster has another SQLite.
+    /// Inspects the whole database at the interval of `-attest-int`, and whenever the cluster's SQLite fingerprint has
+    /// changed.
     async fn inspect_regularly(&self) {
         let interval = self.options.maintenance.attest;
-        // When this process began to lead, and the cluster's SQLite then.
+        // When this process began to lead, and the cluster's SQLite fingerprint at that time.
         let mut began = None;
         while !interval.is_zero() {
             sleep(COMPARE_INTERVAL).await;
@@ -311,7 +322,8 @@ impl Attester {
             let fingerprint = self.observed.lock().fingerprint.clone();
             let (since, known) = began.get_or_insert_with(|| (Instant::now(), fingerprint.clone()));
             let age = match self.attestation().findings().inspected_ms {
-                // A cluster that has just started has other work first.
+                // The first inspection is due after a tenth of the interval, not at once, because a cluster that has
+                // just started has other work.
                 0 => since.elapsed() * 10,
                 last => self.world.clock.unix_now().saturating_sub(Duration::from_millis(last)),
             };
@@ -373,7 +385,8 @@ mod tests {
         check("a b B", no_majority(&["1", "2"]));
         check("a A ?", Verdict::Pending);
 
-        /// Each node is described by its data, in capitals if it has no vote, or by `?`.
+        /// `nodes` has one letter per node, which stands for its data. A capital letter is a node without a vote, and
+        /// `?` is a node that hasn't answered.
         #[track_caller]
         fn check(nodes: &str, want: Verdict) {
             let answer = |(n, data): (usize, &str)| NodeDigest {

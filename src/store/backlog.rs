@@ -1,14 +1,17 @@
-//! Keeps writes out of the log while the writer is far behind.
+//! Admission control: keeps writes out of the log while the writer, which applies the entries, is far behind.
 //!
-//! An entry that is in the log has to be applied, whether its client still waits or not. The log takes entries much faster than the
-//! writer can apply costly ones. Without a limit, ten seconds of overload could leave minutes of work behind, and every later write would
-//! time out behind it. So a write waits *before* the log, in a [line](super::line), where it ends without a trace if its client leaves.
+//! An entry that is in the log has to be applied, whether its client still waits or not. The log accepts entries much
+//! faster than the writer can apply costly ones. Without a limit, ten seconds of overload could leave minutes of work
+//! in the log, and every later write would time out behind that work. A write therefore waits *before* it is proposed,
+//! in a [line](super::line). If its client disconnects there, the write is dropped and has no effect.
 //!
-//! The limit is a time, not a number of entries: thousands of small writes may be on their way at once, but only a few large ones.
-//! There are two estimates of the time that the waiting entries will take, and the larger one counts:
+//! The limit is a time, not a number of entries: thousands of small writes may be in flight at once, but only a few
+//! large ones. There are two estimates of the time that the pending entries will take, and the larger estimate is used:
 //!
-//! - The writer's recent average for an entry, times their number. This covers entries of every kind.
-//! - The sum of what each write's [shape](costs) has cost before. This notices a burst of costly writes before the first one has run.
+//! - The writer's recent average time per entry, multiplied by the number of pending entries. This covers entries of
+//!   every kind.
+//! - The sum of what earlier writes of the same [shapes](costs) have cost. This detects a burst of costly writes before
+//!   the first write of the burst has run.
 
 mod costs;
 
@@ -23,24 +26,27 @@ use super::line::{Line, Place};
 use costs::Costs;
 pub(crate) use costs::Shape;
 
-/// How much work may wait in the log for the writer, beyond what is on its way to the other nodes.
+/// How much work may wait in the log for the writer. The commit latency is added to this, to allow for entries that are
+/// still being replicated.
 const WORK_MAX: Duration = Duration::from_millis(200);
 
-/// This many entries may always be in the log without being applied, so that the writer doesn't run dry.
+/// Number of unapplied entries that are always allowed, however costly they are, so that the writer never runs out of
+/// work.
 const ENTRIES_MIN: u64 = 4;
 
-/// How long a write waits at most. A single statement before it may take minutes.
+/// Maximum time that a write waits for admission. It is long because a single statement ahead of the write may take
+/// minutes.
 const WAIT_MAX: Duration = Duration::from_secs(600);
 
-/// How often the first write in the line looks for room.
+/// How often the write at the head of the line checks for room.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// What the writer has before it.
+/// The writer's pending work.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Load {
     /// Entries in the log that aren't applied yet.
     pub entries: u64,
-    /// How long the writer has lately needed for one entry.
+    /// The writer's recent average time per entry.
     pub apply_time: Duration,
 }
 
@@ -55,15 +61,17 @@ pub(crate) struct Backlog {
 #[derive(Default)]
 struct Admitted {
     count: u64,
-    /// The predicted costs of writes whose clients have left, oldest first. Their entries are in the log nevertheless.
+    /// The predicted costs of writes whose clients have disconnected, oldest first. Their entries are still in the log
+    /// and will be applied.
     abandoned: VecDeque<Duration>,
-    /// The sum of the predicted costs of both kinds.
+    /// Sum of the predicted costs of the admitted and the abandoned writes.
     work: Duration,
     costs: Costs,
 }
 
 impl Admitted {
-    /// Forgets the abandoned writes that must have been applied, because only this many `entries` are left.
+    /// Forgets the oldest abandoned writes. Only `entries` entries are still unapplied, so any abandoned writes beyond
+    /// that number must have been applied.
     fn forget_applied(&mut self, entries: u64) {
         while self.abandoned.len() as u64 > entries {
             self.work -= self.abandoned.pop_front().expect("there are more than none");
@@ -108,13 +116,13 @@ impl Backlog {
             while !has_room() {
                 sleep(POLL_INTERVAL).await;
             }
-            // The next write has to see this one.
+            // Count this write before passing the turn on, so that the next write's estimate includes it.
             let mut admission = self.admission(shape);
             place.pass_on();
             admission.place = Some(place);
             admission
         };
-        // Boxed, so that each write's future doesn't have to hold it.
+        // Boxed to keep the future of every write small; most writes never get here.
         Box::pin(timeout(WAIT_MAX, wait)).await.map_err(|_| Error::EnqueueTimeout)
     }
 
@@ -135,7 +143,8 @@ impl Admission<'_> {
         }
     }
 
-    /// Notes that the client gets an answer. An admission that is merely dropped tells the line that its client has given up.
+    /// Records that the client gets an answer. If an admission is dropped without this call, the line assumes that the
+    /// client has given up.
     pub(crate) fn finish(mut self) {
         self.is_finished = true;
         if let Some(place) = self.place.take() {

@@ -1,4 +1,5 @@
-//! Backups: copies of the database at one index of the log. They pin the main file and read it while writes go on.
+//! Backups: copies of the database at one index of the log. A backup *pins* the main file, which keeps checkpoints from
+//! changing it, and reads the file while writes continue in the WAL.
 
 mod gzip;
 
@@ -32,13 +33,15 @@ use rqlite_storage::db::temporary::is_temporary;
 /// How long to wait before checking again whether a load or another checkpoint has ended.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
-/// How long backups may take to end when the node stops. An upload first removes what the store has received.
+/// How long running backups may take to end when the node stops. An interrupted upload needs this time to remove the
+/// parts that the object store has received.
 const END_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How often to check whether the copies for slow clients leave enough disk space.
 const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Trims the recent past, and ends backups whose clients have stopped reading when disk space is short. Never returns.
+/// Periodically trims the recent past (the pages that recent checkpoints have overwritten). When disk space is short,
+/// also ends backups whose clients have stopped reading. Never returns.
 pub async fn watch(store: Store) {
     let Backups { world, paths, machine, past, .. } = &**store.backups();
     loop {
@@ -89,7 +92,7 @@ pub struct SealedBackup {
 pub struct Backup {
     /// Index of the last log entry that the backup contains.
     pub index: u64,
-    /// Number of bytes that [`Backup::next`] returns in all, if that is known. See [`Backup::measure`].
+    /// Total number of bytes that [`Backup::next`] returns, if known. See [`Backup::measure`].
     pub size: Option<u64>,
     lane: Lane<Producer>,
     gzip: Option<Gzip>,
@@ -99,7 +102,7 @@ pub struct Backup {
     term: Option<u64>,
     is_done: bool,
     running: RunningBackup,
-    /// Keeps the file that is read, if that isn't the database.
+    /// Keeps the source file from being removed, if the backup reads a file other than the node's database.
     _source: Option<Arc<dyn Send + Sync>>,
 }
 
@@ -149,7 +152,8 @@ impl Backups {
         Ok((Backup { index: index.unwrap_or(0), term, ..backup }, applied))
     }
 
-    /// Starts a backup of another database file, which nobody changes and `source` keeps.
+    /// Starts a backup of a database file other than the node's own. The file must not change, and `source` keeps it
+    /// from being removed.
     pub(crate) async fn backup_of_file(
         &self,
         file: DatabaseFile,
@@ -161,7 +165,7 @@ impl Backups {
         let world = DatabaseFile::world(&self.world, [&file]);
         let disk = world.disk.clone();
         let opener = Lane::background(&*world.lanes, "backup", ());
-        // No checkpoint waits for this pin.
+        // The pin belongs to a separate `Pins`, so that the node's checkpoints don't wait for it.
         let pin = opener.call(move |()| Pins::default().take(&file.path, disk.sqlite_vfs())).await?;
         let producer = self.producer(&world, pin, format).await?;
         Ok(Backup { _source: Some(source), ..Backup::new(self, &world, producer, compress, running) })
@@ -182,8 +186,9 @@ impl Backups {
         Ok(Some(SealedBackup { state, seal, backup: Backup { index: index.unwrap_or(0), term, ..backup } }))
     }
 
-    /// Fails if the structure of the pinned file is broken: its backup may replace the only good one. Checksums don't show damage that
-    /// is older than they are, or that has happened in memory.
+    /// Fails if the structure of the pinned file is corrupt, because a backup of that file might replace the only good
+    /// backup. Page checksums aren't enough: they don't detect corruption that happened in memory, or before the
+    /// checksums were computed.
     async fn check_pages(&self, pin: Arc<FilePin>) -> Result<(), Error> {
         let lane = Lane::background(&*self.world.lanes, "check", ());
         lane.call(move |()| check::destroyed_in_pin(&pin))
@@ -191,8 +196,8 @@ impl Backups {
             .map_or(Ok(()), |complaint| Err(Error::InvalidData(complaint)))
     }
 
-    /// Receives `pieces` into a temporary file, which is then read like a backup. This is for a backup of another node, whose size has to
-    /// be known before it is passed on, and for the rows of a cursor that can't be sent yet.
+    /// Writes `pieces` to a temporary file, which is then read like a backup. This is used for another node's backup
+    /// whose size must be known before it is forwarded, and for the rows of a cursor that can't be sent yet.
     pub async fn spool(&self, pieces: impl Stream<Item = io::Result<Bytes>>) -> io::Result<Backup> {
         let running = self.pins.begin_backup();
         let disk = self.world.disk.clone();
@@ -220,12 +225,12 @@ impl Backups {
         self.machine.call(|machine| !machine.applied().loaded_sha256.is_empty()).await
     }
 
-    /// Ends the backups that still run, because the node stops. Otherwise its last checkpoint would have to copy the whole database for
-    /// them first.
+    /// Ends the running backups when the node stops. Otherwise the node's last checkpoint would first have to copy the
+    /// whole database for them.
     pub(crate) async fn end_backups(&self) {
         self.pins.close();
         let lane = Lane::start(&*self.world.lanes, "spool", ());
-        // Nobody waits for this, because a long statement may still run on the writer's lane.
+        // Don't wait for this job, because a long statement may still be running on the writer's lane.
         self.machine.submit(move |machine| {
             let pins = machine.pins().clone();
             lane.submit(move |()| pins.end_all());
@@ -236,8 +241,10 @@ impl Backups {
         }
     }
 
-    /// Removes the copies of backups that could not end, when the node stops. If the last entries aren't in a checkpoint, the next start
-    /// mustn't take them for those that have ended the process.
+    /// Removes the temporary copies of backups that could not be ended when the node stops.
+    ///
+    /// If the last checkpoint didn't finish (`is_clean` is false), also removes the file that names the entries being
+    /// applied. Otherwise the next start would suspect those entries of having crashed the process.
     pub(crate) async fn remove_copies(&self, is_clean: bool) {
         let (disk, paths) = (self.world.disk.clone(), self.paths.clone());
         let remove = move |(): &mut ()| {
@@ -270,13 +277,15 @@ impl Backups {
 
     /// Pins the main file, and returns the pin with the replicated state that the file holds.
     ///
-    /// If a quorum has confirmed before that this node leads, the file has everything that was acknowledged until then. So the
-    /// backup stays valid if another node leads later, and goes on.
+    /// If a quorum has confirmed this node's leadership before the call, the file has every write that was acknowledged
+    /// until that confirmation. The backup therefore stays valid, and continues, even if another node becomes leader
+    /// later.
     pub(crate) async fn pin_main_file(&self, deadline: Instant) -> Result<(Pinned, Applied, RunningBackup), Error> {
         self.pin_with(deadline, |machine| machine.applied().clone()).await
     }
 
-    /// Does the same, but returns what `with` finds in the same job of the writer's lane.
+    /// Like [`Backups::pin_main_file`], but returns the result of `with`, which runs in the same job on the writer's
+    /// lane and thus sees the pinned state.
     pub(crate) async fn pin_with<T: Send + 'static>(
         &self,
         deadline: Instant,
@@ -306,7 +315,8 @@ impl Backups {
                 return Err(Error::NotReady);
             }
             if refused == Checkpoint::Running {
-                // It ends by itself. For a large database, that may take longer than the client would wait for others.
+                // A running checkpoint always finishes, so the deadline doesn't apply. For a large database, the
+                // checkpoint may take longer than the client's timeout.
                 tokio::time::sleep(RETRY_INTERVAL).await;
                 continue;
             }
@@ -352,8 +362,8 @@ impl Backup {
         }
     }
 
-    /// Finds the size if it isn't known, by making the entire backup once and counting its bytes. Unlike a temporary file, this also
-    /// works on a full disk. To be called before [`Backup::next`].
+    /// Determines the size if it isn't known, by producing the entire backup once and counting its bytes. Unlike a
+    /// temporary file, this also works on a full disk. Must be called before [`Backup::next`].
     pub async fn measure(&mut self) -> Result<(), Error> {
         if self.size.is_some() {
             return Ok(());

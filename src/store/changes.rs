@@ -1,4 +1,5 @@
-//! The recorded changes of rows, for [`rqlite_cluster::cdc`]: when they are recorded, and which of them are delivered.
+//! The store's side of change data capture ([`rqlite_cluster::cdc`]): decides whether changes of rows are recorded, and
+//! tracks which of them have been delivered.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -26,15 +27,16 @@ pub struct RecordedChanges {
 }
 
 impl RecordedChanges {
-    /// Returns a reader of the recorded changes, and the number of those that are delivered. `None`: none are recorded.
+    /// Returns a reader of the recorded changes, and the number of changes that have been delivered. Returns `None` if
+    /// changes aren't being recorded.
     pub async fn changes(&self) -> Option<(Reader, u64)> {
         self.machine.call(|machine| Some((machine.changes()?, machine.applied().delivered))).await
     }
 
-    /// Tells all nodes that the changes before the one with this number are delivered.
+    /// Tells all nodes that all changes before the change `number` have been delivered.
     pub async fn set_delivered(&self, number: u64) -> Result<(), Error> {
         if self.observed.lock().is_waiting {
-            // It would pass over the entry.
+            // A node that waits for another node's database would skip the entry.
             return Err(Error::LeaderNotFound);
         }
         let settings = Settings { delivered: Some(number), ..Settings::default() };
@@ -44,19 +46,21 @@ impl RecordedChanges {
     /// Returns how many changes the cluster has recorded so far, and how many of them are delivered.
     pub fn recorded_and_delivered(&self) -> (u64, u64) {
         let observed = self.observed.lock();
-        // A node that has given up its database records no more changes, but learns of those that others deliver.
+        // A node that has abandoned its database records no more changes, but still learns how many the other nodes
+        // have delivered. `delivered` can thus exceed `changes`.
         (observed.changes.max(observed.delivered), observed.delivered)
     }
 
-    /// Returns where the changes are.
+    /// Returns the directory of the recorded changes.
     pub fn changes_directory(&self) -> PathBuf {
         self.paths.changes()
     }
 
-    /// Returns whether changes are to be recorded, if the cluster has not agreed on that yet.
+    /// Returns whether changes should be recorded, or `None` if the cluster's current setting, `captures`, is already
+    /// right.
     ///
-    /// They are if this leader delivers them. If it doesn't, they are no longer recorded as soon as no voter would
-    /// deliver them.
+    /// Recording is switched on if this leader is configured to deliver changes. It is switched off only once it is
+    /// known that no voter would deliver them.
     pub(crate) fn should_capture(&self, captures: bool) -> Option<bool> {
         let others = self.members.others().filter(|member| member.is_voter);
         let wanted = self.options.delivers_changes

@@ -1,11 +1,11 @@
 //! Decides when to make a checkpoint, and purges the log after it.
 //!
-//! A checkpoint copies SQLite's WAL into the main file, and syncs the file (`db/checkpoint`). From then on, a start
-//! needs only the log after the checkpoint. rqlite calls this a snapshot. Backups make checkpoints too, and so does the
-//! writer when disk space is low (`raft/machine`).
+//! A checkpoint copies SQLite's WAL into the main file, and fsyncs the file (`src/storage/db/checkpoint.rs`). From then
+//! on, a restart needs only the log after the checkpoint. rqlite calls this a snapshot. Backups make checkpoints too,
+//! and so does the writer when disk space is low (`src/raft/machine.rs`).
 //!
-//! Most of the copying happens in the background (`raft/machine/steps`). What /status and /debug/vars say about the duration
-//! of a checkpoint is only the longest time for which writes stop.
+//! Most of the copying happens in the background (`src/raft/machine/steps.rs`). The duration of a checkpoint that
+//! /status and /debug/vars report is therefore not its total time, but the longest time for which it blocked writes.
 
 mod purge;
 
@@ -28,7 +28,7 @@ use rqlite_raft::{self as raft, Raft};
 use rqlite_storage::db::database::{Fault, Paths};
 use rqlite_storage::db::readers::Readers;
 
-/// SQLite's default page size. It converts frames of the WAL to bytes.
+/// SQLite's default page size. Used to convert a number of WAL frames to bytes.
 const PAGE_SIZE: u64 = 4096;
 
 /// How long Raft may take to register a checkpoint.
@@ -40,33 +40,36 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// How long Raft may take to purge a part of the log.
 const PURGE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// While the WAL is shortened or the log purged, writes have the disk for themselves for this long after each step.
+/// Pause after each step of truncating the WAL or purging the log, so that writes get the disk to themselves in
+/// between.
 const STEP_PAUSE: Duration = Duration::from_millis(10);
 
-/// Attempts to shorten the WAL after a checkpoint. The next checkpoint tries it again.
+/// Number of attempts to truncate the WAL after a checkpoint. If all fail, the next checkpoint tries again.
 const SHORTEN_ATTEMPTS: usize = 3;
 
-/// If backups still have to read this many bytes of the main file, the checkpoint waits for them.
+/// A periodic checkpoint waits for running backups if they still have to read at least this many bytes of the main
+/// file.
 const UNREAD_BYTES_MIN: u64 = 256 << 20;
 
-/// The checkpoint then waits until the WAL has this size, or a quarter of what is still to be read.
+/// A checkpoint stops waiting for backups when the WAL reaches this size, or a quarter of the bytes that they still
+/// have to read.
 const WAL_MAX: u64 = 256 << 20;
 
-/// How often the progress of these backups is checked.
+/// How often a waiting checkpoint checks the progress of the backups.
 const PIN_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Number of attempts in one round. The next round begins after the usual interval.
 const ATTEMPTS: usize = 20;
 
-/// rqlite's flags.
+/// When checkpoints are due. The flags are rqlite's.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// `-raft-snap`: a checkpoint is due after this many entries.
     pub entries: u64,
     /// `-raft-snap-wal-size`: a checkpoint is due at this size of the WAL in bytes; 0 means never.
     pub wal_bytes: u64,
-    /// `-raft-snap-int`: how often both conditions are checked. The real interval is longer by a random part, at most
-    /// twice as long.
+    /// `-raft-snap-int`: how often both conditions are checked. Random jitter makes the real interval up to twice as
+    /// long.
     pub interval: Duration,
     /// The log isn't kept for a follower that has not answered for this long. No flag sets this; the simulation shortens it.
     pub away_after: Duration,
@@ -170,8 +173,9 @@ impl Checkpointer {
         Ok(wal_is_due || applied - clean >= options.entries || self.keeps_too_much())
     }
 
-    /// Whether a periodic checkpoint had better wait until backups have read the main file. It would have to copy the rest of the
-    /// file first, and for a large database that takes more time and space than a WAL that grows for a while.
+    /// Whether a periodic checkpoint should wait until running backups have read the main file. Otherwise the
+    /// checkpoint would first have to copy the unread rest of the file for them. For a large database, that takes more
+    /// time and space than letting the WAL grow for a while.
     async fn waits_for_pins(&self) -> Result<bool, Fault> {
         let pins = self.raft.machine.call(|machine| machine.pins().clone()).await;
         if !pins.any_reads_main_file() {
@@ -182,7 +186,7 @@ impl Checkpointer {
         if unread < UNREAD_BYTES_MIN || wal >= WAL_MAX.min(unread / 4) {
             return Ok(false);
         }
-        // Without enough disk space, entries aren't applied before the checkpoint.
+        // Don't wait if disk space has run out, because no entries are applied then until the checkpoint is done.
         Ok(self.raft.machine.call(|machine| machine.ensure_disk_space()).await? != DiskSpace::None)
     }
 
@@ -238,7 +242,7 @@ impl Checkpointer {
         Ok(outcome)
     }
 
-    /// Gives back the space of the WAL after a checkpoint, bit by bit.
+    /// Truncates the WAL in small steps after a checkpoint, to free its disk space.
     async fn shorten_wal(&self) -> Result<(), Fault> {
         for _ in 0..SHORTEN_ATTEMPTS {
             while self.raft.machine.call(|machine| machine.shorten_wal()).await? {
@@ -294,10 +298,11 @@ impl Checkpointer {
                 tokio::time::sleep(STEP_PAUSE).await;
             }
             if step == upto || !has_gone() {
-                // Raft may still be sending these entries to a follower. Then it purges them later.
+                // If the entries are still there, Raft may be sending them to a follower. It then purges them later.
                 return if step == upto { Ok(()) } else { self.raft.purge(upto).await };
             }
-            // The files are removed when this returns. An error stops the node by itself.
+            // When the sync returns, the purged files have been removed. An error can be ignored here, because it stops
+            // the node anyway.
             let _ = self.raft.log.sync().await;
             tokio::time::sleep(STEP_PAUSE).await;
         }

@@ -12,10 +12,11 @@ use super::checkpoint::Purge;
 /// How long a leader that stops waits until the archive has its last writes.
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long it waits for that before it hands over. The next leader goes on with the archive, unless it is stopped too.
+/// How long a stopping leader waits for the archive before it transfers leadership. This is short, because the next
+/// leader continues the archive, unless it is stopped too.
 const HAND_OVER_ARCHIVE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long closing the store may take, and how much of it the last checkpoint has at least.
+/// How long closing the store may take, and the minimum time that the last checkpoint gets.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(8);
 const CHECKPOINT_TIME_MIN: Duration = Duration::from_secs(1);
 
@@ -33,7 +34,7 @@ impl Store {
         }
     }
 
-    /// Lets a leader that is about to hand over and stop upload its last writes.
+    /// Uploads the last writes to the log archive. Called on a leader that is about to transfer leadership and stop.
     pub async fn archive_before_hand_over(&self) {
         if let Err(lacking) = self.parts.archive.flush(HAND_OVER_ARCHIVE_TIMEOUT).await {
             tracing::warn!(
@@ -42,15 +43,16 @@ impl Store {
         }
     }
 
-    /// Does the same as [`Store::close_by`], within some seconds.
+    /// Calls [`Store::close_by`] with the default deadline of a few seconds.
     pub async fn close(&self) {
         self.close_by(Instant::now() + CLOSE_TIMEOUT).await;
     }
 
-    /// Ends the work that still runs, makes a last checkpoint, so that the next start has nothing to replay, and shuts Raft down. What
-    /// isn't done at `deadline` is given up.
+    /// Ends the running work, makes a last checkpoint so that the next start has nothing to replay, and shuts Raft
+    /// down. Steps that aren't done at `deadline` are abandoned.
     pub async fn close_by(&self, deadline: Instant) {
-        // Without its first base backup, the store has nothing of this timeline. So that gets nearly all the time there is.
+        // Until the first base backup is uploaded, the object store has nothing of this timeline. That upload therefore
+        // gets nearly all the available time.
         let awaits_base = self.parts.leadership.is_leader() && self.parts.archive.awaits_first_base();
         if awaits_base {
             let time = deadline.saturating_duration_since(Instant::now() + CHECKPOINT_TIME_MIN);
@@ -62,7 +64,8 @@ impl Store {
             }
             self.parts.sqlite_upgrade.finish_log().await;
         };
-        // The archive may be waiting for a part of the log. Other backups would take too long.
+        // The archive gets time to upload the rest of the log. Other backups are ended, because they would take too
+        // long.
         let _ = timeout_at(deadline, async { tokio::join!(archive, self.parts.backups.end_backups()) }).await;
         let checkpoint = self.parts.checkpointer.run(Purge::Window);
         let is_clean = timeout_at(deadline.max(Instant::now() + CHECKPOINT_TIME_MIN), checkpoint).await.is_ok();
@@ -81,11 +84,11 @@ impl Store {
     /// there are no other voters.
     pub async fn enter_read_only_mode(&self) {
         self.parts.free_space.mark_full();
-        // Mostly Raft has stopped already, because of the same error.
+        // Usually Raft has stopped already, because of the same error.
         let _ = self.parts.raft.shutdown().await;
         self.parts.machine.call(|machine| machine.resume_reads()).await;
         self.parts.world.chaos.reached("disks: full, and reads go on");
-        // The entry that was being applied isn't the reason, so the next start needn't name it.
+        // The entry that was being applied didn't cause the failure, so the next start must not report it as a suspect.
         let _ = self.parts.world.disk.remove(&self.parts.paths.applying());
     }
 }

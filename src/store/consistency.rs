@@ -1,4 +1,5 @@
-//! What reads wait for, so that no client sees an older state than it may.
+//! Enforces the consistency levels of reads: a read waits here until this node can answer it without showing an older
+//! state than the level allows.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -27,7 +28,7 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 pub enum ConsistencyLevel {
     /// This node's own state, however old it is.
     None,
-    /// The leader's state. The leader relies on its lease and asks nobody.
+    /// The leader's state. The leader relies on its lease, and contacts no other node.
     #[default]
     Weak,
     /// Everything that was acknowledged before the request. A quorum confirms the leader.
@@ -38,7 +39,7 @@ pub enum ConsistencyLevel {
     Auto,
 }
 
-/// Why a node may answer a read.
+/// What entitles a node to answer a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadBasis {
     /// The client asked for this node's own state.
@@ -104,8 +105,9 @@ pub struct Consistency {
 }
 
 impl Consistency {
-    /// Whether reads may be answered: everything that was committed before the last restart is applied again
-    /// (`docs/design/hazards.md#h22`), and a new cluster has its settings and the backup that it starts from.
+    /// Whether this node may answer reads. That requires that everything committed before the last restart has been
+    /// applied again (`docs/design/hazards.md#h22`). A new cluster also needs its first settings, and the backup that
+    /// it starts from.
     pub fn is_ready(&self) -> bool {
         let is_applied = self.raft.state().applied() >= self.ready_at;
         is_applied && !self.awaits_settings() && !self.awaits_backup() && !self.observed.lock().lacks_writes
@@ -119,7 +121,8 @@ impl Consistency {
 
     /// Whether this node leads a cluster that still waits for the backup that it starts from.
     pub fn awaits_backup(&self) -> bool {
-        // Raft also takes a write into the log of a leader that has no quorum for a moment.
+        // Ask Raft too: a leader that has lost its quorum for a moment doesn't count as the leader here, but Raft would
+        // still accept its writes into the log.
         let leads = || self.leadership.is_leader() || self.raft.is_leader();
         self.awaits_backup.load(Ordering::Relaxed) && !self.was_written() && leads()
     }
@@ -136,8 +139,9 @@ impl Consistency {
         self.check_has_writes()
     }
 
-    /// Does the same for work that needs only the log and the replicated state. A leader that has given up its damaged database still
-    /// has both, and its log archive is what will mend it.
+    /// Like [`Consistency::read_index`], for work that needs only the log and the replicated state, not the database. A
+    /// leader that has abandoned its corrupt database still has both. It must keep writing the log archive, from which
+    /// the database will be restored.
     pub(crate) async fn log_index(&self, timeout: Duration) -> Result<(), Error> {
         self.confirm_leadership(timeout).await?;
         if self.proposer.has_only_abandoned() { Ok(()) } else { self.check_has_writes() }
@@ -145,7 +149,8 @@ impl Consistency {
 
     async fn confirm_leadership(&self, timeout: Duration) -> Result<(), Error> {
         let confirmation = self.confirmation.wait(|| confirm(self.leadership.clone()));
-        // Between distant nodes, the confirmation takes a round trip after that of the previous heartbeat.
+        // The confirmation may have to wait for the previous heartbeat's round trip before it makes its own, which
+        // matters between distant nodes.
         let timeout = timeout + 2 * self.leadership.round_trip();
         // Large futures are boxed here and below, so that reads that don't wait don't have to copy them.
         let confirmed = Box::pin(tokio::time::timeout(timeout, confirmation)).await;
@@ -157,15 +162,16 @@ impl Consistency {
         })
     }
 
-    /// Fails if the database lacks entries that Raft counts as applied, because this node had to pass over them.
+    /// Fails if the database lacks entries that Raft counts as applied, because this node had to skip them.
     fn check_has_writes(&self) -> Result<(), Error> {
         if self.observed.lock().lacks_writes { Err(Error::LeaderNotFound) } else { Ok(()) }
     }
 
-    /// Returns the index up to which a node must have applied the log to have everything that was acknowledged before the call. On a
-    /// leader, these are the entries that it has applied itself: nobody was told yet that a statement is done that is still running.
+    /// Returns the index up to which a node must have applied the log to have everything that was acknowledged before
+    /// the call. On a leader, this is the last entry that it has applied itself, because a write is acknowledged only
+    /// after it is applied.
     pub fn acknowledged_index(&self) -> u64 {
-        // Raft learns only after the client that an entry is applied.
+        // The client is told that an entry is applied before Raft is, so Raft's applied index alone could be too low.
         let applied = self.observed.lock().last_command;
         let state = self.raft.state();
         let is_prepared = state.role() == Role::Leader && self.leadership.lease.was_granted(state.term());
@@ -173,8 +179,8 @@ impl Consistency {
         last.map_or(0, |id| id.index)
     }
 
-    /// Returns [`Consistency::acknowledged_index`], if this node is sure to lead. One that was just elected, or was replaced without knowing it,
-    /// may not know of the last writes.
+    /// Returns [`Consistency::acknowledged_index`] after making sure that this node leads. A node that was just
+    /// elected, or that was replaced without knowing it, may not know of the last writes.
     pub async fn confirmed_index(&self) -> Result<u64, Error> {
         if !self.leadership.has_read_lease() {
             self.read_index(CONFIRM_TIMEOUT).await?;
@@ -193,14 +199,15 @@ impl Consistency {
         Ok(Box::pin(self.barrier.wait(write)).await?)
     }
 
-    /// Waits until this node may answer at `level`, and returns why it may.
+    /// Waits until this node may answer a read at `level`, and returns what entitles it to answer.
     pub(crate) async fn wait_until_readable(
         &self,
         level: ConsistencyLevel,
         timeout: Duration,
     ) -> Result<ReadBasis, Error> {
         if !self.is_ready() {
-            // After a start this takes only a moment, as soon as the cluster has a leader.
+            // After a restart, the node becomes ready a moment after the cluster has a leader, so waiting is
+            // worthwhile.
             let waiting = async {
                 let _ = self.raft.wait_applied(self.ready_at.map(|last| last.index), timeout).await;
                 while self.awaits_settings() {
@@ -222,8 +229,8 @@ impl Consistency {
             ConsistencyLevel::Auto if self.leadership.is_read_replica() => Ok(ReadBasis::Own),
             ConsistencyLevel::Weak | ConsistencyLevel::Auto => match self.leadership.read_lease_term() {
                 Some(term) => Ok(ReadBasis::Lease(term)),
-                // A leader that was just elected, or that is handing over leadership, has no valid read lease. It asks
-                // the others.
+                // A leader that was just elected, or that is transferring leadership, has no valid read lease. It asks
+                // a quorum instead.
                 None => self.read_index(timeout).await.map(|()| ReadBasis::Quorum(term)),
             },
             ConsistencyLevel::Linearizable => self.read_index(timeout).await.map(|()| ReadBasis::Quorum(term)),
@@ -236,11 +243,12 @@ impl Consistency {
         }
     }
 
-    /// Checks that the rows read so far may be sent. The process may have stood still between checking its lease and
-    /// reading. If the lease has run out meanwhile, a quorum has to confirm that this node still leads in the same
+    /// Checks that the rows read so far may be sent. The process may have been paused between checking its lease and
+    /// reading. If the lease has expired meanwhile, a quorum has to confirm that this node still leads in the same
     /// term.
     pub(crate) async fn confirm_lease(&self, basis: ReadBasis) -> Result<(), Error> {
-        // The end of the log counts, because readers see the first statements of an entry before the node notes that it is applied.
+        // Check the last entry of the log too, not only the last applied change. Readers can see the first statements
+        // of an entry before the node records that the entry is applied.
         if let ReadBasis::Quorum(term) | ReadBasis::Entry { term, .. } = basis
             && is_too_new(self.raft.log.last().max(self.observed.lock().last_change), term)
         {
@@ -277,16 +285,17 @@ impl Consistency {
     }
 }
 
-/// Whether a state with this `last_change` is too new for a node that has led in `term`. As a follower it may have applied a write before
-/// its successor, whose reads would then show less.
+/// Whether a state with this `last_change` is too new to be read by a node that was confirmed as the leader of `term`.
+/// The node may since have become a follower, and have applied a write earlier than the new leader. A later read on the
+/// new leader would then return older data than this read.
 pub(crate) fn is_too_new(last_change: Option<LogId>, term: u64) -> bool {
     last_change.is_some_and(|id| id.leader_id.term > term)
 }
 
 /// Lets a quorum confirm that this node leads.
 async fn confirm(leadership: Arc<Leadership>) -> Result<(), Unconfirmed> {
-    // A leader acknowledges what it has applied. So only what earlier leaders have acknowledged can be missing, and only until
-    // this one is prepared.
+    // A leader acknowledges only writes that it has applied. It can thus lack only writes that earlier leaders have
+    // acknowledged, and only until it has caught up in its new term, which is when its lease is granted.
     let has_everything = |term| leadership.lease.was_granted(term);
     let confirmed = leadership.raft.confirm_leadership(has_everything);
     let confirmed = leadership.while_leader_is_known(Duration::ZERO, confirmed).await?;

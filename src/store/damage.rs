@@ -1,14 +1,14 @@
-//! What a node does about damage in its database (`docs/design/attestation.md`).
+//! What a node does when it detects corruption ("damage") in its database (`docs/design/attestation.md`).
 //!
 //! ```text
-//! a page fails its checksum ─┬─ a sound voter can lead ──► hand over ─┐
-//!                            ├─ another node leads ───────────────────┼─► give up the database ─► another node sends its own
-//!                            ├─ only a read replica is sound ─────────┘
-//!                            └─ no node is sound ─► refuse writes, serve the sound pages, name the backup
+//! a page fails its checksum ─┬─ a healthy voter can lead ──► hand over ─┐
+//!                            ├─ another node leads ─────────────────────┼─► abandon the database ─► get another's
+//!                            ├─ only a read replica is healthy ─────────┘
+//!                            └─ no node is healthy ─► refuse writes, serve the intact pages, name the backup
 //! ```
 //!
-//! The database is sent in the same way as after a change of SQLite ([`super::sqlite_upgrade`]). The [`scrubber`] finds damage in the
-//! pages that nobody reads.
+//! A healthy node sends its database in the same way as after an upgrade of SQLite ([`super::sqlite_upgrade`]). The
+//! [`scrubber`] finds corruption in pages that no query reads.
 
 mod scrubber;
 
@@ -32,7 +32,7 @@ use rqlite_storage::db::database::Paths;
 use rqlite_storage::db::readers::Readers;
 pub use scrubber::ScrubStatus;
 
-/// How often a damaged node looks for one that can help, and a request for the next leader.
+/// How often a corrupt node checks for a healthy node, and how often a waiting request checks for the next leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How long another voter may take to take over leadership, and how long a request waits for that.
@@ -41,7 +41,8 @@ const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often a damaged leader asks for an upload while the log archive lacks writes.
 const ARCHIVE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Scrubs the database, and gives way whenever it is damaged. Never returns.
+/// Scrubs the database. Whenever it is corrupt, hands over leadership and asks for another node's database. Never
+/// returns.
 pub fn watch(store: Store) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let damage = store.damage();
@@ -49,7 +50,8 @@ pub fn watch(store: Store) -> BoxFuture<'static, ()> {
     })
 }
 
-/// The log archive is the backup that mends a database without a sound copy. So it gets the last writes at once, and not at its interval.
+/// Uploads the last writes to the log archive at once, not at its interval, while the database is corrupt. If no node
+/// has a healthy copy, the database will be restored from that archive.
 async fn complete_archive(store: &Store) {
     loop {
         store.damage().report().other_than(None).await;
@@ -81,13 +83,13 @@ impl Damage {
         self.readers.current().damage()
     }
 
-    /// Says what was found, if the database is damaged.
+    /// Describes the corruption that was found, if there is any.
     pub fn finding(&self) -> Option<String> {
         self.report().get().map(|evidence| evidence.text)
     }
 
-    /// Whether a page is known to be damaged. The node then takes no writes, since its repair may be the restore of a backup, which would
-    /// drop them. And it makes no automatic backups, which would fail at that page.
+    /// Whether a page is known to be corrupt. The node then accepts no writes, because the repair may be to restore a
+    /// backup, which would lose them. It also makes no automatic backups, which would fail at that page.
     pub fn is_damaged(&self) -> bool {
         self.report().is_damaged()
     }
@@ -102,7 +104,8 @@ impl Damage {
         self.observed.lock().repairs
     }
 
-    /// Whether another node may have a sound database for this one. A node that hasn't answered lately may come back with one.
+    /// Whether another node may have a healthy database with which to repair this node. A node that hasn't answered
+    /// lately counts, because it may come back.
     pub fn may_be_repaired(&self) -> bool {
         let is_unfit = |id: &str| self.raft.network.reports.of(id).is_some_and(|report| report.is_damaged);
         self.members.others().any(|member| !is_unfit(&member.id))
@@ -113,7 +116,7 @@ impl Damage {
         self.is_damaged() && self.follows()
     }
 
-    /// If this node leads with a damaged database, waits a while for a sound one to take over.
+    /// If this node leads with a corrupt database, waits a while for a healthy node to take over.
     pub async fn wait_for_successor(&self) {
         if self.is_handing_over() {
             let replaced = async {
@@ -121,7 +124,7 @@ impl Damage {
                     sleep(POLL_INTERVAL).await;
                 }
             };
-            // After that, the request gets what this node can give.
+            // After the timeout, this node serves the request as well as it can.
             let _ = Box::pin(timeout(HAND_OVER_TIMEOUT, replaced)).await;
         }
     }
@@ -155,7 +158,8 @@ impl Damage {
         }
     }
 
-    /// Lets a sound node lead, and then asks for its database. Until such a node appears, this one goes on as well as it can.
+    /// Hands leadership to a healthy node, and then abandons the database in order to get that node's. Until there is a
+    /// healthy node, this node keeps serving as well as it can.
     async fn give_way(&self) {
         loop {
             let is_sound = |id: &str| self.raft.network.reports.of(id).is_some_and(|report| report.is_fit());
@@ -175,8 +179,9 @@ impl Damage {
         }
     }
 
-    /// Returns the voter that should lead instead of this one. One that can't apply the log, because the cluster is changing its SQLite,
-    /// will do if there is no other: as the leader it can recompute the log with its own database.
+    /// Returns the voter that should lead instead of this node. If no voter is fully healthy, chooses one that is
+    /// intact but can't apply the log because the cluster is changing its SQLite. As the leader, such a voter can
+    /// recompute the log with its own database.
     fn successor(&self) -> Option<String> {
         let is_sound =
             |id: &str| self.raft.network.reports.of(id).is_some_and(|report| report.is_waiting && !report.is_damaged);
@@ -185,7 +190,8 @@ impl Damage {
         self.members.fit_voter().map(|id| id.to_string()).or_else(waiting)
     }
 
-    /// Lets the next start know what this process knows about the pages. Nobody waits for that, since a long statement may be running.
+    /// Saves the page checksums for the next start. Doesn't wait for that, because a long statement may be running on
+    /// the writer's lane.
     fn store_checksums(&self) {
         let fatal = self.fatal.clone();
         self.raft.machine.submit(move |machine| {

@@ -10,7 +10,8 @@ use rqlite_storage::db::database::{Fault, OpenError};
 /// An error of a lower layer that callers only display.
 pub type Cause = Box<dyn std::error::Error + Send + Sync>;
 
-/// Where rqlite has the same error, the text is rqlite's to the byte, because clients match it.
+/// An error of the store. Where rqlite has the same error, the message is rqlite's to the byte, because clients match
+/// it.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// This node has not applied everything yet that was committed before its restart, or the backup that the cluster
@@ -33,22 +34,23 @@ pub enum Error {
     TooBusy,
     #[error("disallowed pragma")]
     DisallowedPragma,
-    /// A request that rqlite would run was refused as a whole. Nothing of it has happened.
+    /// A request that rqlite would run was refused as a whole. None of its statements has had an effect.
     #[error("{0}")]
     Refused(String),
-    /// What a transaction has read was changed by others before its commit. Nothing of it has happened.
+    /// Other writes changed the data that a transaction had read, before it could commit. Nothing was written.
     #[error("conflict: another write has changed what this transaction has read; nothing was written, so run it again")]
     Conflict,
-    /// A transaction can't go on. Nothing of it has happened.
+    /// A transaction can't continue. Nothing was written.
     #[error("the transaction has ended, and nothing was written: {0}")]
     TransactionLost(String),
-    /// A transaction has exceeded a limit, and would do so again. Nothing of it has happened.
+    /// A transaction has exceeded a limit, and a retry would exceed it again. Nothing was written.
     #[error("the transaction has ended, and nothing was written: {0}")]
     TransactionTooLarge(rqlite_storage::db::SqlError),
-    /// A member of the cluster is too old.
+    /// A member of the cluster runs a release that doesn't support transactions.
     #[error("transactions need rqlited 0.2.0 or later on all nodes")]
     TransactionsNotReady,
-    /// Writes are refused before the disk is full, so that the node can still write what it has to.
+    /// Writes are refused before the disk is completely full, so that the node still has room for its own necessary
+    /// writes.
     #[error("insufficient disk space")]
     DiskLow,
     #[error("load in progress")]
@@ -79,7 +81,7 @@ pub enum Error {
     /// This node, or another voter, can't take the file of a load. Nothing was changed.
     #[error("{0}")]
     LoadRefused(#[source] Cause),
-    /// A file could not be read or written. `action` says what for.
+    /// A file could not be read or written. `action` names the operation that failed.
     #[error("{action}: {source}")]
     Io { action: &'static str, source: io::Error },
     /// A database file other than the node's own could not be checked, built or prepared.

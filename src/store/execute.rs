@@ -35,8 +35,9 @@ impl Store {
         self.parts.executor.run(self.author.as_ref().into(), request, Kind::Execute, db_timeout).await
     }
 
-    /// Whether every voter has `bytes` of memory for [preparing](rqlite_base::sql::bytes_to_prepare) a statement. One that needs more must
-    /// stay out of the log: it would end a node, and again at each start.
+    /// Whether every voter has `bytes` of memory for [preparing](rqlite_base::sql::bytes_to_prepare) a statement. A
+    /// statement that needs more must stay out of the log: it would crash a node, and would do so again at each
+    /// restart.
     pub fn can_prepare(&self, bytes: usize) -> bool {
         bytes <= self.parts.executor.proposer.preparing_bytes()
     }
@@ -63,7 +64,7 @@ pub(crate) struct Executor {
 }
 
 impl Executor {
-    /// Fails if this node takes no writes just now.
+    /// Fails if this node currently accepts no writes.
     pub(crate) fn check_writable(&self) -> Result<(), Error> {
         if self.consistency.awaits_backup() || self.damage.is_damaged() {
             return Err(Error::NotReady);
@@ -105,8 +106,8 @@ impl Executor {
     }
 }
 
-/// Refuses a request with a pragma that would break the node, before anything runs. Migrations often begin with
-/// `journal_mode=WAL`, which changes nothing here.
+/// Refuses a request with a pragma that would break the node, before anything runs. `journal_mode=WAL` is allowed:
+/// migrations often begin with it, and it changes nothing here.
 pub fn check_pragmas(statements: &Statements) -> Result<(), Error> {
     let holds = |sql: &&str| {
         Pragma::assigned(sql, "journal_mode").is_some_and(|mode| sets_what_always_holds("journal_mode", &mode))
@@ -114,7 +115,8 @@ pub fn check_pragmas(statements: &Statements) -> Result<(), Error> {
     statements.texts().filter(|sql| !holds(sql)).try_for_each(check_pragma)
 }
 
-/// Refuses a text that begins with such a pragma, as rqlite does. Later in a text, SQLite's authorizer refuses it.
+/// Refuses SQL text that begins with a pragma that would break the node, as rqlite does. If such a pragma comes later
+/// in the text, SQLite's authorizer refuses it.
 ///
 /// Source: rqlite `db/db_common.go` `BreakingPragmas`; `docs/reference/http.md`.
 pub(crate) fn check_pragma(sql: &str) -> Result<(), Error> {
@@ -127,7 +129,8 @@ pub(crate) fn check_pragma(sql: &str) -> Result<(), Error> {
     if !is_disallowed {
         return Ok(());
     }
-    // rqlite doesn't see a pragma behind a comment, as in the file of a migration. Its clients don't expect a response without a result then.
+    // rqlite doesn't notice a pragma that follows a comment, as in a migration file. In that case its clients expect a
+    // response with results, which `Refused` produces and `DisallowedPragma` doesn't.
     let is_seen_by_rqlite = sql.trim_start().get(..6).is_some_and(|word| word.eq_ignore_ascii_case("PRAGMA"));
     Err(if is_seen_by_rqlite { Error::DisallowedPragma } else { Error::Refused(Error::DisallowedPragma.to_string()) })
 }

@@ -32,7 +32,7 @@ impl Fatal {
         why.clone().expect("there is a reason")
     }
 
-    /// The first reason stays, because later ones follow from it.
+    /// Keeps only the first reason, because later faults are consequences of the first.
     fn record(&self, why: String) {
         self.0.send_if_modified(|reason| {
             let is_first = reason.is_none();

@@ -1,5 +1,5 @@
-//! Measures how much disk space is free, here and on the other voters, and decides how much of it a log entry may take.
-//! The entry carries this limit, so that all nodes end a statement at the same page.
+//! Measures how much disk space is free, here and on the other voters, and decides how much of it a log entry may use.
+//! The entry carries this limit, so that a statement that exceeds it fails at the same page on all nodes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,15 +18,15 @@ use rqlite_storage::db::past::RecentPast;
 /// How long a measurement is used, unless [`STEP_BYTES`] bytes are written meanwhile.
 const MAX_AGE: Duration = Duration::from_secs(1);
 
-/// The limits of entries are multiples of this many bytes. Otherwise each measurement would change them, and only
-/// entries with the same limit on the database's size share a transaction. A new measurement is also made after this
-/// many bytes were written.
+/// The limits of entries are rounded to multiples of this many bytes. Entries can share a transaction only if they have
+/// the same limit on the database's size, and without rounding, each measurement would change that limit. A new
+/// measurement is also made after this many bytes were written.
 const STEP_BYTES: u64 = 4 << 20;
 
 /// Number of bytes that an entry may always take. The reserved free space has room for them.
 const GROWTH_MIN: u64 = 24 << 20;
 
-/// Measures the free space of the disk now and then.
+/// Measures the free disk space, and caches the result for a short time.
 pub struct FreeSpace {
     world: World,
     paths: Paths,
@@ -41,16 +41,16 @@ pub struct FreeSpace {
 #[derive(Clone, Copy)]
 struct Cached {
     at: Instant,
-    /// Number of bytes that had been written until then.
+    /// Total number of bytes that had been written at the time of the measurement.
     written: u64,
-    /// `None` if the disk can't tell.
+    /// `None` if the measurement failed.
     measurement: Option<Measurement>,
 }
 
 /// Result of a measurement, in bytes.
 #[derive(Clone, Copy, Debug)]
 struct Measurement {
-    /// Space that is free after the next checkpoint.
+    /// Space that will be free after the next checkpoint.
     free: u64,
     /// Size of the database.
     used: u64,
@@ -78,7 +78,7 @@ impl FreeSpace {
         }
     }
 
-    /// From now on, all writes are refused.
+    /// Records that the disk is full. All later writes are refused.
     pub(crate) fn mark_full(&self) {
         self.is_full.store(true, Ordering::Relaxed);
     }
@@ -93,7 +93,8 @@ impl FreeSpace {
         self.world.disk.free_space(&self.paths.directory())
     }
 
-    /// Returns how many bytes are free now. The recent past gives up its space if only then `need` bytes are.
+    /// Returns how many bytes are free. First discards the recent past (the pages kept for time-travel queries), if
+    /// that is both necessary and enough to free `need` bytes.
     fn bytes_for(&self, need: u64) -> std::io::Result<u64> {
         let free = self.bytes()?;
         if free >= need || free + self.past.bytes() < need {
@@ -103,7 +104,7 @@ impl FreeSpace {
         self.bytes()
     }
 
-    /// Fails if there is no space for the few files that a state of the past needs.
+    /// Fails if there is no space for the few files that opening a past state of the database needs.
     pub fn ensure_space_for_layer(&self) -> Result<(), Error> {
         self.ensure_free(FREE_MIN)
     }
@@ -111,7 +112,7 @@ impl FreeSpace {
     /// Fails if writing `more` bytes now would nearly fill the disk.
     pub(crate) fn ensure_free(&self, more: u64) -> Result<(), Error> {
         let need = more.saturating_add(FREE_MIN);
-        // If the disk can't tell how much is free, the write itself will show it.
+        // If the free space can't be measured, go ahead: a full disk will make the write itself fail.
         let free = self.bytes_for(need).unwrap_or(u64::MAX);
         if free < need { Err(Error::DiskSpace { need, free }) } else { Ok(()) }
     }
@@ -121,13 +122,13 @@ impl FreeSpace {
         Ok(self.files()?.1)
     }
 
-    /// Returns how many bytes this node can write without using up its reserve; 0 if the disk can't tell.
+    /// Returns how many bytes this node can write without using its reserved space; 0 if that can't be measured.
     pub(crate) fn writable_bytes(&self) -> u64 {
         self.measurement().map_or(0, |space| space.free.saturating_sub(FREE_MIN).max(1))
     }
 
-    /// Returns how much an entry may take. `others` is the least number of bytes that another voter can still write, as
-    /// far as they have reported it.
+    /// Returns how much disk space an entry may use. `others` is the smallest number of writable bytes that any other
+    /// voter has reported.
     ///
     /// Errors: [`Error::DiskLow`]: the disk has too little space for any write.
     pub(crate) fn allowance(&self, others: Option<u64>) -> Result<Allowance, Error> {
@@ -142,7 +143,7 @@ impl FreeSpace {
         Ok(allowance(space.used, (space.free - FREE_MIN).min(others.unwrap_or(u64::MAX))))
     }
 
-    /// Returns the last measurement, or a new one if that is too old. Returns `None` if the disk can't tell.
+    /// Returns the last measurement, or a new one if the last is too old. Returns `None` if the measurement fails.
     fn measurement(&self) -> Option<Measurement> {
         let mut last = self.last.lock();
         let (database, written) = {
@@ -176,7 +177,7 @@ impl FreeSpace {
         let directory = self.paths.directory();
         let (mut wal, mut used) = (0, 0);
         for name in disk.list(&directory)? {
-            // A file that a load has replaced just now is gone.
+            // A file may have been removed since it was listed, if a load has just replaced it.
             let size = disk.stat(&directory.join(&name)).map_or(0, |stat| stat.size);
             used += size;
             wal += if name.ends_with("-wal") { size } else { 0 };
@@ -184,7 +185,7 @@ impl FreeSpace {
         Ok((wal, used))
     }
 
-    /// Returns why the disk takes no more data; `None` if it does.
+    /// Returns the error with which the disk refuses more data; `None` if it accepts data.
     pub fn disk_shortage(&self) -> Option<std::io::Error> {
         shortage(&*self.world.disk, &self.paths.directory(), &self.paths.temporary())
     }
@@ -194,7 +195,7 @@ impl FreeSpace {
         self.ensure_free(2 * self.used().unwrap_or(0))
     }
 
-    /// Whether the disk is so full that no copy should stay there.
+    /// Whether the disk is so full that copies of the database should be removed from it.
     pub fn is_short_of_space(&self) -> bool {
         self.ensure_free(0).is_err()
     }

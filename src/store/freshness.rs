@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::consistency::Consistency;
 
-/// How old the state may be for a client: its parameters `freshness` and `freshness_strict`.
+/// The maximum staleness that a client accepts, from its parameters `freshness` and `freshness_strict`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Freshness {
     pub max_age: Duration,
@@ -40,8 +40,9 @@ impl Age {
 }
 
 impl Consistency {
-    /// Whether this node's own state is older than the client allows. With a valid read lease it never is. Without one, a
-    /// leader goes by the last answer of its quorum, unless it hands over leadership: then another node may lead already and have accepted writes.
+    /// Whether this node's own state is older than the client allows. A node with a valid read lease is never stale. A
+    /// leader without a lease counts from the last time that a quorum answered it. That doesn't hold while it transfers
+    /// leadership, because another node may already lead and have accepted writes.
     pub fn is_stale(&self, freshness: Freshness) -> bool {
         if freshness.max_age.is_zero() || self.leadership.has_read_lease() {
             return false;

@@ -6,8 +6,10 @@
 //!            those that have begun may finish        successor can catch up
 //! ```
 //!
-//! Work that has waited here goes on when the gate opens. If the transfer was given up, its client notices nothing but the delay.
-//! Otherwise it finds that this node no longer leads, and its request is sent to the new leader.
+//! Work of several steps holds a [`Pass`] while it runs, and draining waits until all passes are returned.
+//!
+//! Waiting work continues when the gate opens. If the transfer was abandoned, its client notices only the delay.
+//! Otherwise the work finds that this node no longer leads, and its request is sent to the new leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,14 +24,16 @@ pub(crate) struct Gate(watch::Sender<State>);
 #[derive(Default)]
 struct State {
     passes: usize,
-    /// Number of [`Restriction`]s, and of those among them that also hold back single writes.
+    /// Number of [`Restriction`]s (`draining`), and number of restrictions that also hold back single writes
+    /// (`closed`).
     draining: usize,
     closed: usize,
     /// When draining began, and when a pass was last returned since then.
     drain: Option<(Instant, Instant)>,
 }
 
-/// Stands for work of several steps that a transfer of leadership would interrupt. The work has ended when all clones are dropped.
+/// Held by work of several steps that a transfer of leadership would interrupt. The pass is returned when all its
+/// clones are dropped.
 #[derive(Clone)]
 pub struct Pass {
     _held: Arc<HeldPass>,
@@ -47,7 +51,7 @@ impl Gate {
     /// Returns a pass, unless the gate is draining.
     pub(crate) fn try_enter(&self) -> Option<Pass> {
         let mut has_entered = false;
-        // Nobody waits for more passes, so nobody is woken.
+        // The closure returns false to wake no waiter, because none waits for the number of passes to rise.
         self.0.send_if_modified(|state| {
             has_entered = state.draining == 0;
             state.passes += usize::from(has_entered);
@@ -78,13 +82,14 @@ impl Gate {
 
     async fn wait_for(&self, condition: fn(&State) -> bool) {
         if !condition(&self.0.borrow()) {
-            // Boxed, so that each write's future doesn't have to hold it.
+            // Boxed to keep the future of every write small; most writes never get here.
             Box::pin(async { self.0.subscribe().wait_for(condition).await.is_ok() }).await;
         }
     }
 
-    /// Gives out no more passes, and waits until all are returned. Stops waiting if none is returned for `idle_max`, or after `total_max`.
-    /// If the gate is draining already, both count from when that began.
+    /// Stops giving out passes, and waits until all passes are returned. Stops waiting if no pass is returned for
+    /// `idle_max`, or after `total_max`. If the gate is already draining, the limits count from the start of that
+    /// earlier drain.
     pub(crate) async fn drain(&self, idle_max: Duration, total_max: Duration) -> Restriction {
         self.0.send_modify(|state| {
             state.draining += 1;
@@ -142,7 +147,7 @@ mod tests {
 
     use super::*;
 
-    /// Returns for how many seconds a drain waits for work that ends after these numbers of seconds.
+    /// Returns how many seconds a drain waits. `ends` lists after how many seconds each piece of work ends.
     async fn seconds_of_a_drain(ends: &[u64]) -> u64 {
         let (gate, began) = (Gate::default(), Instant::now());
         let work = ends.iter().map(|seconds| {

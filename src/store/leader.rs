@@ -1,5 +1,5 @@
 //! What a node does when it becomes leader: it proposes settings that the cluster has not agreed on yet. While it
-//! leads, it also aborts loads that nobody sends any more.
+//! leads, it also aborts abandoned loads, which are open in the log but which no node is sending any more.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -16,7 +16,7 @@ const PREPARE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause between two attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How often a leader checks for a load that nobody sends any more.
+/// How often a leader checks for an abandoned load.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Prepares this node to lead in each term in which it is elected, and aborts abandoned loads while it leads. Returns
@@ -84,7 +84,8 @@ async fn prepare_to_lead(parts: &Parts, term: u64) -> Result<(), Error> {
     parts.consistency.read_index(PREPARE_TIMEOUT).await?;
     parts.raft.wait_applied(parts.raft.log.last().map(|id| id.index), PREPARE_TIMEOUT).await?;
     if parts.observed.lock().is_waiting {
-        // It can neither read nor write; `SqliteUpgrade` hands leadership over.
+        // A node that waits for another node's database can neither read nor write. `SqliteUpgrade` transfers its
+        // leadership.
         return Err(Error::LeaderNotFound);
     }
     parts.leadership.lease.grant(term);
@@ -126,9 +127,11 @@ async fn prepare_to_lead(parts: &Parts, term: u64) -> Result<(), Error> {
     Ok(())
 }
 
-/// Aborts the open load, unless this process is sending it. The loads of earlier leaders are all applied here by now.
-/// The term doesn't tell who began a load, and the load may also be this node's own: it could not abort the load
-/// without a quorum, or it gave up before the load's first entry was committed.
+/// Aborts the open load, unless this process is sending it. All load entries of earlier leaders have been applied here
+/// by now.
+///
+/// Comparing terms would not be enough, because the abandoned load may be this node's own. The node may have been
+/// unable to abort the load without a quorum, or may have given up before the load's first entry was committed.
 async fn abort_abandoned_load(parts: &Parts) -> Result<(), Error> {
     if let Some(load_id) = parts.machine.call(|machine| machine.foreign_load()).await {
         let reason = "nobody sends it any more".into();
@@ -137,7 +140,7 @@ async fn abort_abandoned_load(parts: &Parts) -> Result<(), Error> {
     Ok(())
 }
 
-/// Changes are no longer recorded if no voter would deliver them.
+/// Stops recording changes of rows if no voter would deliver them.
 async fn stop_capturing(parts: &Parts) -> Result<(), Error> {
     let captures = parts.observed.lock().captures;
     if parts.recorded_changes.should_capture(captures) == Some(false) {

@@ -1,5 +1,6 @@
-//! The replicated database. [`Store`] runs statements, and has a part for every other job, such as [`Store::members`] or
-//! [`Store::backups`] (`parts`). This crate doesn't know HTTP, and the crates above it reach Raft only through it.
+//! The replicated database. [`Store`] runs statements. Every other job belongs to a *part* with its own type, such as
+//! [`Store::members`] or [`Store::backups`] (`src/store/parts.rs`). This crate knows nothing of HTTP, and the crates
+//! above it reach Raft only through it.
 //!
 //! ```text
 //! execute ─► propose ─► raft log ─► machine (writer's lane) ─► answer
@@ -9,6 +10,9 @@
 //! load ────► spool file ─► check ─► LoadBegin, chunks, LoadCommit through the log
 //! recovery ► raft/peers.json ─► replace the members, before Raft starts
 //! ```
+//!
+//! A *lane* is a serial executor for blocking work. The *machine* is Raft's state machine, which applies entries on the
+//! writer's lane.
 
 pub mod archive;
 pub mod attest;
@@ -99,7 +103,7 @@ pub struct Options {
     pub memory: u64,
     pub readers: PoolLimits,
     pub checkpoint: checkpoint::Options,
-    /// How long the node keeps what its checkpoints overwrite (`-recent-past`).
+    /// How long the node keeps the pages that its checkpoints overwrite, for time-travel queries (`-recent-past`).
     pub recent_past: Duration,
     pub maintenance: maintenance::Options,
     pub timing: Timing,
@@ -111,10 +115,10 @@ pub struct Options {
     pub reap: reap::Options,
     /// Indexes of log entries that are skipped (`-skip-entry`).
     pub skipped_entries: Vec<u64>,
-    /// The cluster starts from a backup (`-auto-restore`). Until that is loaded, its leader answers no reads and
-    /// accepts no writes.
+    /// Whether the cluster starts from a backup (`-auto-restore`). Until the backup is loaded, the leader answers no
+    /// reads and accepts no writes.
     pub awaits_backup: bool,
-    /// The data directory was rqlite's.
+    /// Set if the data directory is being taken over from rqlite.
     pub takeover: Option<takeover::Takeover>,
     pub startup_blocker: StartupBlocker,
     pub metrics: Arc<Metrics>,
@@ -140,12 +144,12 @@ impl StartupBlocker {
 #[derive(Clone)]
 pub struct Store {
     parts: Arc<Parts>,
-    /// The client in whose name this value writes; see [`Store::on_behalf_of`].
+    /// The client that is recorded as the author of writes through this handle; see [`Store::on_behalf_of`].
     author: Option<Author>,
 }
 
 impl Store {
-    /// Returns the same store, but what is written through it names `author` in the log.
+    /// Returns a handle to the same store whose writes record `author` in their log entries.
     pub fn on_behalf_of(&self, author: Author) -> Self {
         Self { parts: self.parts.clone(), author: Some(author) }
     }
@@ -180,7 +184,7 @@ impl Store {
         self.parts.consistency.is_ready()
     }
 
-    /// Whether this node applies every entry: it has the SQLite that the cluster requires, and has passed over nothing.
+    /// Whether this node applies every entry: it has the SQLite that the cluster requires, and has skipped no entry.
     pub fn applies_all_entries(&self) -> bool {
         self.parts.proposer.applies_all_entries()
     }
@@ -224,7 +228,7 @@ impl Store {
         self.parts.world.entropy.next_u64()
     }
 
-    /// Returns a new path in `tmp/`. `kind` is one of the names in `db/temporary.rs`.
+    /// Returns a new path in `tmp/`. `kind` is one of the names in `src/storage/db/temporary.rs`.
     pub fn temporary(&self, kind: &str) -> PathBuf {
         self.parts.temporaries.path(kind)
     }

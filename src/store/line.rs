@@ -1,12 +1,14 @@
-//! A line in which requests wait for their turn. It keeps a node useful when more requests arrive than it can serve.
+//! A *line* is a queue in which requests wait for their turn. Its order adapts, so that a node stays useful when more
+//! requests arrive than it can serve.
 //!
-//! Normally the oldest request is next. Under overload that order fails. The line grows until each request reaches its head just before
-//! its client gives up. The node then works only for clients that leave before they have an answer, and their retries keep the line
-//! that long, also after the overload has ended.
+//! Normally the oldest request is next. Under overload that order fails. The line grows until each request reaches the
+//! head just before its client times out. The node then works only for clients that leave before they have an answer.
+//! Their retries keep the line that long, even after the overload has ended.
 //!
-//! The line therefore notes how long the clients that give up have waited. While the oldest request has waited more than half as long,
-//! the *newest* request is next, which has nearly all its time left. Every fourth turn still goes to the oldest, so a patient client
-//! isn't starved. As long as no client gives up, the order is that of arrival.
+//! When a client gives up, the line therefore records how long it had waited. While the oldest request has waited more
+//! than half of that time, the *newest* request is next, because it has nearly all its time left. Every fourth turn
+//! still goes to the oldest request, so a client with a long timeout isn't starved. As long as no client gives up, the
+//! order is first in, first out.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,10 +17,11 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-/// A client that leaves sooner than this didn't want to wait at all. It says nothing about the patience of others.
+/// A client that leaves sooner than this is ignored. It didn't want to wait at all, so it says nothing about the
+/// timeouts of other clients.
 const PATIENCE_MIN: Duration = Duration::from_millis(100);
 
-/// A client that has given up counts for as long as it had waited, and this much longer.
+/// A client that has given up affects the order for as long as it had waited, plus this time.
 const REMEMBERED: Duration = Duration::from_secs(1);
 
 /// One in this many turns goes to the oldest request in any case.
@@ -32,7 +35,7 @@ pub(crate) struct Line(Mutex<State>);
 struct State {
     /// Whether a request has the turn.
     is_taken: bool,
-    /// The other requests, by their tickets, which rise.
+    /// The waiting requests by ticket number, which is their order of arrival.
     waiting: BTreeMap<u64, Waiter>,
     tickets: u64,
     turns: u64,
@@ -55,7 +58,7 @@ struct Departure {
 pub(crate) struct Place<'a> {
     line: &'a Line,
     since: Instant,
-    /// `None`: it has passed the turn on.
+    /// `None` once the request has passed the turn on.
     ticket: Option<u64>,
     is_finished: bool,
 }
@@ -93,7 +96,7 @@ impl State {
         self.turns += 1;
         let takes_newest = !self.turns.is_multiple_of(OLDEST_EVERY) && self.is_overloaded();
         match if takes_newest { self.waiting.pop_last() } else { self.waiting.pop_first() } {
-            // If the request is being dropped just now, its place passes the turn on.
+            // The send fails if the request is being dropped just now. Dropping its `Place` then passes the turn on.
             Some((_, waiter)) => _ = waiter.call.send(()),
             None => self.is_taken = false,
         }
@@ -118,7 +121,7 @@ impl Place<'_> {
         }
     }
 
-    /// Notes that the request has got what it has waited for.
+    /// Records that the request was served, so that it doesn't count as having given up.
     pub(crate) fn finish(mut self) {
         self.is_finished = true;
     }
@@ -163,7 +166,8 @@ mod tests {
         assert!(line.is_empty());
     }
 
-    /// The line can serve 600 requests in a minute. In the order of arrival, it would serve none of them in time.
+    /// The line can serve 600 requests in a minute. With first in, first out, it would serve none of these clients in
+    /// time.
     #[tokio::test(start_paused = true)]
     async fn clients_that_give_up_and_retry_leave_most_of_the_capacity() {
         let (line, served, began) = (Line::default(), Cell::new(0), Instant::now());

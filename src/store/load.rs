@@ -42,29 +42,34 @@ use rqlite_storage::db::readers::Readers;
 use rqlite_storage::db::temporary::TemporaryFile;
 use rqlite_storage::db::value::StatementResult;
 
-/// Why an empty load is refused. Most clients turn a POST that gets a 301 into a request without a body.
+/// The message for an empty load. It mentions redirects, because most clients drop the body of a POST when they follow
+/// a 301.
 const EMPTY_BODY: &str = "the request has no body, so nothing was loaded. If the client has followed a redirect, it has dropped the \
                           body: leave out `redirect`, send the file to the leader, or use curl's --post301";
 
-/// SQL text of this many bytes or more is first made into a database file, if the database is empty. Any other text is
-/// run by each node.
+/// SQL text of this many bytes or more is first made into a database file, if the database is empty. In all other
+/// cases, each node runs the text.
 const BUILD_BYTES_MIN: u64 = 16 << 20;
 
-/// Number of chunks that are proposed at once. The nodes sync their logs after each time, and other writes wait for that.
+/// Number of chunks that are proposed at once. The nodes fsync their logs after each such window, and other writes wait
+/// for that fsync.
 const WINDOW: usize = 8;
 
-/// The same after the nodes have needed longer than [`SLOW_WINDOW_TIME`] for one window: then the number of syncs matters more than their size.
+/// Replaces [`WINDOW`] once a window has taken longer than [`SLOW_WINDOW_TIME`]. On such nodes, the number of fsyncs
+/// matters more than their size.
 const WINDOW_SLOW: usize = 16;
 const SLOW_WINDOW_TIME: Duration = Duration::from_secs(1);
 
-// A follower gets them at once, too. Each chunk needs a few bytes more in the log.
+// A whole window must fit into one message to a follower. Each chunk needs a few extra bytes in the log.
 const _: () = assert!(WINDOW_SLOW * (CHUNK_SIZE + 1024) <= CHUNK_BYTES);
 
-/// How long a load goes on without a quorum. Its data can keep nodes from answering for a moment. But a load that
-/// stood still until the nodes are back would change the database long after everybody has given it up.
+/// How long a load continues without a quorum. A short loss is tolerated, because the load's own data can keep nodes
+/// from answering for a moment. But a load that waited until the nodes are back would change the database long after
+/// the user has given up on it.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a load waits until its chunks are purged from the log. With a slow disk, that goes on after the client has its answer.
+/// How long a load waits for its chunks to be purged from the log. With a slow disk, the purge continues after the
+/// client has its answer.
 const PURGE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How often a load checks whether there is a leader.
@@ -75,7 +80,8 @@ const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(250);
 pub struct Loaded {
     /// The results of SQL text.
     pub executed: Option<Executed>,
-    /// What was rebuilt in a database file, and which of its constraints don't hold in this SQLite.
+    /// Warnings about a database file: which indexes were rebuilt, and which constraints don't hold with this version
+    /// of SQLite.
     pub warnings: Vec<String>,
 }
 
@@ -92,12 +98,12 @@ pub struct Loads {
     pub(crate) checkpointer: Arc<Checkpointer>,
     pub(crate) archive: Arc<Archive>,
     pub(crate) uploads: Arc<Uploads>,
-    /// The client that the log entries name.
+    /// The client that is recorded as the author in the log entries.
     pub(crate) author: Option<Author>,
 }
 
 impl Loads {
-    /// Does the same as [`Loads::load_encoded`] with a text whose encoding the client doesn't name, and returns only its results.
+    /// Calls [`Loads::load_encoded`] without an encoding, and returns only the results of the SQL text.
     pub async fn load<S, E>(
         self,
         body: S,
@@ -110,9 +116,10 @@ impl Loads {
         Ok(self.load_encoded(body, announced, None, permit).await?.executed)
     }
 
-    /// Replaces the database with the file in `body`, or runs the SQL text in it and returns the results. `announced`
-    /// is the length of the body, if known, and `encoding` that of the text. Returns once this is done on this node. An
-    /// empty body is refused. `permit` is held until the work has ended, even if the client disconnects before that.
+    /// Replaces the database with the file in `body`, or runs the SQL text in `body` and returns the results.
+    /// `announced` is the length of the body, if known, and `encoding` is the character encoding of SQL text. Returns
+    /// once the load is applied on this node. An empty body is refused. `permit` is held until the work has ended, even
+    /// if the client disconnects before that.
     pub async fn load_encoded<S, E>(
         self,
         body: S,
@@ -164,12 +171,13 @@ impl Loads {
         self.replicate(file, received, Some(0)).await.map(drop)
     }
 
-    /// Prepares the load of SQL text. If the text is long and the database is empty, this node makes a database file of it, and all
-    /// nodes just swap that file in. Otherwise each node would stand still while it runs the text
+    /// Prepares the load of SQL text. If the text is long and the database is empty, this node builds a database file
+    /// from the text, and all nodes just swap that file in. Otherwise each node would be blocked while it runs the text
     /// (`docs/design/hazards.md#h24`).
     async fn prepare_text(&self, text: &TemporaryFile, received: &mut Received) -> Result<Option<Built>, Error> {
         let is_long = received.length >= BUILD_BYTES_MIN || self.world.chaos.should_inject("text load as a file");
-        // Only a new file can get another encoding.
+        // Text that sets a database encoding other than UTF-8 also needs a new file, because the encoding of an
+        // existing database can't be changed.
         let since = if is_long || received.text_encoding != TextEncoding::Utf8 {
             self.raft
                 .machine
@@ -219,7 +227,8 @@ impl Loads {
         self.commit(LoadCommit { unchanged_since, ..received.into_commit(load_id) }, None).await
     }
 
-    /// Sends a file to the nodes, and returns the id of that load once a majority has it. The caller has to commit or abort the load.
+    /// Sends a file to the nodes, and returns the id of the load once a majority has the file. The caller has to commit
+    /// or abort the load.
     pub(crate) async fn stage(&self, file: TemporaryFile, received: &Received) -> Result<u64, Error> {
         let size = received.length;
         let id = self.world.entropy.next_u64();
@@ -229,7 +238,8 @@ impl Loads {
         let answer = match self.propose(begin, Limits::default()).await {
             Ok(Proposed { index, response: Response::Done }) => self.send(index, path, size).await.map(|()| index),
             Ok(_) => Err(Error::LoadAlreadyInProgress),
-            // The load may still begin, but it is never committed. So the client may try again.
+            // The first entry may still be committed, but the load's final entry will never follow. The client may
+            // therefore retry safely.
             Err(Error::LeadershipLost) => Err(Error::LeaderNotFound),
             Err(error) => Err(error),
         };
@@ -244,8 +254,9 @@ impl Loads {
         if let Err(error) = self.send_chunks(load_id, path, size).await {
             return Err(self.abort(load_id, error).await);
         }
-        // If this node can't take the file, the load must fail before the commit. The file is valid, so the reason is a problem of
-        // this node. All nodes sync their files at the same time.
+        // If this node can't accept the file, the load must fail before the commit. The file is valid, so the cause
+        // would be a problem of this node. The local and the remote checks run concurrently, so that all nodes fsync
+        // their files at the same time.
         let index = self.raft.machine.call(|machine| machine.applied().last_applied.map_or(0, |id| id.index)).await;
         let staged_here =
             self.raft.machine.call(move |machine| machine.stage(load_id)).map_err(|why| Error::LoadRefused(why.into()));
@@ -255,7 +266,8 @@ impl Loads {
         Ok(())
     }
 
-    /// Commits a staged load, and returns the index of that entry. The caller may `hold` the write lock until then.
+    /// Commits a staged load, and returns the index of the commit entry. A caller that already has the write lock
+    /// passes it as `hold`, and it is held until the commit.
     pub(crate) async fn commit(
         &self,
         commit: LoadCommit,
@@ -299,7 +311,7 @@ impl Loads {
             let began = Instant::now();
             let chunks = reading.await.expect("a lane's job panicked").map_err(failed)?;
             offset = chunks.last().map_or(size, |chunk| chunk.offset + chunk.data.len() as u64);
-            // The next window is read while the nodes sync this one.
+            // Read the next window while the nodes fsync the current one.
             reading = read(offset, window);
             let payloads = chunks
                 .into_iter()
@@ -338,7 +350,7 @@ impl Loads {
         }
     }
 
-    /// Aborts an open load, and returns the error for the client. If this fails, a leader aborts the load later.
+    /// Aborts an open load, and returns the error for the client. If the abort fails, a leader aborts the load later.
     pub(crate) async fn abort(&self, load_id: u64, error: Error) -> Error {
         let abort = Kind::LoadAbort(LoadAbort { load_id, reason: error.to_string() });
         match self.propose_end(load_id, abort, Limits::default()).await {
@@ -348,8 +360,9 @@ impl Loads {
         }
     }
 
-    /// Proposes the entry that commits or aborts a load. If that fails, for example in a moment without a quorum, the load may still be
-    /// open, and would block all later ones. So it is then left to the leader's duties, which abort it.
+    /// Proposes the entry that commits or aborts a load. If that fails, for example in a moment without a quorum, the
+    /// load may still be open, and would block all later loads. This process then disowns the load, so that the
+    /// leader's periodic check aborts it (`src/store/leader.rs`).
     async fn propose_end(&self, load_id: u64, kind: Kind, limits: Limits) -> Result<Proposed, Error> {
         let proposed = self.propose(kind, limits).await;
         if proposed.is_err() {
@@ -363,11 +376,11 @@ impl Loads {
     }
 }
 
-/// A database file that was made of SQL text.
+/// A database file that was built by running SQL text.
 struct Built {
     file: TemporaryFile,
     received: Received,
-    /// The result of the text.
+    /// The results of the SQL text's statements.
     executed: Executed,
     /// Index of the last change of the empty database that the file is to replace.
     since: u64,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::{Error, Store};
 use rqlite_storage::command::{Execute, Statement};
 
-/// How often to do what; zero means never.
+/// Intervals of the periodic tasks; zero means never.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// `-auto-optimize-int`

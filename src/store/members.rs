@@ -34,10 +34,10 @@ use rqlite_raft::state::Follower;
 use rqlite_raft::types::{Node, NodeId};
 use rqlite_raft::{Raft, consensus};
 
-/// Interval at which a wait checks its condition.
+/// Interval at which this module's polling loops check their conditions.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Why the membership wasn't changed, or leadership not handed over. Where rqlite has the same error, the text is
+/// Why the membership wasn't changed, or leadership wasn't transferred. Where rqlite has the same error, the message is
 /// rqlite's to the byte.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
@@ -56,7 +56,8 @@ pub enum Error {
     AlreadyLeader,
     #[error("cannot step down to a non-voter")]
     NotVoter,
-    /// The node would compute other results from the same log (`docs/design/hazards.md#h16`).
+    /// The node has a different SQLite fingerprint, so it could compute different results from the same log
+    /// (`docs/design/hazards.md#h16`).
     #[error("the node's SQLite is not the cluster's ({theirs}, not {ours}): use the same version of rqlited")]
     OtherFingerprint { ours: String, theirs: String },
     #[error("this cluster needs version {0} of rqlited or later")]
@@ -129,7 +130,7 @@ impl Members {
         state.membership().nodes().map(member).collect()
     }
 
-    /// Returns the other members if this node leads.
+    /// Returns how far each other member is behind. Empty unless this node leads.
     pub fn lags(&self) -> Vec<Lag> {
         let state = self.raft.state();
         let last = self.raft.log.last().map_or(0, |last| last.index);
@@ -156,7 +157,7 @@ impl Members {
         Some(leader)
     }
 
-    /// Waits until another node leads than the one at `address`, and returns where that one is.
+    /// Waits until the leader is a different node than the one at `address`, and returns the new leader's address.
     pub async fn wait_for_other_leader(&self, address: &str) -> String {
         loop {
             sleep(POLL_INTERVAL).await;
@@ -181,7 +182,8 @@ impl Members {
         &self.options.node_id
     }
 
-    /// Notes whether the leader has said that this node is no member. A node that was away then never gets the entry that removed it.
+    /// Records whether the leader has said that this node isn't a member. A node that was offline when it was removed
+    /// never receives the entry that removed it, so its own log can't tell.
     pub fn set_removed(&self, is_removed: bool) {
         self.leadership.is_removed.store(is_removed, Ordering::Relaxed);
     }
@@ -191,7 +193,7 @@ impl Members {
         self.leadership.is_removed.load(Ordering::Relaxed)
     }
 
-    /// Whether a recovery is still in progress. Until it ends, the cluster needs all of its members.
+    /// Whether a recovery from `raft/peers.json` is still in progress. Until it ends, a quorum needs all members.
     pub fn is_recovering(&self) -> bool {
         self.raft.state().membership().get_joint_config().len() > 1
     }
@@ -216,8 +218,8 @@ impl Members {
         self.list().iter().any(|member| member.is_voter && member.id == id.as_str())
     }
 
-    /// Returns the URL of a member's API, as the member last announced it. If it has announced nothing yet, the address is the
-    /// one with which it joined, and the scheme is the one of this node.
+    /// Returns the URL of a member's API, as the member last announced it. If it has announced nothing yet, uses the
+    /// address with which it joined, and this node's own scheme.
     pub fn api_url(&self, member: &Member) -> String {
         let announced = self.client.peers().get(&member.id).map(|hello| (hello.https, hello.http_addr));
         let (https, address) = announced.unwrap_or_else(|| (self.options.https, member.node.http_addr.clone()));
@@ -229,7 +231,8 @@ impl Members {
         self.client.identity()
     }
 
-    /// Returns what the node `id` says about itself. It may be this node. `None` if it was never heard.
+    /// Returns the greeting with which the node `id` introduces itself. `id` may be this node. `None` if this node has
+    /// never heard from it.
     pub(crate) fn introduction(&self, id: &str) -> Option<Hello> {
         if id == self.options.node_id { Some(self.identity().hello()) } else { self.client.peers().get(id) }
     }
@@ -254,7 +257,7 @@ impl Members {
         self.list().into_iter().filter(|member| member.id != self.options.node_id)
     }
 
-    /// Returns what the node `id` last said about itself. `None` if it was never heard.
+    /// Returns the last greeting of the node `id`. `None` if this node has never heard from it.
     pub(crate) fn hello(&self, id: &str) -> Option<Hello> {
         self.client.peers().get(id)
     }

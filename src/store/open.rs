@@ -63,8 +63,8 @@ impl Store {
             let membership = raft.membership().await?;
             let membership = membership.membership();
             check_is_no_copy(&client, &options, membership).await?;
-            // A sole voter commits an entry as soon as the entry is in its log. So clients may have seen more than the
-            // saved commit index covers, and the whole log must be applied again.
+            // A sole voter commits an entry as soon as the entry is in its log. Clients may therefore have seen entries
+            // beyond the saved commit index, and the whole log must be applied again before reads are answered.
             let ready_at = if votes_alone(membership, &options.node_id) { last } else { raft.log.saved_committed() };
             let ready_at = ready_at.max(takeover::ready_at(&options));
             let opened = Opened { raft, client, readers, pins, past, observed, outcomes, fatal, ready_at };
@@ -170,8 +170,8 @@ async fn recover(
     recovering.await
 }
 
-/// Fails if this directory was copied from a running node. That node answers at the address that the members know. It is
-/// asked before other nodes can reach this one.
+/// Fails if this directory was copied from a node that is still running. The original would answer at the address in
+/// the membership, so that address is probed. This happens before other nodes can reach this node.
 async fn check_is_no_copy(client: &peer::Client, options: &Options, membership: &Membership) -> Result<(), Error> {
     let Some(known) = membership.get_node(&options.node_id.as_str().into()) else { return Ok(()) };
     let has_moved = known.raft_addr != options.node.raft_addr;

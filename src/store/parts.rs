@@ -1,5 +1,5 @@
-//! Builds the parts of the store, and hands them out. Each part holds only parts that are built before it, and none holds the
-//! [`Store`].
+//! Builds the *parts* of the store, and provides their accessors. A part is a type with one job, such as backups or
+//! membership. Each part holds only parts that are built before it, and none holds the [`Store`].
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -93,7 +93,8 @@ pub(crate) struct Parts {
     pub is_retired: AtomicBool,
 }
 
-/// Builds a part from clones of the variables that its fields are named after. Fields of its own follow a semicolon.
+/// Builds a part. Each field before the semicolon gets a clone of the variable of the same name. The fields after the
+/// semicolon are given with their values.
 macro_rules! part {
     ($part:ident { $($shared:ident),* $(; $($own:ident: $value:expr),*)? }) => {
         Arc::new($part { $($shared: $shared.clone(),)* $($($own: $value,)*)? })
@@ -232,7 +233,7 @@ impl Parts {
     }
 }
 
-/// The parts that other crates use. Each type says what it does.
+/// The parts that other crates use. Each part is documented at its type.
 impl Store {
     pub fn leadership(&self) -> &Arc<Leadership> {
         &self.parts.leadership
@@ -294,7 +295,7 @@ impl Store {
         &self.parts.damage
     }
 
-    /// Returns what loads files in the name of this store's client. Its methods take it by value.
+    /// Returns a loader that writes on behalf of this handle's client. Its methods consume it.
     pub fn loads(&self) -> Loads {
         let parts = &self.parts;
         Loads {
@@ -313,7 +314,7 @@ impl Store {
         }
     }
 
-    /// Returns what undoes writes in the name of this store's client. Its methods take it by value.
+    /// Returns an undo handle that writes on behalf of this handle's client. Its methods consume it.
     pub fn undo(&self) -> Undo {
         let parts = &self.parts;
         Undo {

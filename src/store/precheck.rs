@@ -1,7 +1,8 @@
-//! Refuses a request as a whole, before it gets into the log, if its text shows that running a part of it could cost data.
+//! Refuses a request as a whole, before it gets into the log, if its SQL shows that running only a part of it could
+//! lose data.
 //!
-//! The writer refuses single statements, and goes on with the next one. That isn't enough here: the statement that does the damage, such
-//! as the `DROP TABLE` of a migration, is a sound one, and may even belong to a later request.
+//! When the writer refuses a statement, it continues with the next one. That isn't enough here. The statement that
+//! loses the data, such as the `DROP TABLE` of a migration, is valid in itself, and may even belong to a later request.
 
 use super::{Error, Store};
 use rqlite_base::sql::{Class, TemporaryObjects, classify, statements};
@@ -20,21 +21,22 @@ const PRAGMA_IS_QUEUED: &str = "PRAGMA foreign_keys=OFF can't be queued, because
 /// In which transaction the statements of a request run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Enclosure {
-    /// In none, unless they begin one.
+    /// In no transaction, unless they begin one themselves.
     None,
     Own,
-    /// In one with the statements of other queued requests.
+    /// In a transaction that is shared with other queued requests.
     Shared,
 }
 
 impl Store {
     /// Fails with [`Error::Refused`] if the request must not run.
     pub fn precheck(&self, statements: &Statements, enclosure: Enclosure) -> Result<(), Error> {
-        // In a transaction of its own, the writer knows for certain, and can undo everything.
+        // A request with its own transaction needs no prediction: the writer sees whether a temporary object is left,
+        // and can roll everything back.
         if enclosure != Enclosure::Own {
             check_temporary_objects(statements)?;
         }
-        // Few requests name the pragma.
+        // Fast path: few requests mention the pragma.
         if !statements.texts().any(names_pragma) {
             return Ok(());
         }
@@ -47,7 +49,8 @@ impl Store {
     }
 }
 
-/// Fails if the statements would leave a temporary table behind. It may be the only copy of a table that they drop.
+/// Fails if the statements would leave a temporary table behind. Temporary tables don't outlast their request, and this
+/// one may hold the only copy of a table that the statements drop.
 fn check_temporary_objects(request: &Statements) -> Result<(), Error> {
     if !request.texts().any(TemporaryObjects::may_be_created_by) {
         return Ok(());
@@ -68,8 +71,9 @@ fn names_pragma(sql: &str) -> bool {
     memchr::memchr_iter(b'_', sql).any(is_there)
 }
 
-/// Whether a transaction switches off foreign keys, and ends before any write could use that. Its client must expect the pragma to last.
-/// `are_enforced`: foreign keys are on before the request.
+/// Whether a transaction switches off foreign keys, and ends before any write has run with that setting. The client
+/// then evidently expects the pragma to outlast the transaction, which it doesn't. `are_enforced` says whether foreign
+/// keys are on before the request.
 fn is_lost<'a>(texts: impl Iterator<Item = &'a str>, enclosure: Enclosure, mut are_enforced: bool) -> bool {
     let is_enclosed = enclosure != Enclosure::None;
     let mut has_begun = is_enclosed;
@@ -110,7 +114,7 @@ mod tests {
         #[track_caller]
         fn check(texts: &[&str], enclosure: Enclosure, want: bool) {
             assert_eq!(is_lost(texts.iter().copied(), enclosure, true), want, "{texts:?}");
-            // If they are off already, nothing is lost.
+            // If foreign keys are off already, nothing is lost.
             assert!(!is_lost(texts.iter().copied(), enclosure, false), "{texts:?}");
             assert_eq!(texts.iter().any(|text| names_pragma(text)), texts.concat().to_lowercase().contains(PRAGMA));
         }

@@ -1,4 +1,5 @@
-//! Writes entries to the log. Each gets the time, a random seed and its limits here, so that all nodes compute the same from it.
+//! Proposes entries to Raft. Each entry gets the current time, a random seed and its limits here, so that all nodes
+//! compute the same result from it.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -24,7 +25,7 @@ use rqlite_raft::types::{NodeId, Payload};
 use rqlite_storage::command::{Author, Command, Kind, Limits, StreamState};
 use rqlite_storage::db::budget::{STATEMENT_STEPS, STEPS_PER_MS};
 
-/// How long a write waits until this leader is prepared.
+/// How long a write waits for a new leader to finish its preparation (`src/store/leader.rs`).
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// For a request larger than this many bytes, the free space is checked separately.
@@ -33,7 +34,7 @@ const LARGE_REQUEST_BYTES: usize = 1 << 20;
 /// How often a write checks whether the log accepts it.
 const LOG_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Makes log entries of commands, and proposes them.
+/// Turns commands into log entries, and proposes them.
 pub(crate) struct Proposer {
     pub(crate) world: World,
     pub(crate) options: Arc<crate::Options>,
@@ -43,7 +44,7 @@ pub(crate) struct Proposer {
     pub(crate) free_space: Arc<FreeSpace>,
     pub(crate) leadership: Arc<Leadership>,
     pub(crate) members: Arc<Members>,
-    /// Whoever proposes a change of the database takes this first.
+    /// Must be taken before a change of the database is proposed.
     pub(crate) write_lock: WriteLock,
     pub(crate) backlog: Backlog,
 }
@@ -60,13 +61,14 @@ pub struct Sender<'a> {
     pub writes: Option<&'a RequestWrites>,
 }
 
-/// Tells whether a request has reached the log. It lets another task end the request at a moment when no entry of it is on its way.
+/// Records whether a request has proposed an entry. It lets another task cancel the request at a moment when none of
+/// the request's entries is in flight.
 #[derive(Default)]
 pub struct RequestWrites(tokio::sync::Mutex<bool>);
 
 impl RequestWrites {
-    /// Waits until the entry that is on its way has its outcome, if there is one. No other is proposed while the result exists. Its value
-    /// says whether the request has proposed any entry.
+    /// Waits until the request's entry in flight, if there is one, has its outcome. The request proposes no further
+    /// entry while the returned guard exists. The guard's value says whether the request has proposed any entry.
     pub async fn hold(&self) -> tokio::sync::MutexGuard<'_, bool> {
         self.0.lock().await
     }
@@ -90,13 +92,14 @@ impl Proposer {
         self.propose_for(Sender::default(), kind, Limits::default())
     }
 
-    /// Does the same for a client.
+    /// Like [`Proposer::propose`], on behalf of a client.
     pub(crate) async fn propose_for(&self, sender: Sender<'_>, kind: Kind, limits: Limits) -> Result<Proposed, Error> {
         let Sender { author, term, stream, writes, .. } = sender;
-        // These are a part of what makes this node ready to lead.
+        // These commands are a part of the leader's preparation, so they can't wait for it.
         let is_preparation =
             matches!(kind, Kind::Settings(_) | Kind::Capture(_) | Kind::LoadAbort(_) | Kind::Recompute(_));
-        // A leader that has given up its damaged database still confirms reads, and takes the load that replaces the database.
+        // A leader that has abandoned its corrupt database still confirms reads, and accepts the load that replaces the
+        // database.
         let needs_no_database = matches!(
             kind,
             Kind::Barrier(_) | Kind::LoadBegin(_) | Kind::LoadChunk(_) | Kind::LoadCommit(_) | Kind::Boot(_)
@@ -115,7 +118,8 @@ impl Proposer {
         let payload = Payload::from(&command);
         // The command may be large, and the payload holds the same data.
         drop(command);
-        // On a busy machine, the leader can lose its quorum for a moment. Nobody else is elected before the heartbeat timeout.
+        // On a busy machine, the leader can lose its quorum for a moment. Keep waiting for one heartbeat timeout,
+        // because no other node can be elected before that.
         let grace_period = self.options.timing.heartbeat_timeout;
         let proposing = match term {
             None => Either::Left(self.raft.propose(payload)),
@@ -124,8 +128,8 @@ impl Proposer {
         match self.leadership.while_leader_is_known(grace_period, pin!(proposing)).await {
             Ok(proposed) => Ok(proposed?),
             Err(_) => {
-                // The entry is in the log and may still be committed. So the error must not be "leader not found":
-                // clients take that for a write that did not happen, and send it again.
+                // The entry is in the log and may still be committed, so the error must not be "leader not found".
+                // Clients take that error to mean that the write did not happen, and send it again.
                 self.world.chaos.reached("writes: pending when the lease expired");
                 Err(Error::LeadershipLost)
             }
@@ -147,9 +151,9 @@ impl Proposer {
         }
     }
 
-    /// Whether writes may follow: the cluster requires this leader's SQLite, and records changes if this node is to deliver
-    /// them. A leader that has only just been elected needs a moment for that, so this waits for it: in a new cluster the
-    /// first writes would otherwise not obey `-fk`, and their changes would be missing.
+    /// Whether this leader is ready for writes: the cluster requires this node's SQLite, and records changes if this
+    /// node is to deliver them. A newly elected leader needs a moment to set that up, so this function waits. Otherwise
+    /// the first writes of a new cluster would ignore `-fk`, and their changes wouldn't be recorded.
     async fn is_prepared(&self) -> bool {
         let began = Instant::now();
         loop {
@@ -164,13 +168,13 @@ impl Proposer {
         }
     }
 
-    /// Whether this node applies every entry: it has the SQLite that the cluster requires, and has passed over nothing.
+    /// Whether this node applies every entry: it has the SQLite that the cluster requires, and has skipped no entry.
     pub(crate) fn applies_all_entries(&self) -> bool {
         let observed = self.observed.lock();
         observed.fingerprint == self.members.identity().fingerprint() && !observed.is_waiting
     }
 
-    /// Whether damage is the only reason why this node doesn't apply every entry.
+    /// Whether this node skips entries only because it has abandoned its corrupt database.
     pub(crate) fn has_only_abandoned(&self) -> bool {
         let observed = self.observed.lock();
         let ours = self.members.identity().fingerprint();
@@ -180,8 +184,8 @@ impl Proposer {
             && observed.required_fingerprint == ours
     }
 
-    /// Waits until the log has room for another write. It always has, unless the writer or the disk is far behind. Only writes of
-    /// which many may come at once need a `shape`.
+    /// Waits until the log has room for another write. There is always room, unless the writer or the disk is far
+    /// behind. Only writes that may arrive in bursts need a `shape`.
     ///
     /// Errors: [`Error::EnqueueTimeout`]; the write was not done.
     pub(crate) async fn enqueue(&self, shape: Option<Shape>) -> Result<Admission<'_>, Error> {
@@ -201,7 +205,8 @@ impl Proposer {
         Load { entries: last.saturating_sub(applied), apply_time: self.raft.apply_time() }
     }
 
-    /// Returns about how long a new entry takes to be committed. It may have to wait for one message and one fsync before its own.
+    /// Estimates how long a new entry takes to be committed. The factor is two, because the entry may have to wait for
+    /// the previous round trip and fsync before its own.
     fn commit_time(&self) -> Duration {
         2 * (self.leadership.round_trip() + self.raft.log.disk_speed().syncs.last())
     }
@@ -231,7 +236,7 @@ impl Proposer {
         Ok(Limits { request_steps, statement_steps, max_bytes, growth_bytes, statement_bytes, rows_bytes: 0 })
     }
 
-    /// Returns the limits of a load, which may take any time.
+    /// Returns the limits of a load, which has no time limit.
     pub(crate) fn load_limits(&self) -> Limits {
         let Allowance { max_bytes, growth_bytes } = self.allowance().unwrap_or_default();
         Limits { max_bytes, growth_bytes, statement_bytes: self.statement_bytes(), ..Limits::default() }
@@ -249,7 +254,7 @@ impl Proposer {
         super::memory::for_preparing(self.statement_bytes(), self.options.memory)
     }
 
-    /// Returns how much memory each statement of a new entry may hold; 0: the limit of older versions, which know no other.
+    /// Returns how much memory each statement of a new entry may hold. 0 stands for the fixed limit of older versions.
     pub(crate) fn statement_bytes(&self) -> u64 {
         self.observed.lock().statement_bytes
     }

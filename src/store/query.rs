@@ -47,13 +47,14 @@ impl Store {
         self.query_for(None, query).await
     }
 
-    /// Does the same for a client that could also write, and for its Hrana stream if it has one. These have checked their
-    /// pragmas already.
+    /// Like [`Store::query`], for a client that could also write, and with the state of its Hrana stream if it has one.
+    /// The caller has already checked the pragmas.
     pub async fn query_for(&self, stream: Option<StreamState>, query: Query) -> Result<Reads, Error> {
         let deadline = query.db_timeout.map(|timeout| Instant::now() + timeout);
         let basis = self.parts.consistency.wait_until_readable(query.level, query.linearizable_timeout).await?;
-        // The state is confirmed once, before the first rows are sent. A slow client can delay its later statements until this node has
-        // lost its leadership, and has applied a write that the next leader doesn't show yet.
+        // Leadership is confirmed only once, before the first rows are sent, so all statements must read the state of
+        // that moment. Otherwise a slow client could delay its later statements until this node has become a follower,
+        // and has applied a write that the new leader doesn't show yet.
         let keeps_state = basis != ReadBasis::Own && query.statements.len() > 1;
         let options = QueryOptions {
             stream,
@@ -64,10 +65,11 @@ impl Store {
         Ok(Reads { reading, basis })
     }
 
-    /// Checks that the rows read so far may be sent: the read lease may have expired since the read began, and the read may have met
-    /// damage. After [`Error::LeaderNotFound`], another node has to answer.
+    /// Checks that the rows read so far may be sent: the read lease may have expired since the read began, or the read
+    /// may have found corruption. After [`Error::LeaderNotFound`], another node has to answer.
     pub async fn confirm_lease(&self, basis: ReadBasis) -> Result<(), Error> {
-        // A client that has asked for this node's own state gets the error of its statement, which names the page.
+        // A read of this node's own state isn't sent elsewhere. Its client gets the statement's error, which names the
+        // corrupt page.
         if basis != ReadBasis::Own {
             self.parts.damage.wait_for_successor().await;
             if self.parts.damage.avoids_own_file() {

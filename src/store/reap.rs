@@ -58,15 +58,16 @@ pub async fn watch(store: Store) {
     }
 }
 
-/// Returns the members that have been silent for too long. `leading` is the term in which this node was last seen to
-/// lead, and since when.
+/// Returns the members that have been silent for too long. `leading` holds the term in which this node was last seen to
+/// lead, and the time when it was first seen to lead in that term.
 fn dead(raft: &Raft, options: &Options, leading: &mut Option<(u64, Instant)>) -> Vec<(NodeId, &'static str)> {
     let state = raft.state();
-    // Answers are only known for the present term, which may have begun since the last check.
+    // Raft knows the followers' answers only for the current term, so restart the clock if the term has changed since
+    // the last check.
     leading.take_if(|(term, _)| *term != state.term());
     let led = leading.get_or_insert((state.term(), Instant::now())).1.elapsed();
     let dead = state.followers().filter_map(|Follower { id, node, is_voter, answered, .. }| {
-        // A voter that is still catching up has no vote yet, but is no read replica.
+        // A joining voter that is still catching up has no vote yet, but gets the timeout for voters.
         let (limit, kind) =
             if is_voter || node.wants_vote { (options.voters, "voting") } else { (options.others, "non-voting") };
         let silent = answered.map_or(led, |ago| ago.min(led));

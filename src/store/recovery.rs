@@ -1,21 +1,24 @@
-//! Recovery with the file `raft/peers.json`. An operator writes the file to say who the members are, when too few of
-//! the members that the log knows are left, or when all of them have new addresses. Each remaining node recovers by
-//! itself when it starts, before Raft runs.
+//! Recovery with the file `raft/peers.json`. An operator writes the file to define the members when too few of the old
+//! members are left for a quorum, or when all of them have new addresses. Each remaining node recovers by itself when
+//! it starts, before Raft runs.
 //!
 //! ```text
 //! peers.json ─► db.state: members, incarnation, "ignore what the log says about members" ─► peers.info
 //! ```
 //!
-//! The logs stay as they are. They may end differently, so Raft decides which one counts: *all* members in the file
-//! take part in the first election, and the node with the most complete log wins it. Its log holds every acknowledged
-//! write that any of them still has. After that a majority is enough ([`super::members::promote`]). All nodes compute
-//! the same new incarnation without asking each other. A node that starts without the file keeps the old incarnation,
-//! so the others refuse it.
+//! The logs stay as they are. They may end at different entries, so Raft decides which log counts: *all* members in the
+//! file take part in the first election, and the node with the most complete log wins. Its log holds every acknowledged
+//! write that any of them still has. After that election, a majority is enough again ([`super::members::promote`]).
 //!
-//! rqlite makes a snapshot of each log instead, and takes whichever node is elected first. This can lose an
+//! A recovery gives the cluster a new *incarnation*, a name that separates the recovered nodes from all others. All
+//! nodes compute the same name without asking each other. A node that starts without the file keeps the old
+//! incarnation, so the recovered nodes refuse it.
+//!
+//! rqlite instead makes a snapshot of each log, and continues with whichever node is elected first. This can lose an
 //! acknowledged write.
 //!
-//! Source: `docs/reference/server.md`; hashicorp/raft `ReadConfigJSON`. What can go wrong: `docs/design/hazards.md#h19`.
+//! Source: `docs/reference/server.md`; hashicorp/raft `ReadConfigJSON`. What can go wrong:
+//! `docs/design/hazards.md#h19`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -38,7 +41,7 @@ use rqlite_raft::machine::Machine;
 use rqlite_raft::types::{LogId, Membership, Node, NodeId, StoredMembership};
 use rqlite_storage::db::database::Fault;
 
-/// Why a node isn't recovered and doesn't start. Nothing was changed. Where rqlite has the same error, the text is
+/// Why a node isn't recovered and doesn't start. Nothing was changed. Where rqlite has the same error, the message is
 /// rqlite's to the byte.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -50,7 +53,7 @@ pub enum Error {
     Io(#[source] io::Error),
     #[error("failed to recover node: {0}")]
     Fault(#[from] Fault),
-    /// The file doesn't fit this node, or would split a running cluster. The text says what to do.
+    /// The file doesn't fit this node, or would split a running cluster. The message says what to do.
     #[error("failed to recover node: {0}")]
     Refused(String),
 }
@@ -60,7 +63,7 @@ pub enum Error {
 pub enum InvalidFile {
     #[error("{0}")]
     Json(#[source] Box<dyn std::error::Error + Send + Sync>),
-    /// The members are no valid configuration. The text is rqlite's.
+    /// The members don't form a valid configuration. The message is rqlite's.
     #[error("{0}")]
     Members(String),
 }
@@ -72,8 +75,7 @@ pub struct Peer {
     id: String,
     address: String,
     non_voter: bool,
-    /// The operator insists on this recovery, whatever other nodes are running. It has no part in the name of the
-    /// incarnation.
+    /// Recover even if other nodes are running. This field isn't hashed into the name of the incarnation.
     #[serde(skip_serializing)]
     force: bool,
 }
@@ -81,11 +83,12 @@ pub struct Peer {
 /// How long a node that listens, but doesn't answer yet, may take to start.
 const START_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Pause between two questions to such a node.
+/// Pause between two probes of such a node.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Fails if the file exists although most voters of this node's cluster are running, or one that the file leaves out. The
-/// recovered node would form a second cluster, and both would accept writes.
+/// Fails if the file exists although the old cluster may still be alive: either a majority of its voters is running, or
+/// a member that the file leaves out is. The recovered node would form a second cluster, and both clusters would accept
+/// writes.
 pub(crate) async fn check_cluster_is_down(
     disk: &dyn Disk,
     raft: &Path,
@@ -121,7 +124,7 @@ pub(crate) async fn check_cluster_is_down(
         )));
     }
 
-    // A node that is left may have taken over the address of one that is lost.
+    // A surviving node may have taken over the address of a lost node.
     let is_reused = |address: &str| address == ours.raft_addr || listed.iter().any(|peer| peer.address == address);
     let is_left_out = |id: &NodeId| listed.iter().all(|peer| peer.id != id.as_str());
     let left_out = others.into_iter().filter(|(id, node)| is_left_out(id) && !is_reused(&node.raft_addr));
@@ -137,9 +140,9 @@ pub(crate) async fn check_cluster_is_down(
     }
 }
 
-/// Returns the id and the address of a member if it is running with data of this cluster, also if that was recovered
-/// meanwhile. All nodes may start at the same moment. So a member that listens counts, unless it says in time that it has
-/// other data, or none.
+/// Returns the id and the address of a member if it is running with data of this cluster, even if it has been recovered
+/// meanwhile. All nodes may start at the same moment, and may not answer yet. A member whose port is open therefore
+/// counts as running, unless it reports in time that it has other data, or none.
 async fn has_data(client: &peer::Client, id: &NodeId, address: &str) -> Option<(String, String)> {
     let began = Instant::now();
     let ours = client.identity().hello();
@@ -190,7 +193,8 @@ pub fn run(
         return Err(Error::Refused(format!("this node ({id}) is not in {}", path.display())));
     }
     // The same file may be here again because an earlier start crashed half way, or because the operator recovers the
-    // cluster once more. Only in the first case the state still names the file, and has the new members already.
+    // cluster once more. Only after a crash does `recovering` still hold the file's digest, and then the state already
+    // has the new members.
     let recovering = digest("", &peers);
     if machine.applied().recovering != recovering {
         let applied = recovered(machine.applied(), &peers, last, id, node);
@@ -222,16 +226,17 @@ fn recovered(applied: &Applied, peers: &[Peer], last: Option<LogId>, id: &str, n
     let nodes = peers.iter().map(|peer| {
         let raft_addr = peer.address.clone();
         let http_addr = http_addr(peer);
-        // The data directories of the other members are left open. Only those at the last checkpoint are known here,
-        // and one of them may have been replaced since, but the first leader needs the votes of all members. It notes
-        // their directories once they have answered.
+        // The instances (names of the data directories) of the other members are left empty. This node knows them only
+        // as of its last checkpoint, and a directory may have been replaced since. That member would be refused, but
+        // the first leader needs the votes of all members. The leader records the instances once the members have
+        // answered.
         let instance = if peer.id == id { node.instance.clone() } else { String::new() };
         (NodeId::from(peer.id.as_str()), Node { raft_addr, http_addr, wants_vote: !peer.non_voter, instance })
     });
     let nodes: BTreeMap<NodeId, Node> = nodes.collect();
     let voters: BTreeSet<NodeId> = nodes.iter().filter(|(_, node)| node.wants_vote).map(|(id, _)| id.clone()).collect();
-    // Each member is a configuration of its own, so a quorum needs all of them. The voters are the last configuration,
-    // which is the one that stays when the recovery ends.
+    // In a joint configuration, a quorum needs a majority of each set. Each member forms a set of its own, so a quorum
+    // needs all members. The voters are the last set, which remains when the recovery ends.
     let mut configs: Vec<BTreeSet<NodeId>> = nodes.keys().map(|id| BTreeSet::from([id.clone()])).collect();
     configs.retain(|config| *config != voters);
     configs.push(voters);
@@ -244,7 +249,7 @@ fn recovered(applied: &Applied, peers: &[Peer], last: Option<LogId>, id: &str, n
     }
 }
 
-/// Returns a name for the incarnation that `peers` begin after the incarnation `parent`.
+/// Returns the name of the incarnation that follows `parent` when the cluster is recovered with `peers`.
 fn digest(parent: &str, peers: &[Peer]) -> String {
     let mut peers = peers.to_vec();
     peers.sort();

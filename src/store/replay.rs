@@ -1,5 +1,5 @@
-//! Applies archived entries to a copy of the database, with the code that applies them on a node, but apart from any
-//! node.
+//! Applies archived entries to a copy of the database. It uses the same state machine as a node, but a separate
+//! instance, so it needs no running node.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -18,17 +18,19 @@ use rqlite_storage::db::digest::digest;
 use rqlite_storage::db::past::DatabaseFile;
 use rqlite_storage::db::{SqlError, check, fingerprint};
 
-/// Number of entries that are applied at once, unless their commands have more than this many bytes.
+/// A batch is applied when it has `BATCH` entries, or `BATCH_BYTES` bytes of commands.
 const BATCH: usize = 64;
 const BATCH_BYTES: usize = 4 << 20;
 
-/// The generation that a base backup becomes. A new machine has an empty one before it.
+/// The generation (the number of the main file) that the base backup gets. Generation 1 is the empty database of a new
+/// machine.
 const FIRST_GENERATION: u64 = 2;
 
-/// What comes before the checksum of the extensions in a fingerprint.
+/// The marker that precedes the checksum of the extensions in a fingerprint.
 const EXTENSIONS: &str = " extensions ";
 
-/// The simulation's hooks. What a replay applies isn't what the node has, so the simulation checks it in another way.
+/// The simulation's hooks for a replay. The replayed state isn't the node's own, so it is reported as `restored`
+/// instead of `applied`, and the simulation checks it differently.
 struct ReplayChaos(Arc<dyn Chaos>);
 
 impl Chaos for ReplayChaos {
@@ -64,22 +66,25 @@ pub struct Replay {
     first: Option<DatabaseFile>,
     waiting: Vec<(Entry, bool)>,
     waiting_bytes: usize,
-    /// Where the replay has to end, until it has.
+    /// The entry within which the replay has to end. `None` once that entry was reached, or if the replay ends between
+    /// entries.
     part: Option<PartOfEntry>,
 }
 
 impl Replay {
-    /// Begins with the database `file`, which `base` describes. `directory` is empty, and on the same disk.
+    /// Begins with the database `file`, which `base` describes. `directory` must be empty, and on the same disk as the
+    /// file.
     pub async fn begin(world: &World, directory: &Path, file: DatabaseFile, base: &BaseBackup) -> Result<Self, Error> {
         fingerprint_warning(world, base)?;
         let first = file.at(&*world.disk, Paths::new(directory).main(FIRST_GENERATION));
         let world = DatabaseFile::world(world, [&file]);
         let replay = Self { first: Some(first), ..Self::begin_empty(&world, directory).await? };
-        // Without an agreement on a certain SQLite, any may apply the entries.
+        // Clear the required fingerprint, so that this program's SQLite applies the entries even if it differs from the
+        // cluster's.
         let applied = Applied { fingerprint: String::new(), ..base.applied.clone() };
         let written_for = base.fingerprint.clone();
         let installed = replay.lane.call(move |machine| {
-            // An image comes from a main file, which is prepared already.
+            // A layer over an image is based on a main file, which is already prepared.
             if !file.is_layer() {
                 check::prepare(&*world.disk, &file.path).map_err(Error::Sql)?;
             }
@@ -115,7 +120,7 @@ impl Replay {
         Self { part, ..self }
     }
 
-    /// Applies the next entry, together with others.
+    /// Adds the next entry to the batch, and applies the batch when it is full.
     pub async fn apply(&mut self, mut entry: Archived) -> Result<(), Error> {
         if let Some(part) = self.part.filter(|part| part.index == entry.index)
             && let Some(command) = entry.command.clone().and_then(|command| first_requests(command, part.requests))
@@ -148,7 +153,8 @@ impl Replay {
         applied.await.map_err(Error::Replay)
     }
 
-    /// Ends the replay, and returns the database. If a load isn't complete, that is the state before it.
+    /// Ends the replay, and returns the database. If the replay ends in the middle of a load, the result is the state
+    /// before that load.
     pub async fn finish(mut self) -> Result<DatabaseFile, Error> {
         if let Some(PartOfEntry { index, .. }) = self.part {
             return Err(Error::Replay(Fault(format!(
@@ -175,8 +181,8 @@ pub(crate) fn extensions(fingerprint: &str) -> Option<&str> {
     fingerprint.split_once(EXTENSIONS).map(|(_, sum)| sum)
 }
 
-/// Returns what the operator has to know if this program has another SQLite than the one that the entries after `base` belong
-/// to. Fails if the entries may need extensions that this program doesn't have.
+/// Returns a warning for the operator if the entries after `base` were written for a different SQLite than this program
+/// has. Fails if the entries may need extensions that this program doesn't have.
 pub fn fingerprint_warning(world: &World, base: &BaseBackup) -> Result<Option<String>, Error> {
     let ours = world.chaos.engine(fingerprint::sqlite_fingerprint());
     if base.fingerprint == ours {
@@ -192,7 +198,7 @@ pub fn fingerprint_warning(world: &World, base: &BaseBackup) -> Result<Option<St
     )))
 }
 
-/// Whether two databases have the same content. Nobody else uses the files.
+/// Whether two databases have the same content. The files must not be in use elsewhere.
 pub async fn are_equal(world: &World, files: [DatabaseFile; 2]) -> Result<bool, Error> {
     let World { disk, lanes, .. } = DatabaseFile::world(world, &files);
     let lane = Lane::start(&*lanes, "compare", ());

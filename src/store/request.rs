@@ -8,7 +8,7 @@ use rqlite_storage::command::{Execute, Kind, Statements};
 use rqlite_storage::db::execute::Executed;
 use rqlite_storage::db::query::Class;
 
-/// What a request has become.
+/// How a request was run.
 pub enum Requested {
     /// A query, whose rows are still to be read.
     Reads(Reads),

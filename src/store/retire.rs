@@ -20,8 +20,8 @@ pub async fn watch(store: Store) {
     let mut removes_itself = false;
     loop {
         let ([is_member, is_surely_member], leads) = (changes.is_member(), changes.led_term().is_some());
-        // A leader first has to commit its own removal, and then another node takes over. If that happens before, the entry may
-        // be lost, and the node stays a member.
+        // A leader has to commit its own removal before another node takes over. If it loses leadership earlier, the
+        // entry may be lost, and the node then stays a member.
         removes_itself = !is_member && (removes_itself || leads);
         let may_stay = leads || removes_itself && is_surely_member;
         if was_member && !is_member && !may_stay && (removes_itself || is_still_removed(&store).await) {
@@ -42,8 +42,8 @@ pub async fn watch(store: Store) {
     }
 }
 
-/// A node that has joined again catches up, and so learns of its earlier removal. Waits until it is a member again, or the leader has
-/// said that it is none.
+/// Checks that a removal is current. A node that has rejoined replays its own earlier removal while it catches up. This
+/// function therefore waits until the node is a member again (false), or until the leader says that it isn't (true).
 async fn is_still_removed(store: &Store) -> bool {
     let members = store.members();
     members.set_removed(false);

@@ -1,14 +1,16 @@
 //! Who leads, as far as this node can know.
 //!
-//! Raft never makes a leader step down, and a follower believes in its leader for ever. So this module accepts a
-//! leader only while a quorum answers it, and a follower's leader only while the follower hears from it.
+//! In Raft, a leader that is cut off never steps down by itself, and a follower keeps regarding its last leader as the
+//! leader. This module is stricter. This node counts as the leader only while a quorum answers it, and another node
+//! counts as the leader only while this node hears from it.
 //!
-//! Three things depend on how long ago the leader sent the last message that a quorum has answered:
+//! The leader measures the time since it sent the last message that a quorum has answered. Three things depend on that
+//! time:
 //!
-//! | the leader | for |
+//! | the leader | while that time is less than |
 //! |---|---|
-//! | answers weak reads without asking anybody | the lease |
-//! | counts as the leader | the lease and two round trips, since the next answer can't arrive sooner |
+//! | answers weak reads without contacting other nodes | the lease |
+//! | counts as the leader | the lease plus two round trips, since the next answer can't arrive sooner |
 //! | accepts writes | [`Raft::write_window`]. After that, writes wait for the next answer |
 
 use std::sync::Arc;
@@ -25,25 +27,26 @@ use rqlite_raft::Raft;
 use rqlite_raft::state::{RaftState, Role};
 use rqlite_raft::types::NodeId;
 
-/// How often a wait checks whether a leader has its quorum, or is heard from. Raft publishes that only with the state that
-/// changes with each write.
+/// How often a waiting task checks whether the leader has its quorum, or is heard from. Raft publishes that only as a
+/// part of a state that changes with every write, so subscribing to it would wake the task far too often.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The same after Raft has stopped. The only voter may still begin to lead then; see [`Leadership::leads`].
+/// The poll interval after Raft has stopped. A sole voter may still begin to lead then; see [`Leadership::leads`].
 const STOPPED_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A write is proposed only if at least this much of [`Raft::write_window`] is left, because it takes a moment to get to Raft's core. It
-/// is also how often a write that waits looks again.
+/// A write is proposed only if at least this much of [`Raft::write_window`] is left, because the write takes a moment
+/// to reach Raft's core. This is also the interval at which a waiting write checks again.
 const WINDOW_MARGIN: Duration = Duration::from_millis(5);
 
-/// What else the read lease depends on, beside the time: whether this node has caught up in the term that it leads, and
-/// whether it has begun to hand over leadership.
+/// The conditions of the read lease other than time: this node must have caught up in the term that it leads, and must
+/// not have begun to transfer leadership.
 #[derive(Default)]
 pub(crate) struct ReadLease {
-    /// The last term that began with everything applied here that was acknowledged before.
+    /// The last term in which this node, as the leader, has applied everything that was acknowledged in earlier terms.
     granted_in: AtomicU64,
-    /// The last term in which this node has begun to hand over leadership. From then on the lease proves nothing in that term,
-    /// even if nobody takes over: the other voters have heard that they needn't wait until it runs out.
+    /// The last term in which this node has begun to transfer leadership. The lease is invalid for the rest of that
+    /// term, even if no node takes over: the other voters have been told that they may vote without waiting for the
+    /// lease to expire.
     ended_in: AtomicU64,
     /// Number of transfers of leadership whose term isn't known yet.
     suspensions: AtomicUsize,
@@ -149,7 +152,8 @@ impl Leadership {
         let before = current();
         loop {
             let is_running = match timeout(self.leader_valid_for(), changes.next()).await {
-                // Raft announces a change just before it publishes the state. Its core answers only after both.
+                // Raft announces a change just before it publishes the new state. Its core answers a call only after
+                // both steps, so this call makes sure that the new state is visible.
                 Ok(is_running) => is_running && self.raft.membership().await.is_ok(),
                 Err(_) => true,
             };
@@ -188,13 +192,14 @@ impl Leadership {
         let state = self.raft.state();
         let term = state.term();
         let leads = self.has_role_of_leader(&state) && self.is_within_lease(&state);
-        // A leader that was removed hands over by itself, and nobody suspends its lease.
+        // Raft transfers the leadership of a removed leader by itself, without going through the code that suspends the
+        // lease.
         let leads = leads && state.is_voter(&self.options.node_id);
         (leads && self.lease.is_valid(term)).then_some(term)
     }
 
-    /// Returns how long ago this node was last sure to have everything that was acknowledged, if it leads. That is when it sent the last
-    /// message that a quorum has answered. Between distant nodes, this is often longer than the lease.
+    /// If this node leads, returns how long ago it was last sure to have every acknowledged write. That is when it sent
+    /// the last message that a quorum has answered. Between distant nodes, this time is often longer than the lease.
     pub fn confirmed_ago(&self) -> Option<Duration> {
         let state = self.raft.state();
         let is_current =
@@ -208,7 +213,7 @@ impl Leadership {
         let is_there = if leader.as_str() == self.options.node_id {
             self.leads(state)
         } else {
-            // After this time the follower asks for votes itself.
+            // After this time, the follower starts an election itself.
             self.last_contact().is_some_and(|age| age < self.options.timing.heartbeat_timeout)
         };
         is_there.then_some(leader)
@@ -234,20 +239,21 @@ impl Leadership {
         self.wants_vote() == Some(false) && !self.raft.state().is_voter(&self.options.node_id)
     }
 
-    /// Returns `None` if this node is no member.
+    /// Whether the membership says that this node wants a vote. Returns `None` if this node isn't a member.
     fn wants_vote(&self) -> Option<bool> {
         let state = self.raft.state();
         let own = state.membership().nodes().find(|(id, _)| id.as_str() == self.options.node_id);
         own.map(|(_, node)| node.wants_vote).filter(|_| !self.is_removed.load(Ordering::Relaxed))
     }
 
-    /// Notes a leader that this node has failed to call, or `None` after a call has succeeded. The leader learns of it with the next
-    /// answer to a heartbeat.
+    /// Records a leader that this node has failed to connect to, or `None` after a call has succeeded. The next answer
+    /// to a heartbeat reports this to the leader.
     pub fn set_unreachable(&self, leader: Option<&str>) {
         self.raft.contact.set_unreachable(leader);
     }
 
-    /// Returns for how long this node has known of no leader, counted from the last sign of one, or from its own start.
+    /// Returns for how long this node has known of no leader, counted from when it last led or heard from a leader, or
+    /// else from its own start.
     pub fn leaderless_for(&self) -> Duration {
         if self.has_leader() {
             return Duration::ZERO;
@@ -267,8 +273,8 @@ impl Leadership {
         self.has_role_of_leader(state) && (self.is_within_lease(state) || has_quorum())
     }
 
-    /// Whether this node leads, with or without a quorum. The only voter of a cluster also leads while its disk is full and its Raft
-    /// has stopped: nobody else can have written anything.
+    /// Whether this node leads, with or without a quorum. A sole voter also counts as the leader while its disk is full
+    /// and its Raft has stopped, because no other node can have written anything.
     fn has_role_of_leader(&self, state: &RaftState<'_>) -> bool {
         state.role() == Role::Leader || self.free_space.is_full() && state.is_voter(&self.options.node_id)
     }
@@ -292,7 +298,7 @@ impl Leadership {
         let measured = |voter: &NodeId| self.raft.network.round_trips.of(voter.as_str()).within(2 * longest);
         let mut times: Vec<Duration> = state.voters().filter_map(measured).map(|latency| latency.last()).collect();
         times.sort();
-        // The leader itself completes the quorum.
+        // The leader itself is a part of the quorum, so only the fastest half of the voters has to answer.
         times.truncate(state.voters().count() / 2);
         times.last().map_or(Duration::ZERO, |time| longest.min(*time))
     }
@@ -304,8 +310,8 @@ impl Leadership {
         self.votes_alone(&state) || state.quorum_answered().is_some_and(is_recent)
     }
 
-    /// Waits while this node leads, but can't propose a write just now: it prepares a transfer of leadership, or the next answer of a
-    /// distant quorum is still on its way.
+    /// Waits while this node leads, but can't propose a write yet: either it is preparing a transfer of leadership, or
+    /// the next answer of a distant quorum is still in flight.
     pub(crate) async fn wait_until_writable(&self) {
         self.gate.admit_write().await;
         while !self.is_within_write_window() && self.is_leader() {
@@ -317,13 +323,15 @@ impl Leadership {
         state.voters().all(|voter| voter.as_str() == self.options.node_id)
     }
 
-    /// Returns the shortest lease of all voters, because that voter may elect another leader soonest.
+    /// Returns the shortest lease timeout of all voters, because the voter with that timeout is the first that may vote
+    /// for another leader.
     fn lease_timeout(&self, state: &RaftState<'_>) -> Duration {
         self.raft.network.leases.shortest(state.voters(), self.options.timing.leader_lease_timeout)
     }
 
-    /// Waits for `work`, which needs a quorum, but gives up when this node has known of no leader for longer than `grace_period`. That
-    /// includes this node itself once it has lost its quorum. After an error the outcome of `work` is unknown.
+    /// Waits for `work`, which needs a quorum, but gives up when this node has known of no leader for longer than
+    /// `grace_period`. This node itself doesn't count as the leader once it has lost its quorum. After an error, the
+    /// outcome of `work` is unknown.
     ///
     /// Errors: [`Error::QuorumLost`].
     pub(crate) async fn while_leader_is_known<T>(
@@ -363,7 +371,8 @@ mod tests {
         let suspended = lease.suspend();
         assert!(!lease.is_valid(3));
         lease.end(3);
-        // Nobody has taken over. But the others don't wait for the lease any more before they elect somebody.
+        // No node has taken over. The lease stays invalid, because the other voters no longer wait for it before they
+        // elect a leader.
         drop(suspended);
         assert!(!lease.is_valid(3));
         lease.grant(5);

@@ -1,9 +1,12 @@
-//! What the cluster agrees on because of what its members say about themselves: its format version, whether it
-//! enforces foreign keys (`-fk`, `-stream-fk`), and how much memory a statement may need (`memory`). All of it is replicated state, so it
-//! never depends on which node leads, and changes when the nodes are restarted one by one.
+//! Cluster-wide settings that are derived from what the members announce about themselves: the format version, whether
+//! foreign keys are enforced (`-fk`, `-stream-fk`), and how much memory a statement may use (`src/store/memory.rs`).
+//! These settings are replicated state, so they never depend on which node leads. They change during a rolling restart
+//! with other flags or another version.
 //!
-//! A node that differs says so. Of the other flags that change what clients see, `-raft-leader-lease-timeout` is compared too.
-//! `-extensions-path` is a part of the SQLite fingerprint, and nodes that differ in `-skip-entry` refuse each other.
+//! A node whose flags differ from the cluster's settings logs a warning. It also warns if its
+//! `-raft-leader-lease-timeout` differs from the leader's. Two other flags that change what clients see are checked
+//! elsewhere: `-extensions-path` is a part of the SQLite fingerprint, and nodes that differ in `-skip-entry` refuse
+//! each other.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,8 +29,9 @@ use rqlite_storage::db::readers::Readers;
 /// How often a node compares itself with the others.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Returns the value of `-fk` that most voters have. If no value has a majority, the cluster keeps the one that it has `agreed` on, and
-/// a new cluster takes `ours`. `None` among `others`: the voter hasn't said what it has.
+/// Returns the value of `-fk` that the majority of voters has. If no value has a majority, the cluster keeps the value
+/// that it has `agreed` on, and a new cluster takes `ours`. A `None` in `others` is a voter that hasn't announced its
+/// value.
 fn decide(agreed: Option<bool>, ours: bool, others: &[Option<bool>]) -> bool {
     let has_most = |value: &bool| {
         let count = others.iter().filter(|other| **other == Some(*value)).count() + usize::from(ours == *value);
@@ -36,10 +40,12 @@ fn decide(agreed: Option<bool>, ours: bool, others: &[Option<bool>]) -> bool {
     [true, false].into_iter().find(has_most).unwrap_or(agreed.unwrap_or(ours))
 }
 
-/// Returns whether streams enforce foreign keys by default. `given` has the value of `-stream-fk` for each voter, if it has the flag.
+/// Returns whether Hrana streams enforce foreign keys by default. `given` has each voter's value of `-stream-fk`, or
+/// `None` if it doesn't have the flag.
 ///
-/// Unlike with `-fk`, a voter without the flag asks for nothing. So an upgrade changes nothing in a cluster that has `agreed` on a value.
-/// A new cluster may not have heard from all voters yet, and so follows its leader, which has `ours`, unless most voters disagree.
+/// Unlike with `-fk`, a voter without the flag abstains. An upgrade therefore changes nothing in a cluster that has
+/// `agreed` on a value. A new cluster may not have heard from all voters yet, so it follows its leader's flag, `ours`,
+/// unless a majority of voters disagrees.
 fn decide_for_streams(agreed: Option<bool>, ours: Option<bool>, given: &[Option<bool>]) -> bool {
     let has_most = |value: &bool| given.iter().filter(|given| **given == Some(*value)).count() * 2 > given.len();
     [true, false].into_iter().find(has_most).or(agreed).or(ours).unwrap_or(true)
@@ -89,8 +95,8 @@ pub(crate) struct SeenSchema {
 }
 
 impl ClusterSettings {
-    /// Returns the settings that the leader should propose; what needn't change is absent. While the guard exists, no node
-    /// joins: it might not support the next format version.
+    /// Returns the settings that the leader should propose; those that needn't change are `None`. While the returned
+    /// guard exists, no node can join, because a new node might not support the next format version.
     pub(crate) fn next_settings(&self) -> (Settings, Option<MutexGuard<'_, ()>>) {
         let no_joins = self.members.join_lock.try_lock().ok();
         let level = no_joins.as_ref().and_then(|_| self.format_version.next());
@@ -112,7 +118,8 @@ impl ClusterSettings {
         decide(agreed, self.options.foreign_keys, &others)
     }
 
-    /// Returns whether streams should enforce foreign keys by default, if the cluster hasn't agreed on that yet.
+    /// Returns whether streams should enforce foreign keys by default, or `None` if the cluster's setting is already
+    /// right.
     fn next_stream_foreign_keys(&self) -> Option<bool> {
         let voters = self.members.list().into_iter().filter(|member| member.is_voter);
         let given: Vec<_> = voters.map(|voter| self.members.introduction(&voter.id)?.stream_foreign_keys).collect();
@@ -126,7 +133,8 @@ impl ClusterSettings {
         self.agreed_stream_foreign_keys().unwrap_or_else(|| self.next_stream_foreign_keys().unwrap_or(false))
     }
 
-    /// `None`: the cluster is new. So is one that has just been taken over from rqlite, which has no streams.
+    /// Returns the cluster's setting for streams, or `None` if the cluster is new. A cluster that has just been taken
+    /// over from rqlite counts as new, because rqlite has no streams.
     fn agreed_stream_foreign_keys(&self) -> Option<bool> {
         let observed = self.observed.lock();
         (!observed.fingerprint.is_empty()).then_some(observed.stream_foreign_keys)
@@ -202,8 +210,8 @@ impl ClusterSettings {
     }
 
     async fn agree(&self) -> Result<(), Error> {
-        // A node that passes over entries doesn't see what they change, and would change it again and again. The first settings of
-        // a cluster come from `leader`.
+        // A node that skips entries doesn't see their effect, and would propose the same change again and again. The
+        // first settings of a new cluster are proposed by `src/store/leader.rs`.
         if !self.leadership.is_leader() || self.observed.lock().is_waiting || self.agreed_foreign_keys().is_none() {
             return Ok(());
         }
@@ -237,7 +245,8 @@ impl ClusterSettings {
         Ok(())
     }
 
-    /// Returns the memory limit for statements that a cluster with the format version `level` should agree on, if it hasn't yet.
+    /// Returns the memory limit for statements that a cluster with the format version `level` should have, or `None` if
+    /// it needn't change.
     fn next_statement_bytes(&self, level: u32) -> Option<u64> {
         let voters = self.members.list().into_iter().filter(|member| member.is_voter);
         let bytes: Vec<_> = voters.map(|voter| self.members.introduction(&voter.id)?.statement_bytes).collect();
@@ -273,7 +282,7 @@ mod tests {
         // A node that is alone in its cluster decides by itself.
         check(None, true, &[], true);
         check(on, false, &[], false);
-        // Whoever leads, the result is the same.
+        // The result is the same no matter which node leads.
         check(None, false, &[on, on], true);
         check(None, true, &[on, off], true);
         check(on, false, &[on, on], true);

@@ -1,11 +1,13 @@
-//! Gives one answer to all callers that wait at the same time.
+//! Coalesces concurrent calls: all callers that wait at the same time share one *round* of the work, and get its
+//! result.
 //!
 //! ```text
 //!   wait ─► the next round, which begins when the running one has ended ─► its answer, to all who wait for it
 //! ```
 //!
-//! The work for an answer always begins after the question. With this, reads on many connections cost one confirmation
-//! of leadership at a time, not one each. If a round takes long, as between distant nodes, the next one begins beside it.
+//! A caller never joins a round that has already begun, so its result is never older than its call. Reads on many
+//! connections thus share one confirmation of leadership, instead of making one each. If a round takes long, as between
+//! distant nodes, the next round begins without waiting for its end.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +26,8 @@ type Round<T> = WeakShared<BoxFuture<'static, T>>;
 pub(crate) struct SharedAnswer<T: Clone>(Arc<Rounds<T>>);
 
 struct Rounds<T: Clone> {
-    /// The round that has not begun yet. Only the callers that wait for it own it.
+    /// The round that has not begun yet. The reference is weak, so that only the callers that wait for the round keep
+    /// it alive.
     next: Mutex<Option<Round<T>>>,
     running: tokio::sync::Mutex<()>,
 }
@@ -36,8 +39,8 @@ impl<T: Clone> Default for SharedAnswer<T> {
 }
 
 impl<T: Clone + Send + Sync + 'static> SharedAnswer<T> {
-    /// Returns the answer of `work` that begins after this call. The waiting callers also drive the work, so a round
-    /// ends when all of them have left.
+    /// Returns the result of a run of `work` that begins after this call. The waiting callers poll the work themselves,
+    /// so a round is cancelled when all of them are dropped.
     pub(crate) async fn wait<F>(&self, work: impl FnOnce() -> F) -> T
     where
         F: Future<Output = T> + Send + 'static,

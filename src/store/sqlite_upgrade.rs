@@ -1,14 +1,17 @@
-//! Changes the SQLite of a running cluster, while its nodes are restarted one by one with another version.
+//! Changes the SQLite of a running cluster, during a rolling restart with another version.
 //!
-//! All voters must compute the same, so the cluster requires one SQLite, and nodes with another one pass over entries with
-//! SQL (`raft/machine/passed_over`). When most voters have the new one, the leader writes an entry that says so: what comes
-//! before it belongs to the old SQLite, what follows to the new one. Until a node with the new SQLite has taken over the
-//! leader's database, nothing can be written.
+//! All voters must compute the same results, so the cluster requires one SQLite, identified by its *fingerprint*. A
+//! node with a different SQLite skips entries that contain SQL (`src/raft/machine/passed_over.rs`), and is then
+//! *waiting* for another node's database. When a majority of voters has the new SQLite, the leader writes an entry that
+//! switches the requirement: earlier entries belong to the old SQLite, and later entries to the new one. Nothing can be
+//! written until a node with the new SQLite has received the leader's database.
 //!
-//! If all nodes were killed, and come back with the new version, nobody can apply the end of the log with the old SQLite any
-//! more. Then the leader applies it with the new one, and the others take over its database.
+//! If all nodes were killed and come back with the new version, no node can apply the end of the log with the old
+//! SQLite any more. The leader then *recomputes*: it applies those entries with the new SQLite, and the other nodes
+//! receive its database.
 //!
-//! A node whose data is [wrong](super::attest) or [damaged](super::damage) waits for a database too, and gets it in the same way.
+//! A node whose data is [wrong](super::attest) or [corrupt](super::damage) also waits for a database, and receives it
+//! in the same way.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -44,10 +47,11 @@ const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a node that stops waits for the last entries of its log.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a leader that can't apply the log waits for members that it hasn't heard: one of them may be able to.
+/// How long a leader that can't apply the log waits for members that it hasn't heard from. One of them may be able to
+/// apply it.
 const SILENT_MEMBER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long that leader waits for members that have another SQLite, and may send their database.
+/// How long such a leader waits for members that have a different SQLite, and may send their database.
 const DATABASE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Another node, as far as this leader knows.
@@ -56,21 +60,23 @@ struct MemberStatus {
     id: String,
     /// Fingerprint of its SQLite, as it last reported.
     fingerprint: Option<String>,
-    /// Whether it has passed over entries, and so lacks the current database. `None`: it hasn't said so lately.
+    /// Whether the node has skipped entries, and thus lacks the current database. `None` if it hasn't reported lately.
     is_waiting: Option<bool>,
-    /// Whether it was chosen to apply what nobody else can.
+    /// Whether the node was chosen to recompute the entries that no node can apply with their own SQLite.
     is_chosen: bool,
-    /// Whether it has found damage in its database, which it then sends to nobody.
+    /// Whether the node has found corruption in its database. Such a node doesn't send its database to others.
     is_damaged: bool,
 }
 
 impl MemberStatus {
-    /// Whether this node can't help a leader whose SQLite fingerprint is `ours`, and that has waited for the time `stuck`.
+    /// Whether this node can't provide the database to a leader whose SQLite fingerprint is `ours`, and which has been
+    /// waiting for the duration `stuck`.
     fn cannot_help(&self, ours: &str, stuck: Duration) -> bool {
         match self.is_waiting {
             _ if self.is_damaged => true,
             None => stuck > SILENT_MEMBER_TIMEOUT,
-            // This is a node without a vote. It sends its database only if it has another SQLite than the others (`follow`).
+            // Only a non-voter gets here. It sends its database only if its SQLite differs from that of the others (see
+            // `follow`).
             Some(false) => self.fingerprint.as_deref() == Some(ours),
             Some(true) if self.fingerprint.as_deref() == Some(ours) => !self.is_chosen,
             Some(true) => stuck > DATABASE_TIMEOUT,
@@ -81,16 +87,16 @@ impl MemberStatus {
 /// What a leader does about the cluster's SQLite.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Action {
-    /// The cluster requires this SQLite from now on.
+    /// Make the cluster require the SQLite with this fingerprint.
     Require(String),
-    /// Another voter can lead, but this one can't.
+    /// Transfer leadership to this voter, because it can apply the log and this node can't.
     HandOver(String),
-    /// No member can apply the log with the SQLite that it belongs to, so this node uses its own.
+    /// No member can apply the log with the SQLite that it was written for, so this node applies it with its own.
     Recompute,
 }
 
-/// Decides for a leader whose SQLite fingerprint is `ours`. `agreed` is the one that the log requires at its end. `stuck`: for how long this
-/// leader has lacked the current database; `None` if it has it.
+/// Decides what a leader whose SQLite fingerprint is `ours` should do. `agreed` is the fingerprint that the end of the
+/// log requires. `stuck` is how long this leader has lacked the current database, or `None` if it has that database.
 fn decide(
     ours: &str,
     agreed: &str,
@@ -103,7 +109,7 @@ fn decide(
         if let Some(voter) = ready.next() {
             return Some(Action::HandOver(voter.id.clone()));
         }
-        // A node without a vote can't lead. But it sends its database to the others once they have the cluster's SQLite.
+        // A non-voter can't lead. But it sends its database to the other nodes once the cluster requires their SQLite.
         let can_send =
             |replica: &MemberStatus| replica.is_waiting == Some(false) && replica.fingerprint.as_deref() != Some(ours);
         if replicas.iter().any(can_send) && agreed != ours {
@@ -147,8 +153,8 @@ pub struct SqliteUpgrade {
 }
 
 impl SqliteUpgrade {
-    /// Waits until the whole log is applied, if other nodes have another SQLite. The next start may be with theirs, which
-    /// can't apply what is in the log now.
+    /// Waits until the whole log is applied, if other nodes have a different SQLite. This node may be restarted with
+    /// their version, which can't apply the entries that are in the log now.
     pub(crate) async fn finish_log(&self) {
         let ours = self.members.identity().fingerprint();
         if self
@@ -162,7 +168,8 @@ impl SqliteUpgrade {
         }
     }
 
-    /// Whether this node leads, but can't answer for nodes with another SQLite, or soon no longer can.
+    /// Whether this node leads, but lacks the current database, or has a different SQLite than the cluster requires or
+    /// is about to require.
     pub fn is_outvoted(&self) -> bool {
         let (ours, (agreed, is_waiting), (voters, replicas)) =
             (self.members.identity().fingerprint(), self.agreed(), self.others());
@@ -181,7 +188,7 @@ impl SqliteUpgrade {
             let is_leader = self.leadership.is_leader();
             sleep(if is_leader { LEADER_INTERVAL } else { FOLLOWER_INTERVAL }).await;
             if self.observed.lock().is_waiting && self.raft.machine.call(|machine| machine.missing()).await.is_some() {
-                // This node was chosen to apply what nobody else can.
+                // This node was chosen to recompute the entries that no other node can apply.
                 let _ = self.raft.catch_up().await;
             }
             stuck_since = stuck_since.filter(|_| is_leader && self.observed.lock().is_waiting);
@@ -197,17 +204,18 @@ impl SqliteUpgrade {
         }
     }
 
-    /// Requires another SQLite if most voters have it, hands over leadership if another voter can lead and this one can't, and
-    /// gives others the database that they lack. `has_logged`: whether the log says that only the operator can help.
+    /// One check on the leader. Switches the cluster to another SQLite if a majority of voters has it, transfers
+    /// leadership if another voter can apply the log and this node can't, and sends the database to nodes that lack it.
+    /// `has_logged` says whether the error that needs an operator has already been logged.
     async fn lead(&self, stuck: Option<Duration>, has_logged: &mut bool) -> Result<(), Error> {
         let (agreed, _) = self.agreed();
         if agreed.is_empty() {
-            // A new leader proposes it with the other settings.
+            // A new leader proposes the first fingerprint together with the other settings.
             return Ok(());
         }
         let (voters, replicas) = self.others();
         match decide(self.members.identity().fingerprint(), &agreed, stuck, &voters, &replicas) {
-            // A load that is on its way could not be completed.
+            // Postpone the switch while a load is open, because the load could not be completed after it.
             Some(Action::Require(_)) if self.raft.machine.call(|machine| machine.open_load()).await.is_some() => {
                 return Ok(());
             }
@@ -229,7 +237,7 @@ impl SqliteUpgrade {
                 }
                 return Ok(());
             }
-            // No SQLite can apply the log to a damaged database. `Damage` tells the operator what helps.
+            // Recomputing doesn't help with a corrupt database. `Damage` tells the operator what does.
             Some(Action::Recompute) if self.damage.is_damaged() => return Ok(()),
             // Writes that need the functions of an extension would fail without it, although clients were told that they succeeded.
             Some(Action::Recompute) if self.has_other_extensions() => {
@@ -255,13 +263,13 @@ impl SqliteUpgrade {
         self.share(nodes.map(|node| node.id).collect()).await
     }
 
-    /// Returns the SQLite that the log requires at its end, and whether this node has passed over entries.
+    /// Returns the fingerprint that the end of the log requires, and whether this node has skipped entries.
     fn agreed(&self) -> (String, bool) {
         let observed = self.observed.lock();
         (observed.required_fingerprint.clone(), observed.is_waiting)
     }
 
-    /// Whether the next entries that this node has to apply belong to other extensions than it has.
+    /// Whether the next entries that this node has to apply were written for different extensions than it has.
     fn has_other_extensions(&self) -> bool {
         let observed = self.observed.lock();
         extensions(&observed.fingerprint) != extensions(self.members.identity().fingerprint())
@@ -288,8 +296,11 @@ impl SqliteUpgrade {
         (voters.into_iter().map(other).collect(), replicas.into_iter().map(other).collect())
     }
 
-    /// Gives the leader this node's database if its own is damaged. Gives others the database as of a change of SQLite, if only nodes
-    /// with the old SQLite have it, and none of them leads.
+    /// One check on a follower. It sends this node's database in two cases:
+    ///
+    /// - to the leader, if the leader's database is corrupt;
+    /// - to nodes with the new SQLite after a switch, if this node has the old SQLite. This is needed when only nodes
+    ///   with the old SQLite have the database as of the switch, and none of them leads.
     async fn follow(&self) -> Result<(), Error> {
         let (agreed, is_waiting) = self.agreed();
         if let Some(leader) = self.members.leader().filter(|leader| leader.id != self.members.id())
@@ -310,7 +321,7 @@ impl SqliteUpgrade {
         if nodes.is_empty() || self.damage.is_damaged() {
             return Ok(());
         }
-        // The last checkpoint may be older than the change.
+        // The database is sent as of the last checkpoint, which may be older than the switch.
         self.checkpointer.run(Purge::Window).await;
         let mut last = Ok(());
         for node in nodes {
@@ -360,17 +371,17 @@ mod tests {
         check(0, &[], &[], recompute.clone());
         check(0, &["new waits", "old"], &[], hand_over("2"));
         check(0, &["new waits", "new waits"], &[], recompute.clone());
-        // One that is away may have the database.
+        // A node that doesn't answer may have the database.
         check(1, &["new waits", "?"], &[], None);
         check(31, &["new waits", "?"], &[], recompute.clone());
-        // One that has the old version may send it.
+        // A node that has the old version may send the database.
         check(31, &["new waits", "old waits"], &[], None);
         check(301, &["new waits", "old waits"], &[], recompute.clone());
-        // One that was chosen already does the work, unless it is gone.
+        // A node that was already chosen does the work, unless it no longer can.
         check(301, &["new waits", "new chosen"], &[], None);
         check(0, &["new waits", "new chosen and damaged"], &[], recompute.clone());
         check(0, &["new waits"], &["old"], Some(Action::Require("new".into())));
-        // One without a vote that has the new version, too, never sends its database.
+        // A non-voter that also has the new version never sends its database.
         check(0, &["new waits"], &["new"], recompute.clone());
         check(0, &["new waits"], &["new waits"], recompute);
 
@@ -387,7 +398,8 @@ mod tests {
         assert_eq!(extensions("source options 75f17c54 rules 1 extensions 0badcafe"), Some("0badcafe"));
     }
 
-    /// Nodes that are described by their fingerprint, and whether they wait. Nothing is known of `?`.
+    /// Parses descriptions of nodes: a fingerprint, and optionally a state such as `waits`. `?` is a node of which
+    /// nothing is known.
     fn others(texts: &[&str]) -> Vec<MemberStatus> {
         let other = |(at, text): (usize, &&str)| {
             let (fingerprint, state) = text.split_once(' ').unwrap_or((text, ""));

@@ -1,7 +1,7 @@
-//! The store's part of /status. It never waits for the writer's lane, because operators look at /status when that lane
-//! is busy.
+//! The store's part of /status. It never waits for the writer's lane, because operators look at /status precisely when
+//! that lane is busy.
 //!
-//! The keys are rqlite's. What only rqlite has is left out. Source: `docs/reference/server.md`.
+//! The keys are rqlite's. Keys for things that only rqlite has are left out. Source: `docs/reference/server.md`.
 
 use std::path::Path;
 use std::sync::atomic::Ordering;
@@ -20,8 +20,8 @@ use rqlite_raft::state::Role;
 use rqlite_raft::types::LogId;
 use rqlite_storage::db::{extensions, fingerprint, setup};
 
-/// Quirk: tools compare these values with rqlite's, so they are the same as there. In fact our connections never wait
-/// for a lock, and never checkpoint by themselves.
+/// Quirk: these are rqlite's values, because tools compare them. In fact our connections never wait for a lock, and
+/// never checkpoint by themselves.
 const PRAGMAS: [(&str, &str); 3] = [("busy_timeout", "5000"), ("journal_mode", "wal"), ("synchronous", "0")];
 
 impl Store {
@@ -103,7 +103,8 @@ impl Parts {
         let leader_commit_index = if role == Role::Leader { 0 } else { self.raft.contact.commit_index() };
         let is_voter = |id: &str| members.iter().any(|member| member.is_voter && member.id == id);
         let state = self.raft.state();
-        // Raft publishes its state a moment after a write was acknowledged. The writer knows of that write already.
+        // Raft publishes its state a moment after a write was acknowledged, so also use the writer's index, which
+        // already includes that write.
         let applied = index(state.applied()).max(index(last_command));
         let committed = index(state.local_committed()).max(applied);
         let checkpoint = state.checkpoint();
@@ -194,7 +195,7 @@ impl Parts {
     /// Returns the size of all files below `directory`, in bytes.
     async fn size_of(&self, directory: &Path) -> u64 {
         fn below(disk: &dyn Disk, path: &Path) -> u64 {
-            // A file that was removed just now has no size.
+            // A file that was removed since it was listed counts as empty.
             match disk.stat(path) {
                 Ok(stat) if stat.is_dir => {
                     let names = disk.list(path).unwrap_or_default();

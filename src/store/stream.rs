@@ -1,4 +1,5 @@
-//! What a Hrana stream needs outside of its transactions.
+//! What a Hrana stream needs outside of its transactions. A *stream* is a client's connection in libSQL's protocol
+//! Hrana, with its own state, such as pragmas.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,25 +13,25 @@ use rqlite_storage::command::{Execute, Kind};
 use rqlite_storage::db::execute::Executed;
 use rqlite_storage::db::read_memory::Share;
 
-/// The first format version whose entries have the state of a stream.
+/// The first format version whose entries carry the state of a stream.
 const FORMAT_VERSION_MIN: u32 = 5;
 
 /// How far back the log is searched for a request that may have been sent before.
 const REPEAT_WINDOW: Duration = Duration::from_secs(300);
 
 impl Store {
-    /// Whether log entries may have the state of a stream.
+    /// Whether the cluster's format version lets log entries carry the state of a stream.
     pub async fn logs_streams(&self) -> Result<bool, Error> {
         let version = &self.parts.format_version;
         if version.current() >= FORMAT_VERSION_MIN {
             return Ok(true);
         }
-        // A new leader may not have applied the entry yet that has raised the version.
+        // A new leader may not yet have applied the entry that raised the version.
         self.parts.consistency.wait_until_readable(ConsistencyLevel::Weak, READ_TIMEOUT).await?;
         version.is_at_least(FORMAT_VERSION_MIN).await
     }
 
-    /// Whether the cluster enforces foreign keys in requests that come from no stream.
+    /// Whether the cluster enforces foreign keys in requests that don't come from a stream.
     pub async fn has_foreign_keys(&self) -> Result<bool, Error> {
         self.parts.consistency.wait_until_readable(ConsistencyLevel::None, READ_TIMEOUT).await?;
         Ok(self.parts.observed.lock().foreign_keys)
@@ -41,17 +42,18 @@ impl Store {
         Ok(self.has_foreign_keys().await? || self.parts.settings.stream_foreign_keys())
     }
 
-    /// Returns a share of the memory for reads, which holds nothing yet.
+    /// Returns a new, empty share of the memory for reads.
     pub fn read_memory(&self) -> Arc<Share> {
         self.parts.readers.memory()
     }
 
-    /// Checks that no entry from the index `from` on belongs to this request of a stream. Returns the term for which that holds;
-    /// `None` if there is such an entry. The caller knows that none of this process is still on its way.
+    /// Checks that no entry from the index `from` on belongs to this request of a stream. Returns the term for which
+    /// that holds, or `None` if there is such an entry. The caller must ensure that this process has no entry of the
+    /// request in flight.
     pub async fn check_unwritten(&self, request: u64, from: u64) -> Result<Option<u64>, Error> {
         let parts = &self.parts;
         let term = parts.leadership.term();
-        // After this, the entries of earlier terms are applied here, or never will be.
+        // After this wait, each entry of an earlier term is either applied here, or never will be.
         parts.consistency.wait_until_readable(ConsistencyLevel::Weak, READ_TIMEOUT).await?;
         let since = parts.world.clock.unix_now().saturating_sub(REPEAT_WINDOW);
         Ok((!parts.log.has_request(request, from, since).await?).then_some(term))

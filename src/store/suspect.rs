@@ -1,7 +1,9 @@
-//! Handles log entries during which earlier processes ended, perhaps because of the entry. At its start, a node names
-//! the entry in its log. From the second time on, it also waits before it applies the entry again, so that a node that
-//! crashes there each time doesn't restart over and over. A healthy node that was killed twice during a long entry
-//! loses a second by this.
+//! Handles *suspect* entries: log entries that were being applied when an earlier process of this node ended, and that
+//! may have crashed it.
+//!
+//! At startup, the node logs which entry it was. If that has happened at least twice in a row, the node also waits,
+//! with exponential backoff, before it applies the entry again. This avoids a tight crash loop. A healthy node that was
+//! merely killed twice during a long entry loses one second.
 
 use std::time::Duration;
 
@@ -17,7 +19,7 @@ use rqlite_storage::command::{Command, Kind};
 /// Longest wait before the entry is applied again.
 const WAIT_MAX: Duration = Duration::from_secs(300);
 
-/// With this much memory in bytes, a node can apply everything that a statement may do.
+/// With this many bytes of memory, a node can apply any statement that the limits allow.
 const MEMORY_ENOUGH: u64 = 2 << 30;
 
 /// Number of characters of an entry's SQL that are shown.

@@ -1,7 +1,8 @@
-//! How the store begins after a takeover from rqlite.
+//! The initial state of the store after a takeover from rqlite.
 //!
-//! One node has replayed rqlite's log. Its database becomes a checkpoint without a log, as after a boot, which names all members. The
-//! others begin with nothing but its incarnation. So they can vote, but only a node with that database can lead, and it sends them a snapshot.
+//! One node has replayed rqlite's log. As after a boot, its database becomes a checkpoint without a log, and that
+//! checkpoint lists all members. The other nodes begin with nothing but the name of the cluster's incarnation. They can
+//! thus vote, but only the node with the database can be elected, and it then sends them a snapshot.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -18,18 +19,19 @@ use rqlite_raft::types::{LogId, Membership, Node, NodeId, StoredMembership};
 /// This node's part in a takeover.
 #[derive(Clone, Debug)]
 pub enum Takeover {
-    /// The cluster goes on with this database, unless the store already has it.
+    /// This node installs the replayed database, unless the store already has it.
     Install(Replayed),
-    /// The node isn't ready until it has got the database from another one of this incarnation.
+    /// This node isn't ready until it has received the database from another node of this incarnation.
     Receive(String),
 }
 
-/// The result of rqlite's log.
+/// The result of replaying rqlite's log.
 #[derive(Clone, Debug)]
 pub struct Replayed {
     /// A file that [`rqlite_storage::db::check::prepare`] has prepared, in the file system of the data directory.
     pub file: PathBuf,
-    /// Index of rqlite's last entry. The log goes on from there, so that indexes in backups and in change events never fall.
+    /// Index of rqlite's last entry. The new log continues from there, so that the indexes in backups and in change
+    /// events never decrease.
     pub index: u64,
     pub incarnation: String,
     /// At least one of them wants a vote.
@@ -41,13 +43,13 @@ pub(crate) fn ready_at(options: &Options) -> Option<LogId> {
     options.takeover.as_ref().map(|_| log_id(0, 0))
 }
 
-/// Gives a machine that has nothing yet its first state.
+/// Gives a new, empty state machine its initial state.
 pub(crate) fn begin(world: &World, options: &Options, machine: &mut Machine) -> Result<(), Error> {
     let applied = machine.applied().clone();
     let begun = match &options.takeover {
         _ if applied.last_applied.is_some() || !applied.incarnation.is_empty() => Ok(()),
         None => Ok(()),
-        // A node without an incarnation counts as one that has lost its data, and wouldn't vote.
+        // A node without an incarnation is assumed to have lost its data, and wouldn't vote.
         Some(Takeover::Receive(incarnation)) => {
             machine.replace_applied(Applied { incarnation: incarnation.clone(), ..applied })
         }
@@ -65,7 +67,8 @@ fn first_state(world: &World, options: &Options, Replayed { index, incarnation, 
     let voters = nodes.iter().filter(|(_, node)| node.wants_vote).map(|(id, _)| id.clone()).collect();
     let membership = Membership::new(vec![voters], nodes).expect("each voter is a member, and there is at least one");
     let last = Some(log_id(0, *index));
-    // No earlier release can take over, so the members that are still away will know this version too.
+    // No earlier release can take over from rqlite, so the members that are still offline will support this format
+    // version too.
     let format_version = world.chaos.level(format_version::LATEST);
     Applied {
         last_applied: last,
@@ -74,7 +77,7 @@ fn first_state(world: &World, options: &Options, Replayed { index, incarnation, 
         membership: StoredMembership::new(last, membership),
         cluster_id: draw_id(world),
         incarnation: incarnation.clone(),
-        // A recovery must not take this cluster for one that began empty.
+        // Set as if a file had been loaded, so that a recovery doesn't mistake this cluster for one that began empty.
         loaded_sha256: incarnation.clone(),
         foreign_keys: options.foreign_keys,
         foreign_keys_default: options.foreign_keys,

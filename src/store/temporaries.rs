@@ -1,4 +1,4 @@
-//! Names temporary files and directories in `tmp/`. Each `kind` is one of the names in `db/temporary.rs`.
+//! Names temporary files and directories in `tmp/`. Each `kind` is one of the names in `src/storage/db/temporary.rs`.
 
 use std::path::PathBuf;
 
@@ -23,7 +23,7 @@ impl Temporaries {
         TemporaryFile::new(self.world.disk.clone(), self.path(kind))
     }
 
-    /// Does the same for the directory in which a copy of the database is restored.
+    /// Returns a new directory for restoring a copy of the database. It is removed when the result is dropped.
     pub(crate) fn directory(&self) -> TemporaryDirectory {
         TemporaryDirectory::new(self.world.disk.clone(), self.path("restore"))
     }

@@ -28,14 +28,14 @@ use rqlite_storage::db::read_memory::Limits;
 use rqlite_storage::db::readers::{PoolLimits, Readers};
 use rqlite_storage::db::temporary::TemporaryDirectory;
 
-/// Number of reads of a copy at the same time, and the part of the memory for reads that they may hold.
+/// A copy allows `READERS` concurrent reads, which may use one part in `MEMORY_PART` of the node's memory for reads.
 const READERS: usize = 4;
 const MEMORY_PART: u64 = 8;
 
-/// Stands for the timeline of a copy that comes from a file.
+/// Used in place of a timeline's name for a copy that comes from a file.
 pub const FILE: &str = "file";
 
-/// Stands for the cluster's own log, which needs no log archive.
+/// Used in place of a timeline's name for a copy that comes from the cluster's own log, and needs no log archive.
 pub const RECENT: &str = "recent";
 
 /// A copy of the database as it was. Its files are removed when it is dropped.
@@ -50,16 +50,16 @@ pub struct DatabaseCopy {
 /// The recovery point of a copy.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RestoredPoint {
-    /// The timeline that it comes from, [`RECENT`] or [`FILE`].
+    /// The timeline that the copy comes from, or [`RECENT`] or [`FILE`].
     pub timeline: String,
-    /// The last entry that it contains, and when that was proposed, as time since 1970. A file has a random number instead, and
-    /// may have no time.
+    /// Index of the last entry that the copy contains, and when that entry was proposed, as time since 1970. A copy
+    /// from a file has a random number as its index, and may have no time.
     pub index: u64,
     pub time: Option<Duration>,
 }
 
 impl RestoredPoint {
-    /// Returns the recovery point as the parameter `at` takes it.
+    /// Returns the recovery point in the format of the parameter `at`.
     pub fn name(&self) -> String {
         format!("{}/{}", self.timeline, self.index)
     }
@@ -76,12 +76,13 @@ pub struct TimeTravel {
     pub(crate) backups: Arc<Backups>,
     pub(crate) log: Arc<AppliedLog>,
     pub(crate) uploads: Arc<Uploads>,
-    /// Held by the undo that is being planned and written. It has the result of the last one, if its client has given up.
+    /// Locked while an undo is planned and written. Holds the result of the last undo if its client disconnected before
+    /// the end.
     pub(crate) undoing: Arc<tokio::sync::Mutex<Option<undo::Unclaimed>>>,
 }
 
 impl TimeTravel {
-    /// Opens the database `file`, which is in `directory`. Nobody else uses it.
+    /// Opens the database `file`, which is in `directory`. The file must not be in use elsewhere.
     pub fn open_copy(
         &self,
         directory: TemporaryDirectory,
@@ -101,7 +102,7 @@ impl TimeTravel {
 }
 
 impl DatabaseCopy {
-    /// Opens the database `file`, which is in `directory`, with or without a node.
+    /// Opens the database `file`, which is in `directory`. This needs no running node.
     pub fn open(
         world: &World,
         directory: TemporaryDirectory,
@@ -111,7 +112,7 @@ impl DatabaseCopy {
         metrics: Arc<Metrics>,
     ) -> Result<Self, Error> {
         let paths = Paths::new(directory.path());
-        // Readers look for this name.
+        // Readers expect the file under the name of a main file.
         let disk = &*world.disk;
         let renamed = disk.create_dir(&paths.directory()).and_then(|()| disk.rename(&file.path, &paths.main(0)));
         renamed.map_err(Error::io("renaming the copy of the database"))?;
@@ -121,7 +122,7 @@ impl DatabaseCopy {
         Ok(Self { point, file, readers, metrics, _directory: directory })
     }
 
-    /// Returns why a part of the copy could not be read, if one couldn't.
+    /// Returns the error, if a part of the copy could not be read.
     pub fn failure(&self) -> Option<String> {
         self.file.failure()
     }

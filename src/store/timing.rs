@@ -6,8 +6,10 @@
 //! candidate:                                 ├───────── election ──────────┤▒▒  asks again
 //! ```
 //!
-//! ▒ is a random time of up to a quarter of the timeout, so that two nodes rarely ask at the same time. Source:
-//! hashicorp/raft `Config`, where the random part is up to the whole timeout. `raft/elections` has the details.
+//! ▒ is random jitter of up to a quarter of the timeout, so that two nodes rarely ask at the same time.
+//! `src/raft/elections.rs` has the details.
+//!
+//! Source: hashicorp/raft `Config`, where the jitter is up to the whole timeout.
 
 use std::time::Duration;
 
@@ -37,7 +39,8 @@ pub async fn send_heartbeats(store: Store) {
     let Parts { options, raft, .. } = &*store.parts;
     let mut changes = raft.watch_role();
     loop {
-        // A leader without a quorum needs the heartbeats most, so this goes by Raft's role.
+        // Use Raft's role instead of `Leadership::is_leader`, because a leader that has lost its quorum needs the
+        // heartbeats most.
         while changes.led_term().is_none() {
             if !changes.next().await {
                 return;
@@ -50,7 +53,7 @@ pub async fn send_heartbeats(store: Store) {
     }
 }
 
-/// Asks for votes whenever the timeouts say so. Returns when Raft stops.
+/// Starts an election whenever a timeout expires. Returns when Raft stops.
 pub async fn hold_elections(store: Store) {
     store.parts.raft.hold_elections().await;
 }

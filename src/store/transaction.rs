@@ -1,4 +1,5 @@
-//! Transactions that clients run step by step on the leader, and commit as one log entry (`docs/design/transactions.md`).
+//! Interactive transactions: a client runs their statements ("steps") one by one on the leader, and they are committed
+//! as one log entry (`docs/design/transactions.md`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,13 +33,14 @@ use rqlite_storage::db::readers::Readers;
 use rqlite_storage::db::session::{AbortReason, Description, Session, SessionOptions, Start, StepResponse, Stepped};
 use rqlite_storage::db::stream_settings::BUSY_TIMEOUT;
 
-/// How long a new transaction may wait until this node may answer.
+/// How long a new transaction waits until this node is allowed to answer reads.
 pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Round trips between an answer and the next request, if a follower forwards them: one, and up to three more for a new connection.
+/// Number of round trips between nodes from an answer to the next request, if a follower forwards them: one, and up to
+/// three more for a new connection.
 const FORWARDING_ROUND_TRIPS: u32 = 4;
 
-/// The first format version in which the order of a step's rows counts.
+/// The first format version in which the digest of a step's result includes the order of its rows.
 const ROW_ORDER_FORMAT_VERSION: u32 = 4;
 
 /// The first format version in which a step can have reserved rowids.
@@ -49,13 +51,14 @@ pub struct Transaction {
     transactions: Arc<Transactions>,
     session: Session,
     mark: u64,
-    /// It can only be committed in the term in which it began. A later leader may have told its client that it never will be.
+    /// The term in which the transaction began. It can be committed only in that term, because a later leader may have
+    /// told its client that it was aborted.
     term: u64,
     stream: Option<StreamState>,
     locking: Locking,
     hold: Option<Hold>,
     _pass: Pass,
-    /// Whether a statement has read the database, which decides the state that it sees.
+    /// Whether a statement has read the database. The first read fixes the snapshot that the transaction sees.
     has_read: bool,
     has_written: bool,
 }
@@ -65,7 +68,7 @@ pub struct Transaction {
 pub enum Locking {
     AtFirstWrite,
     AtOnce,
-    /// At once, and it can't lose the lock during this request, which also ends the transaction.
+    /// At once, for a transaction that ends within the current request. It can't lose the lock during that request.
     ForThisRequest,
     Never,
 }
@@ -73,20 +76,22 @@ pub enum Locking {
 /// How a transaction begins.
 pub struct Begin {
     pub locking: Locking,
-    /// `None`: the cluster's format version has no state of streams.
+    /// `None` if the cluster's format version doesn't support the state of streams.
     pub stream: Option<StreamState>,
     pub busy_timeout: Option<Duration>,
     pub memory: Arc<Share>,
-    /// The pass of the request, if it has one. Otherwise the transaction waits for one of its own.
+    /// The request's pass for the [gate](super::gate), if it has one. Otherwise the transaction waits for a pass of its
+    /// own.
     pub pass: Option<Pass>,
 }
 
-/// Identifies a transaction. Its client may send a COMMIT again that another leader has carried out.
+/// Identifies a transaction, so that its outcome can be looked up. Its client may resend a COMMIT that an earlier
+/// leader has already carried out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TransactionId {
     /// Identifies its log entry.
     mark: u64,
-    /// The entry can't have a lower index.
+    /// Lower bound of that entry's index.
     from: u64,
 }
 
@@ -94,7 +99,7 @@ pub struct TransactionId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TransactionOutcome {
     Committed,
-    /// Nothing of it has happened, and nothing ever will.
+    /// The transaction wrote nothing, and can no longer be committed.
     Aborted,
     Unknown,
 }
@@ -111,7 +116,8 @@ impl TransactionId {
     }
 }
 
-/// Returns a part of the checksum of a transaction's seed. The seed itself would tell the client which random numbers follow.
+/// Returns the first bytes of the hash of a transaction's seed. The seed itself would let the client predict the
+/// transaction's random numbers.
 fn mark(seed: &[u8]) -> u64 {
     u64::from_be_bytes(*Sha256::digest(seed).first_chunk().expect("a checksum has 32 bytes"))
 }
@@ -183,7 +189,8 @@ impl Transactions {
         })
     }
 
-    /// Returns a pass for a request that writes several times. A transfer of leadership waits a moment for it, as for a transaction.
+    /// Returns a pass for a request that writes several times. A transfer of leadership waits briefly for the pass to
+    /// be returned, as it does for a transaction.
     pub async fn pass(&self) -> Pass {
         self.leadership.gate.enter().await
     }
@@ -196,10 +203,11 @@ impl Transactions {
         self.world.clock.unix_now().as_millis() as u64
     }
 
-    /// Finds out what has become of a transaction that isn't open on this node. Only the leader can do this.
+    /// Looks up the outcome of a transaction that isn't open on this node. Only the leader can do this.
     pub async fn outcome(&self, name: TransactionId) -> Result<TransactionOutcome, Error> {
-        // After this, everything that was proposed before is applied here, or never will be. A linearizable read wouldn't wait for an
-        // entry of this very leader whose client was told that its outcome is unknown.
+        // After a strong read, every entry that was proposed earlier is either applied here, or never will be. A
+        // linearizable read isn't enough: it wouldn't wait for this leader's own uncommitted entry, whose client was
+        // told that the outcome is unknown.
         self.consistency.wait_until_readable(ConsistencyLevel::Strong, READ_TIMEOUT).await?;
         let mut end = self.log.applied_end().next;
         while end > name.from {
@@ -216,11 +224,11 @@ impl Transactions {
                 });
             }
         }
-        // On a full disk no barrier was written, and the next start may apply more of the log.
+        // On a full disk, the strong read wrote no barrier entry, and the next start may apply more of the log.
         Ok(if self.free_space.is_full() { TransactionOutcome::Unknown } else { TransactionOutcome::Aborted })
     }
 
-    /// Returns the index of the last entry that has changed the database, as far as its changes can be read.
+    /// Returns the index of the last entry that has changed the database, and whose changes readers can see.
     fn last_change(&self) -> u64 {
         self.observed.lock().last_change.map_or(0, |id| id.index)
     }
@@ -239,7 +247,7 @@ impl Transactions {
             return Err(Error::NotReady);
         }
         if self.format_version.current() < ROW_ORDER_FORMAT_VERSION {
-            // An older node would take the longer digests for a conflict, and differ from the others.
+            // An older node would treat the longer digests as a conflict, and diverge from the other nodes.
             transaction.steps.iter_mut().for_each(|step| step.outcome.truncate(UNORDERED));
         }
         let admission = self.proposer.enqueue(None).await?;
@@ -265,7 +273,7 @@ impl Transactions {
 }
 
 impl Transaction {
-    /// Names the transaction before its next statement.
+    /// Returns the transaction's id, as of before its next statement.
     pub fn name(&self) -> TransactionId {
         TransactionId { mark: self.mark, from: self.transactions.log.applied_end().next }
     }
@@ -275,29 +283,32 @@ impl Transaction {
         self.has_written
     }
 
-    /// Returns the term in which it began, if nothing would tell it from a deferred transaction that begins later: it has no lock, and
-    /// hasn't seen the database.
+    /// Returns the term in which the transaction began, if it is still indistinguishable from a deferred transaction
+    /// that begins later: it has no lock, and has neither read nor written.
     pub fn untouched_term(&self) -> Option<u64> {
         let is_deferred = self.locking == Locking::AtFirstWrite && self.hold.is_none();
         (is_deferred && !self.has_read && !self.has_written).then_some(self.term)
     }
 
-    /// Notes that the client has its answer. If it pauses for long, it loses the write lock.
+    /// Records that the client has its answer. If the client then stays idle for long, the transaction loses the write
+    /// lock.
     pub fn pause(&self, is_forwarded: bool) {
         let Some(hold) = &self.hold else { return };
         let round_trip = if is_forwarded { self.transactions.leadership.round_trip() } else { Duration::ZERO };
         hold.pause(FORWARDING_ROUND_TRIPS * round_trip);
     }
 
-    /// Gives up the write lock. The transaction stays open, and is checked at its commit like any that has lost the lock.
+    /// Releases the write lock. The transaction stays open, and is checked for conflicts at its commit, like any
+    /// transaction that has lost the lock.
     pub fn release_write_lock(&self) {
         self.hold.iter().for_each(Hold::release);
     }
 
-    /// Runs a statement. If it needs to write, it fails with `refusal`, or waits for the write lock. `looks_like_write` only saves time.
+    /// Runs a statement. If the statement needs to write, it fails with `refusal` if that is given, and otherwise waits
+    /// for the write lock. `looks_like_write` is only a hint that saves time.
     ///
-    /// After the inner error, the statement has done nothing. After the outer one, the transaction is over, and nothing of it has
-    /// happened.
+    /// After the inner error, the statement has had no effect. After the outer error, the transaction is over, and
+    /// nothing was written.
     pub async fn run(
         &mut self,
         mut step: Step,
@@ -307,10 +318,11 @@ impl Transaction {
     ) -> Result<Result<StepResponse, SqlError>, Error> {
         self.hold.iter().for_each(Hold::resume);
         if self.stream.is_none() {
-            // Older versions would ignore these.
+            // Older versions would ignore these two fields.
             (step.hides_rows, step.hides_counts) = (false, false);
         }
-        // Otherwise SQLite stops the first write when it asks for its lock, and the statement runs a second time.
+        // Allow writing at once if possible. Otherwise SQLite stops the first write when it asks for its lock, and the
+        // statement has to run a second time.
         let mut may_write = looks_like_write && refusal.is_none() && self.locking != Locking::AtFirstWrite;
         loop {
             step.time_ms = self.stream.map_or(0, |_| self.transactions.now_ms());
@@ -320,7 +332,8 @@ impl Transaction {
                 Stepped::Ran(response) => {
                     (self.has_read, self.has_written) = (response.has_read, response.has_written);
                     return match refusal {
-                        // An earlier statement was allowed to write, so this one wasn't stopped.
+                        // An earlier statement was allowed to write, so SQLite already had its lock, and didn't stop
+                        // this statement.
                         Some(refusal) if response.ran.is_write && response.has_written => Err(refusal.into()),
                         _ => Ok(Ok(response)),
                     };
@@ -339,7 +352,8 @@ impl Transaction {
         }
     }
 
-    /// Takes the write lock, and moves the transaction to the state that nobody else can change now.
+    /// Takes the write lock, and moves the transaction's snapshot to the latest state, which no other write can change
+    /// while the lock is held.
     async fn take_lock(&mut self, busy_timeout: Option<Duration>) -> Result<Result<(), SqlError>, Error> {
         let hold = match self.transactions.lock(busy_timeout).await {
             Ok(hold) => hold,
@@ -352,12 +366,14 @@ impl Transaction {
         Ok(Ok(()))
     }
 
-    /// Describes a statement without running it. `is_read`: it is a query that would run outside of a transaction.
+    /// Describes a statement without running it. `is_read` says that it is a query that would run outside of a
+    /// transaction.
     pub async fn describe(&self, sql: String, is_read: bool) -> Result<Description, Error> {
         Ok(self.reading(async |session, last_change| session.describe(sql, is_read, last_change).await).await??)
     }
 
-    /// Runs `work` on the session. If that may decide which state the transaction sees, it must be as current as for a weak read.
+    /// Runs `work` on the session. If the transaction hasn't read yet, `work` may fix its snapshot, so the same checks
+    /// apply as for a weak read.
     async fn reading<R>(&self, work: impl AsyncFnOnce(&Session, u64) -> Result<R, AbortReason>) -> Result<R, Error> {
         let consistency = &self.transactions.consistency;
         let level = if self.has_read { ConsistencyLevel::None } else { ConsistencyLevel::Weak };
@@ -367,7 +383,8 @@ impl Transaction {
         Ok(done)
     }
 
-    /// Commits the transaction. `request` identifies the client's request. Returns the counts after it, if its entry has them.
+    /// Commits the transaction. `request` identifies the client's request. Returns the row counts after the commit, if
+    /// the entry's result has them.
     ///
     /// Errors: [`Error::Conflict`], and those of [`Store::execute`].
     pub async fn commit(
@@ -393,7 +410,8 @@ impl Transaction {
 /// Why a transaction wasn't committed.
 pub struct CommitError {
     pub error: Error,
-    /// The transaction, if it is still open: it violates a foreign key, which its client may mend.
+    /// The transaction, if it is still open. That is the case if it violates a foreign key, which its client may still
+    /// fix.
     pub open: Option<Box<Transaction>>,
 }
 

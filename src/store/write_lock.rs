@@ -1,8 +1,9 @@
-//! The leader's write lock. A transaction holds it alone from its first write to its end; all other writes share it until they are
-//! applied. Both kinds wait in one [line](super::line).
+//! The leader's write lock. A transaction holds it exclusively from its first write to its end. All other writes
+//! ("single writes") hold it shared until they are applied. Both kinds wait in one [line](super::line).
 //!
-//! The lock only avoids conflicts: each transaction is still checked at its commit (`docs/design/transactions.md`). So a holder that
-//! keeps others waiting loses the lock, and goes on without it.
+//! The lock only makes conflicts rare; correctness doesn't depend on it, because each transaction is still checked at
+//! its commit (`docs/design/transactions.md`). A holder that keeps other writes waiting for too long can therefore lose
+//! the lock, and continue without it.
 
 use std::pin::pin;
 use std::sync::{Arc, Weak};
@@ -16,19 +17,19 @@ use super::line::Line;
 use rqlite_base::world::World;
 use rqlite_storage::db::SqlError;
 
-/// A waiting write looks at the holder at most this often.
+/// Minimum interval at which a waiting write checks whether the holder's time is up.
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(1);
 
-/// A client with a short busy timeout waits by trying again and again. Up to this much of the time between two such attempts counts as
-/// waiting. Otherwise no holder would ever lose the lock to such clients.
+/// A client with a short busy timeout waits by retrying. The gap between two such attempts counts as waiting time, up
+/// to this limit. Otherwise these clients would never accumulate enough waiting time for a holder to lose the lock.
 const RETRY_GAP_MAX: Duration = Duration::from_secs(1);
 
 /// For how long a transaction may keep others waiting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timeouts {
-    /// Between two of its requests.
+    /// Limit for the time between two of its requests.
     pub idle: Duration,
-    /// In all.
+    /// Limit for the total time.
     pub hold: Duration,
 }
 
@@ -42,7 +43,7 @@ pub(crate) struct WriteLock {
     world: World,
     timeouts: Timeouts,
     lock: Arc<RwLock<()>>,
-    /// Only the first in this line waits for `lock`.
+    /// Only the write that has the turn in this line waits for `lock`.
     line: Line,
     holder: Mutex<Weak<Mutex<Holder>>>,
     clock: Arc<Mutex<WaitClock>>,
@@ -52,14 +53,14 @@ pub(crate) struct WriteLock {
 #[derive(Default)]
 struct WaitClock {
     waiting: usize,
-    /// Its time when it last stopped, and since when it has been running again.
+    /// The clock's reading when it last stopped, and since when it has been running again.
     stopped_at: Duration,
     running_since: Option<Instant>,
-    /// When a write has last failed because its busy timeout was over.
+    /// When a write last failed because its busy timeout had expired.
     refused_at: Option<Instant>,
 }
 
-/// A moment, by the usual clock and by the [`WaitClock`].
+/// A point in time, by the ordinary clock and by the [`WaitClock`].
 #[derive(Clone, Copy)]
 struct Moment {
     at: Instant,
@@ -73,7 +74,7 @@ pub(crate) struct Hold {
 }
 
 struct Holder {
-    /// `None`: it has lost the lock.
+    /// `None` once the holder has lost the lock.
     guard: Option<OwnedRwLockWriteGuard<()>>,
     activity: Activity,
     since: Moment,
@@ -81,12 +82,14 @@ struct Holder {
 
 #[derive(Clone, Copy)]
 enum Activity {
-    /// Since then, and for how much longer than usual it may be.
+    /// Between two requests. The fields are the time when the pause began, and extra idle time that is allowed for
+    /// network latency.
     Idle(Moment, Duration),
     Running,
     /// The request that is running also ends the transaction. Like a single write, it keeps the lock for as long as it takes.
     Ending,
-    /// The node itself holds the lock, for work that can't succeed without it. Other writes wait as they do for a long statement.
+    /// The node itself holds the lock, for work that can't succeed without it. Other writes wait as they would for a
+    /// long statement.
     Own,
 }
 
@@ -119,7 +122,8 @@ impl WaitClock {
         Moment { at, waited: self.stopped_at + self.running_since.map_or(Duration::ZERO, |since| at - since) }
     }
 
-    /// Notes that a write is about to fail, because its busy timeout is over.
+    /// Records that a write is about to fail because its busy timeout has expired. The gap since the previous such
+    /// failure is added to the waiting time; see [`RETRY_GAP_MAX`].
     fn note_refusal(&mut self) {
         if let (Some(before), Some(again)) = (self.refused_at.replace(Instant::now()), self.running_since) {
             self.stopped_at += again.saturating_duration_since(before).min(RETRY_GAP_MAX);
@@ -140,8 +144,9 @@ impl WriteLock {
         Self { world: world.clone(), timeouts, lock, line, holder, clock }
     }
 
-    /// Waits until a single write may go ahead. It keeps the result until it is applied. However many transactions are before it, it
-    /// waits at most twice as long as one of them may hold the lock.
+    /// Waits until a single write may go ahead. The caller keeps the guard until its write is applied. However many
+    /// transactions are ahead of it, the write waits at most twice as long as one of them may hold the lock. It then
+    /// gets `None`, and goes ahead without the lock.
     pub(crate) async fn share(&self) -> Option<RwLockReadGuard<'_, ()>> {
         loop {
             let shared = self.share_within(self.timeouts.hold.saturating_mul(2)).await;
@@ -155,7 +160,8 @@ impl WriteLock {
         self.holder.lock().upgrade().is_some_and(|holder| matches!(holder.lock().activity, Activity::Own))
     }
 
-    /// Takes the lock for the node's own work, which keeps it until that has ended. `None`: it wasn't free within `limit`.
+    /// Takes the lock for the node's own work, which never loses it to waiting writes. Returns `None` if the lock
+    /// wasn't free within `limit`.
     pub(crate) async fn hold_for_node(&self, limit: Duration) -> Option<Hold> {
         let hold = self.hold(limit).await.ok()?;
         hold.holder.lock().activity = Activity::Own;
@@ -176,12 +182,13 @@ impl WriteLock {
     async fn share_within(&self, limit: Duration) -> Option<RwLockReadGuard<'_, ()>> {
         match self.line.is_empty().then(|| self.lock.try_read()) {
             Some(Ok(shared)) => Some(shared),
-            // Boxed, so that each write's future doesn't have to hold it.
+            // Boxed to keep the future of every write small; most writes never get here.
             _ => Box::pin(self.wait(self.lock.read(), limit)).await,
         }
     }
 
-    /// Takes the lock for a transaction. All writes that came before are applied then.
+    /// Takes the lock exclusively for a transaction. When this returns, all earlier writes that held the lock are
+    /// applied.
     pub(crate) async fn hold(&self, busy_timeout: Duration) -> Result<Hold, SqlError> {
         let guard = self.wait(self.lock.clone().write_owned(), busy_timeout).await.ok_or_else(SqlError::locked)?;
         let since = self.clock.lock().now();
@@ -258,7 +265,7 @@ impl Hold {
         self.holder.lock().guard = None;
     }
 
-    /// Keeps the lock until the next pause. Returns false if it is lost already.
+    /// Protects the holder from losing the lock until its next pause. Returns false if the lock is already lost.
     pub(crate) fn keep(&self) -> bool {
         let mut holder = self.holder.lock();
         holder.activity = Activity::Ending;

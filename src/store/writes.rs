@@ -16,10 +16,10 @@ use rqlite_storage::db::past::RecentPast;
 
 pub use rqlite_raft::outcomes::Outcome;
 
-/// Bytes of the log that are read at once. A command that is larger than this is cut off.
+/// Number of bytes of the log that are read at once. A larger command is truncated.
 pub const READ_BYTES_MAX: usize = 1 << 20;
 
-/// The end of what this node has applied.
+/// The position up to which this node has applied the log.
 #[derive(Clone, Debug, Default)]
 pub struct AppliedEnd {
     pub cluster_id: String,
@@ -52,25 +52,27 @@ impl AppliedLog {
         }
     }
 
-    /// Returns the last entries before the one at `end` as the archive has them, in the order of the log, up to [`READ_BYTES_MAX`] bytes.
-    /// An empty list means that the log begins there. The caller makes sure that they are applied.
+    /// Returns the last entries before the index `end`, up to [`READ_BYTES_MAX`] bytes, in the archive's format and in
+    /// the order of the log. An empty list means that the log begins at `end`. The caller must ensure that the entries
+    /// are applied.
     pub async fn entries_before(&self, end: u64) -> Result<Vec<Archived>, Error> {
         self.before(u64::MAX, end).await
     }
 
-    /// Does the same as [`AppliedLog::entries_before`], but goes on in the recent past where the log begins.
+    /// Like [`AppliedLog::entries_before`], but also returns purged entries that the recent past still keeps.
     pub async fn recent_entries_before(&self, end: u64) -> Result<Vec<Archived>, Error> {
         self.before(self.past.points().first().map_or(u64::MAX, |oldest| oldest.next), end).await
     }
 
-    /// Returns the first entries of `from..=upto` as the archive has them. They follow a point of the recent past, and are applied.
+    /// Returns the first entries of `from..=upto` in the archive's format. The entries must be applied, and must follow
+    /// a point of the recent past.
     pub(crate) async fn recent_entries_from(&self, from: u64, upto: u64) -> Result<Vec<Archived>, Error> {
         let entries = self.raft.log.recent_from(from, upto).await.map_err(Error::io("reading the log"))?;
         let skipped = self.members.identity().hello().skipped.into();
         Ok(entries.into_iter().map(|entry| Archived::of(entry, &skipped)).collect())
     }
 
-    /// `least` is the first entry that may be a purged one.
+    /// Returns the last entries before `end`. Purged entries are included only from the index `least` on.
     async fn before(&self, least: u64, end: u64) -> Result<Vec<Archived>, Error> {
         let entries = self.raft.log.recent_before(least, end, READ_BYTES_MAX).await;
         let mut entries = entries.map_err(Error::io("reading the log"))?;
@@ -81,13 +83,13 @@ impl AppliedLog {
         Ok(entries)
     }
 
-    /// Returns what the entry at `index` has done here, as long as this process knows it.
+    /// Returns the outcome of the entry at `index` on this node, if this process still remembers it.
     pub fn outcome(&self, index: u64) -> Outcome {
         self.outcomes.lock().get(index)
     }
 
-    /// Whether an entry from the index `from` on belongs to this request of a stream. Of the entries that this process hasn't
-    /// applied itself, only those count that are still in the log, and were proposed after `time`.
+    /// Whether an entry from the index `from` on belongs to this request of a stream. Entries that this process hasn't
+    /// applied itself are searched only if they are still in the log, and were proposed after `time`.
     pub(crate) async fn has_request(&self, request: u64, from: u64, time: Duration) -> Result<bool, Error> {
         let (is_found, first) = {
             let outcomes = self.outcomes.lock();
@@ -105,11 +107,11 @@ impl AppliedLog {
         Ok(is_found)
     }
 
-    /// Returns the last entry that was proposed at `time` or before, as time since 1970. `None`: neither the log nor the recent past
-    /// reaches back to then.
+    /// Returns the index of the last entry that was proposed at or before `time`, which is a time since 1970. Returns
+    /// `None` if neither the log nor the recent past reaches back that far.
     pub async fn entry_at(&self, time: Duration) -> Result<Option<u64>, Error> {
         let mut end = self.applied_end().next;
-        // Only the entries between two points have to be read.
+        // Only the entries between the two points of the recent past that surround `time` have to be read.
         let points = self.past.points();
         let before = points.iter().rposition(|point| point.time <= time);
         end = points.get(before.map_or(0, |before| before + 1)).map_or(end, |after| after.next.min(end));

@@ -6,14 +6,14 @@ use std::time::Duration;
 use rqlite_base::sql::hash_shape;
 use rqlite_storage::command::Statements;
 
-/// Number of shapes that are remembered. A new one replaces whichever has the same place.
+/// Number of slots in the table of known shapes. A new shape evicts the shape that hashes to the same slot.
 const PLACES: usize = 1024;
 
-/// What a write of an unknown shape is assumed to cost at most, and at first.
+/// The initial and the maximum value of the cost that is assumed for an unknown shape.
 const UNKNOWN_COST_MAX: Duration = Duration::from_millis(25);
 
-/// Each unknown shape that turns out cheap lowers that assumption by this part. An application whose statements never repeat is thus
-/// slowed down only for its first few hundred writes.
+/// Each unknown shape that turns out to be cheap lowers the assumed cost by one part in this many. An application whose
+/// statements never repeat is thus slowed down only for its first few hundred writes.
 const UNKNOWN_DECAY: u32 = 32;
 
 /// Identifies writes that probably cost about the same: they begin with the same statement, apart from its values, and have a similar

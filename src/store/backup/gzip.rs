@@ -5,8 +5,9 @@
 //!                    └─► lane ─┘
 //! ```
 //!
-//! Each block is compressed alone, with the end of the block before it as its dictionary, and ends at a byte boundary. So the
-//! results can be concatenated, and depend only on the input: not on the number of lanes, nor on which lane is faster.
+//! Each block is compressed separately, with the end of the previous block as its dictionary, and its output ends at a
+//! byte boundary. The outputs can therefore be concatenated. They depend only on the input: not on the number of lanes,
+//! nor on which lane is faster.
 //!
 //! Source: RFC 1952 for the format. The method is that of pigz.
 
@@ -22,7 +23,8 @@ use rqlite_base::world::Lane;
 use rqlite_base::world::lanes::Lanes;
 use rqlite_storage::db::backup::Piece;
 
-/// zlib-rs's level 1 uses only fixed Huffman codes, so its output is much larger than that of `gzip -1`.
+/// Level 2, because zlib-rs's level 1 uses only fixed Huffman codes, and its output is much larger than that of `gzip
+/// -1`.
 const COMPRESSION: Compression = Compression::new(2);
 
 /// Maximum size of a block in bytes. A piece is usually one block; only a dump with a large row has larger pieces.
@@ -37,7 +39,7 @@ const LANES_MAX: usize = 8;
 /// Number of blocks in flight for each lane, so that a lane has work while a result is sent.
 const BLOCKS_PER_LANE: usize = 3;
 
-/// Deflate, no name, no time, the fastest method, an unknown operating system.
+/// The gzip header: deflate, no file name, no timestamp, the fastest method, an unknown operating system.
 const HEADER: [u8; 10] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 4, 255];
 
 /// A compression in progress. The caller pushes pieces while [`Gzip::wants_input`], and then takes the next bytes.
@@ -46,14 +48,14 @@ pub(crate) struct Gzip {
     /// A lane is started with its first block, so a small backup needs only one.
     lanes: Vec<Lane<()>>,
     lanes_max: usize,
-    /// The part of the last piece that no lane has yet, and whether that piece ends the input.
+    /// The part of the last piece that hasn't been given to a lane yet, and whether that piece ends the input.
     input: Option<(Bytes, bool)>,
     has_all_input: bool,
-    /// The end of the last block.
+    /// The end of the last block, which is the dictionary for the next block.
     window: Bytes,
     blocks: usize,
     in_flight: VecDeque<oneshot::Receiver<io::Result<Block>>>,
-    /// Checksum and size of the input of all blocks that were taken.
+    /// Checksum and size of the uncompressed data of all blocks that were returned so far.
     crc: Crc,
 }
 
@@ -132,7 +134,8 @@ impl Gzip {
 
 /// Appends the compressed `block` to `output`. `window` is the input right before it.
 fn compress(window: &[u8], block: &[u8], flush: FlushCompress, mut output: Vec<u8>) -> io::Result<Block> {
-    // A compressor that is used again could remember something of its last block, which depends on the number of lanes.
+    // Use a new compressor for each block. A reused one could keep state from its previous block, and the output would
+    // then depend on the number of lanes.
     let mut deflate = Compress::new(COMPRESSION, false);
     if !window.is_empty() {
         deflate.set_dictionary(window)?;

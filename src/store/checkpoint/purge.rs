@@ -1,10 +1,11 @@
 //! Decides how much of the log is kept after a checkpoint.
 //!
-//! A window of entries is kept unless the log is too long. The leader also keeps what reachable followers still need,
-//! and what follows a snapshot that is being sent: without it, the receiver would need another snapshot right after
-//! this one, again and again (`docs/design/hazards.md#s56`). The log that is kept for other nodes is limited in
-//! bytes. A follower that was away for long gets a snapshot. If there is an archive, every node keeps the log until it is
-//! there.
+//! A window of recent entries is kept, unless the log is too long. The leader also keeps the entries that reachable
+//! followers still need, and the entries after a snapshot that is being sent. Without those, the receiver would need
+//! another snapshot right after this one, again and again (`docs/design/hazards.md#s56`).
+//!
+//! The log that is kept for other nodes is limited in bytes, so a follower that was away for long gets a snapshot
+//! instead. If there is a log archive, every node also keeps each entry until it is archived.
 
 use super::Checkpointer;
 use rqlite_raft::log::{GROWTH, SEGMENT_BYTES};
@@ -14,11 +15,12 @@ use rqlite_raft::state::Follower;
 /// because sending a snapshot would take longer than sending the log.
 const KEPT_BYTES_MAX: u64 = 64 << 20;
 
-// The size of the log counts whole segments. So with less than two, the log would always be too long.
+// The size of the log is counted in whole segments. With a limit below two segments, the log would always count as too
+// long.
 const _: () = assert!(KEPT_BYTES_MAX >= 2 * GROWTH * SEGMENT_BYTES);
 
-/// Maximum size of the log that is kept until the archive has it, in addition to the size of the database: a load that has just
-/// ended is in both.
+/// Maximum size of the log that is kept for the archive. The size of the database is added to this limit, because right
+/// after a load, the log contains the whole database.
 const UNARCHIVED_BYTES_MAX: u64 = 1 << 30;
 
 /// The size of the log, and the nodes that still need it.
@@ -33,12 +35,13 @@ pub(crate) struct Retention {
     pub database_bytes: u64,
     /// Index of the last entry that each reachable follower has.
     pub followers: Vec<u64>,
-    /// The same for followers that are away. The log is not kept for them; they get a snapshot.
+    /// Like `followers`, for followers that haven't answered for a while. The log is not kept for them; they get a
+    /// snapshot.
     pub away: Vec<u64>,
     /// Index of the oldest snapshot that is being sent.
     pub outgoing: Option<u64>,
-    /// Index of the last entry that the archive has. A leader needs this entry to find out whether the archive is about
-    /// the same log. `None`: there is no archive.
+    /// Index of the last archived entry; `None` if there is no archive. That entry is kept too, because a leader uses
+    /// it to verify that the archive belongs to the same log.
     pub archived: Option<u64>,
     /// Free disk space in bytes.
     pub free: u64,
@@ -74,14 +77,15 @@ impl Retention {
 }
 
 impl Checkpointer {
-    /// Whether the log that is kept for the archive has to be purged, although nothing new was written. On a full disk, nothing
-    /// can be written before that.
+    /// Whether the log that is kept for the archive has to be purged even without new writes. On a full disk, no write
+    /// can trigger a checkpoint until the log has been purged.
     pub(super) fn keeps_too_much(&self) -> bool {
         let retention = self.retention(0, 0);
         retention.archived.is_some() && retention.log_bytes > KEPT_BYTES_MAX && retention.is_too_long()
     }
 
-    /// Finds out who needs the log before the checkpoint at index `checkpoint`. `window` entries of it are kept.
+    /// Collects who still needs the log before the checkpoint at index `checkpoint`. `window` is the number of entries
+    /// before the checkpoint to keep.
     pub(super) fn retention(&self, checkpoint: u64, window: u64) -> Retention {
         let mut followers = Vec::new();
         let mut away = Vec::new();
@@ -98,7 +102,7 @@ impl Checkpointer {
             checkpoint,
             window,
             log_bytes: self.raft.log.stats().bytes,
-            // If the disk can't tell the size, as little as possible is kept.
+            // If the size can't be read, as little of the log as possible is kept.
             database_bytes: self.free_space.used().unwrap_or(0),
             followers,
             away,

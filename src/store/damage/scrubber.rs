@@ -1,7 +1,7 @@
-//! The scrubber: reads all pages of the main file in the background, again and again.
+//! The scrubber: repeatedly reads all pages of the main file in the background, to verify their checksums.
 //!
-//! A page that no query needs can be damaged for months. If that shows only when a new node or a backup needs the page, the other copies
-//! may be damaged too by then, or the last sound backup may have expired.
+//! A page that no query needs can stay corrupt for months. If the corruption is noticed only when a new node or a
+//! backup needs the page, the other nodes' copies may be corrupt too by then, or the last good backup may have expired.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -16,26 +16,27 @@ use rqlite_storage::db::database::Fault;
 /// After each step, the scrubber pauses this many times as long as the step took, so that it takes a tenth of the disk's time at most.
 const PAUSE_FACTOR: u32 = 9;
 
-/// The rest after a pass is so long that the scrubber reads this many bytes in a second on average. So a database of 1 GB is scrubbed
-/// about every hour, and a small one, whose pass costs nearly nothing, much more often.
+/// Average read rate, which determines the rest between two passes. A database of 1 GB is thus scrubbed about every
+/// hour. A small database, whose pass costs nearly nothing, is scrubbed much more often.
 const BYTES_PER_SECOND: u64 = 256 << 10;
 
-/// Bounds of that rest. The first pass begins after the shortest one, since a node that has just started has other work.
+/// Minimum and maximum rest between two passes. The first pass begins after the minimum, because a node that has just
+/// started has other work.
 const REST_MIN: Duration = Duration::from_secs(10);
 const REST_MAX: Duration = Duration::from_secs(24 * 3600);
 
-/// A disk that fails to read the same pages this often, with [`RETRY_PAUSE`] in between, has lost them.
+/// Pages count as lost after this many failed attempts to read them, with [`RETRY_PAUSE`] in between.
 const READ_ATTEMPTS: u32 = 3;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// What operators are told about the scrubber.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ScrubStatus {
-    /// When a pass of this process has last found all pages sound, as time since 1970.
+    /// When a pass of this process last found all pages intact, as time since 1970.
     pub sound_at: Option<Duration>,
     /// Whether some pages have no checksums yet, because an earlier release has written them.
     pub is_computing: bool,
-    /// Whether a pass has looked at the damage that is known, and has found no way to mend it.
+    /// Whether a pass has examined the known corruption, and has found that the node can't repair it by itself.
     is_hopeless: bool,
 }
 
@@ -44,12 +45,13 @@ impl Damage {
         *self.scrubbing.lock()
     }
 
-    /// Whether the damage is outside of the pages of the main file, and the node may yet rebuild the database from that file and the log.
+    /// Whether the corruption is outside the pages of the main file, so that the node may still be able to rebuild the
+    /// database from that file and the log.
     pub fn may_rebuild(&self) -> bool {
         self.report().get().is_some_and(|evidence| evidence.page.is_none()) && !self.scrub_status().is_hopeless
     }
 
-    /// Whether the node has stopped in order to start again, which mends its database.
+    /// Whether the node has stopped in order to restart, which repairs its database.
     pub fn needs_restart(&self) -> bool {
         self.needs_restart.load(Ordering::Relaxed)
     }
@@ -62,7 +64,8 @@ impl Damage {
         }
         let (mut rest, mut known) = (REST_MIN, None);
         loop {
-            // New damage ends the rest, because a pass may show that the node can mend it by itself.
+            // Newly found corruption starts the next pass at once, because the pass may show that the node can repair
+            // itself.
             let _ = timeout(self.at_most_attest_interval(rest), self.report().other_than(known.as_ref())).await;
             let before = std::mem::replace(&mut known, self.report().get());
             // A file that has just replaced a damaged one needs no pass.
@@ -72,7 +75,8 @@ impl Damage {
                 self.scrub(scrub, started).await;
             }
             self.scrubbing.lock().is_hopeless = known.is_some() && !self.needs_restart();
-            // While there is damage, a pass ends at the page that is known.
+            // While there is corruption, a pass stops at the known bad page. It is then cheap, and the shortest rest is
+            // used.
             let bytes = if self.is_damaged() { 0 } else { self.size() };
             rest = Duration::from_secs(bytes / BYTES_PER_SECOND).clamp(REST_MIN, REST_MAX);
         }
@@ -83,7 +87,8 @@ impl Damage {
         self.world.disk.stat(&self.paths.main(self.readers.generation())).map_or(0, |stat| stat.size)
     }
 
-    /// An operator who has the nodes compared often wants to know of damage as soon.
+    /// Limits `rest` to `-attest-int`. An operator who has the nodes compared often wants corruption to be found just
+    /// as quickly.
     fn at_most_attest_interval(&self, rest: Duration) -> Duration {
         let interval = self.options.maintenance.attest;
         if interval.is_zero() { rest } else { rest.min(interval) }
@@ -93,12 +98,12 @@ impl Damage {
         self.raft.machine.call(|machine| machine.scrub()).await
     }
 
-    /// Makes one pass, and acts on its result. The process has `started` at that time.
+    /// Makes one pass, and acts on its result. `started` is when the process started.
     async fn scrub(&self, scrub: Scrub, started: Instant) {
         let (generation, before) = (scrub.generation(), self.report().get());
         let lane = Lane::background(&*self.world.lanes, "scrub", scrub);
         let scrubbed = self.read_all(&lane, generation).await;
-        // The file that replaces another one has all its checksums from the beginning.
+        // If the file was replaced during the pass, the new file already has all its checksums.
         let is_complete = scrubbed.is_none() || lane.call(|scrub| scrub.has_all_checksums()).await;
         if is_complete && std::mem::take(&mut self.scrubbing.lock().is_computing) {
             self.store_checksums();
@@ -136,8 +141,9 @@ impl Damage {
         None
     }
 
-    /// Goes on without a repair, because the main file is sound in spite of the `finding`. The damage was in the WAL, a checkpoint has
-    /// overwritten the page, or the fault was in a cable or a cache.
+    /// Recovers without another node's database, because the main file is intact in spite of the `finding`. That
+    /// happens if the corruption was in the WAL, if a checkpoint has overwritten the bad page, or if the error came
+    /// from a cable or a cache.
     async fn recover(&self, generation: u64, finding: &str, started: Instant) {
         let decided = self.raft.machine.call(move |machine| {
             let is_same = machine.current().generation() == generation;
@@ -147,9 +153,10 @@ impl Damage {
             (true, _) => {
                 tracing::warn!("all pages are sound again, after this: {finding}; check the disk and the memory")
             }
-            // A repair by another node is better, since it interrupts no client.
+            // Restart only if no other node can help. A repair by another node is better, because it interrupts no
+            // client.
             (false, true) if !self.may_be_repaired() => {
-                // A disk that damages each new WAL must not keep the process restarting without a pause.
+                // Limit the rate of restarts, in case the disk corrupts every new WAL.
                 sleep_until(started + REST_MIN).await;
                 if self.readers.generation() != generation {
                     return;

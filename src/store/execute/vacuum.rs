@@ -1,7 +1,8 @@
-//! A VACUUM in parts (`db/vacuum`). Each part is an entry of the log, and other writes run in between. The client gets its
-//! answer after the last one.
+//! Runs a VACUUM in parts (`src/storage/db/vacuum.rs`). Each part is an entry of the log, and other writes run in
+//! between. The client gets its answer after the last part.
 //!
-//! Only a request that contains nothing else runs like this. In a small database, a VACUUM takes less time as a whole.
+//! A VACUUM is split only if the request contains no other statement. It isn't split in a small database, where running
+//! it as a whole is faster.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,7 +24,7 @@ use rqlite_storage::db::value::StatementResult;
 /// From this format version on, the log may contain parts of a VACUUM.
 const FORMAT_VERSION_MIN: u32 = 3;
 
-/// Size of a part in bytes. Writers wait while its pages are read and a part of them is written.
+/// Size of a part in bytes. Other writes are blocked while a part's pages are read and some of them are rewritten.
 const PART_BYTES: u32 = 1 << 20;
 
 /// Databases of fewer bytes are vacuumed as a whole.
@@ -39,7 +40,7 @@ const PAGES_PER_FREE_PAGE: u32 = 100;
 pub(super) fn is_vacuum(request: &Execute) -> bool {
     let mut texts = request.statements.texts();
     let (Some(sql), None, false) = (texts.next(), texts.next(), request.transaction) else { return false };
-    // Each write is checked, and its first word nearly always decides.
+    // This runs for every write, so check the first word before classifying the whole statement.
     let verb = words(sql).find(|word| !word.is(";"));
     verb.is_some_and(|verb| verb.is("VACUUM")) && classify(sql) == Class::Vacuum && statements(sql).count() == 1
 }
@@ -52,7 +53,8 @@ impl Executor {
             && (is_large || self.world.chaos.should_inject("VACUUM in parts"))
     }
 
-    /// Runs a VACUUM to its end, even if the client disconnects. `None`: only SQLite itself can vacuum this database.
+    /// Runs a VACUUM to its end, even if the client disconnects. Returns `None` if this database can't be vacuumed in
+    /// parts, and needs SQLite's own VACUUM.
     pub(super) async fn vacuum(
         self: &Arc<Self>,
         author: Option<Author>,
@@ -79,8 +81,8 @@ impl Executor {
             loop {
                 let turn = self.proposer.write_lock.share().await;
                 let began_part = Instant::now();
-                // What a part writes must not come from the reserve. It may have to put the whole list of free pages in order, which
-                // takes less than a hundredth of the database.
+                // A part must not use up the reserved disk space. In the worst case it sorts the whole list of free
+                // pages, which writes less than a hundredth of the database.
                 let growth_bytes = self.proposer.allowance()?.growth_bytes;
                 if growth_bytes > 0 && growth_bytes < self.free_space.used().unwrap_or(0) / 100 {
                     return Err(Error::DiskLow);
@@ -103,7 +105,7 @@ impl Executor {
                     break;
                 }
                 if !is_alone {
-                    // Others write too, and had to wait for this part. They now get as much time as the part took.
+                    // Other writes are running, and had to wait for this part. Give them as much time as the part took.
                     sleep(began_part.elapsed()).await;
                 }
             }
@@ -117,7 +119,7 @@ impl Executor {
         (Executed { results, ..Executed::default() }, last.map_or(0, |last| last.index))
     }
 
-    /// The same answer as if SQLite had run the statement.
+    /// Returns the result that the client would get from SQLite's own VACUUM.
     async fn vacuumed(&self, began: Instant) -> Executed {
         self.world.chaos.reached("vacuums: done in parts");
         self.metrics.db.executions.increment();
@@ -129,13 +131,13 @@ impl Executor {
     }
 }
 
-/// Lets one VACUUM run at a time. Callers that wait meanwhile share the next one, so a client's retries don't each start
-/// another.
+/// Lets one VACUUM run at a time. All callers that arrive meanwhile share the next VACUUM, so that a client's retries
+/// don't each start another.
 #[derive(Default)]
 pub(crate) struct Vacuums<T = (Executed, u64)> {
     /// Number of VACUUMs that have begun.
     begun: AtomicU64,
-    /// Held while one runs. Contains the result of the last one, if it has come to its end.
+    /// Locked while a VACUUM runs. Contains the result of the last VACUUM, if that one ran to its end.
     result: Mutex<Option<T>>,
 }
 
@@ -144,7 +146,8 @@ impl<T: Clone> Vacuums<T> {
         self.result.try_lock().is_err()
     }
 
-    /// Returns the result of a VACUUM that begins after this call: of `run`, or of one for somebody else who has waited too.
+    /// Returns the result of a VACUUM that begins after this call. That is either `run`, or the VACUUM of another
+    /// caller that was waiting too.
     async fn wait<F>(&self, run: impl FnOnce() -> F) -> Result<Option<T>, Error>
     where
         F: Future<Output = Result<Option<T>, Error>>,
@@ -188,7 +191,7 @@ mod tests {
         go.add_permits(1);
         assert_eq!(first.await.unwrap(), Some(0));
 
-        // If one fails, the next of those who wait tries it.
+        // If a VACUUM fails, the next waiting caller starts its own.
         let [second, third, fourth] = others;
         go.add_permits(2);
         assert!(matches!(second.await, Err(Error::LeadershipLost)));

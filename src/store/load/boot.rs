@@ -1,9 +1,10 @@
 //! Booting: replaces the whole database of a single node without sending it through the log.
 //!
-//! The file itself never goes through Raft. A log entry only names it, and the node that received the file swaps it in.
-//! After that, the log up to this entry no longer describes the database. So the replacement of `db.state` that swaps
-//! the database also marks this log as discarded, and the log is purged before the client gets its answer. A node that
-//! joins later gets a snapshot, and never the old entries (`docs/design/hazards.md#h12`).
+//! The file itself never goes through Raft. A log entry only names the file, and the node that received it swaps it in.
+//! After that, replaying the log up to this entry no longer produces the database. The same atomic replacement of
+//! `db.state` that swaps the database therefore also marks that log as discarded, and the log is purged before the
+//! client gets its answer. A node that joins later gets a snapshot, and never the old entries
+//! (`docs/design/hazards.md#h12`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -110,7 +111,7 @@ impl Loads {
         };
         tracing::info!("/boot replaced the database, at log entry {index}");
         self.readers.close_stale();
-        // If this fails, the next start does it.
+        // If the purge fails, the next start repeats it.
         let purged = self.raft.purge_before_boot(index, PURGE_TIMEOUT).await;
         purged.map_err(|error| Error::LoadUnknown(format!("database replaced, but the old log isn't purged: {error}")))
     }

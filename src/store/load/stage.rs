@@ -1,5 +1,5 @@
-//! Asks the other voters whether a load can be committed. A majority must be able to take the load, and none of the
-//! voters that answer may refuse it.
+//! Asks the other voters whether a load can be committed. A majority must have the whole file and be able to open it,
+//! and none of the voters that answer may refuse it.
 
 use super::Loads;
 use crate::{Error, Node};
@@ -8,10 +8,11 @@ use rqlite_raft::target::Target;
 use rqlite_raft::types::NodeId;
 
 impl Loads {
-    /// Asks the other voters whether they can take the load `load_id`, whose last chunk is at `index`. This node can
-    /// take it.
+    /// Asks the other voters whether they are ready to commit the load `load_id`, whose last chunk is at `index`. This
+    /// node counts as ready; the caller checks that.
     ///
-    /// Errors: [`Error::LoadRefused`] with the reason if a voter refuses; [`Error::LeaderNotFound`] if too few voters answer.
+    /// Errors: [`Error::LoadRefused`] with the reason if a voter refuses; [`Error::LeaderNotFound`] if too few voters
+    /// answer.
     pub(super) async fn staged_elsewhere(&self, load_id: u64, index: u64) -> Result<(), Error> {
         let others: Vec<(Target, String)> = {
             let state = self.raft.state();

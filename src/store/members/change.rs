@@ -1,4 +1,4 @@
-//! Changes of the membership: what has to be written to the log for each of them, and how that is done.
+//! Membership changes: computes the new membership for each kind of change, and writes it to the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,12 +13,13 @@ pub(super) enum Change {
     Nothing,
     /// Write this membership to the log, as one entry.
     Append(Membership),
-    /// Replace the addresses and the data directory that are noted for this member.
+    /// Replace the addresses and the data directory's `instance` that are recorded for this member.
     UpdateNode(NodeId, Node),
 }
 
 impl Members {
-    /// Changes the membership as `decide` says. If somebody else changes it meanwhile, `decide` is asked again.
+    /// Changes the membership as `decide` says. If a concurrent change gets there first, calls `decide` again with the
+    /// new membership.
     pub(super) async fn change(
         &self,
         deadline: Instant,
@@ -30,8 +31,8 @@ impl Members {
             if current.membership().get_node(&NodeId::from(self.id())).is_none() {
                 return Err(Error::NotLeader);
             }
-            // If a recovery has left several sets of voters, this round reduces them to the final one. The next round
-            // makes the actual change.
+            // If a recovery has left a joint configuration of several sets of voters, this iteration reduces it to the
+            // final set. The next iteration makes the requested change.
             let settled = settled(current.membership());
             let is_settled = settled == Change::Nothing;
             let changing = async {
@@ -59,8 +60,8 @@ fn membership(voters: BTreeSet<NodeId>, nodes: BTreeMap<NodeId, Node>) -> Change
     Change::Append(Membership::new(vec![voters], nodes).expect("each voter is a member, and there is at least one"))
 }
 
-/// Returns the change that ends a recovery. During a recovery each node has a configuration of its own, and the last
-/// configuration is the final one.
+/// Returns the change that ends a recovery. During a recovery, the joint configuration has one set of voters for each
+/// node. Its last set is the final one.
 fn settled(current: &Membership) -> Change {
     let (_, nodes) = parts(current);
     match current.get_joint_config().as_slice() {
@@ -85,13 +86,13 @@ pub(super) fn add(current: &Membership, id: &NodeId, node: &Node) -> Result<Chan
         nodes.insert(id.clone(), node.clone());
         return Ok(membership(voters, nodes));
     };
-    // This is another data directory. Its votes and acknowledgements would count as those of the old one, so the old
-    // member has to be removed first.
+    // The node has the member's id, but a different data directory. Its votes and acknowledgements would be mistaken
+    // for those of the old directory, so the old member has to be removed first.
     if is_other(&known.instance, &node.instance) {
         return Err(Error::InUse { id: id.to_string(), address: known.raft_addr.clone() });
     }
-    // A node changes between voter and non-voter only by being removed first, as in rqlite. An older version doesn't
-    // send its instance.
+    // As in rqlite, a node changes between voter and non-voter only by being removed first, so `wants_vote` is kept.
+    // The known instance is kept if the node runs an older version, which doesn't send it.
     let instance = if node.instance.is_empty() { &known.instance } else { &node.instance };
     let node = Node { wants_vote: known.wants_vote, instance: instance.clone(), ..node.clone() };
     Ok(if node == *known { Change::Nothing } else { Change::UpdateNode(id.clone(), node) })

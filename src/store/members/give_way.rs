@@ -1,14 +1,15 @@
-//! A leader gives up leadership if it keeps a healthy quorum from working.
+//! A leader steps down ("gives way") if it keeps a healthy quorum from working.
 //!
-//! Raft replaces a leader only when its followers no longer hear from it. A leader can be of no use although its heartbeats arrive:
+//! Raft replaces a leader only when its followers no longer hear from it. But a leader can be useless although its
+//! heartbeats arrive:
 //!
-//! | the leader | gives way after, in heartbeat timeouts |
+//! | the leader | steps down after, in heartbeat timeouts |
 //! |---|---|
 //! | gets no answer from a quorum in time | 2, or 5 if it has just been elected |
-//! | has a disk that hangs, while a follower's works | 5 |
+//! | has a disk that hangs, while a follower's disk works | 5 |
 //! | needs more than a heartbeat timeout for each fsync, and a follower far less | three such fsyncs |
-//! | needs a quarter of that, and applies no committed entry, as during a checkpoint with many fsyncs | 2, after one such fsync |
-//! | can't be called by a majority of the voters, so that they can't forward requests | 5 |
+//! | needs a quarter of that, and applies no committed entry (as in a checkpoint) | 2, after one such fsync |
+//! | can't be reached by a majority of the voters, so that they can't forward requests | 5 |
 
 use std::sync::Arc;
 
@@ -19,11 +20,11 @@ use crate::Store;
 use rqlite_raft::state::Follower;
 use rqlite_raft::types::NodeId;
 
-/// How often the leader checks itself, in each heartbeat timeout.
+/// Number of self-checks that the leader makes per heartbeat timeout.
 const CHECKS: u32 = 10;
 
-/// The times of the table above, in heartbeat timeouts. A new leader has to save its vote, open connections, and wait for the followers
-/// to save their votes.
+/// The times of the table above, in heartbeat timeouts. A new leader gets longer, because it has to save its vote, open
+/// connections, and wait for the followers to save their votes.
 const WITHOUT_QUORUM_MAX: u32 = 2;
 const BEFORE_QUORUM_MAX: u32 = 5;
 const DISK_WAIT_MAX: u32 = 5;
@@ -33,7 +34,8 @@ const UNREACHABLE_MAX: u32 = 5;
 /// A checkpoint holds up all writes for this many fsyncs.
 const CHECKPOINT_SYNCS: u32 = 8;
 
-/// A follower's disk must be this many times faster. Otherwise leadership would go round and round in a cluster whose disks are all slow.
+/// A follower's disk must be this many times faster than the leader's. Otherwise leadership would rotate endlessly in a
+/// cluster whose disks are all slow.
 const DISK_ADVANTAGE_MIN: u32 = 4;
 
 /// Watches this node in each term in which it leads. Returns when Raft stops.
@@ -53,10 +55,10 @@ pub async fn watch(store: Store) {
     }
 }
 
-/// Returns when this node no longer `leads`, or has given way for want of a quorum.
+/// Checks this node during one term. Returns when it no longer `leads`, or has stepped down because it has no quorum.
 async fn watch_term(members: &Arc<Members>, leads: impl Fn() -> bool) {
     let (leadership, timeout) = (&members.leadership, members.options.timing.heartbeat_timeout);
-    // These count checks, and not time, so that a pause of the whole machine doesn't count.
+    // Count checks instead of measuring time, so that a pause of the whole machine doesn't count against the leader.
     let (mut without_quorum, mut unreachable, mut stalled) = (0, 0, 0);
     let mut last_applied = None;
     let mut without_quorum_max = BEFORE_QUORUM_MAX * CHECKS;
@@ -89,7 +91,7 @@ async fn watch_term(members: &Arc<Members>, leads: impl Fn() -> bool) {
 }
 
 impl Members {
-    /// Whether a majority of the voters say that they can't call this leader.
+    /// Whether a majority of the voters report that they can't connect to this leader.
     fn is_unreachable(&self) -> bool {
         let state = self.raft.state();
         let cannot_call = |id: &&NodeId| self.raft.network.reports.of(id.as_str()).is_some_and(|it| it.cannot_call);
@@ -98,8 +100,9 @@ impl Members {
 
     /// If this node's disk hangs or is very slow, returns a voter whose disk is much faster.
     ///
-    /// Only the fsyncs of the log are measured, and few of those happen while clients wait for their writes to be applied. So one slow
-    /// fsync is evidence enough if the node `is_stalled`, provided that a checkpoint with such fsyncs would explain the stall.
+    /// Normally several slow fsyncs are required. But only the log's fsyncs are measured, and there are few of them
+    /// while all clients are waiting for their writes to be applied. If the node `is_stalled`, one slow fsync is
+    /// therefore enough, provided that a checkpoint with such fsyncs would explain the stall.
     fn voter_with_better_disk(&self, is_stalled: bool) -> Option<NodeId> {
         let (disk, timeout) = (self.disk_speed(), self.options.timing.heartbeat_timeout);
         let syncs = disk.syncs.within(DISK_WAIT_MAX * timeout).unwrap_or_default();
@@ -136,15 +139,15 @@ impl Members {
         }
     }
 
-    /// Ends this node's leadership without a quorum. A transfer is the only way to make Raft stop sending heartbeats, whether or not the
-    /// successor hears of it.
+    /// Ends this node's leadership when it has no quorum. It starts a transfer, because that is the only way to make
+    /// Raft stop sending heartbeats. It doesn't matter whether the successor receives the request.
     async fn give_up(&self) {
         let voter = |other: &Follower<'_>| other.is_voter;
         let to = self.raft.state().followers().filter(voter).max_by_key(|other| other.matched).map(|it| it.id.clone());
         let Some(to) = to else { return };
         tracing::warn!("giving up leadership, because no quorum answers in time");
         self.world.chaos.reached("leaders: gave up without a quorum");
-        // It fails only if Raft has stopped.
+        // The transfer fails only if Raft has stopped.
         let _ = self.transfer(to).await;
     }
 }

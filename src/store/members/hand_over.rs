@@ -1,7 +1,7 @@
 //! Transfers leadership, and lets a node without other voters elect itself.
 //!
-//! Once Raft has begun a transfer, there is no way back: the leader accepts no more writes in its term, and sends no more heartbeats.
-//! So everything that can fail is done before that, while the leader still works.
+//! Once Raft has begun a transfer, it can't be cancelled: the leader accepts no more writes in its term, and sends no
+//! more heartbeats. Every step that can fail therefore comes before that point, while the leader still works.
 //!
 //! ```text
 //! a voter answers ─► open work ends ─► writes wait ─► the voter has the whole log ─► transfer ─► another node leads
@@ -18,16 +18,19 @@ use crate::gate::Restriction;
 use rqlite_raft::state::Follower;
 use rqlite_raft::types::{Membership, NodeId};
 
-/// A transfer goes on if no open transaction or load has ended for this long, plus [`ROUND_TRIPS_OF_A_TRANSACTION`].
+/// A transfer stops waiting for open transactions and loads if none of them has ended for this long, plus
+/// [`ROUND_TRIPS_OF_A_TRANSACTION`].
 const DRAIN_IDLE_MAX: Duration = Duration::from_secs(2);
 
 /// A short transaction through a follower takes about this many round trips between the nodes.
 const ROUND_TRIPS_OF_A_TRANSACTION: u32 = 8;
 
-/// Longest wait for open transactions and loads in all. New ones wait meanwhile, and most clients give up after five seconds.
+/// Maximum total wait for open transactions and loads. New ones are held back meanwhile, and most clients time out
+/// after five seconds.
 const DRAIN_MAX: Duration = Duration::from_secs(4);
 
-/// How often a transfer looks whether its successor is ready. Writes may be waiting for that.
+/// How often a transfer checks whether its successor is ready. The interval is short, because writes may be blocked
+/// meanwhile.
 const SUCCESSOR_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 impl Members {
@@ -54,11 +57,12 @@ impl Members {
             member => member.map(|member| NodeId::from(member.id.as_str())),
         };
         let this = self.clone();
-        // Other requests wait for the transfer. So it runs to its end, even if the client disconnects.
+        // Other requests wait for the transfer, so it runs to its end even if the client disconnects.
         run_to_completion(async move { this.hand_over(to.as_ref(), timeout).await }).await
     }
 
-    /// Lets no more transactions or loads begin until the result is dropped, and waits a moment for those that have begun.
+    /// Holds back new transactions and loads until the returned guard is dropped, and waits briefly for the open ones
+    /// to finish.
     pub async fn finish_open_work(&self) -> Restriction {
         let idle_max = DRAIN_IDLE_MAX + ROUND_TRIPS_OF_A_TRANSACTION * self.leadership.round_trip();
         self.leadership.gate.drain(idle_max, DRAIN_MAX).await
@@ -67,7 +71,7 @@ impl Members {
     async fn hand_over(&self, to: Option<&NodeId>, timeout: Duration) -> Result<(), Error> {
         let (deadline, term) = (Instant::now() + timeout, self.leadership.term());
         match self.transfer_when_ready(to, term, deadline).await {
-            // Somebody else has begun a transfer meanwhile, and any successor will do.
+            // Another task has begun a transfer meanwhile. That is fine, because the caller accepts any successor.
             Err(Error::NotLeader) if to.is_none() => {}
             transferred => transferred?,
         }
@@ -87,15 +91,16 @@ impl Members {
         let mut restriction = self.finish_open_work().await;
         restriction.close();
         let successor = self.successor(to, term, true, within(self.leadership.failover_time())).await?;
-        // The requests that wait at the gate go on to wait for the successor, for a time that counts from here.
+        // The requests that were held at the gate will next wait for the new leader. Their timeout counts from
+        // `last_led`, so restart it here.
         *self.leadership.last_led.lock() = Instant::now();
         self.transfer(successor).await
     }
 
-    /// Waits until `wanted`, or else any voter, has answered a heartbeat that was sent after this call. If `needs_log`, it must also have
-    /// all entries. Returns that node.
+    /// Waits until `wanted`, or any voter if that is `None`, has answered a heartbeat that was sent after this call. If
+    /// `needs_log`, the node must also have all entries. Returns that node.
     ///
-    /// A voter that can't apply the log, or whose database is damaged, is taken only if no other one answers.
+    /// A voter that can't apply the log, or whose database is corrupt, is chosen only if no healthy voter answers.
     async fn successor(
         &self,
         wanted: Option<&NodeId>,
@@ -136,7 +141,7 @@ impl Members {
         Ok(())
     }
 
-    /// Returns a voter that could take over from this leader at once, and has sound data.
+    /// Returns a voter that could take over from this leader at once, and whose data is intact.
     pub(crate) fn fit_voter(&self) -> Option<NodeId> {
         let state = self.raft.state();
         let others = state.followers().filter(|other| self.is_fit(other));

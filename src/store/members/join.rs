@@ -1,8 +1,8 @@
 //! Forms clusters, lets nodes join, and removes them.
 //!
-//! A node that joins as a voter is first a member without a vote. It gets its vote once it has caught up, so the cluster never waits
-//! for a node that still receives its snapshot. The membership says that the node is to get a vote, so a new leader can finish this
-//! ([`super::promote`]).
+//! A node that joins as a voter first becomes a member without a vote. It gets its vote once it has caught up, so the
+//! cluster never waits for a node that is still receiving its snapshot. The membership records that the node wants a
+//! vote, so that a new leader can complete the promotion ([`super::promote`]).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ pub struct Joiner {
     pub raft_addr: String,
     pub http_addr: String,
     pub voter: bool,
-    /// Whether it is told that it has joined before it has its vote, which may take as long as a restore.
+    /// Whether the join returns before the node has its vote. Getting the vote may take as long as a restore.
     pub votes_later: bool,
     /// Fingerprint of the node's SQLite and options; see [`rqlite_storage::db::fingerprint::fingerprint`].
     pub fingerprint: String,
@@ -58,7 +58,7 @@ impl Members {
         Ok(())
     }
 
-    /// Makes `joiner` a member. Returns once it is one, and has its vote if it joins as a voter, unless it `votes_later`.
+    /// Makes `joiner` a member. If it joins as a voter, also waits until it has its vote, unless `votes_later` is set.
     ///
     /// Source: `docs/reference/server.md`, on the node that receives a join request.
     pub async fn join(self: &Arc<Self>, joiner: &Joiner, timeout: Duration) -> Result<Joined, Error> {
@@ -70,7 +70,8 @@ impl Members {
         let deadline = Instant::now() + timeout;
         let id = NodeId::from(joiner.id.as_str());
         let members = self.list();
-        // A member may have been restarted with another version (`SqliteUpgrade`).
+        // Only new members must have the cluster's fingerprint. An existing member may have been restarted with another
+        // version, which `SqliteUpgrade` handles.
         let is_member = |member: &Member| member.id == joiner.id && !is_other(&member.node.instance, &joiner.instance);
         let ours = self.observed.lock().fingerprint.clone();
         if joiner.fingerprint != ours && !members.iter().any(is_member) {
@@ -94,8 +95,8 @@ impl Members {
             return Err(Error::InUse { id: joiner.id.clone(), address: node.raft_addr.clone() });
         }
         let joined = match known {
-            // The entries that the joining node acknowledged earlier count as stored there. So it may vote only if it
-            // still has them, or as a new member.
+            // Raft assumes that a node still has the entries that it has acknowledged. A node that has lost them must
+            // not vote as the old member, so it is removed and joins as a new member.
             Some(Member { node, .. })
                 if is_other(&node.instance, &joiner.instance)
                     || joiner.is_empty && self.raft.network.acknowledgements.has(&id) =>
@@ -119,8 +120,8 @@ impl Members {
         self.change(deadline, |membership| add(membership, &id, &node)).await?;
         drop(joining);
         if joined == Joined::Already {
-            // Maybe nothing was written, and then nobody has confirmed that this node still leads. Another leader may have
-            // removed the joining node, which would then wait forever.
+            // If the membership didn't change, nothing was written, so no quorum has confirmed that this node still
+            // leads. A newer leader may have removed the joining node, which would then wait forever.
             let confirmed = self.leadership.while_leader_is_known(Duration::ZERO, self.raft.confirm_quorum());
             let confirmed = timeout_at(deadline, confirmed).await.map_err(|_| Error::Timeout)?;
             if !matches!(confirmed, Ok(Ok(_))) {
@@ -131,7 +132,7 @@ impl Members {
         if known.is_some_and(|known| known.node.raft_addr != joiner.raft_addr) {
             self.world.chaos.reached("members: joined again with a new address");
         }
-        // A member without a vote stays one, whatever it asks for now.
+        // A member that first joined as a non-voter stays a non-voter, even if it asks for a vote this time.
         let is_done = |member: &Member| member.id == joiner.id && (member.is_voter || !member.node.wants_vote);
         while joiner.voter && !joiner.votes_later && joined != Joined::Already && !self.list().iter().any(is_done) {
             if Instant::now() >= deadline {
@@ -168,7 +169,8 @@ impl Members {
             id.as_str() == self.options.node_id && self.leadership.is_leader() && self.has_vote(id),
         );
         let members = self.raft.membership().await?;
-        // If somebody else has removed the node just now, that may still be lost.
+        // If another request has just removed the node, that entry may not be committed yet, and could still be lost.
+        // Wait for its commit.
         while members.membership().get_node(id).is_none() && self.raft.state().cluster_committed() < *members.log_id() {
             if !self.raft.is_leader() {
                 return Err(Error::NotLeader);

@@ -1,4 +1,4 @@
-//! Completes on the leader what a join or a recovery has begun, and keeps the addresses of the members up to date.
+//! A task on the leader that completes joins and recoveries, and keeps the addresses of the members up to date.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,15 +14,16 @@ use rqlite_raft::types::{Node, NodeId};
 /// A joining node gets its vote once it is at most this many entries behind. It receives the rest as a voter.
 const LAG_MAX: u64 = 64;
 
-/// A member that has moved normally joins again by itself. This node notes the new address if that takes longer.
+/// A member whose address has changed normally rejoins by itself. If it hasn't after this time, the leader records the
+/// new address.
 const UPDATE_AFTER: Duration = Duration::from_secs(2);
 
-/// How long a change may take that [`promote`] makes: a vote for a node, a new address, or a step that ends a recovery.
+/// Timeout of each change that [`promote`] makes: a promotion to voter, a new address, or a step that ends a recovery.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Gives joined nodes their vote once they have caught up, and keeps the addresses of the members up to date: nodes that
-/// restart find each other by them. Also ends a recovery that this node leads: from then on a majority is enough. Never
-/// returns.
+/// Gives joined nodes their vote once they have caught up. Keeps the addresses of the members up to date, because nodes
+/// use them to find each other after a restart. Also ends a recovery that this node leads, after which a majority is
+/// enough for a quorum again. Never returns.
 pub fn promote(store: Store) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let members = store.members();
@@ -50,7 +51,8 @@ pub fn promote(store: Store) -> BoxFuture<'static, ()> {
                     }
                 }
             }
-            // A node that has joined knows nothing of `-auto-restore`. As a leader, it would accept writes instead of the backup.
+            // Promote no node until the backup is restored. A node that has joined knows nothing of `-auto-restore`: if
+            // it became the leader, it would accept writes instead of restoring the backup.
             let Some(id) = members.next_voter().filter(|_| !store.consistency().awaits_backup()) else { continue };
             let promoted =
                 members.change(Instant::now() + CHANGE_TIMEOUT, |membership| Ok(promoted(membership, &id))).await;
@@ -87,9 +89,12 @@ impl Members {
         Some(ended)
     }
 
-    /// Returns a member that the membership describes wrongly, with what it says about itself: it has moved, or an older
-    /// version or a recovery has left out its data directory. Such a directory counts only if the member has acknowledged
-    /// entries of this leader, so that it is certainly its own.
+    /// Returns a member whose record in the membership is outdated, with the data that the member itself reports.
+    /// Either its address has changed, or its `instance` (the name of its data directory) is missing because of an
+    /// older version or a recovery.
+    ///
+    /// A missing instance is filled in only if the member has acknowledged entries of this leader, which proves that
+    /// the directory is the member's own.
     fn next_outdated(&self) -> Option<(NodeId, Node)> {
         if !self.leadership.is_leader() {
             return None;
@@ -106,7 +111,7 @@ impl Members {
             let is_certain = !known.instance.is_empty()
                 || self.raft.network.acknowledgements.has(&id)
                 || id.as_str() == self.options.node_id;
-            // An older version doesn't say what its data directory is.
+            // An older version doesn't report its instance.
             if !is_certain || raft_addr.is_empty() || instance.is_empty() || is_other(&known.instance, &instance) {
                 return None;
             }

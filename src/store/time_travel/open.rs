@@ -15,12 +15,13 @@ use rqlite_storage::db::check;
 use rqlite_storage::db::temporary::TemporaryFile;
 use rqlite_storage::db::value::StatementResult;
 
-/// Files have random numbers below this one, which people may have to type.
+/// An opened file is identified by a random number below this limit. The number is kept short, because people may have
+/// to type it.
 const NUMBERS: u64 = 1_000_000_000;
 
 impl TimeTravel {
-    /// Opens the file in `body`. SQL text stands for the database that it makes of an empty one. The arguments are those of
-    /// [`crate::load::Loads::load_encoded`].
+    /// Opens the file in `body`. SQL text is run against an empty database, and the result is opened. The arguments are
+    /// those of [`crate::load::Loads::load_encoded`].
     pub async fn open_upload<S, E>(
         self: &Arc<Self>,
         body: S,
@@ -53,8 +54,8 @@ impl TimeTravel {
         self.open_copy(directory, &file, self.name_file(Some(time)))
     }
 
-    /// Checks and opens a database file. It has the state of `time`, if that is known. `permit` is held until the work has ended.
-    /// Also returns the warnings of the check.
+    /// Checks and opens a database file. `time` is the time of the state in the file, if known. `permit` is held until
+    /// the work has ended. Also returns the warnings of the check.
     pub async fn open_file(
         &self,
         file: TemporaryFile,

@@ -1,4 +1,6 @@
-//! Opens recovery points from what this node has: a checkpoint in its recent past, and the log after it. Nothing is copied.
+//! Opens recovery points from this node's own data, without the log archive. The node keeps the pages that its recent
+//! checkpoints have overwritten, which is called its *recent past*. A recovery point is built from such a checkpoint
+//! and the log after it. The database isn't copied.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +17,7 @@ use rqlite_storage::db::image::Image;
 use rqlite_storage::db::past::DatabaseFile;
 use rqlite_storage::db::temporary::TemporaryDirectory;
 
-/// How long the present state may wait for a quorum, and for an open load to end.
+/// How long opening the present state may wait for a quorum, and for an open load to end.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 impl TimeTravel {
@@ -24,20 +26,22 @@ impl TimeTravel {
         self.past.is_kept()
     }
 
-    /// Returns the index of the oldest entry after which the recent past has the state, and when it was proposed. `None`: there is none
-    /// just now.
+    /// Returns the oldest recovery point of the recent past: the index of its last entry, and when that entry was
+    /// proposed. `None` if the recent past is empty.
     pub fn recent_past_begins(&self) -> Option<(u64, Duration)> {
         self.past.points().first().map(|oldest| (oldest.next.saturating_sub(1), oldest.time))
     }
 
-    /// Returns how far back the recent past reaches, if the node keeps one. It is 0 if that is before the cluster's first write.
+    /// Returns the time back to which the recent past reaches, if the node keeps one. The time is 0 if it reaches back
+    /// before the cluster's first write.
     pub(crate) fn recent_past_time(&self) -> Option<Duration> {
         let (_, time) = self.recent_past_begins().filter(|_| self.has_recent_past())?;
         Some(time)
     }
 
-    /// Returns the database as it was after the entry at `index`, or a `part` of it, which belongs to `timeline`. `None`: that is before the recent past, or
-    /// this node can't have it now.
+    /// Returns the database as it was after the entry at `index`, or after a `part` of that entry. The copy is labelled
+    /// with `timeline`. Returns `None` if that point is older than the recent past, or if this node can't provide it at
+    /// the moment.
     pub async fn restore_recent(
         &self,
         timeline: &str,
@@ -48,7 +52,7 @@ impl TimeTravel {
             return Ok(None);
         }
         let applied = self.consistency.applied_index();
-        // What follows the last command has changed nothing.
+        // Entries after the last command don't change the database, so the replay can stop there.
         let last = index.min(self.log.applied_end().next.saturating_sub(1));
         if index > last.max(applied) {
             return Ok(None);
@@ -82,8 +86,8 @@ impl TimeTravel {
         self.layer_over(image.ok_or(Error::NotReady)?.0)
     }
 
-    /// Returns the state that this node has applied last, and the directory that has its file. It is meant to be read at once, because
-    /// checkpoints have to keep its pages.
+    /// Returns the state that this node has applied last, and the directory that has its file. The caller should read
+    /// and drop it quickly, because checkpoints have to preserve its pages meanwhile.
     pub(crate) async fn present_without_checkpoint(&self) -> Result<(TemporaryDirectory, DatabaseFile), Error> {
         let past = self.past.clone();
         let image = self

@@ -1,4 +1,8 @@
-//! Compares the database with copies of it, and undoes what was written since (`docs/design/undo.md`).
+//! Compares the database with earlier copies of it, and undoes writes (`docs/design/undo.md`).
+//!
+//! An undo first computes a *plan*, a file with the changes to make, while other writes continue. It then takes the
+//! write lock and *settles* the plan: it works out the corrections, the *settlement*, that those other writes have made
+//! necessary. The plan and its settlement are applied as one log entry.
 
 mod planning;
 
@@ -29,11 +33,11 @@ use rqlite_storage::db::pin::Pins;
 use rqlite_storage::db::temporary::TemporaryFile;
 use rqlite_storage::db::undo::{self, Report};
 
-/// The first format versions that have the entries of an undo, and a settlement in them.
+/// The first format version that has undo entries, and the first in which those entries can carry a settlement.
 const FORMAT_VERSION_MIN: u32 = 7;
 const SETTLEMENT_FORMAT_VERSION: u32 = 8;
 
-/// Most bytes of a plan and its settlement in one entry.
+/// Maximum size of a plan and its settlement in one entry, in bytes.
 pub const ENTRY_BYTES_MAX: u64 = 4 << 20;
 
 /// A larger plan goes through the log in chunks, as a load does.
@@ -42,7 +46,7 @@ const PLAN_BYTES_MAX: u64 = ENTRY_BYTES_MAX / 2;
 /// How long an undo waits for the write lock. It then goes on without it.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// For how long the result of an undo waits for a client that has given up, and asks again.
+/// How long the result of an undo is kept for a client that has disconnected and may retry.
 const UNCLAIMED_FOR: Duration = Duration::from_secs(60);
 
 /// When an attempt at an undo takes the write lock.
@@ -50,19 +54,20 @@ const UNCLAIMED_FOR: Duration = Duration::from_secs(60);
 enum Locking {
     /// After the plan was made and sent, to settle it.
     ToSettle,
-    /// Not at all. The entry does nothing if others have written to its rows meanwhile.
+    /// Not at all. The entry does nothing if other writes have changed its rows meanwhile.
     Never,
-    /// Before it plans. Other writes then wait long, but nothing can be in its way.
+    /// Before it plans. Other writes then wait for a long time, but none can conflict with the undo.
     Throughout,
 }
 
-/// Which rows a client lets stay as they are. An undo whose report doesn't follow this rule writes nothing.
+/// Which conflicts a client accepts. A conflict is a row that can't be reverted, and stays as it is. If the report of
+/// an undo violates the rule, nothing is written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Rule {
-    /// Whatever can't go back.
+    /// Any conflicts.
     LeaveConflicts,
     AllOrNothing,
-    /// None, or exactly those that a comparison has shown with this [`Report::conflicts`].
+    /// No conflicts, or exactly those that an earlier comparison has reported with this value of [`Report::conflicts`].
     Only(String),
 }
 
@@ -79,14 +84,14 @@ impl Rule {
 /// A plan that is ready for its entry.
 enum Prepared {
     InEntry(Bytes),
-    /// The nodes have the file as the open load with this id.
+    /// The plan was sent to the nodes in chunks, as the open load with this id.
     Staged(u64, Received),
 }
 
 /// How an attempt has ended.
 enum Attempt {
     Ended(Result<UndoResult, undo::Error>),
-    /// Others have changed what the plan relies on.
+    /// Other writes have changed data that the plan relies on.
     Overtaken,
 }
 
@@ -98,9 +103,9 @@ pub struct UndoStep {
     pub after: Option<Arc<DatabaseCopy>>,
     /// Only these tables, or all if there are none.
     pub tables: Vec<String>,
-    /// The name under which the one table is restored beside the present one.
+    /// If set, the single table is restored under this name, beside the present table.
     pub beside: Option<String>,
-    /// What the list of writes says about it.
+    /// How the undo is described in the list of writes (`/db/log`).
     pub description: String,
 }
 
@@ -118,8 +123,9 @@ pub struct UndoResult {
     pub report: Report,
 }
 
-/// The result of an undo that has ended after its client had given up. If the client repeats its request, it gets this result. A second
-/// undo would take as long as the first, so the client would give up again, and never learn what was done.
+/// The result of an undo that finished after its client had timed out. If the client repeats its request, it gets this
+/// result. A second undo would take as long as the first, so the client would time out again, and never learn what was
+/// done.
 pub(crate) struct Unclaimed {
     /// The [description](UndoStep::description) of the step, and the rule.
     request: (String, Rule),
@@ -149,8 +155,9 @@ impl Undo {
         Ok(self.plan(step, false, permit).await?.map(|planned| planned.report))
     }
 
-    /// Undoes `step` with one entry, unless the report has a refusal, or breaks the client's `rule`. Once it has begun, the work
-    /// goes on if the client gives up, or an undo that takes longer than the client waits would never be done. `permit` is held until it has ended.
+    /// Undoes `step` with one entry, unless the report has a refusal or violates the client's `rule`. Once begun, the
+    /// work continues even if the client disconnects. Otherwise an undo that takes longer than the client's timeout
+    /// could never finish. `permit` is held until the work has ended.
     pub async fn apply(
         self,
         step: &UndoStep,
@@ -161,7 +168,8 @@ impl Undo {
             let why = "rows and tables can only be restored once all nodes of the cluster are upgraded";
             return Ok(Err(undo::Error::Invalid(why.into())));
         }
-        // Each sees what the one before it has done. A client that gives up while it waits here has begun nothing.
+        // Undos run one at a time, so that each sees what the previous one has done. If a client disconnects while it
+        // waits here, its undo never begins.
         let mut turn = self.time_travel.undoing.clone().lock_owned().await;
         let request = (step.description.clone(), rule.clone());
         let is_awaited = |last: &mut Unclaimed| last.request == request && last.ended.elapsed() < UNCLAIMED_FOR;
@@ -179,7 +187,8 @@ impl Undo {
         receiver.await.map_err(|_| Error::LoadUnknown("the node is stopping".into()))?
     }
 
-    /// Plans and writes, with more locking after each attempt that others have overtaken.
+    /// Plans and writes the undo. If concurrent writes invalidate an attempt, retries, in the end with the write lock
+    /// held throughout.
     async fn attempt_all(
         &self,
         step: &UndoStep,
@@ -256,7 +265,8 @@ impl Undo {
         }
     }
 
-    /// Reads a small plan. A large one is taken, and sent to the nodes; it keeps its path until its load has ended.
+    /// Reads a small plan into memory. A large plan is taken out of `plan`, and sent to the nodes as a load. Its file
+    /// stays at the same path until that load has ended.
     async fn prepare(&self, plan: &mut Option<TemporaryFile>) -> Result<Prepared, Error> {
         self.executor.check_writable()?;
         let (disk, path): (_, PathBuf) =
@@ -312,7 +322,7 @@ impl Undo {
     pub async fn replace_with(self, step: UndoStep, permit: impl Send + Sync + 'static) -> Result<u64, Error> {
         let (permit, copy) = (Arc::new(permit), step.before);
         let World { disk, lanes, .. } = DatabaseFile::world(&self.world, [&copy.file]);
-        // The load takes its file away, and others may still read the copy.
+        // Copy the file, because the load consumes its file, and other requests may still be reading the original.
         let file = self.temporaries.file("upload");
         let lane = Lane::background(&*lanes, "load", permit.clone());
         let copied = lane.call_cancellable(move |_| {

@@ -1,4 +1,5 @@
-//! Runs the planning of an undo on a lane, and keeps its findings there until the plan is settled.
+//! Plans an undo on a lane, and keeps the planner's findings there until the plan is *settled*, that is, corrected for
+//! the writes that were made during the planning.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -16,7 +17,7 @@ use rqlite_storage::db::table_set::TableSet;
 use rqlite_storage::db::temporary::{TemporaryDirectory, TemporaryFile};
 use rqlite_storage::db::undo::{self, Deletions, Findings, Proved, Report, Settled, StateFiles, States, StopGuard};
 
-/// Each scratch file may take this part of the free disk.
+/// Each scratch file may use one part in this many of the free disk space.
 const SCRATCH_PART: u64 = 6;
 
 /// What planning has found.
@@ -28,7 +29,7 @@ pub(super) struct Planned {
     pub settler: Option<Settler>,
 }
 
-/// Can bring one plan up to date.
+/// Holds what is needed to settle one plan.
 pub(super) struct Settler {
     lane: Lane<Option<OpenStates>>,
     _stop: StopGuard,
@@ -42,16 +43,18 @@ struct OpenStates {
     _permit: Box<dyn Send>,
 }
 
-/// What has become of a plan under the write lock.
+/// Outcome of settling a plan under the write lock.
 pub(super) enum Settlement {
     Unchanged,
-    /// The new report, and the file that the entry carries beside the plan. `None`: nothing is left to do.
+    /// The new report, and the settlement that the entry carries in addition to the plan. `None` if nothing is left to
+    /// undo.
     Revised(Report, Option<Bytes>),
     Outdated,
 }
 
 impl Undo {
-    /// Compares both states of a step and the state now. The inner error is for the client.
+    /// Plans an undo by comparing the states before and after `step` with the present state. The inner error is for the
+    /// client.
     pub(super) async fn plan(
         &self,
         step: &UndoStep,
@@ -106,7 +109,8 @@ impl Undo {
         Ok(planned.map(|(report, plan, is_kept)| Planned { report, plan, settler: is_kept.then_some(settler) }))
     }
 
-    /// Brings the plan in the file `plan` up to date. The caller holds the write lock, and has room for `bytes_max` more in its entry.
+    /// Settles the plan in the file `plan`. The caller holds the write lock. `bytes_max` is the room that is left in
+    /// the entry for the settlement.
     pub(super) async fn settle(
         &self,
         settler: Settler,
@@ -141,7 +145,8 @@ impl Undo {
         let outcomes = self.log.outcomes.lock();
         let after = step.after.as_ref().map_or(u64::MAX, |after| after.point.index);
         let first = (before.index + 1).min(after);
-        // Other queued requests may lie on both sides of the step, in its entries.
+        // Queued requests share entries. The first and the last entry of the step may therefore also contain requests
+        // that come before or after it.
         let is_shared = Undone::parse(&step.description).is_some_and(|it| it.writes.last.request.is_some());
         let begins_within = Undone::parse(&step.description).is_some_and(|it| it.writes.first.request.is_some());
         let first = if begins_within { before.index } else { first };
@@ -158,12 +163,13 @@ impl Undo {
 
 impl Drop for Settler {
     fn drop(&mut self) {
-        // Closing and removing large files takes time.
+        // Close and remove the files on the lane, because that takes time for large files.
         self.lane.begin(|kept| *kept = None);
     }
 }
 
-/// SQLite only knows that a page can't be read, and not even that if we have looked at the page ourselves.
+/// Replaces `result` with the real cause if a page of one of the states could not be read. SQLite reports only that a
+/// read failed, and reports nothing if our own code read the page.
 fn explain_failure<T>(states: &States, result: Result<T, undo::Error>) -> Result<T, undo::Error> {
     states.failure().map_or(result, |why| Err(SqlError::generic(why).into()))
 }
