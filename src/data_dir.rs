@@ -23,14 +23,15 @@ const FORMAT: u64 = 1;
 /// `db.state` and the first entries of a term.
 const RESERVE: u64 = 8 << 20;
 
-// These entries may need a new segment of the log.
+// The reserve must cover a whole segment of the log, because those first entries may need a new one.
 const _: () = assert!(RESERVE >= log::SEGMENT_BYTES);
 
 /// The directories of a node. A first start may leave them empty if it is interrupted before it writes `node.json`.
 const DIRECTORIES: &[&str] = &["db", "raft", "raft/log", "tmp"];
 
-/// Whether a node gives the name `name` to a file or directory in `directory` after it has written `node.json`. If something
-/// has the name before, it isn't the node's own, and the node would change or remove it.
+/// Whether a node creates a file or directory called `name` in `directory`, at some time after it has written
+/// `node.json`. If such a file exists before `node.json`, it belongs to somebody else, and the node would overwrite or
+/// remove it.
 fn is_needed(directory: &str, name: &str) -> bool {
     match directory {
         "" => ["applying", "cdc", "db.state", "db.state.tmp", "extensions", "forming.json", "past", "reserve"]
@@ -42,7 +43,7 @@ fn is_needed(directory: &str, name: &str) -> bool {
     }
 }
 
-/// Why the data directory can't be used. Each text is one line that names the path.
+/// Why the data directory can't be used. Each message is one line that names the path.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("data directory {} is rqlite's, and has to be taken over first", .0.display())]
@@ -98,14 +99,16 @@ pub struct DataDir {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct NodeFile {
     node_id: String,
-    /// Log and database have existed. If a part of them is missing now, it has been lost.
+    /// Whether both the log and the database have been created. If a part of them is missing after that, it has been
+    /// lost.
     is_complete: bool,
     /// A random name that distinguishes this directory from every other one that a node with this id had. Empty if an older version
     /// wrote the file.
     instance: String,
     /// Location of the backup (`-auto-restore`) that this node was to start from; empty if there is none.
     begins_with: String,
-    /// When the directory `db` was created, if the file system knows that. In a copy it is newer.
+    /// When the directory `db` was created, if the file system records that. A copy of the data directory has a later
+    /// time, which is how copies are recognised.
     created: Option<u64>,
 }
 
@@ -172,8 +175,8 @@ impl DataDir {
         &self.node.instance
     }
 
-    /// Notes that the node starts from the backup at `place`, if this is its first start, or if an earlier start was
-    /// told to do so too. Returns whether the node starts from the backup.
+    /// Records that the node starts from the backup at `place`, if this is its first start, or if an earlier start was
+    /// also configured to start from a backup. Returns whether the node starts from the backup.
     pub fn begin_with(&mut self, world: &World, place: &str) -> Result<bool, Error> {
         let begins = !self.node.is_complete || !self.node.begins_with.is_empty();
         if begins && self.node.begins_with != place {
@@ -188,8 +191,8 @@ impl DataDir {
         &self.node.begins_with
     }
 
-    /// Notes that log and database exist: from now on, a directory without one of them is refused. Must be called
-    /// before the node votes, acknowledges or serves anything.
+    /// Records that the log and the database exist. From then on, the directory is refused if one of them is missing.
+    /// Must be called before the node votes, acknowledges or serves anything.
     pub fn complete(&mut self, world: &World) -> Result<(), Error> {
         if self.node.is_complete {
             return Ok(());
@@ -258,7 +261,7 @@ fn check(disk: &dyn Disk, path: &Path, node_id: &str) -> Result<Option<NodeFile>
             _ => &[],
         };
         return match foreign(disk, path, shared).map_err(io(path))? {
-            // Only a node's directory contains a file of this name.
+            // Only a node's directory contains `db.state`, so report the missing `node.json` instead of a foreign file.
             Some(_) if names.iter().any(|name| name == "db.state") => Err(missing("node.json".into())),
             Some(name) => Err(Error::Foreign { path: path.to_path_buf(), name }),
             None => Ok(None),
@@ -268,7 +271,8 @@ fn check(disk: &dyn Disk, path: &Path, node_id: &str) -> Result<Option<NodeFile>
     let node = if node.node_id == node_id {
         node
     } else if !is_complete && !node.instance.is_empty() {
-        // The first start has failed, for example because its port was taken. By default, the port is a part of the id.
+        // The first start failed, so the id may still change. For example, the port was in use and the operator has
+        // chosen another, and the default id contains the port.
         NodeFile { node_id: node_id.into(), instance: String::new(), ..node }
     } else if node.is_in_copy(disk, path) {
         return Err(Error::Copied { path: path.to_path_buf(), node_id: node.node_id });
@@ -281,15 +285,16 @@ fn check(disk: &dyn Disk, path: &Path, node_id: &str) -> Result<Option<NodeFile>
     }
 }
 
-/// Fails if a directory of rqlite has something that a takeover leaves in place, under a name that the node needs.
+/// Fails if a data directory of rqlite contains a file that a takeover would leave in place, but whose name the node
+/// needs.
 pub fn check_beside_rqlite(disk: &dyn Disk, path: &Path) -> Result<(), Error> {
     let shared = [&files::NAMES_OF_RQLITE[..], &["extensions", "raft/log", "tmp"]].concat();
     let name = foreign(disk, path, &shared).map_err(io(path))?;
     name.map_or(Ok(()), |name| Err(Error::Foreign { path: path.to_path_buf(), name }))
 }
 
-/// Returns the name of something that isn't the node's own, but has a name that the node needs. Other files may be there:
-/// logs, notes, or the `lost+found` of a file system. The names in `except` don't count.
+/// Returns the name of a foreign file or directory whose name the node needs. Files with other names are allowed, such
+/// as logs, notes, or the `lost+found` of a file system. The names in `except` are ignored.
 fn foreign(disk: &dyn Disk, path: &Path, except: &[&str]) -> io::Result<Option<String>> {
     for directory in [""].iter().chain(DIRECTORIES).filter(|name| !except.contains(name)) {
         let names = match disk.stat(&path.join(directory)) {
@@ -306,10 +311,12 @@ fn foreign(disk: &dyn Disk, path: &Path, except: &[&str]) -> io::Result<Option<S
     Ok(None)
 }
 
-/// Whether a missing part must have been lost. A first start creates, in this order, an empty vote file, the database
-/// of generation 1 and `db.state`. If it is interrupted, the later ones are missing; any other combination means that
-/// the node has been in use. Older versions didn't note in `node.json` that a directory is complete, so their
-/// directories are judged by this alone.
+/// Whether the node has been in use, so that a missing part must have been lost.
+///
+/// A first start creates, in this order, an empty vote file, the database of generation 1, and `db.state`. If it is
+/// interrupted, only the later of these are missing. Any other combination means that the node has been in use. Older
+/// versions don't record in `node.json` that a directory is complete, so their directories are judged by this function
+/// alone.
 fn was_in_use(disk: &dyn Disk, path: &Path) -> io::Result<bool> {
     let raft = path.join("raft");
     if disk.exists(&path.join("db.state"))? || log::was_used(disk, &raft)? {
@@ -338,8 +345,8 @@ fn missing_part(disk: &dyn Disk, path: &Path) -> io::Result<Option<String>> {
     }
 }
 
-/// Syncs the directories, so that the names in them survive a power failure. This includes the directories above
-/// `path`: this start may have created them, or an earlier one that was killed before it got here.
+/// Fsyncs the directories, so that their entries survive a power failure. This includes the parents of `path`. They may
+/// have been created by this start, or by an earlier start that was killed before it could fsync them.
 fn make_names_durable(disk: &dyn Disk, path: &Path) -> Result<(), Error> {
     disk.sync_dir(&path.join("raft")).map_err(io(path))?;
     disk.sync_dir(path).map_err(io(path))?;
@@ -353,8 +360,8 @@ fn make_names_durable(disk: &dyn Disk, path: &Path) -> Result<(), Error> {
     Ok(())
 }
 
-/// Removes the temporary files that the last process left in `tmp/`. Files that the node didn't create stay there and
-/// in `db/`; the log names one of them.
+/// Removes the temporary files that the last process left in `tmp/`. Foreign files in `tmp/` and `db/` are kept, and a
+/// warning names one of them.
 fn remove_temporary_files(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     let db = disk.list(&path.join("db"))?;
     let temporary = disk.list(&path.join("tmp"))?;

@@ -4,10 +4,10 @@
 /// Descriptors for the node itself: log, vote, database, checkpoints, connections to other nodes, the runtime.
 const RESERVED: usize = 128;
 
-/// The least number of descriptors that are divided, even if the limit on open files is lower.
+/// Minimum number of descriptors that are divided, even if the limit on open files leaves fewer.
 const LEFT_MIN: usize = 256;
 
-/// How many of each there may be at the same time.
+/// The maximum number of concurrent uses of each kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shares {
     /// Connections from clients. Each may need a second connection, which forwards its requests to the leader.

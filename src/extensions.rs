@@ -27,8 +27,8 @@ pub enum Error {
     Sqlite(#[from] SqlError),
 }
 
-/// Copies what `paths` names into `directory`, which is emptied first, and loads it on each connection from now on.
-/// `temporary` is for SQLite's temporary files.
+/// Copies the extensions at `paths` into `directory`, which is emptied first, and loads them on every later connection.
+/// `temporary` is the directory for SQLite's temporary files.
 pub fn load(world: &World, paths: &[PathBuf], directory: &Path, temporary: &Path) -> Result<(), Error> {
     let disk = &*world.disk;
     let failed = |source| Error::Io { path: directory.into(), source };
@@ -61,7 +61,8 @@ pub fn load(world: &World, paths: &[PathBuf], directory: &Path, temporary: &Path
     Ok(())
 }
 
-/// If a file can't be loaded, SQLite appends `.so` to its name, tries again, and reports only that this other file is missing.
+/// Replaces a misleading error of SQLite. If a file can't be loaded, SQLite appends `.so` to its name, tries again, and
+/// reports only that this second file is missing.
 fn explain(error: SqlError, files: &[PathBuf]) -> Error {
     let text = error.to_string();
     let was_retried = |file: &&PathBuf| {
@@ -84,7 +85,7 @@ pub fn names(disk: &dyn Disk, paths: &[PathBuf]) -> Result<Vec<String>, Error> {
     collect_all(disk, paths, &mut note).map(|()| names)
 }
 
-/// Is given the name and the content of each extension.
+/// A callback that receives the name and the content of each extension.
 type Receiver<'a> = dyn FnMut(&str, &mut dyn Read) -> io::Result<()> + 'a;
 
 fn collect_all(disk: &dyn Disk, paths: &[PathBuf], receive: &mut Receiver<'_>) -> Result<(), Error> {
@@ -134,7 +135,7 @@ fn collect(disk: &dyn Disk, path: &Path, receive: &mut Receiver<'_>) -> io::Resu
     Ok(())
 }
 
-/// Returns the name of a file in an archive, which must not be in a directory there.
+/// Returns the name of a file in an archive. Fails if the file is in a subdirectory of the archive.
 fn flat<'a>(name: &'a str, archive: &str) -> io::Result<&'a str> {
     let name = name.trim_start_matches("./");
     if name.is_empty() || name.contains(['/', '\\']) || name == ".." {
@@ -157,7 +158,7 @@ fn copy(disk: &dyn Disk, from: &mut dyn Read, directory: &Path, name: &str) -> i
     }
 }
 
-/// Reads a file from a position on, as archives need it.
+/// Adapts a [`File`] to `Read` and `Seek`, which the libraries for archives need.
 struct Reader {
     file: Box<dyn File>,
     offset: u64,

@@ -51,8 +51,8 @@ use crate::world::disk::{FREE_MIN, shortage};
 use crate::world::net::BoxFuture;
 use crate::world::{World, spawn};
 
-/// Bytes of old pages that long reads and transactions may always keep on disk. On a large disk, a quarter of the free space may be
-/// used: the whole database can change under a read.
+/// Minimum disk space, in bytes, for the old pages that long reads and transactions still need. On a large disk, the
+/// limit is a quarter of the free space instead, because the whole database can change during a read.
 const KEPT_BYTES: u64 = 1 << 30;
 
 /// How long a graceful shutdown may take. Only the last checkpoint and a removal from the cluster get more time after it.
@@ -69,7 +69,7 @@ const HTTPS_ONLY: &[u8] = b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP 
 /// Name of an environment variable: how many times in a row this node's process has ended because the disk was full.
 pub const FULL_DISK_EXITS: &str = "RQLITED_ENDS_ON_FULL_DISK";
 
-/// Why a node could not start, or had to stop. Each text is one line.
+/// Why a node could not start, or had to stop. Each message is one line.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("failed to listen on {address}: listen tcp {address}: {error}")]
@@ -104,19 +104,19 @@ pub enum Error {
     /// The node was asked to stop before it was part of a cluster.
     #[error("clustering failure: {0}")]
     Canceled(&'static str),
-    /// A failed sync, a disk error while an entry was applied, or a stopped Raft: going on could lose data.
+    /// A failed fsync, a disk error while an entry was applied, or a stopped Raft. Continuing could lose data.
     #[error("node stopped: {0}")]
     Fatal(String),
-    /// The disk took no more data. The node can start again.
+    /// The disk was full. The node can be started again.
     #[error("{0}")]
     DiskFull(String),
-    /// The database is damaged in a way that the next start mends.
+    /// The database is corrupt in a way that a restart repairs.
     #[error("{0}")]
     Restart(String),
 }
 
-/// Returns a function that puts the text of an error into `variant`. [`Error`] is a stable interface, so its variants hold
-/// texts instead of the error types of the layers below, which may change.
+/// Returns a function that puts the message of an error into `variant`. [`Error`] is a stable interface, so its
+/// variants hold strings instead of the error types of the lower layers, which may change.
 fn reported<E: Display>(variant: fn(String) -> Error) -> impl Fn(E) -> Error {
     move |error| variant(error.to_string())
 }
@@ -151,8 +151,8 @@ async fn run_with(
     announce: Box<dyn FnOnce(&str) + Send>,
 ) -> Result<(), Error> {
     let config = match DataDir::owner(&*world.disk, &config.data_dir) {
-        // Without `-node-id` the address is the id. It changes, for example with the name of a new container, but the node stays
-        // the same.
+        // Without `-node-id`, the id defaults to the Raft address. That address can change, for example with the name
+        // of a new container, so keep the id that the data directory already has.
         Some(node_id) if config.node_id == config.raft_adv => Config { node_id, ..config },
         _ => config,
     };
@@ -209,7 +209,7 @@ async fn run_with(
         health,
         open: SetOnce::new(),
     });
-    // The port for clients is closed when this is dropped.
+    // Dropping `http_open` closes the port for clients.
     let (http_open, http_closed) = oneshot::channel::<()>();
     let serving = spawn(serve(
         listener,
@@ -219,11 +219,11 @@ async fn run_with(
         Box::pin(http_closed.map(drop)),
     ));
 
-    // Clients get answers from now on. Opening the store may take long or wait for other nodes, and a rolling restart shouldn't have to
-    // wait for that.
+    // Report the start to the service manager as soon as HTTP is served. Opening the store may take long or wait for
+    // other nodes, and a rolling restart shouldn't have to wait for that.
     world.host.report_started();
     spawn(hour::record_samples(api.clone()));
-    // A node that is asked to stop needn't say that it isn't ready.
+    // The health check ends when a stop is requested, so that a stopping node doesn't log that it isn't ready.
     spawn(select(Box::pin(stop_requested(stop.clone())), health::watch(api.clone())));
 
     let mut directory = None;
@@ -237,7 +237,8 @@ async fn run_with(
         opened = opened => opened.map_err(|error| {
             let paths = Paths::new(&config.data_dir);
             let is_short = || shortage(&*world.disk, &paths.directory(), &paths.temporary()).is_some();
-            // A restart doesn't repair corruption.
+            // A permanent error, such as corruption, isn't reported as a full disk, because a restart with more space
+            // wouldn't fix it.
             let is_lasting = matches!(&error, Error::Store(error) if error.is_permanent());
             if !is_lasting && is_short() { Error::DiskFull(error.to_string()) } else { error }
         })?,
@@ -264,7 +265,8 @@ async fn run_with(
         formed = forming => formed,
         why = store.failed() => return only_read(&store, &config, &api, stop_requested(stop), why).await,
         () = stop_requested(stop.clone()) => {
-            // A member has answered clients while it looked for its cluster.
+            // A node that is already a member has served clients while it looked for its cluster, so let those requests
+            // finish.
             drop(http_open);
             let _ = serving.await;
             queue.close().await;
@@ -300,7 +302,8 @@ async fn run_with(
     drop(http_open);
     // Serving ends in bounded time. The result could only report a panic, and a panic ends the process.
     let serving = serving.map(drop).shared();
-    // Requests that still run on a leader may be waiting for its successor.
+    // A leader that will transfer leadership doesn't wait for its running requests here, because they may be waiting
+    // for its successor.
     let restriction = Some(restriction).filter(|_| config.leave.hands_over(&store));
     if restriction.is_none() {
         serving.clone().await;
@@ -356,7 +359,8 @@ async fn only_read(
     }
 }
 
-/// Waits for disk space, for about a minute at most, if a full disk has ended this node at least twice in a row.
+/// Waits for disk space, for about a minute at most, if this node's process has ended on a full disk at least twice in
+/// a row.
 async fn wait_for_space(world: &World, config: &Config, api: &Api) {
     let ends = world.host.env(FULL_DISK_EXITS).and_then(|ends| ends.parse::<u32>().ok()).unwrap_or(0);
     let Some(more) = ends.checked_sub(2) else { return };
@@ -399,7 +403,7 @@ fn shares(world: &World, config: &Config) -> Shares {
 
 /// Waits until the node is asked to stop.
 async fn stop_requested(mut stop: watch::Receiver<bool>) {
-    // If the sender is gone, nobody can ask any more.
+    // If the sender is dropped, a stop can never be requested.
     if stop.wait_for(|stop| *stop).await.is_err() {
         std::future::pending().await
     }
@@ -515,7 +519,7 @@ async fn open(
         metrics: api.metrics.clone(),
     };
     let store = Store::open(nodes, options).await?;
-    // No other node can reach this one yet, so it has neither voted nor acknowledged anything.
+    // This is early enough: no other node can reach this node yet, so it has neither voted nor acknowledged anything.
     own.complete(world, &config.data_dir)?;
     // A node that has restored its backup doesn't need it again.
     let awaits_backup = awaits_backup && !store.consistency().was_written();

@@ -1,11 +1,12 @@
-//! Takes the place of the crate `base2histogram`, whose first histogram makes 25 MiB of tables.
+//! A stub that replaces the crate `base2histogram`, which allocates 25 MiB of tables for its first histogram.
 //!
-//! openraft always fills histograms, but shows them only with its feature `runtime-stats`, which is off. So these keep
-//! nothing, and there is no way to get a percentile. If openraft calls anything else, it no longer compiles.
+//! openraft always fills histograms, but reads them only with its feature `runtime-stats`, which is off. These
+//! histograms therefore record nothing, and can't return a percentile. If an update of openraft calls any other
+//! function, it no longer compiles.
 
 use std::marker::PhantomData;
 
-/// Takes values, and drops them.
+/// A histogram that discards all values.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Histogram<T = ()>(PhantomData<T>);
 
@@ -43,7 +44,7 @@ impl std::fmt::Display for PercentileStats {
     }
 }
 
-/// What that code would draw histograms with.
+/// Stub of the type with which openraft's code for `runtime-stats` draws histograms.
 #[derive(Default)]
 pub struct AsciiChart;
 

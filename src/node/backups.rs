@@ -14,7 +14,7 @@ use crate::reload::Reloaded;
 use crate::store::Store;
 use crate::world::{World, spawn};
 
-/// What the configuration file says, and a client for the store that it names.
+/// A client for the object store that the configuration file names, and the settings in that file.
 pub type Settings = (Http, Backup);
 
 /// Reloads the configuration file at `path` whenever it changes. `now` is its current content.
@@ -34,7 +34,8 @@ fn parse(world: &World, path: &Path, content: &[u8]) -> Result<Settings, Cause> 
     Ok((http, backup))
 }
 
-/// Makes backups forever. `running` is what /status shows, and `begins_with` the backup that the node began with.
+/// Makes backups forever. `running` publishes the current [`Backups`] for /status. `begins_with` is the location of the
+/// backup that the node started from.
 pub async fn run(
     world: World,
     store: Store,
@@ -54,13 +55,15 @@ pub async fn run(
             () = reload_on_request(&world, &settings, &backups) => unreachable!("requests are served forever"),
             () = backups.clone().watch() => unreachable!("backups are made forever"),
         };
-        // Uploads with the old settings end as they would in a crash. The new publisher finds their remains in the store.
+        // Uploads with the old settings are cut off as in a crash. The new publisher finds what they have left in the
+        // object store.
         store.archive().set_archives(next.1.history.is_some()).await;
         now = next;
     }
 }
 
-/// Reads the file at once if somebody is about to back up with its settings. Never returns.
+/// Rereads the configuration file at once when a backup is requested, so that the backup uses the current settings.
+/// Never returns.
 async fn reload_on_request(world: &World, settings: &Reloaded<Settings>, backups: &Backups) {
     let requests = &backups.job.reloads;
     loop {

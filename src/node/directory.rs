@@ -82,7 +82,8 @@ pub(super) async fn lock(world: &World, config: &Config, extensions: &[String]) 
 }
 
 impl Locked {
-    /// Makes the directory the node's own. `nodes` has the network between the nodes, and `peers` is this node's port there.
+    /// Takes the directory over from rqlite, if necessary. `nodes` has the network between the nodes, and `peers` is
+    /// this node's port in that network.
     pub(super) async fn take_over(
         self,
         nodes: &World,
@@ -129,7 +130,7 @@ pub fn rebuild_options(config: &Config) -> rebuild::Options {
     rebuild::Options { foreign_keys: config.foreign_keys, source }
 }
 
-/// The node's discovery, for a takeover.
+/// Adapts the node's discovery to the [`Finder`] that a takeover needs.
 struct Discovering(Arc<Api>);
 
 impl Finder for Discovering {
@@ -150,13 +151,14 @@ impl Finder for Discovering {
 }
 
 impl Own {
-    /// Returns how the store begins.
+    /// Returns this node's part in the takeover, which determines the store's initial state. `None` if there was no
+    /// takeover.
     pub(super) fn takeover(&self) -> Option<Takeover> {
         let Outcome { has_won, incarnation, index, members } = self.outcome.clone()?;
         let Some(directory) = self.unfinished.as_ref().filter(|_| has_won) else {
             return Some(Takeover::Receive(incarnation));
         };
-        // A member says the rest about itself when it connects.
+        // A member announces its other fields, such as its HTTP address, when it connects.
         let node = |Member { id, address, is_voter }| {
             (id, Node { raft_addr: address, wants_vote: is_voter, ..Node::default() })
         };
@@ -164,8 +166,8 @@ impl Own {
         Some(Takeover::Install(Replayed { file: directory.rebuilt(), index, incarnation, members }))
     }
 
-    /// Returns the addresses that the other members had at the takeover, and whether this node was no member then. `None` if there
-    /// was no takeover.
+    /// Returns the addresses that the other members had at the takeover, and whether this node had left the cluster by
+    /// then. `None` if there was no takeover.
     pub(super) fn others(&self, node_id: &str) -> Option<(Vec<String>, bool)> {
         let members = &self.outcome.as_ref()?.members;
         let others: Vec<_> =

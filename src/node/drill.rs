@@ -1,12 +1,13 @@
-//! `-drill`: shows that the database can be recovered from the store of the automatic backups, how long that takes, and how much would
-//! be lost.
+//! `-drill`: rehearses a disaster recovery. It shows that the database can be recovered from the object store of the
+//! automatic backups, how long that takes, and how much would be lost.
 //!
 //! ```text
 //! the recovery       ─► a node begins with -auto-restore ─► ready? ─► stop ─► SQLite's checks ─┬─► report
 //! the other source   ─► another one does, with the full backup or the log archive alone   ─► … ─┘
 //! ```
 //!
-//! These are ordinary nodes. They have a temporary directory, and nobody can reach them ([`isolated`]). Nothing in the store changes.
+//! The drill starts ordinary nodes, but they have a temporary directory, and can't be reached from outside
+//! ([`isolated`]). Nothing in the object store changes.
 
 pub mod report;
 
@@ -47,13 +48,14 @@ const RAFT_ADDR: &str = "drill.invalid:4002";
 /// How often to ask a node whether it is ready.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Recovers the database as the configuration file of automatic backups at `path` says. Works in `directory`, which is empty. Calls
-/// `on_check` after each check.
+/// Recovers the database with the configuration file of automatic backups at `path`. Works in `directory`, which must
+/// be empty. Calls `on_check` after each check.
 ///
-/// Background tasks of the stopped nodes may create files in `directory` for as long as the runtime exists. So the caller has to remove
-/// it after the runtime has ended.
+/// Background tasks of the stopped nodes may create files in `directory` for as long as the runtime exists. The caller
+/// therefore has to remove the directory after the runtime has ended.
 ///
-/// The future is boxed, because an `async fn` is compiled in the crate that awaits it: the program would compile the whole node again.
+/// The future is boxed because an `async fn` is compiled in the crate that awaits it: the program's crate would compile
+/// the whole node again.
 pub fn run<'a>(
     world: &'a World,
     path: &'a Path,
@@ -74,14 +76,15 @@ async fn drill(world: &World, path: &Path, directory: &Path, on_check: &mut (dyn
             return Report { place: path.display().to_string(), at, recovery: Err(why), checks: vec![check] };
         }
     };
-    // The first failure is what the operator has to know.
+    // Don't retry or ignore a failure, because the first failure is what the operator has to know.
     let settings =
         config::Restore { continue_on_failure: false, if_exists: false, timeout: Duration::ZERO, ..settings };
     let drill = Drill { world, settings, directory };
     let real = drill.recover("recovery", drill.settings.at.clone()).await;
     let mut checks = Vec::new();
     for (name, source) in [("backup", RecoverySource::Backup), ("history", RecoverySource::Archive)] {
-        // A recovery uses one source. The operator relies on the other one too, so that gets a node of its own.
+        // A recovery uses either the full backup or the log archive. The operator relies on the other source too, so a
+        // second node tests that.
         let check = match &real {
             Ok((recovered, recovery)) if recovered.source == source => {
                 let problem = Some(recovered.warnings.join("; ")).filter(|warnings| !warnings.is_empty());
@@ -106,15 +109,17 @@ struct Drill<'a> {
 }
 
 impl Drill<'_> {
-    /// Whether there has to be a log archive. A file for restores doesn't say it, but the store may have one.
+    /// Whether a log archive is expected. A configuration file for restores doesn't say so, but the object store may
+    /// contain an archive.
     async fn expects_archive(&self) -> bool {
         let has_archive = async { recovery::has_archive(&Http::new(self.world)?, &self.settings).await };
         self.settings.has_archive || has_archive.await.unwrap_or(false)
     }
 
-    /// Starts a node with the state `at`, and checks its database. The error is a text for the report.
+    /// Starts a node with the state `at`, and checks its database. The error is a message for the report.
     ///
-    /// Each node needs another `name` for its directory, because the tasks of an earlier one may still write to theirs.
+    /// Each node needs a different `name` for its directory, because the tasks of an earlier node may still write to
+    /// that node's directory.
     async fn recover(&self, name: &str, at: Target) -> Result<(Recovered, Recovery), String> {
         let directory = self.directory.join(name);
         let recovered = self.recover_in(&directory, at).await;

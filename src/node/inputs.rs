@@ -23,7 +23,7 @@ pub(super) struct Inputs {
     pub metrics: Arc<Metrics>,
     pub reporter: Option<Arc<Reporter>>,
     pub https: Option<Reloaded<tls::Configs>>,
-    /// The world with the network between the nodes.
+    /// The `World` whose network is used between the nodes, which may be encrypted.
     pub nodes: World,
     pub node_rejection: Option<Rejection>,
     pub auth: Auth,
@@ -34,7 +34,7 @@ pub(super) struct Inputs {
 }
 
 impl Inputs {
-    /// Changes nothing, and calls no other machine.
+    /// Reads the files. Changes nothing, and contacts no other machine.
     pub(super) fn read(world: &World, config: &Config, auto: Option<&Auto>) -> Result<Self, Error> {
         let backups = match (&config.auto_backup, auto) {
             (Some(path), Some(Auto { http, backup: Some(backup), .. })) => {
@@ -101,8 +101,8 @@ pub(super) async fn listen(
     Ok((peers, clients.map_err(|error| Error::Listen { address: config.http_addr.clone(), error })?))
 }
 
-/// Returns the world with the network that the nodes use among themselves: it is encrypted if the flags say so. Also returns what says
-/// whether its certificates can be used.
+/// Returns the `World` whose network the nodes use among themselves, which is encrypted if the flags say so. Also
+/// returns a handle that reports when changed certificate files can't be used.
 fn encrypted(
     world: &World,
     config: &Config,

@@ -1,13 +1,13 @@
-//! Shows allocations to the memory profiler, but only while a profile is recorded. Even while it records nothing, the profiler's
-//! allocator takes about as many instructions as mimalloc.
+//! Routes allocations through the memory profiler, but only while a profile is recorded. Even when it records nothing,
+//! the profiler's allocator costs about as many instructions as mimalloc itself.
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use rustfs_mimalloc_profiling::SamplingAllocator;
 
-/// Number of [`Sampling`] guards. A thread that frees a sampled block got it from a thread that saw a guard, so it sees that
-/// guard too.
+/// Number of [`Sampling`] guards. Relaxed ordering is enough: a thread that frees a sampled block got it from a thread
+/// that saw a guard, so it sees that guard too.
 static SAMPLINGS: AtomicUsize = AtomicUsize::new(0);
 
 /// The global allocator of a program that can record memory profiles.
@@ -49,7 +49,7 @@ macro_rules! forward {
     ($method:ident($($argument:ident: $kind:ty),*) -> $result:ty) => {
         #[inline]
         unsafe fn $method(&self, $($argument: $kind),*) -> $result {
-            // As a function of its own, this keeps the usual path free of saved registers.
+            // This is a separate function so that the usual path doesn't have to save registers.
             #[cold]
             #[inline(never)]
             unsafe fn sample($($argument: $kind,)* allocator: &impl GlobalAlloc) -> $result {

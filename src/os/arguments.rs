@@ -1,14 +1,16 @@
-//! The command line of this process, as other users of the machine see it: `ps` shows it to all of them.
+//! Rewrites the command line of this process, which `ps` shows to all users of the machine, so that it reveals no
+//! secrets.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt;
 
-/// Shows other texts instead of the arguments. `shown` gets the arguments, beginning with the program's name. A text is cut if it
-/// is longer than the argument. From now on, this process itself finds only these texts, so it has to read its arguments before.
+/// Replaces the visible arguments with the strings that `shown` returns. `shown` gets the arguments, beginning with the
+/// program's name. A replacement is truncated if it is longer than its argument. Afterwards this process also sees only
+/// the replacements, so it has to read its arguments first.
 ///
-/// If the system doesn't allow it, nothing changes.
+/// If the system doesn't allow the change, nothing happens.
 pub fn show_arguments(shown: impl FnOnce(&[String]) -> Vec<String>) {
     let given: Vec<Vec<u8>> = std::env::args_os().map(OsString::into_encoded_bytes).collect();
     let texts: Vec<String> = given.iter().map(|argument| String::from_utf8_lossy(argument).into_owned()).collect();

@@ -15,13 +15,14 @@ use nix::sys::resource::{Resource, getrlimit};
 
 use rqlite_base::world::disk::{Disk, File, Open, Stat, link_by_copy};
 
-/// Giving back the space of a file of this many bytes can take long, on some file systems a second for each GB.
+/// Freeing the space of a file of this many bytes can be slow: on some file systems, it takes a second for each GB.
 const LARGE: u64 = 64 << 20;
 
-/// Closes large files that were removed. The system gives back their space only then, so nobody else has to wait for it.
+/// A background thread that closes large files after they were unlinked. The system frees their space only at the last
+/// close, so the caller that removes a file doesn't have to wait for that.
 static REMOVED: LazyLock<mpsc::Sender<fs::File>> = LazyLock::new(|| {
     let (sender, removed) = mpsc::channel::<fs::File>();
-    // If the system refuses the thread, the files are closed by those who send them.
+    // If the thread can't be started, sending fails, and the sender closes the file itself.
     let _ = thread::Builder::new().name("remove".into()).spawn(move || removed.into_iter().for_each(drop));
     sender
 });
@@ -51,7 +52,8 @@ impl Disk for FileSystem {
     }
 
     fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
-        // A relative symbolic link would lead nowhere from another directory. The file's last writer may not have synced it.
+        // Resolve `from` first, because a relative symbolic link would dangle in another directory. Fsync the file,
+        // because its last writer may not have done so.
         let linked = fs::hard_link(fs::canonicalize(from)?, to).map(|()| fs::File::open(to)?.sync_all());
         linked.unwrap_or_else(|_| link_by_copy(self, from, to))
     }
@@ -127,8 +129,8 @@ impl Disk for FileSystem {
     }
 
     fn sqlite_vfs(&self) -> &str {
-        // SQLite keeps the WAL index in memory only if the VFS has exactly this name. So our own VFS (`db::vfs`), which
-        // wraps SQLite's, has the same name.
+        // SQLite keeps the WAL index in memory only if the VFS has exactly this name. Our own VFS
+        // (`src/storage/db/vfs.rs`), which wraps SQLite's, therefore has the same name.
         "unix-excl"
     }
 }
@@ -140,7 +142,7 @@ fn largest_growth(directory: &Path) -> io::Result<u64> {
     if limit == u64::MAX || !directory.is_dir() {
         return Ok(limit);
     }
-    // A file may be removed just now.
+    // Skip files that were removed since they were listed.
     let sizes = fs::read_dir(directory)?.filter_map(|entry| entry.ok()?.metadata().ok()).map(|meta| meta.len());
     Ok(limit.saturating_sub(sizes.max().unwrap_or(0)))
 }
@@ -168,7 +170,8 @@ impl File for OsFile {
     }
 
     fn begin_write(&self, offset: u64, length: u64) {
-        // Linux then writes the pages that aren't on the disk yet. If it doesn't, a sync has more to do.
+        // This advice makes Linux start writing the dirty pages. If it has no effect, the next fsync just has more to
+        // do.
         let (offset, length) = (offset as libc::off_t, length as libc::off_t);
         let _ = posix_fadvise(&self.0, offset, length, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
     }
@@ -204,7 +207,7 @@ mod tests {
         let inode = FileSystem.stat(&path).unwrap().inode;
         FileSystem.remove(&path).unwrap();
         assert!(!FileSystem.exists(&path).unwrap());
-        // Nobody keeps it open for long.
+        // The background thread closes the file soon.
         let is_open = || {
             let files = fs::read_dir("/proc/self/fd").unwrap();
             files.filter_map(|file| fs::metadata(file.ok()?.path()).ok()).any(|meta| meta.ino() == inode)

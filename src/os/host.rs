@@ -106,8 +106,8 @@ impl Host for Machine {
     }
 }
 
-/// Returns the network interfaces. The system lists one address per line, and also has a line for an interface without
-/// an address.
+/// Returns the network interfaces. `getifaddrs` returns one record per address, and also a record for an interface
+/// without an address.
 fn interfaces() -> Vec<Interface> {
     let mut interfaces: BTreeMap<String, Interface> = BTreeMap::new();
     for line in getifaddrs().into_iter().flatten() {

@@ -1,4 +1,5 @@
-//! Gives each lane a thread, and all serial queues together a few.
+//! Implements lanes (serial executors for blocking work). Each lane gets a thread of its own, except for serial queues,
+//! which share a few threads.
 //!
 //! ```text
 //!   submit ────────────────────────────────────────────────► the lane's thread
@@ -6,15 +7,16 @@
 //!                                                     └─ no ──► the tokio thread that submits the job
 //! ```
 //!
-//! Two threads that wake each other cost more than a small write does. So a write that comes alone stays on the tokio
-//! thread that its request is on: the log's sync and SQLite's work run there, as soon as the task that asks for them
-//! waits. Jobs go to the lane's thread if there is more to do, or if recent jobs took long.
+//! Handing a job to another thread and back costs more than a small write does. A write that arrives alone therefore
+//! runs *inline*, on the tokio thread of its request: the log's fsync and SQLite's work run there as soon as the
+//! submitting task yields. Jobs go to the lane's thread if other jobs are queued, or if recent jobs were slow.
 //!
-//! Nobody knows how long a job takes before it runs. So only one job at a time may take a tokio thread, there are at
-//! least two of those, and the lane's thread is the watchdog: if the job takes long, it wakes another tokio thread, which
-//! then waits for the network and for timers in place of the busy one.
+//! An inline job may still turn out to be slow, which must not stall the runtime. Only one job at a time may therefore
+//! run inline, and there are at least two tokio threads. The lane's thread acts as a watchdog: if an inline job takes
+//! long, it wakes another tokio thread, which then polls the network and the timers in place of the blocked one.
 //!
-//! If the system refuses another thread, a lane becomes a serial queue. Its work may take longer then, but it is done.
+//! If the system refuses to start another thread, the lane becomes a serial queue. Its work may then take longer, but
+//! it is done.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -48,11 +50,11 @@ pub fn runtime() -> std::io::Result<Runtime> {
 #[derive(Clone)]
 pub(crate) struct Threads {
     serial_queues: Arc<SerialQueues>,
-    /// Whether a job has taken a tokio thread.
+    /// Whether a job is running inline on a tokio thread.
     is_taken: Arc<AtomicBool>,
 }
 
-/// Lets the threads of the pool end when it is dropped.
+/// Owns the pool of the serial queues. Dropping it lets the pool's threads end.
 struct SerialQueues(Arc<Pool>);
 
 /// Handle of a lane that has a thread. The thread ends after the handle is dropped.
@@ -71,7 +73,7 @@ struct QueueState {
     runner: Runner,
     /// Number of jobs since the last one that was slow or had to wait, up to [`QUICK_STREAK`].
     calm: u32,
-    /// When a job last took a tokio thread, while the lane's thread is the watchdog.
+    /// When a job last began to run inline. `None` while the watchdog is inactive.
     watched: Option<Instant>,
     is_closed: bool,
 }
@@ -80,7 +82,7 @@ struct QueueState {
 enum Runner {
     Nobody,
     Thread,
-    /// A task on a thread of this runtime, since then.
+    /// A task on a thread of this runtime, which was spawned at the given time.
     Task(Handle, Instant),
 }
 
@@ -128,11 +130,12 @@ impl Lanes for Threads {
 
     fn start_background(&self, name: &str) -> Arc<dyn Jobs> {
         self.start_thread(name, || {
-            // A batch thread gets the same share of a busy processor as any other, but doesn't preempt a thread when it wakes up. With a
-            // higher `nice` value instead, a backup would hardly advance beside other busy programs.
+            // A `SCHED_BATCH` thread gets the same share of a busy CPU as any other thread, but doesn't preempt others
+            // when it wakes up. With a higher `nice` value instead, a backup would hardly advance beside other busy
+            // programs.
             let parameters = libc::sched_param { sched_priority: 0 };
-            // SAFETY: the parameters outlive the call. On Linux it concerns only the calling thread. If it fails, the work is done all
-            // the same.
+            // SAFETY: the parameters outlive the call. On Linux, the call affects only the calling thread. If it fails,
+            // the lane just runs with the normal policy.
             unsafe { libc::sched_setscheduler(0, libc::SCHED_BATCH, &parameters) };
         })
     }
@@ -150,10 +153,11 @@ impl Lanes for Threads {
     }
 }
 
-/// Starts lanes whose jobs never run on a thread that tasks or other reads need.
+/// Starts lanes for jobs that may block for long. Their jobs never run inline on a tokio thread, or on the threads that
+/// other reads share.
 struct WaitingThreads(Threads);
 
-/// A lane without quick jobs.
+/// A lane that runs all jobs on its own thread, even quick ones.
 struct OwnThread(Arc<dyn Jobs>);
 
 impl Lanes for WaitingThreads {
@@ -212,7 +216,7 @@ impl Jobs for Thread {
         }
         drop(state);
         let turn = InlineRun(self.0.clone());
-        // Tokio runs this next on the same thread, as soon as the current task waits.
+        // Tokio runs this task next on the same thread, as soon as the current task yields.
         runtime.spawn(async move { turn.0.run_next() });
     }
 }
@@ -224,7 +228,8 @@ impl Drop for Thread {
     }
 }
 
-/// Lets a task run the lane's next job. However it ends, the lane's thread does what is left.
+/// Lets a task run the lane's next job inline. When this is dropped, whether the task has run or not, the lane's thread
+/// takes over the remaining jobs.
 struct InlineRun(Arc<Queue>);
 
 impl Drop for InlineRun {
@@ -260,7 +265,7 @@ impl Queue {
         state.calm = if began.elapsed() > SLOW_JOB { 0 } else { (state.calm + 1).min(QUICK_STREAK) };
     }
 
-    /// The lane's thread: runs jobs when it is called, and otherwise is the watchdog.
+    /// The loop of the lane's thread: runs jobs when it is woken for that, and otherwise acts as the watchdog.
     fn run(&self) {
         loop {
             let mut state = self.state();
@@ -344,7 +349,7 @@ mod tests {
         });
     }
 
-    /// The job waits for a timer. So another thread must wait for timers while the job keeps the one that did so.
+    /// The job blocks its tokio thread until a timer fires, so another thread has to take over the timers.
     #[test]
     fn a_long_job_doesnt_hold_up_timers() {
         run(async |lane| {

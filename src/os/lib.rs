@@ -50,8 +50,8 @@ impl Clock for SystemClock {
     }
 }
 
-/// A cryptographic generator with a key from the operating system. Each write and each request of a stream needs random bytes, and asking the
-/// system for them would be a system call each time.
+/// A cryptographic generator, seeded by the operating system. Each write and each request of a stream needs random
+/// bytes, and asking the system for them would cost a system call each time.
 struct SystemEntropy(Mutex<ChaCha20Rng>);
 
 impl SystemEntropy {

@@ -15,7 +15,8 @@ pub(crate) fn limit() -> u64 {
     of_groups.chain([physical(), soft(Resource::RLIMIT_DATA), soft(Resource::RLIMIT_AS)]).min().unwrap_or(u64::MAX)
 }
 
-/// Returns how many more bytes the process may reserve. What the allocator has reserved and doesn't use isn't in it.
+/// Returns how many more bytes the process may reserve. Memory that the allocator has reserved but doesn't use counts
+/// as taken.
 pub(crate) fn left() -> u64 {
     let limits = [Resource::RLIMIT_AS, Resource::RLIMIT_DATA]
         .map(|limit| getrlimit(limit).map_or(RLIM_INFINITY, |(soft, _)| soft));
@@ -37,8 +38,9 @@ fn physical() -> u64 {
     pages.map_or(u64::MAX, |(pages, size)| pages.saturating_mul(size))
 }
 
-/// Returns the files with the limits of the process's control groups, which `groups` lists as in `/proc/self/cgroup`. Each
-/// group also has the limits of those above it. A file without a number, or that is missing, sets no limit.
+/// Returns the files that hold the memory limits of the process's cgroups. `groups` is the content of
+/// `/proc/self/cgroup`. The limits of a group's ancestors apply too, so their files are included. A file that is
+/// missing or contains no number sets no limit.
 ///
 /// Source: cgroups(7).
 fn files(groups: &str) -> Vec<PathBuf> {

@@ -1,8 +1,10 @@
-//! TCP connections without Nagle's delay, and name lookup.
+//! TCP connections with `TCP_NODELAY`, and name lookup.
 //!
-//! A connection may be idle forever. But if the other end has vanished, it ends after two and a half minutes, as in Go.
-//! The system looks up host names, but has no call for SRV records, so a library looks these up. While names can't be looked
-//! up, connections go to the address that a name had last.
+//! A connection may be idle forever. But if the other end has vanished, keep-alive probes close it after two and a half
+//! minutes, as in Go.
+//!
+//! Host names are resolved by the system. It has no call for SRV records, so a library looks those up. While the lookup
+//! of a name fails, connections go to that name's last known address.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -25,11 +27,12 @@ use rqlite_base::world::net::{BoxFuture, Listener, Net, Stream};
 const KEEPALIVE: TcpKeepalive =
     TcpKeepalive::new().with_time(Duration::from_secs(15)).with_interval(Duration::from_secs(15)).with_retries(9);
 
-/// How long a lookup may take if the last address of the name is known. Other nodes wait little longer for a connection.
+/// How long a lookup may take if the name has a last known address to fall back on. It is short, because a node's
+/// timeout for connecting isn't much longer.
 const LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// After a lookup has failed, the last address is used for this long without another one. A lookup that hangs keeps a thread
-/// busy for up to half a minute.
+/// After a lookup has failed, the last known address is used for this long without a new lookup. This limits the number
+/// of hanging lookups, each of which blocks a thread for up to half a minute.
 const LOOKUP_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
@@ -52,7 +55,7 @@ impl Net for Tcp {
     fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
         Box::pin(async move {
             let listener = match address.strip_prefix(':').and_then(|port| port.parse().ok()) {
-                // Without a host, it is every address of this machine, as in Go.
+                // Without a host, listen on every address of this machine, as Go does.
                 Some(port) => {
                     let all: [SocketAddr; 2] =
                         [(Ipv6Addr::UNSPECIFIED, port).into(), (Ipv4Addr::UNSPECIFIED, port).into()];
@@ -105,7 +108,8 @@ impl Listener for Port {
     }
 }
 
-/// Returns the addresses that `lookup` finds. If it fails or hangs, they are the last known one, with the time of the failure.
+/// Returns the addresses that `lookup` finds. If the lookup fails or hangs, returns the last known address and the time
+/// of the failure instead.
 async fn addresses(
     known: Option<LastAddress>,
     lookup: impl Future<Output = io::Result<Vec<SocketAddr>>>,

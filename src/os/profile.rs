@@ -11,8 +11,8 @@ use rustfs_mimalloc_profiling::{MimallocConfig, Profiler};
 use super::allocator::Sampling;
 use rqlite_base::world::host::{Profile, Recording};
 
-/// How often a signal stops the process to look at what it does, for each second of processor time. It isn't a round number,
-/// so that it doesn't keep in step with timers.
+/// Number of samples per second of CPU time. It isn't a round number, so that the samples don't run in lockstep with
+/// timers.
 const FREQUENCY: i32 = 99;
 
 /// An allocation is recorded after this many bytes on average, as in Go.

@@ -1,18 +1,22 @@
-//! Serial queues: lanes that share a few threads. They are for short jobs on many lanes.
+//! Serial queues: lanes that share a small pool of threads. They are meant for many lanes with short jobs, such as the
+//! readers.
 //!
 //! ```text
 //!   submit ─► the lane's queue ─► queues that are ready ─► a thread runs all jobs of a queue
 //!                                          ▲
 //!                watchdog: replaces a thread while a long job keeps it busy
 //!
-//!   submit_quick ─► the same, or the tokio thread that submits the job (`lanes` says when, and why)
+//!   submit_quick ─► the same, or the tokio thread that submits the job (`src/os/lanes.rs` says when, and why)
 //! ```
 //!
-//! If each reader had its own thread, each read would have to wake one. With 64 readers on two cores, that costs more
-//! than the read. A few shared threads are mostly awake when there is much to do.
+//! If each reader had its own thread, each read would have to wake a thread. With 64 readers on two cores, that costs
+//! more than the read itself. A few shared threads are mostly awake already under load.
 //!
-//! The first thread and the watchdog run from the start. If the system refuses more threads, jobs wait for those that
-//! exist.
+//! A *run* is one thread's work on one queue, until that queue is empty. A thread is *called* when it has been woken or
+//! started for a run.
+//!
+//! The first thread and the watchdog run from the start. If the system refuses to start more threads, jobs wait for the
+//! existing ones.
 
 use std::collections::VecDeque;
 use std::io;
@@ -37,14 +41,14 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The threads of all serial queues.
 pub(crate) struct Pool {
-    /// Number of threads that may be busy at once, not counting those that were replaced.
+    /// Maximum number of busy threads, not counting threads whose run has taken longer than [`LONG_RUN`].
     most: usize,
     state: Mutex<PoolState>,
     /// Wakes threads that wait for work.
     work: Condvar,
     /// Wakes the watchdog from its pause.
     runs: Condvar,
-    /// Whether a job has taken a tokio thread.
+    /// Whether a job is running inline on a tokio thread.
     is_taken: Arc<AtomicBool>,
 }
 
@@ -52,8 +56,7 @@ pub(crate) struct Pool {
 struct PoolState {
     /// Queues that have jobs, and no thread that runs them.
     ready: VecDeque<Arc<Mutex<Queue>>>,
-    /// The busy threads that count against the limit. A thread's work on one queue is a run; this is the run's number,
-    /// and when it began.
+    /// The number and the start time of each run that counts against the limit on busy threads.
     counted: Vec<(u64, Instant)>,
     /// Number of threads that wait for work.
     idle: usize,
@@ -61,13 +64,13 @@ struct PoolState {
     called: usize,
     /// Number of runs so far.
     runs: u64,
-    /// The runtime of which a run has taken a thread, and since when.
+    /// While a run is inline on a tokio thread: that thread's runtime, and when the run began.
     taken: Option<(Handle, Instant)>,
     /// Number of runs since the last slow one, up to [`QUICK_STREAK`].
     calm: u32,
     /// Whether the watchdog is active, and not in its pause.
     is_watched: bool,
-    /// Whether the system refused the last thread.
+    /// Whether the last attempt to start a thread failed.
     is_short: bool,
     /// Whether the first thread and the watchdog were started.
     has_begun: bool,
@@ -125,7 +128,7 @@ impl Pool {
         self.call(state);
     }
 
-    /// Wakes or starts a thread, if a queue is ready and there may be one more busy thread.
+    /// Wakes or starts a thread, if a queue is ready and the limit allows another busy thread.
     fn call(self: &Arc<Self>, mut state: MutexGuard<'_, PoolState>) {
         if state.ready.len() <= state.called || state.counted.len() + state.called >= self.most {
             return;
@@ -151,8 +154,8 @@ impl Pool {
         let mut state = self.state();
         let was_short = std::mem::replace(&mut state.is_short, spawned.is_err());
         if let Err(error) = spawned {
-            // The new thread doesn't come, so it is no longer called. Another thread may have begun to work in its
-            // place: then this cancels the call of a third one, and the watchdog repeats that call.
+            // The thread wasn't started, so remove it from `called`. An existing thread may already have taken this
+            // call. The decrement then cancels some other call instead, which the watchdog will repeat.
             state.called = state.called.saturating_sub(1);
             if !was_short {
                 tracing::warn!(
@@ -192,8 +195,8 @@ impl Pool {
         }
     }
 
-    /// Runs queues whenever there are some, and returns after [`IDLE_TIMEOUT`] without work. When a thread is called, any of
-    /// the idle ones may come.
+    /// Runs ready queues, and returns after [`IDLE_TIMEOUT`] without work. A call isn't meant for a particular thread:
+    /// any idle thread may take it.
     fn run(self: &Arc<Self>) {
         let mut state = self.state();
         loop {
@@ -220,7 +223,8 @@ impl Pool {
         }
     }
 
-    /// Replaces threads that are busy for long, until there were no runs for [`IDLE_TIMEOUT`].
+    /// The watchdog: lets other threads replace those that are busy for long. Returns when there have been no runs for
+    /// [`IDLE_TIMEOUT`].
     fn watch(self: &Arc<Self>) {
         let mut runs = 0;
         let mut since = Instant::now();
@@ -231,7 +235,7 @@ impl Pool {
             if let Some((runtime, began)) = &state.taken
                 && began.elapsed() >= LONG_RUN
             {
-                // This wakes another tokio thread, which then waits for the network and for timers.
+                // Spawning an empty task wakes another tokio thread, which then polls the network and the timers.
                 drop(runtime.spawn(async {}));
             }
             if state.runs != runs || !state.counted.is_empty() {
@@ -248,7 +252,7 @@ impl Pool {
 }
 
 impl PoolState {
-    /// Notes whether a run that `began` then was slow.
+    /// Records whether the run that started at `began` was slow.
     fn end_run(&mut self, began: Instant) {
         self.calm = if began.elapsed() > SLOW_JOB { 0 } else { (self.calm + 1).min(QUICK_STREAK) };
     }
@@ -268,7 +272,7 @@ fn run_all(serial_queue: &Mutex<Queue>, is_over: impl Fn() -> bool) -> bool {
 }
 
 impl SerialQueue {
-    /// Adds a job. Returns whether nobody runs the queue yet; then the caller has to see to that.
+    /// Adds a job. Returns true if the queue was idle; the caller must then schedule it.
     fn push(&self, job: Job) -> bool {
         let mut queue = self.queue.lock();
         queue.jobs.push_back(job);
@@ -300,12 +304,13 @@ impl Jobs for SerialQueue {
             self.pool.runs.notify_one();
         }
         let mut turn = InlineRun { pool: self.pool.clone(), queue: self.queue.clone(), is_done: false };
-        // Tokio runs this next on the same thread, as soon as the current task waits.
+        // Tokio runs this task next on the same thread, as soon as the current task yields.
         runtime.spawn(async move { turn.run() });
     }
 }
 
-/// Lets a task run the jobs of a queue. However it ends, the pool's threads do what is left.
+/// Lets a task run the jobs of a queue inline. When this is dropped, whether the task has run or not, the pool's
+/// threads take over the remaining jobs.
 struct InlineRun {
     pool: Arc<Pool>,
     queue: Arc<Mutex<Queue>>,

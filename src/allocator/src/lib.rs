@@ -1,5 +1,5 @@
-//! The allocator of the server, and of the baseline in the benchmark: mimalloc, which reserves memory in steps of
-//! 128 MiB, and returns large blocks to the system (`reserve.c`).
+//! The allocator of the server, and of the baseline in the benchmark: mimalloc, configured to reserve memory in steps
+//! of 128 MiB, and to return large blocks to the operating system (`src/allocator/reserve.c`).
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::ffi::c_long;
@@ -12,7 +12,8 @@ const WORD: usize = size_of::<usize>();
 /// Blocks up to this many bytes are always kept for reuse.
 const KEPT_BLOCK_MIN: u64 = 2 << 20;
 
-/// A block that is larger than this part of the process's memory goes back to the system as soon as it is freed.
+/// A block that is larger than one part in this many of the process's memory is returned to the operating system as
+/// soon as it is freed.
 const KEPT_BLOCK_PART: u64 = 128;
 
 unsafe extern "C" {

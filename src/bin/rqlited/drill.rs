@@ -1,4 +1,5 @@
-//! `-drill`: recovers the database from the store of the automatic backups, and writes the report.
+//! `-drill`: rehearses a recovery of the database from the object store of the automatic backups, and writes the
+//! report.
 
 use std::fs::{self, Permissions};
 use std::io::Write;
@@ -11,7 +12,7 @@ use rqlite::node::drill::report::{Check, Report};
 
 use super::recovery;
 
-/// Monitoring runs as another user, and has to read the report.
+/// File mode of the report. It is readable for all, because monitoring runs as another user.
 const READABLE: u32 = 0o644;
 
 pub fn run(config: &Path, reports: &[PathBuf], extensions: &[PathBuf]) -> ExitCode {
@@ -31,7 +32,7 @@ pub fn run(config: &Path, reports: &[PathBuf], extensions: &[PathBuf]) -> ExitCo
     })
 }
 
-/// Writes the report to a file, which others see only when it is complete.
+/// Writes the report to a file atomically, so that readers never see a partial report.
 fn write(report: &Report, file: &Path) -> std::io::Result<()> {
     let text = if file.extension().is_some_and(|ending| ending == "prom") {
         report.metrics()

@@ -14,7 +14,7 @@ use tracing_subscriber::{Layer, Registry};
 
 use crate::log_writer::LogWriter;
 
-/// Maps the beginning of a module's path to that of its log target. The first row that matches counts.
+/// Maps the prefix of a module's path to the prefix of its log target. The first matching row is used.
 const TARGETS: [(&str, &str); 11] = [
     ("rqlite_backup::archive", "rqlite::auto::history"),
     ("rqlite_backup", "rqlite::auto"),
@@ -36,9 +36,10 @@ pub fn begin(log: &Log, lines: &LogWriter, trace: Option<impl Layer<Registry> + 
         _ => LevelFilter::OFF,
     };
     let ours = Targets::new()
-        // All targets that begin with this: the program's, and those of each crate.
+        // This matches all targets with this prefix: the program's, and those of each crate.
         .with_target("rqlite", log.level)
-        // Raft reports each failed attempt, several times a second. The server logs what an operator has to know itself.
+        // openraft is off by default, because it logs each failed attempt, several times a second. The server itself
+        // logs what an operator has to know.
         .with_target("openraft", raft_level)
         .with_default(log.level.min(Level::WARN));
     let lines = lines.clone();
@@ -95,7 +96,7 @@ where
     }
 }
 
-/// The library's JSON, with the [`exported`] target.
+/// Wraps the JSON format of `tracing_subscriber`, and replaces the target with the [`exported`] one.
 struct Json<F>(F);
 
 impl<S, N, F: FormatEvent<S, N>> FormatEvent<S, N> for Json<F>
@@ -106,7 +107,7 @@ where
     fn format_event(&self, context: &FmtContext<'_, S, N>, mut writer: Writer<'_>, event: &Event<'_>) -> fmt::Result {
         let mut line = String::new();
         self.0.format_event(context, Writer::new(&mut line), event)?;
-        // No text can look like this member, because its quotes would be escaped.
+        // This pattern can't match inside a JSON string, because the quotes would be escaped there.
         let member = |target: &str| format!(r#""target":"{target}""#);
         let target = event.metadata().target();
         if target.starts_with("openraft") {

@@ -15,7 +15,7 @@ use nix::unistd::write;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use rqlite::escape;
 
-/// Bytes of the log that wait for a slow reader.
+/// Maximum number of bytes of the log that are buffered for a slow reader.
 const BYTES_MAX: usize = 1 << 20;
 
 /// Pause before a retry if standard error is non-blocking and full.
@@ -74,7 +74,7 @@ impl LogWriter {
         }
     }
 
-    /// Waits for lines and writes them. If lines were lost before, the log then says how many.
+    /// Waits for lines and writes them. If lines were lost earlier, then logs how many.
     fn write_waiting(&self, write: impl Fn(&[u8]) -> Result<(), Errno>) {
         let is_empty = |waiting: &mut Waiting| waiting.text.is_empty();
         let mut waiting = self.lock();
@@ -102,7 +102,8 @@ impl LogWriter {
     }
 }
 
-/// Lets `tracing` write lines. Each call has a whole one. Names, statements and errors in it may contain anything.
+/// Lets `tracing` write lines. Each call passes one whole line. The line is escaped, because names, statements and
+/// errors in it may contain any characters.
 impl io::Write for LogWriter {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let text = String::from_utf8_lossy(line);
@@ -115,7 +116,8 @@ impl io::Write for LogWriter {
     }
 }
 
-/// Writes to standard error without its lock, which would make every other user of standard error wait too.
+/// Writes to standard error without taking Rust's lock on it. Otherwise a blocked write would block every other user of
+/// standard error too.
 fn write_all(mut text: &[u8]) -> Result<(), Errno> {
     while !text.is_empty() {
         match write(io::stderr(), text) {

@@ -97,7 +97,8 @@ enum End {
 
 /// Runs a node until it ends. `arguments` are those of this process.
 fn serve(config: Config, arguments: Vec<OsString>, log_writer: &LogWriter) -> End {
-    // An upgrade may replace the file while the node runs. After that, the system no longer reports this path.
+    // Read the program's path at the start. If an upgrade replaces the file while the node runs, the system no longer
+    // reports this path.
     let program = std::env::current_exe();
     let world = os::world();
     mimalloc::adapt_to(config.memory.unwrap_or_else(|| world.host.memory()));
@@ -109,7 +110,8 @@ fn serve(config: Config, arguments: Vec<OsString>, log_writer: &LogWriter) -> En
         }
     };
     log::begin(&config.log, log_writer, profiles.trace());
-    // Whoever sees the first line of the log can stop the node in the ordinary way.
+    // Handle signals before the first line is logged, so that a signal sent after that line always stops the node
+    // gracefully.
     let (stop, stopped) = watch::channel(false);
     let runtime = match signals::listen(stop, log_writer.clone()).and_then(|()| os::runtime()) {
         Ok(runtime) => runtime,
@@ -184,10 +186,10 @@ fn full_disk_exits(started: Instant) -> u32 {
     if started.elapsed() > STABLE_AFTER { 1 } else { before + 1 }
 }
 
-/// Returns the command that starts this program again. A start removes the WAL and the files in `tmp/`, and applies the log again. That
-/// may leave enough space on a full disk, and it mends a damaged WAL.
+/// Returns the command that restarts this program. A start removes the WAL and the files in `tmp/`, and applies the log
+/// again. That may free enough space on a full disk, and it repairs a corrupt WAL.
 fn start_again(program: io::Result<PathBuf>, arguments: Vec<OsString>, full_disk_exits: u32) -> End {
-    // If the file is gone, Linux still has the program that is running.
+    // If the program's file was removed, Linux still provides the running executable under `/proc`.
     let program = program.ok().filter(|path| path.exists()).unwrap_or_else(|| "/proc/self/exe".into());
     let mut command = Command::new(program);
     command.args(arguments).env(node::FULL_DISK_EXITS, full_disk_exits.to_string());
@@ -209,7 +211,8 @@ fn failed(error: &dyn std::error::Error) -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// Logs each panic, and ends the process after a panic on any thread, except where the panic can't have damaged anything.
+/// Installs a hook that logs each panic and aborts the process. The only exception is a panic in code that is marked as
+/// unable to corrupt any state (`src/base/panics.rs`).
 fn stop_on_panic(log_writer: LogWriter) {
     std::panic::set_hook(Box::new(move |panic| {
         let thread = std::thread::current();

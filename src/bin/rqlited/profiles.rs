@@ -1,4 +1,5 @@
-//! The flags `-cpu-profile`, `-mem-profile` and `-trace-profile`: files about the whole run of the process.
+//! The flags `-cpu-profile`, `-mem-profile` and `-trace-profile`, which record profiles of the whole run of the
+//! process.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
@@ -57,8 +58,8 @@ fn create(path: &Path) -> Result<File, String> {
     File::create(path).map_err(|error| format!("failed to create the profile {}: {error}", path.display()))
 }
 
-/// Writes what the node does, and when, in the format of Chrome's trace viewer: a JSON array with two events for each
-/// activity. The array may lack its end.
+/// Writes what the node does, and when, in the format of Chrome's trace viewer: a JSON array with a begin and an end
+/// event for each activity. The format allows the closing bracket to be missing.
 #[derive(Clone)]
 struct Trace {
     began: Instant,
@@ -96,7 +97,7 @@ impl<S: tracing::Subscriber> Layer<S> for Trace {
     fn on_event(&self, event: &tracing::Event<'_>, _: Context<'_, S>) {
         let mut activity = Activity::default();
         event.record(&mut activity);
-        // A full disk shouldn't change what the node does. `finish` reports it.
+        // Ignore the error, because a full disk shouldn't change what the node does. `finish` reports it.
         let _ = self.write(&activity);
     }
 }

@@ -1,4 +1,5 @@
-//! `-query`: answers a query as of a recovery point, with nothing but the settings of the store.
+//! `-query`: answers a query as of a recovery point. It needs only the settings of the object store, and no running
+//! node.
 
 use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
@@ -77,7 +78,8 @@ async fn print(copy: &DatabaseCopy, sql: &str) -> Result<(), Cause> {
     }
 }
 
-/// Writes a result as CSV, after a line with the names of its columns. Unlike a library's writer, it tells NULL from an empty text.
+/// Writes a result as CSV, after a line with the names of its columns. Unlike a CSV library, it distinguishes NULL from
+/// an empty string.
 #[derive(Default)]
 struct Csv {
     text: Vec<u8>,

@@ -25,7 +25,8 @@ use tempfile::TempDir;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::sleep;
 
-/// How often and how long to wait for the threads of a restore that was interrupted.
+/// Number of attempts to remove the directory of an interrupted restore, and the pause between them. The restore's
+/// threads may still be writing there.
 const REMOVE_ATTEMPTS: usize = 100;
 const REMOVE_PAUSE: Duration = Duration::from_millis(20);
 
@@ -45,7 +46,7 @@ pub fn run(work: impl AsyncFnOnce(&World) -> Result<(), Cause>) -> ExitCode {
     }
 }
 
-/// Does `work` in `directory`. If a signal ends it, removes the directory.
+/// Runs `work`, which uses `directory`. If a signal interrupts the work, removes the directory.
 pub async fn work_in<T>(directory: &TempDir, work: impl Future<Output = T>) -> Result<T, Cause> {
     tokio::select! {
         biased;
@@ -72,18 +73,19 @@ async fn interrupted() {
     }
 }
 
-/// Prints a text that may contain names from the store.
+/// Prints a string with control characters escaped, because it may contain names from the object store.
 pub fn print(text: &str) {
     println!("{}", escape::screen(text));
 }
 
-/// Does the same on standard error. If nobody reads that, the work goes on.
+/// Like [`print()`], on standard error. Write errors are ignored, so that the work continues if standard error is
+/// closed.
 pub fn report(text: &str) {
     let _ = writeln!(io::stderr(), "{}", escape::screen(text));
 }
 
-/// Describes why a temporary file can't be made beside `file`. The error's own text has the temporary name, which means nothing to
-/// an operator.
+/// Describes why a temporary file can't be created beside `file`. The temporary name is removed from the error's
+/// message, because it means nothing to an operator.
 pub fn cannot_write(file: &Path, error: &io::Error) -> String {
     let text = error.to_string();
     let why = match error.kind() {
@@ -142,7 +144,7 @@ async fn show_restorable(world: &World, location: &Location) -> Result<(), Resto
             timeline.kept_points().next().filter(|_| !restorable.kept.is_empty()).map(|(_, (_, time))| time);
         match restorable.stretches.first().map(|first| first.began()).or(first_kept) {
             Some(began) => found.push((began, restorable, notes)),
-            // They may name the key that is missing.
+            // The notes may name the missing encryption key.
             None if !restorable.unreadable.is_empty() => notes.iter().for_each(|note| report(&format!("  {note}"))),
             None => {}
         }
@@ -184,7 +186,7 @@ pub fn restore(path: &Path, at: &str, file: &Path, extensions: &[PathBuf]) -> Ex
         }
         let settings = config::Restore { at, ..config::recovery_of(world, path)? };
         let http = Http::new(world)?;
-        // On the same disk, so that the result can be renamed.
+        // Work in a directory on the same disk as `file`, so that the result can be renamed to it.
         let directory = file.parent().ok_or("a file has a directory")?;
         let directory = tempfile::Builder::new().prefix(".restore-").tempdir_in(directory);
         let directory = directory.map_err(|error| cannot_write(file, &error))?;
@@ -196,7 +198,7 @@ pub fn restore(path: &Path, at: &str, file: &Path, extensions: &[PathBuf]) -> Ex
             }
         };
         let recovered = work_in(&directory, recovering).await??;
-        // Any file may have the name of a full backup.
+        // Check a full backup, because the object under its name could be any file.
         if recovered.source == RecoverySource::Backup
             && let Err(CheckError::Invalid(why) | CheckError::Unreadable(why)) = check(&*world.disk, &recovered.path)
         {

@@ -1,10 +1,10 @@
 //! Handles signals on a thread of its own, so that the node can be stopped whatever its other threads are doing.
 //!
-//! | signal | |
+//! | signal | effect |
 //! |---|---|
 //! | SIGTERM, SIGINT | stop the node. After [`STOP_MAX`] the process ends in any case |
-//! | SIGHUP | nothing ends: a terminal was closed, or somebody wants changed files to be read |
-//! | [`UNUSED`] | nothing, as in rqlite |
+//! | SIGHUP | only logged. It means that a terminal was closed, or asks for a reload, which is automatic |
+//! | [`UNUSED`] | ignored, as in rqlite |
 
 use std::io;
 use std::thread;
@@ -38,7 +38,8 @@ pub fn listen(stop: watch::Sender<bool>, log_writer: LogWriter) -> io::Result<()
     let runtime = Builder::new_current_thread().enable_all().build()?;
     let entered = runtime.enter();
     for number in UNUSED {
-        // This replaces what the system would do, for as long as the process runs.
+        // Registering a handler replaces the signal's default action for as long as the process runs, even after the
+        // stream is dropped.
         drop(signal(SignalKind::from_raw(number))?);
     }
     let signals = Signals {

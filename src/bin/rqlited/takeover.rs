@@ -17,7 +17,8 @@ use rqlite::{data_dir, node};
 
 use super::recovery::{prepare_sqlite, print, run, work_in};
 
-/// Does everything that a start does on this node, but in a temporary directory, and without other machines.
+/// Makes a dry run of a takeover: does everything that a start would do on this node, but in a temporary directory, and
+/// without contacting other machines.
 pub fn check(config: &Config) -> ExitCode {
     run(async |world| {
         let (disk, path) = (&*world.disk, &config.data_dir);
@@ -42,7 +43,8 @@ pub fn check(config: &Config) -> ExitCode {
             (Owner::TakenOver(_), _) => return Err(format!("{} is taken over already", path.display()).into()),
             _ => return Err(format!("{} is no data directory of rqlite", path.display()).into()),
         };
-        // A directory that is read-only stops a start, but its data can be tried first.
+        // A read-only directory would stop a start, but that error is reported later, so that the data can be tested
+        // first.
         let lock = match files::lock(disk, path) {
             error @ Err(Error::Io { .. }) => error,
             lock => Ok(lock?),
@@ -128,7 +130,7 @@ fn plan(own: Option<&Member>, members: &[Member]) -> String {
 
 pub fn undo(path: &Path) -> ExitCode {
     run(async |world| {
-        // A script for all nodes also meets those that were still waiting.
+        // This isn't an error, because a script that runs on all nodes also reaches nodes whose takeover hadn't begun.
         if matches!(files::owner(&*world.disk, path), Ok(Owner::Rqlite)) {
             drop(files::lock(&*world.disk, path)?);
             print(&format!("{} is rqlite's already.", path.display()));

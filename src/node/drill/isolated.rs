@@ -1,4 +1,5 @@
-//! An isolated network: nobody else can reach the node. The node can connect to itself, and to others such as the store of its backups.
+//! An isolated network, in which the node can't be reached from outside the process. The node can connect to itself,
+//! and to outside servers such as the object store of its backups.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -98,7 +99,7 @@ mod tests {
         theirs.read_to_string(&mut received).await.unwrap();
         assert_eq!((&*received, from), ("hello", LOCAL_ADDR));
 
-        // Another network doesn't have the port, and this one reaches the others.
+        // A second isolated network doesn't have the port. Outside addresses can still be reached.
         assert!(IsolatedNet::new(os::world().net).port("drill.invalid:4001").is_none());
         let mut outside = os::world().net.listen("127.0.0.1:0").await.unwrap();
         let address = outside.local_addr().unwrap().to_string();

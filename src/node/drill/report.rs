@@ -15,26 +15,27 @@ use crate::go::time::rfc3339;
 /// The result of a drill. Times are since 1970.
 #[derive(Clone, Debug)]
 pub struct Report {
-    /// The store, or the configuration file if it can't be read.
+    /// The location in the object store, or the path of the configuration file if that can't be read.
     pub place: String,
     /// When the drill began.
     pub at: Duration,
-    /// What `-auto-restore` does with the same file, or why it fails.
+    /// The result that `-auto-restore` would have with the same configuration file, or why it would fail.
     pub recovery: Result<Recovery, String>,
     pub checks: Vec<Check>,
 }
 
-/// The result for one part of the store.
+/// The result for one source in the object store: the full backup or the log archive.
 #[derive(Clone, Debug)]
 pub struct Check {
-    /// `backup` or `history`, or `settings` if these can't be used.
+    /// `backup` or `history`, or `settings` if the settings can't be used.
     pub name: &'static str,
-    /// The recovery, if there was one. There may be a problem all the same, such as damage behind the state that was recovered.
+    /// The recovery, if it succeeded. There may still be a problem, such as corruption after the state that was
+    /// recovered.
     pub recovery: Option<Recovery>,
     pub problem: Option<String>,
 }
 
-/// A node that has started from a state in the store.
+/// A node that has started from a state in the object store.
 #[derive(Clone, Debug)]
 pub struct Recovery {
     /// Describes the state for operators.
@@ -83,7 +84,7 @@ impl Report {
         Some(self.at.saturating_sub(self.newest()?.until?))
     }
 
-    /// Returns what an operator wants to know, in a sentence.
+    /// Summarizes the drill for an operator, in one sentence.
     pub fn summary(&self) -> String {
         let newest = match &self.recovery {
             Ok(newest) => newest,
@@ -93,7 +94,8 @@ impl Report {
             Err(_) if self.checks.iter().any(|check| check.name == "settings") => {
                 return "result  the store was not checked, because the settings can't be used".into();
             }
-            // A check has given the reason. Advice follows it in further lines.
+            // A check has already printed the reason, which is the first line of `why`. Only the advice in the further
+            // lines is added.
             Err(why) => {
                 let advice = why.split_once('\n').map(|(_, advice)| format!(" with these settings\n{advice}"));
                 return format!("result  nothing can be recovered from the store{}", advice.unwrap_or_default());
@@ -211,7 +213,7 @@ mod tests {
         assert!(!report.is_ok() && report.metrics().contains("rqlite_drill_success 0"), "{}", report.metrics());
         let shown = report.checks[1].to_string();
         assert!(shown.ends_with("\nFAILED  history: a segment is damaged"), "{shown}");
-        // The full backup is sound, but a recovery wouldn't take it.
+        // The full backup is intact, but a recovery wouldn't choose it.
         report.recovery = Err("a segment is damaged".into());
         assert_eq!(report.summary(), "result  a recovery fails: a segment is damaged");
         report.checks = vec![Check::failed("backup", "there is no db.gz".into())];
