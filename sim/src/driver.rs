@@ -1,5 +1,6 @@
-//! The driver of all simulated clusters. It steps the simulated network, and plays one async *script* in it. A random run is such a
-//! script ([`crate::run`]), and so is each directed test in `sim/tests/it`.
+//! The driver of all simulated clusters. It advances the simulation step by step, and runs one *script* in it: an async
+//! function that starts machines and clients. A random run is such a script ([`crate::run`]), and so is each directed
+//! test in `sim/tests/it`.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -15,23 +16,25 @@ use turmoil::Sim;
 
 use crate::world::clock;
 
-/// A script that hasn't ended after this many ticks hangs. With the shortest tick, that is an hour.
+/// A script that hasn't ended after this many ticks counts as hung. With the shortest tick, that is an hour.
 const TICKS_MAX: u64 = 3_600_000;
 
 /// How the network behaves without faults.
 #[derive(Clone, Copy, Debug)]
 pub struct Network {
-    /// Each machine runs for this long before the next one does. Long ticks make it cheap to wait for minutes.
+    /// Length of a *tick*: the simulated time for which each machine runs before the next machine does. With long
+    /// ticks, it is cheap to simulate minutes of waiting.
     pub tick_ms: u64,
-    /// Shortest and longest time that a segment takes.
+    /// Shortest and longest latency of a TCP segment.
     pub latency_ms: (u64, u64),
-    /// Number of segments that a connection has under way at most.
+    /// Maximum number of segments in flight on a connection.
     pub window: usize,
     /// Whether the machines take their turns in a random order.
     pub is_shuffled: bool,
 }
 
-/// What a hook says after a step: that it is to be called again, or that it is done. An error ends the simulation.
+/// What a hook returns after a step: `Continue` to be called again, or `Break` when it is done. Breaking with an error
+/// ends the simulation.
 pub type Next = ControlFlow<Result<(), String>>;
 
 type Hook = Box<dyn FnMut(&mut Sim<'static>) -> Next>;
@@ -46,12 +49,12 @@ pub struct Driver {
 }
 
 impl Driver {
-    /// Calls `hook` after each step of the simulation, until it breaks.
+    /// Calls `hook` after each step of the simulation, until it returns `Break`.
     pub fn each_step(&self, hook: impl FnMut(&mut Sim<'static>) -> Next + 'static) {
         self.new_hooks.borrow_mut().push(Box::new(hook));
     }
 
-    /// Lets `act` change the machines between two steps, and waits for that.
+    /// Calls `act` once between two steps, where it can change the machines. Returns when that is done.
     pub async fn change(&self, act: impl FnOnce(&mut Sim<'static>) + 'static) {
         let (done, is_done) = tokio::sync::oneshot::channel();
         let mut once = Some((act, done));
@@ -64,7 +67,8 @@ impl Driver {
         is_done.await.expect("the driver calls each hook");
     }
 
-    /// Starts `program` on the machine `name` before the next step. What ran there ends. A restart runs it again.
+    /// Starts `program` on the machine `name` before the next step, and ends any program that was running there. Each
+    /// restart of the machine runs `program` again.
     pub fn host<F: Future<Output = turmoil::Result> + 'static>(&self, name: &str, program: impl Fn() -> F + 'static) {
         let (name, programs) = (name.to_string(), self.programs.clone());
         let program: Program = Rc::new(move || program().boxed_local());
@@ -80,8 +84,8 @@ impl Driver {
     }
 }
 
-/// Prepares this process for a simulation. It can have only one, because SQLite's list of VFSs and tokio's task numbers belong to the
-/// process. Without a `seed`, libraries take their randomness from the system.
+/// Prepares this process for a simulation. A process can run only one simulation, because SQLite's list of VFSs and
+/// tokio's task ids are global to the process. Without a `seed`, libraries take their randomness from the system.
 pub fn enter(seed: Option<u64>) {
     seed.into_iter().for_each(crate::world::libc::enter);
     align_task_ids();
@@ -109,7 +113,8 @@ pub fn drive<F: Future<Output = ()> + 'static>(
     if network.is_shuffled {
         builder.enable_random_order();
     }
-    // The process ends soon after the simulation, so its destructors are skipped. They would only get in the way.
+    // Leak the simulation. The process ends soon after it, and the destructors of its machines would only get in the
+    // way.
     let sim = Box::leak(Box::new(builder.build()));
     let (driver, mut hooks) = (Driver::default(), Vec::<Hook>::new());
     // All clients share this machine, because each machine costs time at every tick, even if it is idle.
@@ -127,8 +132,9 @@ pub fn drive<F: Future<Output = ()> + 'static>(
     }
 }
 
-/// Makes each run start at the same task number, modulo 1024. tokio numbers the tasks of a process, and the number
-/// decides in which order a crashed machine drops its tasks.
+/// Makes each run start at the same task id, modulo 1024. tokio numbers all tasks of a process with one counter, and
+/// the ids decide in which order a crashed machine drops its tasks. With different ids, the same seed could give a
+/// different run.
 #[allow(clippy::disallowed_methods)] // No node runs yet, so there is no seed to carry.
 fn align_task_ids() {
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime without drivers");

@@ -1,11 +1,13 @@
-//! The features of the server, and which of them have met in a run. Each is tried alone by its own tests; bugs hide where two meet.
+//! The features of the server, and which pairs of them a run has used together. Each feature is tested alone by its own
+//! tests, so the remaining bugs tend to be in the interaction of two features.
 //!
-//! `xtask sim` makes a table of all pairs. A sweep that is long enough to check its coverage fails if a pair that can occur never has.
+//! `xtask sim` prints a table of all pairs. A sweep that is long enough to check its coverage fails if a possible pair
+//! has occurred in none of its runs.
 
 use crate::plan::options::{Options, Origin};
 use crate::reached::Reached;
 
-/// The name of a feature, and whether a run has used it.
+/// The name of a feature, and a function that tells whether a run has used it.
 type Feature = (&'static str, fn(&Options, &Reached) -> bool);
 
 const ALL: &[Feature] = &[
@@ -33,11 +35,12 @@ const ALL: &[Feature] = &[
     ("slow fsyncs", |options, _| options.conditions.sync_ms > 0),
 ];
 
-/// The pairs that can't occur.
+/// The pairs of features that can't occur in the same run.
 const APART: &[(&str, &str)] = &[
-    // Undelivered changes are dropped when the disk is nearly full, so nothing could be compared.
+    // A node drops undelivered changes when its disk is nearly full, so the delivered changes couldn't be compared with
+    // the database.
     ("CDC", "full disks"),
-    // The older version takes over nothing.
+    // The older version can't take over a data directory of rqlite.
     ("takeover", "upgrade"),
 ];
 

@@ -1,14 +1,16 @@
-//! The deterministic simulation: production nodes on a simulated network, clock, disk and entropy, all from one seed.
+//! The deterministic simulation. It runs the production code of the nodes on a simulated network, clock, disk and
+//! source of randomness. One seed decides everything that happens. `docs/design/simulation.md` gives an overview.
 //!
 //! ```text
 //! seed ─► plan ─► run ─┬─► clients ─┬─► cluster: nodes (production) ─► driver ─► world (simulated)
 //!                      └─► nemesis ─┘      └──► checks: history ─► invariants, model
 //! ```
 //!
-//! `cargo xtask sim --seed N` repeats the run of a seed, and with `--twice` checks that both runs are the same. A
-//! process runs only one seed.
+//! `cargo xtask sim --seed N` repeats the run of a seed. With `--twice`, it runs the seed twice and checks that both
+//! runs are the same. A process runs only one seed.
 //!
-//! A module uses only modules that come after it here.
+//! The modules are declared in the order of their dependencies: each module uses only modules that come after it in
+//! this file.
 
 #[cfg(not(tokio_unstable))]
 compile_error!(

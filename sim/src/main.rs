@@ -1,6 +1,7 @@
 //! Runs one seed of the simulation. `cargo xtask sim` runs many.
 //!
-//! Exit code 1 means that the seed failed; the last line says why. 2 means that the run isn't what the arguments have asked for.
+//! Exit code 1 means that the seed failed; the last line says why. Exit code 2 means that the run couldn't do what the
+//! arguments asked for, for example because it has no such part.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -17,7 +18,7 @@ use sim::reached;
 use sim::run::{self, Manner, Report};
 use sim::world::disk::Error;
 
-// Every write makes hundreds of small allocations.
+// Every write makes hundreds of small allocations, so a fast allocator shortens the runs.
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
 
@@ -91,7 +92,8 @@ fn play(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     }
     println!("{options:#?}");
     let report = run::run(&options, &Manner { trace: arguments.trace.as_deref(), is_seeded: !arguments.no_entropy })?;
-    // A run that fails may end before it gets so far.
+    // Check the arguments only against a run that passed. A failed run may have ended before it reached the fault or
+    // the disk change that they name.
     if report.failure.is_none() {
         let unmet: Vec<_> = faults.filter(|fault| !report.parts.contains(fault)).collect();
         ensure!(unmet.is_empty(), "this run has no {unmet:?}");

@@ -1,6 +1,7 @@
 //! The random numbers of a seed.
 //!
-//! They come from SplitMix64, which is written out here so that no update of a crate changes what a seed means.
+//! They come from SplitMix64. The algorithm is implemented here, so that updating a dependency can never change the run
+//! that a seed gives.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -63,7 +64,8 @@ impl Random {
         unreachable!("a number below the sum of all weights chooses an item")
     }
 
-    /// In a third of all cases, a time of up to half a minute that begins within the next half minute.
+    /// Draws the period of an outage. It begins within half a minute from `now`, and lasts for up to half a minute. In
+    /// two of three cases there is no outage, and the range is empty.
     pub fn outage(&mut self, now: Duration) -> Range<Duration> {
         let [begins, lasts] = [(); 2].map(|()| Duration::from_millis(self.between(3_000, 30_000)));
         now + begins..now + begins + if self.chance(1, 3) { lasts } else { Duration::ZERO }

@@ -1,7 +1,8 @@
-//! Counts what happens in a run. Runs in which nothing happened prove nothing, even if all of them pass.
+//! Counts the events that happen in a run, to measure coverage. Runs in which nothing interesting happened prove
+//! nothing, even if all of them pass.
 //!
-//! `xtask sim` adds up the counts of all runs. A sweep that is long enough to check its coverage fails if one of [`ALL`] is
-//! still zero.
+//! `xtask sim` adds up the counts of all runs of a *sweep*, which is a series of seeds. A sweep that is long enough to
+//! check its coverage fails if one of the events in [`ALL`] has never happened.
 
 use std::collections::BTreeMap;
 
@@ -165,8 +166,8 @@ pub const ALL: &[&str] = &[
     "stops: disk full, and applied again",
 ];
 
-/// Events that a sweep needn't reach, because they follow from an operator's mistakes, or need more than a random run is likely to
-/// have. Scenarios reach them.
+/// Events that a sweep needn't reach, because they follow from an operator's mistakes, or need a situation that is
+/// unlikely in a random run. Scenarios reach them instead.
 const SCENARIOS: &[&str] = &[
     "attestation: wrong data found",
     "engines: entries recomputed",
@@ -187,7 +188,7 @@ const SCENARIOS: &[&str] = &[
 #[derive(Clone, Debug, Default)]
 pub struct Reached {
     counts: BTreeMap<&'static str, u64>,
-    /// The kinds of all faults that the nodes could notice.
+    /// The kind of each fault that has really hit a node or the network.
     faults: Vec<String>,
 }
 
@@ -208,12 +209,12 @@ impl Reached {
         self.faults.extend_from_slice(&other.faults);
     }
 
-    /// Records a fault that the nodes could notice.
+    /// Records a fault that has really hit a node or the network.
     pub fn fault(&mut self, kind: String) {
         self.faults.push(kind);
     }
 
-    /// The kinds of all faults that the nodes could notice.
+    /// Returns the kind of each fault that has really hit a node or the network.
     pub fn faults(&self) -> impl ExactSizeIterator<Item = &str> {
         self.faults.iter().map(String::as_str)
     }

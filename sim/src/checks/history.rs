@@ -1,5 +1,8 @@
-//! The history of a run: everything that clients and nodes report. Each report is checked as it arrives. A client call
-//! that failed or timed out has an *unknown* outcome: it may have been applied.
+//! The history of a run: everything that clients and nodes report. Each report is checked against the invariants as it
+//! arrives.
+//!
+//! An *operation* is a client's call that changes the database. Each operation has a unique number, which it appends to
+//! the table `ops`. A call that failed or timed out has an *unknown* outcome: it may have been applied.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -23,15 +26,17 @@ use crate::reached::Reached;
 #[derive(Default)]
 pub struct History {
     operations: Operations,
-    /// The operations have the numbers after this one.
+    /// This cluster's operations are numbered from `first_id + 1` on.
     first_id: OpId,
-    /// Whether the cluster is to begin with the data of another one, and hasn't got it yet.
+    /// Whether the cluster is to start with data inherited from another cluster, and hasn't received that data yet.
     awaits_data: bool,
-    /// The index at which it got that data.
+    /// The index of the entry at which the cluster got its inherited data.
     pub inherited_at: Option<Index>,
-    /// Whether even a read of a node's own data must wait for it.
+    /// Whether even reads of a node's local data must wait for the inherited data, so that no client sees an empty
+    /// database.
     pub hides_emptiness: bool,
-    /// Whether no file may replace that data yet. Without `adopt`, the cluster could then not continue the backups of its predecessor.
+    /// Whether clients must not replace the inherited data with another database file yet. If they did, a cluster
+    /// without the setting `adopt` could not continue the backups of its predecessor.
     pub keeps_data: bool,
     /// Whether the nodes have `-fk`.
     pub has_foreign_keys: bool,
@@ -52,20 +57,22 @@ pub struct History {
     proposals: Proposals,
     metadata: metadata::MetadataByIndex,
     pub members: Members,
-    /// The entries after which a load is in progress.
+    /// The indexes of the entries that left a load in progress when they were applied.
     pub loading: BTreeSet<Index>,
-    /// When a leader has last found the end of the log archive, which it must do before it continues there.
+    /// The last time that a leader found the end of the log archive. A leader must find the end before it can append to
+    /// the archive.
     pub archive_found: Duration,
     violation: Option<String>,
-    /// The node that was booted, by the index of each boot.
+    /// For the index of each boot (`/boot`), the name of the node that was booted.
     pub booted: BTreeMap<Index, String>,
     /// The nodes whose disks have had a fault.
     pub disturbed: BTreeSet<String>,
-    /// The states that a running restore has passed. They count only if it succeeds.
+    /// The states that a restore in progress has gone through. They are checked only if the restore succeeds.
     pub restored_so_far: Vec<(Index, DatabaseState)>,
-    /// When the entry at an index was first applied: since the start of the run, and by the node's clock if that was right.
+    /// When the entry at each index was first applied: as time since the start of the run, and as wall time if the
+    /// node's clock had not jumped.
     pub applied_at: BTreeMap<Index, (Duration, Option<Duration>)>,
-    /// The value that a client has last written to each register, or read there.
+    /// For each register, the last value that a client has written or read.
     pub registers: BTreeMap<u64, u64>,
     pub reached: Reached,
 }
@@ -73,19 +80,21 @@ pub struct History {
 /// What the leaders have reported to be in the object store.
 #[derive(Default)]
 pub struct Promised {
-    /// The last change in a full backup.
+    /// The index of the last change that is in a full backup.
     pub full: Index,
     /// The timeline and the index at the end of the log archive.
     pub archived: Option<(String, Index)>,
 }
 
 impl History {
-    /// Sets the number after which operations begin, whether the cluster inherits its data, and whether it has `-fk`.
+    /// Sets the number after which the operations are numbered, whether the cluster inherits its data from another
+    /// cluster, and whether its nodes have `-fk`.
     pub fn prepare(&mut self, first_id: OpId, inherits: bool, has_foreign_keys: bool) {
         (self.first_id, self.awaits_data, self.has_foreign_keys) = (first_id, inherits, has_foreign_keys);
     }
 
-    /// Whether a node may show its own data at `index`, although that is before the data that the cluster begins with.
+    /// Whether a node may serve its local data at `index` although that data is still empty, because the cluster's
+    /// inherited data comes later.
     pub fn may_be_empty(&self, index: Option<Index>) -> bool {
         !self.hides_emptiness && (self.awaits_data || index < self.inherited_at)
     }
@@ -98,14 +107,15 @@ impl History {
         self.awaits_data
     }
 
-    /// Records that a client is about to call. Returns the number of the operation.
+    /// Records that a client is about to send a request. Returns the number of the new operation.
     pub fn call(&mut self, work: Work) -> OpId {
         let id = self.next_id();
         self.operations.by_id.insert(id, Operation { work, outcome: Outcome::Unknown, answer: None });
         id
     }
 
-    /// Replaces what an operation does, before its client asks for the commit.
+    /// Replaces the statements of an operation. This is for a transaction whose statements are known only just before
+    /// its commit.
     pub fn amend(&mut self, id: OpId, work: Work) {
         self.operation(id).work = work;
     }
@@ -120,7 +130,7 @@ impl History {
         self.record_check(invariants::overwrite::check_served(self.awaits_data));
     }
 
-    /// Records the answer to the restore `id`. If that has written, the answer names its index.
+    /// Records the answer to the undo `id`. The answer has an index only if the undo has written something.
     pub fn end_undo(&mut self, id: OpId, answer: Answer) {
         let (index, operation) = (answer.index, self.operation(id));
         operation.answer = Some(answer);
@@ -152,7 +162,8 @@ impl History {
         self.record_check(invariants::refused::check(id, self.operations.index_of.get(&id).copied()));
     }
 
-    /// Records that the operation was refused before it could reach a log.
+    /// Records that the operation was refused before it could reach a log. Unlike [`History::refuse`], this also checks
+    /// that no node ever appends the operation to its log.
     pub fn deny(&mut self, id: OpId) {
         self.refuse(id);
         let result = self.proposals.deny(id);
@@ -163,19 +174,21 @@ impl History {
         self.operations.by_id.get_mut(&id).expect("every answer belongs to an earlier call")
     }
 
-    /// Whether `op` would be in this cluster's database for the first time.
+    /// Whether `op` belongs to this cluster, and hasn't been seen in its database before.
     pub fn is_new(&self, op: OpId) -> bool {
         op > self.first_id && !self.operations.index_of.contains_key(&op)
     }
 
-    /// Whether an entry that has no new operations has changed the database, and nobody has reported that before.
+    /// Whether the entry at `index` has changed the database without adding an operation, and no node has reported that
+    /// entry before.
     pub fn is_unexplained(&self, index: Index, state: DatabaseState) -> bool {
         let Operations { states, by_index, .. } = &self.operations;
         let is_same = self.operations.state_at(index).map(|before| before.content) == Some(state.content);
         state.mark.count > 0 && !is_same && !states.contains_key(&index) && !by_index.contains_key(&index)
     }
 
-    /// Records the database after such an entry.
+    /// Records the database file after an entry that has changed the database without adding an operation. The model
+    /// looks for the reason at the end of the run.
     pub fn record_change(&mut self, index: Index, file: Bytes) {
         self.operations.changes.insert(index, file);
         if std::mem::take(&mut self.awaits_data) {
@@ -185,14 +198,16 @@ impl History {
         }
     }
 
-    /// Records the state after `node` applied the entry at `index`, which has the operations `new` for the first time.
+    /// Records the state after `node` applied the entry at `index`. `new` lists the operations that appear in the
+    /// database for the first time.
     pub fn apply(&mut self, node: &str, index: Index, new: &[OpId], state: DatabaseState) {
         self.record_check(invariants::replay::check(index, self.operations.states.get(&index).copied(), state));
         self.apply_operations(node, index, new, state.mark, Some(state.content));
         self.operations.states.insert(index, state);
     }
 
-    /// Does the same without the `content`, if the node is deliberately corrupted.
+    /// Records the operations of an applied entry, without comparing the state with that of other nodes. `content` is
+    /// `None` if the node's database was corrupted on purpose.
     pub fn apply_operations(&mut self, node: &str, index: Index, new: &[OpId], mark: Mark, content: Option<Content>) {
         if !self.operations.marks.contains_key(&index) && self.inherited_at != Some(index) {
             self.record_check(invariants::once::check(index, new, mark, &self.operations));
@@ -287,7 +302,8 @@ impl History {
         self.record_check(invariants::forwarding::check_redirect(location, term, &self.leaders))
     }
 
-    /// Records that a new process of `node` begins. It may have lost what the last process has shown.
+    /// Records that a new process of `node` starts. The new process may have an older state than the previous one has
+    /// shown.
     pub fn begin(&mut self, node: &str) {
         self.local_baselines.remove(node);
         self.terms.remove(node);
@@ -319,8 +335,8 @@ impl History {
         }
     }
 
-    /// Records that `node` is in sync with its leader. `baseline` is [`History::baseline`] from when it was asked. From now
-    /// on, reads of its own data must show everything that clients had seen by then.
+    /// Records that `node` says that it is in sync with its leader. `baseline` is [`History::baseline`] from when the
+    /// node was asked. From now on, reads of the node's local data must show everything that clients had seen by then.
     pub fn catch_up(&mut self, node: &str, baseline: Index) {
         let (applied, seen) = (self.members.of(node).applied, self.operations.last_index(baseline));
         self.record_check(invariants::reads::check_in_sync(node, applied, seen));
@@ -333,9 +349,11 @@ impl History {
         self.record_check(invariants::reads::check(level, baseline, mark, &self.operations))
     }
 
-    /// Records a backup that names `index` and has this content. `baseline` is [`History::baseline`] from when it was
-    /// requested. `None`: the node answered from its own data, which may be older than the leader's, or newer: it may
-    /// have applied entries that the leader hasn't applied yet, and that no client was told of.
+    /// Records a backup that has this content and claims to be at `index`.
+    ///
+    /// `baseline` is [`History::baseline`] from when the backup was requested. It is `None` if the node answered from
+    /// its local data. That data may be older than the leader's. It may also be newer: a follower may have applied
+    /// entries that the leader hasn't applied yet, and that no client has been told of.
     pub fn backup(&mut self, baseline: Option<Index>, index: Index, form: Form, content: Content) {
         self.reached.note("backups");
         self.reached.note("promises: backups are isolated");
@@ -347,7 +365,7 @@ impl History {
         }
     }
 
-    /// Returns the value of a check that passed. Of those that fail, the first is kept as the run's violation.
+    /// Returns the value of a check that passed. If the check failed, records the violation and returns `None`.
     pub fn record_check<T>(&mut self, result: Result<T, String>) -> Option<T> {
         result.map_err(|violation| self.record_violation(violation)).ok()
     }

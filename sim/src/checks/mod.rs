@@ -1,5 +1,5 @@
-//! What happened in a run, and what must always hold. The clients and the nodes report to the [`history`], which checks
-//! the [`invariants`] at once.
+//! Records what happens in a run, and checks the rules that must always hold. Clients and nodes report to the
+//! [`history`], which checks each report against the [`invariants`] immediately.
 
 pub mod history;
 pub mod invariants;

@@ -23,14 +23,15 @@ pub struct Operations {
     pub by_id: BTreeMap<OpId, Operation>,
     /// The operations that were applied, in the order of the log. Queued writes can share an entry.
     pub by_index: BTreeMap<Index, Vec<OpId>>,
-    /// The same as `by_index`, the other way round.
+    /// The inverse of `by_index`: the index at which each operation was applied.
     pub index_of: BTreeMap<OpId, Index>,
     /// The state after each applied entry.
     pub states: BTreeMap<Index, DatabaseState>,
-    /// The marks of these states, and of those that only a deliberately corrupted node has had so far.
+    /// The mark after each applied entry. Unlike `states`, this includes entries that so far only a deliberately
+    /// corrupted node has applied.
     pub marks: BTreeMap<Index, Mark>,
-    /// The database after each entry that has changed it without adding to `ops`: an undo, a VACUUM, or the data that the cluster began
-    /// with. The model has to find the reason.
+    /// The database file after each entry that has changed the database without adding a row to `ops`. Such an entry is
+    /// an undo, a VACUUM, or the cluster's inherited data. The model has to find out which.
     pub changes: BTreeMap<Index, Bytes>,
 }
 
@@ -46,7 +47,7 @@ pub struct Operation {
 /// What an operation does.
 #[derive(Clone, Debug)]
 pub enum Work {
-    /// SQL statements to execute, also those of a loaded SQL text.
+    /// SQL statements to execute. A load of SQL text is also recorded in this way.
     Execute { statements: Vec<Statement>, transaction: bool },
     /// A transaction on a Hrana stream, with the stream's `foreign_keys` if it has set them. A statement that fails doesn't undo the others.
     Stream { statements: Vec<Statement>, foreign_keys: Option<bool> },
@@ -71,11 +72,12 @@ impl fmt::Display for Work {
     }
 }
 
-/// What a restore takes back.
+/// What an undo reverts.
 #[derive(Clone, Debug)]
 pub enum Target {
     Write(OpId),
-    /// Everything that has happened to this table after the entry at the first index. The request was sent after the second one.
+    /// All changes to this table after the entry at the first index. The second index was already applied when the
+    /// request was sent.
     Table([Index; 2], String),
     Database(Index),
 }
@@ -90,13 +92,13 @@ impl Target {
     }
 }
 
-/// What a client has seen. The model must show the same at one of the `indexes`.
+/// An observation that the model has to confirm. The model must show the same at one of the `indexes`.
 #[derive(Clone, Debug)]
 pub struct Claim {
-    /// The check, and what was seen.
+    /// The name of the check and a description of the observation, for the error message.
     pub what: String,
     pub indexes: RangeInclusive<Index>,
-    /// Only states with this mark can fit.
+    /// If set, only states with this mark can confirm the claim.
     pub mark: Option<Mark>,
     pub seen: Seen,
 }
@@ -126,7 +128,7 @@ impl Claim {
         Ok(Self { what, indexes, mark: Some(ops::mark(database)?), seen })
     }
 
-    /// A query that begins with [`ops::MARK`] has had this `result`.
+    /// Returns the claim that `query`, which begins with [`ops::MARK`], has returned `result`.
     pub fn of_query(what: String, indexes: RangeInclusive<Index>, query: Statement, result: Value) -> Self {
         let mark = ops::mark_in(&result["values"][0]);
         Self {
@@ -141,7 +143,7 @@ impl Claim {
 /// What is certain about the outcome of an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// There is no answer yet, or it leaves the outcome open.
+    /// There is no answer yet, or the answer doesn't say whether the operation took effect.
     Unknown,
     /// The operation took effect, is durable, and will never be undone.
     Acknowledged,

@@ -24,7 +24,7 @@ pub async fn backup(client: &mut Client, random: &mut Random, shared: &Shared) -
     }
     match result {
         Ok(answer) if answer.status == 200 => {
-            // A node's own data is empty until the backup arrives that its cluster begins with.
+            // If the cluster starts from a backup, a node's local data is empty until that backup arrives.
             if form.is_noleader && shared.history().may_be_empty(answer.index) {
                 return true;
             }

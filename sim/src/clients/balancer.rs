@@ -1,4 +1,5 @@
-//! A load balancer, which believes `/readyz`.
+//! A simulated load balancer. It sends reads to nodes whose `/readyz` says that they are ready, and checks that they
+//! serve them.
 
 use std::time::Duration;
 
@@ -14,7 +15,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Checks one node after the other until the chaos phase ends. It stays with a node that is ready, but refuses a read.
+/// Checks random nodes, one at a time, until the chaos phase ends. If a node is ready but refuses a read, keeps asking
+/// that node, to measure how long this lasts.
 pub async fn run(mut client: Client, mut random: Random, log: NodeLogs, shared: Shared) {
     shared.wait_for(Phase::Chaos).await;
     let mut refusing_since: Option<Instant> = None;
@@ -29,7 +31,7 @@ pub async fn run(mut client: Client, mut random: Random, log: NodeLogs, shared: 
         let before = log.of(&node);
         let Ok(health) = client.get("/readyz", CALL_TIMEOUT).await else { continue };
         if health.status != 200 {
-            // A node also answers 503 if it has too many connections.
+            // Only check real answers of `/readyz`. A node also answers 503 if it has too many connections.
             if health.text().starts_with("[+]") {
                 let is_logged = before.is_unready || log.of(&node).reasons > before.reasons;
                 shared.history().record_check(readiness::check_unready(&node, &health.text(), is_logged));
@@ -38,7 +40,7 @@ pub async fn run(mut client: Client, mut random: Random, log: NodeLogs, shared: 
             continue;
         }
         let Ok(read) = client.get("/db/query?q=SELECT%201", CALL_TIMEOUT).await else { continue };
-        // Slow clients can take all readers of a healthy node.
+        // "Too busy" doesn't count as a refusal, because slow clients can occupy all readers of a healthy node.
         if !read.text().contains("values") && !read.text().contains("too busy") {
             let since = *refusing_since.insert(since.unwrap_or_else(Instant::now));
             shared.history().record_check(readiness::check_ready(&node, since.elapsed(), &read.text()));

@@ -1,4 +1,5 @@
-//! Clients that ask a new leader at once, before it may have applied what the one before it has acknowledged.
+//! Clients that send requests to a new leader right after its election. At that time, the new leader may not yet have
+//! applied the writes that its predecessor acknowledged.
 
 use std::time::Duration;
 
@@ -10,10 +11,10 @@ use crate::cluster::shared::{Phase, Shared};
 use crate::plan::workload::IN_SYNC;
 use crate::random::Random;
 
-/// What each of these clients asks for.
+/// The kinds of request. There is one client for each kind.
 pub const KINDS: [&str; 3] = ["linearizable", "backup", IN_SYNC];
 
-/// For so long after an election, they ask again and again.
+/// How long after an election the clients keep repeating their requests.
 const WINDOW: Duration = Duration::from_millis(100);
 
 pub async fn follow(mut client: Client, kind: &str, mut random: Random, shared: &Shared) {

@@ -23,7 +23,7 @@ use crate::world::trace::{HASH_START, Trace, fold};
 /// The port at which nodes serve clients.
 pub const HTTP_PORT: u16 = 4001;
 
-/// Name and password of the user that all clients are. Nodes without `-auth` ignore them.
+/// Name and password with which all clients authenticate. Nodes without `-auth` ignore them.
 pub const USER: (&str, &str) = ("ada", "secret");
 
 /// The result of a call. An error doesn't tell whether the server executed the request.
@@ -37,7 +37,8 @@ pub struct Answer {
     pub index: Option<u64>,
     /// Value of the header `Location`.
     pub location: Option<String>,
-    /// Whether the node forwarded the request. The header `X-RQLITE-SERVED-BY` then holds an address for Raft.
+    /// Whether the node forwarded the request. The header `X-RQLITE-SERVED-BY` then holds a Raft address instead of an
+    /// HTTP address.
     pub is_forwarded: bool,
     pub body: Bytes,
 }
@@ -109,7 +110,7 @@ impl CallOptions {
 pub struct Client {
     name: String,
     servers: Vec<String>,
-    /// Position of the server that is asked next.
+    /// Position in `servers` of the server that gets the next request.
     at: usize,
     net: SimNet,
     trace: Trace,
@@ -117,12 +118,13 @@ pub struct Client {
     calls: u64,
     /// See [`Client::patient`].
     slowdown: u32,
-    /// The server that has last answered a request of a stream, and when that request was sent.
+    /// The last server that answered a request of a Hrana stream, and when that request was sent.
     pub served: Option<(String, Instant)>,
 }
 
 impl Client {
-    /// A client on the machine `name` that calls one of `servers` (`host:port`), and another when it fails.
+    /// Creates a client on the machine `name`. It calls one of `servers` (`host:port`), and switches to the next server
+    /// after a failure.
     pub fn new(name: &str, servers: &[String], network: &NetworkState, trace: Trace) -> Self {
         let net = SimNet::new(name, network, trace.clone());
         Self {
@@ -151,7 +153,8 @@ impl Client {
         }
     }
 
-    /// Makes this client wait `slowdown` times as long for an answer. Timeouts below a second stay, since these are meant to expire.
+    /// Multiplies this client's timeouts by `slowdown`. Timeouts below a second stay as they are, because they are
+    /// meant to expire.
     pub fn patient(self, slowdown: u32) -> Self {
         Self { slowdown, ..self }
     }
@@ -165,7 +168,8 @@ impl Client {
         self.servers[self.at].split_once(':').map_or("", |(name, _)| name)
     }
 
-    /// Whether it can call the machine `name`. The spare machine may come to lead, but has no clients.
+    /// Whether this client can call the machine `name`. The spare machine may become the leader, but no client has its
+    /// address.
     pub fn knows(&self, name: &str) -> bool {
         self.servers.iter().any(|server| server.split_once(':').is_some_and(|(host, _)| host == name))
     }
@@ -219,7 +223,8 @@ impl Client {
                 format!("{} {} {:016x}{text}", answer.status, answer.body.len(), fold(HASH_START, &answer.body))
             }
             Err(error) => {
-                // Drop the connection: a late answer to this call could be taken for the answer to the next one.
+                // Drop the connection: otherwise a late answer to this call could be mistaken for the answer to the
+                // next call.
                 self.connection = None;
                 self.switch_to((self.at + 1) % self.servers.len());
                 format!("failed: {error}")
@@ -239,7 +244,7 @@ impl Client {
         let request = Request::builder().method(method).uri(path).header("host", &self.servers[self.at]);
         let user = STANDARD.encode(format!("{}:{}", USER.0, USER.1));
         let request = request.header("authorization", format!("Basic {user}"));
-        // Without a content type, the node ignores the next leader that the body names.
+        // The body names the next leader. The node ignores such a body unless it has a content type.
         let names_leader = path.starts_with("/leader") && !body.is_empty();
         let request = if names_leader { request.header("content-type", "application/json") } else { request };
         // The full length is announced, even if the client will send less.
@@ -250,7 +255,7 @@ impl Client {
                 let stream = self.net.connect(&self.servers[self.at]).await?;
                 let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
                 rqlite::world::spawn(async move {
-                    // The caller that waits for the answer gets the error too.
+                    // The error can be ignored here, because the caller that waits for the answer gets it too.
                     let _ = connection.await;
                 });
                 sender

@@ -1,4 +1,4 @@
-//! Loads of files and SQL texts, valid or not.
+//! Loads of database files and of SQL text, both valid and invalid.
 
 use std::time::Duration;
 
@@ -54,7 +54,7 @@ pub async fn load(client: &mut Client, random: &mut Random, workload: &Workload,
     }
 }
 
-/// Sends two loads at once, of which only one can be in progress.
+/// Sends two loads at the same time. The cluster allows only one load to be in progress.
 pub async fn two_loads(clients: [&mut Client; 2], random: &mut Random, workload: &Workload, shared: &Shared) -> bool {
     let [first, second] = clients;
     let (mut of_first, mut of_second) = (random.fork("first"), random.fork("second"));
@@ -79,7 +79,8 @@ fn is_certain_refusal(answer: &Answer) -> bool {
     refusals.iter().any(|(status, text)| answer.status == *status && answer.body.starts_with(text))
 }
 
-/// Sends only a part of a valid file or text. It must not be loaded, even if the part is valid by itself.
+/// Sends only a part of a valid file or SQL text, and disconnects. The node must not load that part, even if it is
+/// valid by itself.
 pub async fn disconnect_during_load(client: &mut Client, random: &mut Random, shared: &Shared) {
     let op = shared.history().next_id();
     let body: Bytes = if random.chance(1, 2) {
@@ -101,7 +102,7 @@ pub async fn disconnect_during_load(client: &mut Client, random: &mut Random, sh
     }
 }
 
-/// Loads an SQL text, which must take effect as a whole or not at all.
+/// Loads SQL text, which must take effect as a whole or not at all. Returns whether the answer says what happened.
 pub async fn text(client: &mut Client, random: &mut Random, value_bytes: u64, shared: &Shared) -> bool {
     let schema::Text { text, statements } = schema::text(shared.history().next_id(), random, value_bytes);
     let is_good = statements.is_some();
@@ -114,7 +115,7 @@ pub async fn text(client: &mut Client, random: &mut Random, value_bytes: u64, sh
         return false;
     };
     let parsed = answer.json().filter(|_| answer.status == 200);
-    // An error without results is about the node, whose database isn't open yet.
+    // An error without any results isn't about the SQL: it comes from a node whose database isn't open yet.
     match parsed.as_ref().and_then(|parsed| parsed["results"].get(0)) {
         Some(result) if result["error"].is_null() => {
             if is_good {

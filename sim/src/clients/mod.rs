@@ -36,8 +36,8 @@ enum Call {
     Generated,
 }
 
-/// Runs one client until the chaos phase ends. If it `creates` the schema, it does that first. A client has two connections,
-/// so that it can send two loads at once.
+/// Runs one client until the chaos phase ends. If `creates` is set, the client first creates the schema. A client has
+/// two connections, so that it can send two loads at once.
 pub async fn run(
     number: u64,
     creates: bool,
@@ -122,7 +122,7 @@ pub async fn run(
     shared.finish_client();
 }
 
-/// Sends a slow request, and disconnects before it is done.
+/// Asks for a snapshot or a leadership transfer, both of which take a while, and usually disconnects before the answer.
 async fn give_up_early(client: &mut Client, random: &mut Random, options: &Workload, shared: &Shared) {
     let path = if random.chance(2, 3) || options.keeps_leader { "/snapshot" } else { "/leader?wait&timeout=5s" };
     let call_options = Duration::from_millis(random.below(120));

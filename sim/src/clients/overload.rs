@@ -1,11 +1,15 @@
-//! Liveness: after an overload, the rate of successful requests has to come back by itself.
+//! Liveness: after an overload, the rate of successful requests has to recover by itself.
 //!
-//! A few steady clients run short transactions throughout. Like real ones, they give up after a timeout, and begin again at once. Slow
-//! readers overlap all the time. The overload has two parts: one transaction keeps the write lock for longer than the steady clients wait,
-//! and a burst of impatient clients asks for that lock meanwhile. Afterwards, the steady clients must succeed at least half as often as
-//! before, within [`RECOVERY_WINDOWS`] windows of time. A backup must succeed beside the readers too.
+//! A few *steady* clients run short transactions throughout the check. Like real clients, they give up after a timeout
+//! and start again. Slow reads run throughout too, and overlap each other.
 //!
-//! The transactions take the write lock, but change no row. So the model needn't know which of them were abandoned.
+//! The overload has two parts. One transaction holds the write lock for longer than the timeout of the steady clients.
+//! Meanwhile, a burst of clients with short timeouts asks for that lock. Within [`RECOVERY_WINDOWS`] measuring windows
+//! after the overload, the steady clients must succeed at least half as often as before. A backup must also succeed
+//! while the slow reads go on.
+//!
+//! The transactions take the write lock, but change no row. The model therefore needn't know which of them were
+//! abandoned.
 //!
 //! Source: `docs/guide/operations.md#overload`.
 
@@ -24,23 +28,24 @@ use crate::random::Random;
 const STEADY_CLIENTS: usize = 6;
 const BURST_CLIENTS: usize = 24;
 
-/// How long a steady client waits for an answer, and pauses after a transaction. Slow runs stretch all of these times.
+/// How long a steady client waits for an answer, and how long it pauses after a transaction. In runs with slow
+/// conditions, all times in this file are multiplied by the slowdown.
 const STEADY_TIMEOUT: Duration = Duration::from_secs(2);
 const STEADY_PAUSE: Duration = Duration::from_millis(300);
 
 /// How long the overload lasts.
 const OVERLOAD: Duration = Duration::from_secs(3);
 
-/// The time over which successes are counted.
+/// Length of the window in which successful transactions are counted.
 const WINDOW: Duration = Duration::from_secs(2);
 
 const RECOVERY_WINDOWS: usize = 4;
 
-/// A query with a result of a megabyte. Each row counts the writes anew, and all have to see the same state.
+/// A query with a result of a megabyte. Each row counts the rows of `ops` again, and all rows must get the same count.
 const REPORT: &str = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 50) \
                       SELECT (SELECT count(*) FROM ops WHERE n.i > 0), hex(zeroblob(10000)) FROM n";
 
-/// Runs the check. `slowdown` is that of the run's conditions.
+/// Runs the check. `slowdown` is the factor by which the run's conditions stretch timeouts.
 pub async fn check(client: &mut Client, random: &mut Random, slowdown: u32, shared: &Shared) {
     let mut spread = |count: usize| -> Vec<Client> {
         let mut clients: Vec<_> = (0..count).map(|_| client.sibling()).collect();
@@ -92,7 +97,8 @@ pub async fn check(client: &mut Client, random: &mut Random, slowdown: u32, shar
     shared.history().reached.note("progress: after an overload");
 }
 
-/// Runs a transaction that holds the write lock, and keeps working for `length`. Returns whether all its statements have succeeded.
+/// Runs a transaction that takes the write lock, and keeps sending statements for the time `length`. Returns whether
+/// all its statements have succeeded.
 async fn transaction(client: &mut Client, timeout: Duration, length: Duration) -> bool {
     let mut baton = Value::Null;
     let mut run = async |sql: &str| {
@@ -110,7 +116,7 @@ async fn transaction(client: &mut Client, timeout: Duration, length: Duration) -
     run("ROLLBACK").await.is_some() && has_succeeded
 }
 
-/// Reads a report slowly, with `pause` between the pieces of its response.
+/// Reads the result of [`REPORT`] slowly, with `pause` after each chunk of the response.
 async fn report(client: &mut Client, pause: Duration, shared: &Shared) {
     let options = CallOptions::new(Duration::from_secs(20)).slow(pause);
     let answer = client.post("/db/query?level=none", json!([REPORT]).to_string(), options).await;

@@ -18,13 +18,16 @@ use crate::plan::options::Options;
 use crate::random::Random;
 use crate::world::clock::SimClock;
 
-/// Entries have their times in whole milliseconds.
+/// Pause before and after the client reads the clock. Entries have their times in whole milliseconds, so without the
+/// pause, an entry could have the same time as that reading.
 const MARGIN: Duration = Duration::from_millis(3);
 
-/// A time, with the index that clients had seen before it, and the first operation that was sent after it.
+/// A wall time, the highest index that clients had seen before that time, and the first operation that was sent after
+/// it.
 struct Moment(Duration, Index, OpId);
 
-/// Asks for the state at random entries and times until the chaos phase ends. A node may refuse, but what it sends has to be right.
+/// Asks for the state at random indexes and times until the chaos phase ends. A node may refuse such a request, but any
+/// data that it returns must be correct.
 pub async fn travel(mut client: Client, mut random: Random, options: &Options, shared: &Shared) {
     let (application, clock) =
         (generated::schema(&options.workload), SimClock::new(options.clock_offset_ms, options.clock_drift_ms));
@@ -62,7 +65,8 @@ pub async fn travel(mut client: Client, mut random: Random, options: &Options, s
                 let Some(result) = reads::rows(&mut client, &at, &query).await else { continue };
                 let mut history = shared.history();
                 let end = history.operations().index_of.range(later..).map(|(_, index)| index - 1).min();
-                // An entry has the time of its leader's clock.
+                // An entry gets its time from the leader's clock. After a clock has jumped, the client can't tell which
+                // entries come before `time`.
                 if !history.reached.faults().any(|fault| fault == "ClockJump") {
                     history.reached.note("past: queried by time");
                     let indexes = first..=end.unwrap_or(history.operations().applied());

@@ -1,10 +1,12 @@
-//! Liveness: after the chaos, the cluster has to work even though some faults never end.
+//! Liveness: after the chaos phase, the cluster has to work even though some faults never end.
 //!
-//! The seed picks a quorum of the voters, which stay healthy and connected. Every other voter, mostly including the leader, gets a
-//! [`LastingFault`]. Writes, reads, transactions and backups must then succeed through each healthy node, each within
-//! [`RECOVERY_TIMEOUT`] or [`SLOW_RECOVERY_TIMEOUT`]. They must do so twice, so that a cluster doesn't pass that only works now and then.
+//! The seed picks a quorum of the voters, which stay healthy and connected. Each of the other voters gets a
+//! [`LastingFault`]; in most runs the leader is among them. Writes, reads, transactions and backups must then succeed
+//! through each healthy node, each within [`RECOVERY_TIMEOUT`] or [`SLOW_RECOVERY_TIMEOUT`]. They must succeed twice,
+//! so that a cluster that works only intermittently doesn't pass.
 //!
-//! Before that, a node must flush its queued writes on a graceful shutdown, and the cluster must recover from an [`overload`].
+//! Before these faults begin, a node must flush its queued writes on a graceful shutdown, and the cluster must recover
+//! from an [`overload`].
 //!
 //! Source: `docs/guide/clusters.md`, `docs/guide/http-api.md#queued-writes`.
 
@@ -24,10 +26,12 @@ use crate::plan::options::Options;
 use crate::random::Random;
 
 /// Longest time from the failure of a node until everything works again. An election takes about a second with the
-/// usual timeouts, and four times as long in some runs. This is less than the 30 seconds for which a call to a dead node can hang.
+/// default timeouts, and four times as long in some runs. The limit is below the 30 seconds for which a call to a dead
+/// node can hang, so a cluster that waits for such a call fails the check.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(25);
 
-/// The same if links or disks are slow, or if a leader may first have to give way, which takes five heartbeat timeouts or more.
+/// Replaces [`RECOVERY_TIMEOUT`] if links or disks are slow, or if a faulty leader may first have to step down, which
+/// takes five heartbeat timeouts or more.
 const SLOW_RECOVERY_TIMEOUT: Duration = Duration::from_secs(40);
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -47,7 +51,7 @@ enum Call {
     Backup,
 }
 
-/// What must succeed while faults last.
+/// The calls that must succeed during the lasting faults.
 const CALLS: [Call; 7] = [
     Call::QueuedWrite,
     Call::Write,
@@ -58,7 +62,7 @@ const CALLS: [Call; 7] = [
     Call::Backup,
 ];
 
-/// Runs these checks. All nodes must be working.
+/// Runs the checks of this module. All nodes must be working when it is called.
 pub async fn check(client: &mut Client, machines: &[Machine], options: &Options, shared: &Shared) {
     let mut random = Random::new(shared.history().next_id()).fork("progress");
     if random.chance(1, 2) {
@@ -68,7 +72,8 @@ pub async fn check(client: &mut Client, machines: &[Machine], options: &Options,
     let Some(members) = wait_until_synced(client, machines, shared).await else { return };
     let mut voters: Vec<&String> = members.iter().filter(|member| member.is_voter).map(|member| &member.id).collect();
     let timeout = if options.conditions.slowdown() > 1 { SLOW_RECOVERY_TIMEOUT } else { RECOVERY_TIMEOUT };
-    // From now on, every node knows which leader its queue has written to.
+    // Send a queued write through each node, so that each node's queue has already written to the current leader when
+    // the faults begin.
     for machine in machines {
         call_until_done(Call::QueuedWrite, timeout, machine, client, shared).await;
         if voters.contains(&&machine.name().to_string()) {
@@ -109,7 +114,7 @@ pub async fn check(client: &mut Client, machines: &[Machine], options: &Options,
     LastingFault::end_all(machines, options, shared);
 }
 
-/// Checks that a node writes what is queued before it stops.
+/// Checks that a node flushes its queued writes before it stops.
 async fn check_stop(client: &mut Client, machine: &Machine, shared: &Shared) {
     let leaders = || shared.history().reached.count("terms with a leader");
     let (before, leads) = (leaders(), shared.history().leader() == Some(machine.name()));
@@ -131,8 +136,8 @@ async fn check_stop(client: &mut Client, machine: &Machine, shared: &Shared) {
         }
         sleep(RETRY_INTERVAL).await;
     };
-    // A leader transfers leadership when it stops. After any further election, a write may have been lost together with
-    // its leader.
+    // A leader transfers leadership when it stops, so one election is expected then. If there was any further election,
+    // a write may have been lost with a leader that was replaced, and the result can't be checked.
     if leaders() <= before + u64::from(leads) {
         shared.history().record_check(result);
         shared.history().reached.note("writes: queued before a stop");

@@ -19,8 +19,8 @@ use crate::world::clock;
 /// Consistency levels of reads.
 pub const LEVELS: [&str; 4] = ["none", "weak", "strong", "linearizable"];
 
-/// The highest indexes that clients had observed when a read began: through the leader, and in the local data of the
-/// node.
+/// The highest indexes that clients had observed when a read began: `cluster` in answers of the leader, and `node` in
+/// the local data of the node that is read.
 struct Baselines {
     cluster: Index,
     node: Index,
@@ -33,9 +33,10 @@ impl Baselines {
     }
 }
 
-/// Reads almost continuously, from one node at one consistency level for some time, then from another. This finds a
-/// node that is stale only briefly. With weak reads, that is a leader that doesn't know of its successor, so these
-/// clients spend half of their time on the current leader.
+/// Runs a *probe*: a client that reads almost continuously. It reads from one node at one consistency level for some
+/// time, and then chooses again. This catches a node that serves stale data only briefly. With weak reads, such a node
+/// is a leader that doesn't know of its successor yet, so probes with weak reads spend half of their time on the
+/// current leader.
 pub async fn probe(client: &mut Client, levels: &[&str], random: &mut Random, shared: &Shared) {
     while shared.phase() == Phase::Chaos {
         let leader =
@@ -91,12 +92,12 @@ pub async fn read(client: &mut Client, random: &mut Random, shared: &Shared) -> 
     }
 }
 
-/// Reads the state of the database at a level. Returns whether there was an answer.
+/// Reads the mark of the database at a consistency level, and checks it. Returns whether there was an answer.
 pub async fn read_at(client: &mut Client, level: &str, timeout: Duration, shared: &Shared) -> bool {
     read_as(client, level, MARK, CallOptions::new(timeout), shared).await
 }
 
-/// Reads a table of the application, or searches it. Returns whether there was an answer.
+/// Reads a table of the generated schema, or runs a search on it. Returns whether there was an answer.
 pub async fn query(client: &mut Client, application: &Schema, random: &mut Random, shared: &Shared) -> bool {
     let (level, query) = (random.one_of(LEVELS), generated::query(application, random));
     let first = if level == "none" { 0 } else { shared.history().baseline() };
@@ -108,14 +109,15 @@ pub async fn query(client: &mut Client, application: &Schema, random: &mut Rando
     true
 }
 
-/// Returns the result of a query, if it has rows. A migration may have removed its table.
+/// Returns the result of a query if it has rows. A query can fail legitimately, because a migration may have dropped
+/// its table.
 pub async fn rows(client: &mut Client, parameters: &str, query: &Statement) -> Option<Value> {
     let answer =
         client.post(&format!("/db/query?{parameters}"), json!([query.sql]).to_string(), Duration::from_secs(8)).await;
     Some(answer.ok()?.json()?["results"].get_mut(0)?.take()).filter(|result| result["values"].is_array())
 }
 
-/// Reads a node's own data, on the condition that it is fresh.
+/// Reads a node's local data with a `freshness` limit, and checks that the node keeps to the limit.
 async fn read_fresh(client: &mut Client, random: &mut Random, shared: &Shared) -> bool {
     let (node, began) = (client.server().to_string(), clock::elapsed());
     let silent = shared.network.heard(&node).map_or(0, |heard| began.saturating_sub(heard).as_millis() as u64);
@@ -123,8 +125,9 @@ async fn read_fresh(client: &mut Client, random: &mut Random, shared: &Shared) -
     let freshness = if random.chance(1, 2) {
         random.between(100, 3_000)
     } else {
-        // Slightly less than the time since the node's last contact when the whole request has arrived, so the node
-        // should refuse. If it overestimates its freshness, it answers, and the check fails.
+        // Choose a limit slightly below the time that will have passed since the node's last contact, once the whole
+        // request has arrived. The node should then refuse the read. If it overestimates its freshness, it answers, and
+        // the check fails.
         (silent + body_delay).saturating_sub(random.between(1, 20)).max(1)
     };
     let body_delay = Duration::from_millis(body_delay);
@@ -178,7 +181,8 @@ pub async fn read_in_sync(client: &mut Client, shared: &Shared) -> bool {
 /// state.
 async fn read_as(client: &mut Client, level: &str, query: &str, options: CallOptions, shared: &Shared) -> bool {
     let node = client.server().to_string();
-    // A read begins when the node has the whole request, so it shows what was there when the body left the client.
+    // A read begins only when the node has the whole request. It must therefore show everything that clients had seen
+    // when the delayed body was sent, so the baselines are taken then.
     let baselines = async {
         if !options.body_delay.is_zero() {
             tokio::time::sleep(options.body_delay).await;
@@ -195,8 +199,8 @@ async fn read_as(client: &mut Client, level: &str, query: &str, options: CallOpt
     let Some(result) = parsed.as_ref().and_then(|parsed| parsed["results"].get(0)) else { return false };
     let rows = result["values"].as_array();
     match rows.and_then(|rows| mark_in(rows.first()?)) {
-        // After an error in the middle, the rest of the rows is missing. Those before it must still show a single
-        // state.
+        // If an error occurs in the middle of the result, the remaining rows are missing. The rows before the error
+        // must still all show the same state.
         Some(mark) => {
             let mut history = shared.history();
             history.record_check(reads::check_rows(rows.into_iter().flatten().map(mark_in), mark));

@@ -1,5 +1,6 @@
-//! Calls on a few registers that all clients share. A register is a row that clients read, write, and compare-and-swap. The model
-//! confirms each answer at a point of the log between the call and its answer, so the calls are linearizable.
+//! A linearizability test on a few registers that all clients share. A register is a row that clients read, write, and
+//! compare-and-swap. The model confirms each answer at a position in the log between the call and its answer, which
+//! proves that the calls are linearizable.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! A Hrana stream of a simulated client. Its results get the form of those of `/db/execute`, so the same checks apply.
+//! A Hrana stream of a simulated client. Its results are converted to the format of `/db/execute`, so that the same
+//! checks apply to both.
 
 use std::time::Duration;
 
@@ -11,10 +12,12 @@ use crate::world::trace::{HASH_START, fold};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A request waits for an election for as long as its stream's `busy_timeout`. No client sets a shorter one than this.
+/// The shortest `busy_timeout` that any client sets. If there is no leader, a request waits for an election for as long
+/// as its stream's `busy_timeout`.
 pub const BUSY_TIMEOUT_MS: u128 = 300;
 
-/// A node that has known a leader this recently lets requests wait for the next one. The server's own limit is ten seconds.
+/// A node that has known a leader within this time must let requests wait for the next leader. The server's own limit
+/// is ten seconds.
 const ELECTION_WAIT: Duration = Duration::from_secs(9);
 
 pub struct Stream<'a> {
@@ -42,7 +45,7 @@ impl<'a> Stream<'a> {
         Some(sent.map(|result| decode(&result)))
     }
 
-    /// Runs a statement of which the client learns only whether it has failed.
+    /// Runs a statement without getting its result: the client learns only whether it has failed.
     pub async fn sequence(&mut self, sql: &str) -> Option<Result<(), Failed>> {
         Some(self.send(json!({"type": "sequence", "sql": sql})).await?.map(drop))
     }
@@ -102,7 +105,8 @@ fn encode(statement: &Statement) -> Value {
         number => json!({"type": "integer", "value": number.to_string()}),
     };
     let (sql, arguments) = (&statement.sql, statement.parameters.iter().map(argument));
-    // The same statement, as other applications write it.
+    // Vary how the statement is written, as different applications do: with a trailing comment, or with a named
+    // parameter.
     match fold(HASH_START, json!([sql, statement.parameters]).to_string().as_bytes()) % 8 {
         0 if !sql.contains("--") => json!({"sql": format!("{sql}; -- the end"), "args": arguments.collect::<Value>()}),
         1 if statement.parameters.len() == 1 => {

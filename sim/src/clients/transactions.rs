@@ -1,8 +1,9 @@
 //! Transactions over Hrana, and what their answers mean.
 //!
-//! A transaction is an operation like any write. So the invariants show that transactions are strictly serializable: a committed
-//! one has a place in the log between its beginning and its answer, and there plain SQLite gives the answers that its client got,
-//! also to reads. One that only reads sees a single state, which is no older than what was seen before.
+//! The history records a transaction as an operation, like any write. The usual invariants then show that transactions
+//! are strictly serializable. A committed transaction has a position in the log between its beginning and its answer.
+//! At that position, plain SQLite returns the same results that the client got, including the results of reads. A
+//! read-only transaction sees a single state, which is no older than any state that was seen before.
 
 mod concurrent;
 mod habits;
@@ -24,17 +25,17 @@ use crate::database::ops::{MARK, OpId, append, mark_in};
 use crate::database::{generated, schema};
 use crate::random::Random;
 
-/// The statements that begin a transaction, and those that commit it.
+/// Pairs of a statement that begins a transaction and the statement that commits it.
 const FORMS: [(&str, &str); 4] =
     [("BEGIN IMMEDIATE", "COMMIT"), ("BEGIN IMMEDIATE", "END"), ("BEGIN", "COMMIT"), ("SAVEPOINT s", "RELEASE s")];
 
-/// How often a client sends a request that commits, until it knows the outcome.
+/// Maximum number of times that a client sends a committing request while its outcome is unknown.
 const TRIES: usize = 3;
 
 /// A client with its stream.
 struct Caller<'a> {
     stream: Stream<'a>,
-    /// What the stream has set its `foreign_keys` to.
+    /// The value of `PRAGMA foreign_keys`, if the stream has set it.
     foreign_keys: Option<bool>,
     random: &'a mut Random,
     shared: &'a Shared,
@@ -49,7 +50,8 @@ pub async fn call(
     shared: &Shared,
 ) -> bool {
     let mut caller = Caller { stream: Stream::new(client), foreign_keys: None, random, shared };
-    // If a pragma reached other clients, the model would differ.
+    // A pragma must affect only its own stream. If it leaked to other clients, their results would differ from the
+    // model's.
     let busy = format!("busy_timeout={BUSY_TIMEOUT_MS}");
     let pragma = caller.random.one_of(["foreign_keys=ON", "foreign_keys=OFF", "recursive_triggers=ON", &busy]);
     if caller.random.chance(2, 3) {
@@ -89,7 +91,8 @@ impl Caller<'_> {
         self.stream.execute(&statement(sql, vec![])).await
     }
 
-    /// Waits between two requests, now and then for so long that the write lock is lost. The next one may go to another node.
+    /// Waits between two requests, sometimes for so long that the transaction loses the write lock. May also switch to
+    /// another node for the next request.
     async fn pause(&mut self) {
         let longest_ms = if self.random.chance(1, 25) { 2_000 } else { 10 };
         sleep(Duration::from_millis(self.random.below(longest_ms))).await;
@@ -118,9 +121,10 @@ impl Caller<'_> {
         self.run("COMMIT").await.map(drop)
     }
 
-    /// Sends a transaction in one request, and the same request again while the outcome is unknown.
+    /// Sends a whole transaction in one request, and resends that request while the outcome is unknown.
     async fn whole(&mut self, op: OpId, statements: &[Statement]) -> bool {
-        // This fails while older nodes are in the cluster. Then a request that is sent again may write again.
+        // This statement fails while the cluster has nodes with an older version. In such a cluster, a resent request
+        // may be applied twice, so the client doesn't resend.
         let is_upgraded = matches!(self.run("SELECT last_insert_rowid()").await, Some(Ok(_)));
         let (baton, tries) = (self.stream.baton.clone(), if is_upgraded { TRIES } else { 1 });
         for earlier in 0..tries {
@@ -130,7 +134,7 @@ impl Caller<'_> {
                     self.committed(op, results, "transactions: whole");
                     return true;
                 }
-                // An earlier request may still be on its way.
+                // This attempt has failed, but an earlier attempt may still commit. The outcome stays unknown.
                 Some(Err(failed)) if !failed.is_unknown() && earlier > 0 => return true,
                 Some(Err(failed)) if !failed.is_unknown() => {
                     self.shared.history().refuse(op);
@@ -146,7 +150,7 @@ impl Caller<'_> {
         let (begin, commit) = self.random.one_of(FORMS);
         let (first, mut results) = (self.shared.history().baseline(), Vec::new());
         let is_ready = self.steps(begin, op, statements, &mut results).await.is_some();
-        // A client may act on what it has read, even if the transaction isn't committed.
+        // Check the results even if the transaction is never committed, because a client may act on what it has read.
         if !results.is_empty() {
             let mut history = self.shared.history();
             let (statements, foreign_keys) = (statements[..results.len()].to_vec(), self.foreign_keys);
@@ -162,7 +166,8 @@ impl Caller<'_> {
         self.end(op, is_ready, commit, results).await
     }
 
-    /// Mostly commits a transaction that `is_ready`, and otherwise gives it up. Returns whether it has ended with an answer.
+    /// Ends a transaction. If it `is_ready`, it is committed nine times out of ten; otherwise it is abandoned. Returns
+    /// whether it has ended with an answer.
     async fn end(&mut self, op: OpId, is_ready: bool, commit: &str, results: Vec<Value>) -> bool {
         if !is_ready || self.random.chance(1, 10) {
             self.shared.history().reached.note("transactions: not committed");
@@ -173,7 +178,8 @@ impl Caller<'_> {
         let baton = self.stream.baton.clone();
         for earlier in 0..TRIES {
             self.stream.baton.clone_from(&baton);
-            // A client that has no answer may give up instead. Nothing may then tell it that its commit was undone.
+            // A client without an answer may send another statement instead of retrying the commit. If the server then
+            // says that nothing was committed, that must be true, so the operation is recorded as refused.
             if earlier > 0 && self.random.chance(1, 2) {
                 let ran = self.run("SELECT 1").await;
                 if ran.is_some_and(|ran| ran.is_err_and(|failed| failed.message.contains("nothing of it has happened")))
@@ -209,7 +215,8 @@ impl Caller<'_> {
         self.run(begin).await?.ok()?;
         for statement in statements {
             self.pause().await;
-            // A client that learns the id of this row has a conflict with every other write.
+            // Usually hide the result of the insert into `ops`. If the client learned the id of the new row, its
+            // transaction would conflict with every other write.
             let ran = if *statement == append(op) && self.random.chance(3, 4) {
                 self.stream.sequence(&schema::inlined(statement.clone()).sql).await?.map(|()| UNSEEN.into())
             } else {
@@ -224,7 +231,8 @@ impl Caller<'_> {
                     self.shared.history().record_violation(format!("answers: operation {op} gets {failed:?}"));
                     return None;
                 }
-                // Statements that are on their way already must not run by themselves.
+                // A client may have sent its next statement already. That statement must not run on its own, outside of
+                // the failed transaction.
                 Err(failed) if failed.code == "SQLITE_BUSY" => {
                     self.stream.execute(&append(op)).await;
                     return None;

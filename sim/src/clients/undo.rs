@@ -14,7 +14,8 @@ use crate::database::ops::OpId;
 use crate::plan::workload::Workload;
 use crate::random::Random;
 
-/// Sends restores until the chaos phase ends. Counts as one of the clients.
+/// Sends undo requests (`/db/restore`) until the chaos phase ends. The run waits for this task like for any other
+/// client.
 pub async fn run(mut client: Client, mut random: Random, workload: Workload, shared: &Shared) {
     let mut tables = generated::schema(&workload).expect("this client comes with a schema").tables;
     tables.retain(|table| matches!(table.kind, Kind::Ordinary { .. }));
@@ -37,7 +38,7 @@ pub async fn run(mut client: Client, mut random: Random, workload: Workload, sha
             _ => (Target::Write(op), format!("write={name}")),
         };
         client.switch_to(random.below(client.servers() as u64) as usize);
-        // Somebody may send the same request again.
+        // A user may send the same request twice. The second undo of a write must then find nothing left to do.
         let first = restore(&mut client, target.clone(), &parameters, shared).await;
         if random.chance(1, 4) {
             let second = restore(&mut client, target.clone(), &parameters, shared).await;
@@ -52,7 +53,7 @@ pub async fn run(mut client: Client, mut random: Random, workload: Workload, sha
     shared.finish_client();
 }
 
-/// Whether these entries have left the application's tables alone.
+/// Whether none of the entries at `indexes` has changed the tables of the generated schema.
 fn is_quiet(operations: &Operations, indexes: Range<Index>) -> bool {
     let is_other = |op: &OpId| match &operations.by_id[op].work {
         Work::Execute { statements, .. } | Work::Stream { statements, .. } => !generated::is_write(statements),
@@ -62,7 +63,8 @@ fn is_quiet(operations: &Operations, indexes: Range<Index>) -> bool {
         && operations.by_index.range(indexes).flat_map(|(_, ops)| ops).all(is_other)
 }
 
-/// Returns one of the last operations that touch only the application's tables, and its name for `write`.
+/// Chooses a write to undo: one of the most recent operations on the tables of the generated schema. Returns the
+/// operation, and its name for the parameter `write`.
 fn mistake(operations: &Operations, random: &mut Random) -> Option<(OpId, String)> {
     let is_mistake = |op: &&OpId| match &operations.by_id[op].work {
         Work::Execute { statements, .. } | Work::Stream { statements, .. } => generated::is_write(statements),
@@ -72,14 +74,15 @@ fn mistake(operations: &Operations, random: &mut Random) -> Option<(OpId, String
     let op = *operations.by_index.values().flatten().rev().filter(is_mistake).nth(random.below(back) as usize)?;
     let index = operations.index_of[&op];
     let shared = &operations.by_index[&index];
-    // Without its number, a request that shares its entry has to be refused.
+    // If several requests share the entry, the name needs the request's number within the entry. Sometimes leave the
+    // number out, in which case the server has to refuse the undo.
     if shared.len() == 1 || random.chance(1, 4) {
         return Some((op, index.to_string()));
     }
     Some((op, format!("{index}.{}", shared.iter().position(|other| *other == op)? + 1)))
 }
 
-/// Returns the index of a restore that has written, and is complete.
+/// Sends an undo request, and records its outcome. Returns its index if it has written something and is complete.
 async fn restore(client: &mut Client, target: Target, parameters: &str, shared: &Shared) -> Option<Index> {
     let event = match target {
         Target::Write(_) => "undo: writes",

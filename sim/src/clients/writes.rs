@@ -21,7 +21,8 @@ use crate::random::Random;
 /// How long most clients wait for an answer.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A leader without a quorum gives up a write only after the heartbeat timeout, and no run has a shorter one than this.
+/// The shortest heartbeat timeout of any run. A leader that has lost its quorum must not give up a pending write sooner
+/// than this.
 const PATIENCE_MIN: Duration = Duration::from_millis(600);
 const GIVEN_UP: &str = "writes: pending when the lease expired";
 
@@ -39,7 +40,8 @@ pub async fn write(client: &mut Client, random: &mut Random, options: &Workload,
         return execute(client, schema::long(op, random), false, CALL_TIMEOUT, shared).await.is_some();
     }
     let (mut statements, transaction) = schema::write(op, random, options.value_bytes);
-    // Only requests without a transaction of their own can share one.
+    // The server lets requests share a transaction only if they have no transaction of their own. Only there could
+    // SQLite's counters leak from one request to another.
     if options.are_counted && !transaction {
         statements.insert(1, schema::count(op));
     }
@@ -50,7 +52,8 @@ pub async fn write(client: &mut Client, random: &mut Random, options: &Workload,
         return true;
     }
     match random.below(8) {
-        // Only without a transaction: nobody would be told that a queued transaction failed.
+        // Queue only writes without a transaction. A client isn't told if a queued transaction fails, so the history
+        // would count it as acknowledged.
         kind if !transaction && (kind == 0 || options.are_queued) => {
             let statements = if options.queue_is_transaction { schema::changes(op, random, 100) } else { statements };
             queue(client, statements, timeout, shared).await
@@ -76,7 +79,7 @@ pub async fn generated(
     let statements = write();
     let kind = shared.history().next_id() % 6;
     match kind {
-        // These share an entry, unless the queue is told otherwise.
+        // Queue two writes, so that they share an entry unless the queue's settings prevent it.
         0 if !options.queue_is_transaction => {
             push(client, statements, false, CALL_TIMEOUT, shared).await;
             push(client, write(), true, CALL_TIMEOUT, shared).await.is_some()
@@ -85,7 +88,8 @@ pub async fn generated(
     }
 }
 
-/// Sends only a part of a write. The node must not execute it, even if it could.
+/// Sends only a part of a write's body, and disconnects. The node must not execute the write, even if the part that
+/// arrived is valid.
 async fn send_truncated(
     client: &mut Client,
     random: &mut Random,
@@ -116,7 +120,8 @@ async fn queue(client: &mut Client, statements: Vec<Statement>, timeout: Duratio
     push(client, statements, waits, timeout, shared).await.is_some()
 }
 
-/// Sends a queued write, and waits until it is written if `waits`. Returns its number if the node accepted it.
+/// Sends a queued write. If `waits` is set, also waits until it is written. Returns the number of the operation if the
+/// node accepted it.
 pub async fn push(
     client: &mut Client,
     statements: Vec<Statement>,
@@ -129,11 +134,11 @@ pub async fn push(
     let id = shared.history().call(Work::Execute { statements, transaction: false });
     let result = client.post(&path, body, timeout).await;
     let mut history = shared.history();
-    // A node whose database isn't open yet says so with status 200.
+    // Status 200 alone is not enough: a node whose database isn't open yet reports that error with status 200 too.
     let is_queued = |answer: &Answer| answer.text().contains("sequence_number");
     match result {
         Ok(answer) if answer.status == 200 && is_queued(&answer) && !waits => {
-            // An answer to a client that doesn't wait promises nothing.
+            // Without `wait`, the answer doesn't promise that the write will be applied, so its outcome stays unknown.
             history.reached.note("writes: queued, and not waited for");
             Some(id)
         }
@@ -153,8 +158,8 @@ pub async fn push(
     }
 }
 
-/// Sends queued writes to the leader until the chaos phase ends, always several at once, so that its queue is nearly
-/// always writing. A leader that loses its quorum then has a batch of which it doesn't know whether it was written.
+/// Sends queued writes to the leader until the chaos phase ends, always several at once, so that its queue nearly
+/// always has a batch in flight. A leader that loses its quorum then has a batch with an unknown outcome.
 pub async fn stream(client: &mut Client, random: &mut Random, shared: &Shared) {
     while shared.phase() == Phase::Chaos {
         let leader = shared.history().leader().filter(|leader| client.knows(leader)).map(str::to_string);
@@ -174,7 +179,7 @@ pub async fn stream(client: &mut Client, random: &mut Random, shared: &Shared) {
     }
 }
 
-/// Sends an operation to /db/request, together with a read of the state that it leaves.
+/// Sends an operation to /db/request, followed in the same request by a read of the resulting state.
 async fn request(
     client: &mut Client,
     statements: Vec<Statement>,
@@ -244,7 +249,7 @@ async fn execute_with(
         path += "&redirect";
     }
     let (mut node, term) = (client.server().to_string(), shared.history().term(client.server()));
-    // Some clients send the head of a request first, or are slow.
+    // Some clients send the body later than the headers, or send slowly.
     let call_options = match id % 16 {
         3 => CallOptions::new(timeout).delaying_body(Duration::from_millis(id % 900)),
         7 => CallOptions::new(timeout).slow(Duration::from_millis(id % 40)),
@@ -258,7 +263,7 @@ async fn execute_with(
         shared.history().record_violation(format!("answers: operation {id} is given up before anybody can be elected"));
     }
     if let Ok(Answer { status: 301, location, .. }) = &result {
-        // A node that redirects has done nothing, so the client asks the leader.
+        // A node that redirects has done nothing, so the client can safely resend the write to the leader.
         let leader = shared.history().redirect(location.as_deref().unwrap_or_default(), term)?;
         if client.knows(&leader) {
             client.switch_to_machine(&leader);
@@ -287,15 +292,16 @@ fn note_unknown(history: &mut History, timeout: Duration) {
     }
 }
 
-/// Whether the answer promises that nothing was written, and that nothing will be. Clients send a write again after it.
+/// Whether the answer promises that nothing was written, and that nothing will be. After such an answer, a client may
+/// safely resend the write.
 ///
 /// Source: `docs/guide/clusters.md#what-is-promised`.
 fn is_refusal(answer: &Answer) -> bool {
     let refusals: [(u16, &[u8]); 8] = [
-        // The node to which the client was redirected has handed over meanwhile.
+        // A second redirect: the node to which the client was redirected has lost its leadership meanwhile.
         (301, b""),
         (503, b"leader not found"),
-        // A client that asked for a redirect gets this status.
+        // A client that asked for a redirect gets this error with status 500 instead of 503.
         (500, b"leader not found"),
         (503, b"too busy"),
         (503, b"store not open"),
@@ -331,12 +337,13 @@ fn record_reply(id: OpId, transaction: bool, result: Reply, timeout: Duration, s
         history.reached.note("writes: a statement ran out of time");
     }
     history.answer(id, operations::Answer { index, results: results.clone() });
-    // Without a transaction only the first statement counts: it appends the operation to `ops`.
+    // Without a transaction, only the first statement decides the outcome, because it appends the operation to `ops`.
     let failed = |result: &Value| result.get("error").is_some();
     let is_refused = if transaction { results.iter().any(failed) } else { failed(&results[0]) };
     if is_refused {
         history.reached.note("writes: refused");
-        // A failed transaction changed nothing, so only its answer gives its position in the log.
+        // A failed transaction leaves no row in `ops`, so only the index in its answer tells its position in the log.
+        // The model checks its results at that index.
         if let (Some(index), Work::Execute { statements, .. }) = (index, &history.operations().by_id[&id].work) {
             let statements =
                 statements.iter().take(results.iter().position(failed).unwrap_or(0) + 1).cloned().collect();

@@ -31,13 +31,14 @@ const TIMES: u64 = 3;
 /// Longest time from the proposal of an entry until it is applied.
 const APPLY_DELAY_MAX: Duration = Duration::from_secs(30);
 
-/// Longest time in which a leader finds a lost object and makes the next base backup. The guide promises a minute for the first.
+/// Longest time that a leader may take to detect a lost object and make a new base backup. The guide promises the
+/// detection within a minute.
 const HEALING_MAX: Duration = Duration::from_secs(90);
 
 /// Prefix of the error for a time that is ambiguous because a clock was wrong.
 const AMBIGUOUS_TIME: &str = "the clock of a leader was wrong";
 
-/// Observes a restore. Its name in the history is `archive`.
+/// Observes a restore, and reports the state after each entry to the history, as if it were a node named `archive`.
 pub struct RestoreObserver {
     pub disk: SimDisk,
     pub shared: Shared,
@@ -50,7 +51,8 @@ impl Observer for RestoreObserver {
             Ok::<_, rusqlite::Error>((incremental::of(entry.connection, entry.index)?, ops::mark(entry.connection)?))
         };
         let read = self.disk.undisturbed(read);
-        // A restore that reads on demand meets a lost object only now, and then fails with its name.
+        // A restore that fetches pages on demand may hit a lost object only during this read. The restore then fails
+        // with the name of that object, so there is nothing to check here.
         let is_unread =
             |error: &rusqlite::Error| error.sqlite_error_code() == Some(rusqlite::ErrorCode::SystemIoFailure);
         if read.as_ref().is_err_and(is_unread) && self.shared.history().reached.count("history: pages lost") > 0 {
@@ -59,7 +61,8 @@ impl Observer for RestoreObserver {
         let (content, mark) = read.unwrap_or_else(|error| panic!("the restored database can't be read: {error}"));
         let mut history = self.shared.history();
         if history.reached.count("history: pages lost") > 0 {
-            // The checksum of a segment comes last. So a restore applies the entries of a damaged one before it fails.
+            // The checksum of a log segment is at its end, so a restore applies the entries of a corrupt segment before
+            // it fails. Keep the state, and check it only if the restore succeeds.
             history.restored_so_far.push((entry.index, DatabaseState { content, mark }));
         } else {
             history.apply("archive", entry.index, &[], DatabaseState { content, mark });
@@ -72,13 +75,20 @@ impl Observer for RestoreObserver {
     }
 }
 
-/// Waits until the last change, `changed`, is archived. That may take `delay_max`, counted from when the nodes were `ready` and their
-/// leader had found the end of the timeline.
+/// Checks the log archive at the end of a run.
 ///
-/// Then restores recovery points of the timelines, each with the SQLite that it needs: `worlds` has the old one and the new one. If
-/// the nodes' clocks agree, a restore by time must have everything that was applied before that time, and nothing from
-/// long after it. `is_alone`: no other cluster uses the store. `is_unbroken`: nothing has happened that ends a timeline.
-/// Recovery points that need one of the `lost` objects may be gone, but the leader has to heal the newest one.
+/// First waits until the last change, at the index `changed`, is archived. That may take up to `delay_max`, counted
+/// from when the nodes were `ready` and their leader had found the end of the timeline.
+///
+/// Then restores recovery points of the timelines, each with the SQLite that it needs: `worlds` has a world with the
+/// old SQLite and a world with the new one.
+///
+/// - `clocks_agree`: no node's clock has jumped. A restore by time must then have everything that was applied before
+///   that time, and nothing from long after it.
+/// - `is_alone`: no other cluster uses the object store.
+/// - `is_unbroken`: nothing has happened that ends a timeline, so the archive must have no gap.
+/// - `lost`: the objects that the simulation has removed or corrupted. Recovery points that need one of them may be
+///   gone, but the leader has to make the newest recovery point restorable again.
 pub async fn check(
     worlds: &[World; 2],
     (changed, ready, delay_max): (Index, Duration, Duration),
@@ -115,7 +125,8 @@ pub async fn check(
     shared.history().reached.add("history: lines", found.len() as u64);
     shared.history().reached.add("history: ends", ranges::ends(&found).len() as u64);
     note_gaps(&found, shared);
-    // A leader that was deposed during its first base backup leaves a timeline that has nothing else.
+    // Don't count timelines with a single recovery point. A leader that was deposed during its first base backup leaves
+    // such a timeline.
     if is_unbroken && found.iter().filter(|range| range.first.0 < range.last.0).count() > 1 {
         let all: Vec<_> = found.iter().map(Range::describe).collect();
         return shared.history().record_violation(format!("archive: it has a gap without a reason: {all:?}"));
@@ -152,7 +163,8 @@ pub async fn check(
         for index in [range.first.0 - 1, range.last.0 + 1] {
             let point = RecoveryPoint::Entry { timeline: range.timeline.name.clone(), index };
             let restored = check_point(world, &(index..=index), &point, Path::new("/no-moment"), false, shared).await;
-            // The leader may have archived another entry meanwhile.
+            // The index after the end may have become valid, because the leader may have archived another entry
+            // meanwhile.
             let is_there =
                 async || find(world, index, shared).await.is_ok_and(|(found, _)| found.iter().any(|it| it.has(&point)));
             if restored.is_ok() && !is_there().await {
@@ -160,7 +172,8 @@ pub async fn check(
             }
         }
     }
-    // A proof replays the timelines of all clusters.
+    // `-prove` replays the timelines of all clusters in the object store, so it is checked only if there is no other
+    // cluster.
     for world in worlds.iter().filter(|_| is_alone) {
         if found.iter().any(|range| range.timeline.bases.len() > 1) {
             match prove(world, shared).await {
@@ -192,12 +205,13 @@ async fn wait_until_healed(worlds: &[World; 2], changed: Index, shared: &Shared)
     restored
 }
 
-/// Whether `why` is about a hole in the log that may begin within the `lost` segment. A restore from a base backup in the middle of a
-/// removed segment can't know its name, and names a segment for the first entry that it needs instead.
+/// Whether the error `why` is about a gap in the archived log that may begin within the `lost` segment. A restore that
+/// starts from a base backup in the middle of a removed segment can't know the name of that segment. Its error instead
+/// has the name of a segment that would begin with the first entry that it needs.
 fn begins_within(lost: &str, why: &str) -> bool {
     let Some((timeline, first)) = lost.split_once("/log/") else { return false };
     let missing = why.split_once(&format!("{timeline}/log/")).filter(|_| why.ends_with("is missing"));
-    // The names are indexes of the same length.
+    // The names are indexes with a fixed number of digits, so they can be compared as strings.
     missing.is_some_and(|(_, name)| name > first)
 }
 
@@ -209,7 +223,7 @@ async fn has_expired(world: &World, point: &RecoveryPoint, shared: &Shared) -> b
         && find(world, Index::MAX, shared).await.is_ok_and(|(found, _)| !found.iter().any(|range| range.has(point)))
 }
 
-/// Notes which entries around a change of SQLite can't be restored.
+/// Counts the entries before and after an upgrade of SQLite that can't be restored.
 fn note_gaps(found: &[Range], shared: &Shared) {
     for range in found {
         let (previous, changed) = (&range.base.previous.0, range.base.fingerprint_since);
@@ -222,7 +236,7 @@ fn note_gaps(found: &[Range], shared: &Shared) {
     }
 }
 
-/// Returns what can be restored, and when the entry at `index` was archived.
+/// Returns the ranges of this cluster that can be restored, and when the entry at `index` was archived.
 async fn find(world: &World, index: Index, shared: &Shared) -> Result<(Vec<Range>, Option<Duration>), String> {
     let location = config::backup(world, Path::new(CONFIG)).map_err(|error| error.to_string())?.location;
     let (bucket, mut ranges, _) = ranges(world, &location).await.map_err(|error| error.to_string())?;
@@ -237,8 +251,9 @@ async fn find(world: &World, index: Index, shared: &Shared) -> Result<(Vec<Range
     Ok((ranges, archived))
 }
 
-/// Draws an entry from this part of the newest timeline. Returns the time when it was first applied, if only one
-/// timeline has that time, and the entries that may be the last one at that time.
+/// Draws a recovery point by time. The newest timeline is divided into [`TIMES`] parts, and the point is the time at
+/// which a random entry near the part with the number `part` was first applied. Returns the range of indexes at which a
+/// correct restore may end, and the point. Returns `None` unless exactly one timeline covers that time.
 fn draw_time(
     found: &[Range],
     part: u64,
@@ -264,7 +279,7 @@ async fn prove(world: &World, shared: &Shared) -> Result<(), String> {
     prove::prove(world, &location, Path::new("/proof"), &mut log).await.map_err(|error| error.to_string())
 }
 
-/// Restores a recovery point. The last entry in it must be one of those that are `wanted`.
+/// Restores a recovery point, and checks the result. The index of its last entry must be in the range `wanted`.
 async fn check_point(
     world: &World,
     wanted: &RangeInclusive<Index>,

@@ -1,5 +1,6 @@
-//! The endpoint for change data capture (`-cdc-config`): a simulated web server on a machine of its own. It refuses
-//! requests with every status that web servers and proxies have for that, and loses answers.
+//! The endpoint for change data capture (`-cdc-config`): a simulated web server on a machine of its own. During the
+//! chaos phase, it refuses some requests, with all the statuses that web servers and proxies use for errors and
+//! redirects. It also accepts some requests without ever answering them.
 
 use std::convert::Infallible;
 use std::ops::Range;
@@ -32,12 +33,12 @@ const ADDRESS: &str = "0.0.0.0:9100";
 const REFUSALS: [u16; 21] =
     [301, 302, 303, 307, 308, 400, 401, 403, 404, 405, 408, 409, 410, 413, 415, 422, 429, 500, 502, 503, 504];
 
-/// The endpoint. It records what it gets in the history.
+/// The CDC endpoint. It records the changes that it accepts in the history.
 #[derive(Clone)]
 pub struct Endpoint {
     shared: Shared,
     random: Arc<Mutex<Random>>,
-    /// When it refuses everything.
+    /// The period in which the endpoint refuses all requests.
     outage: Range<Duration>,
 }
 
@@ -58,7 +59,7 @@ impl Endpoint {
             let endpoint = self.clone();
             let service = service_fn(move |request| endpoint.clone().answer(request));
             rqlite::world::spawn(async move {
-                // A node that ends or moves breaks its connections.
+                // Errors are expected: a node that stops or changes its address breaks its connections.
                 let _ = http1::Builder::new().serve_connection(TokioIo::new(stream), service).await;
             });
         }

@@ -60,7 +60,8 @@ struct ProcessState {
     process: u64,
     /// Whether the process has ended by itself.
     has_ended: bool,
-    /// Whether disk faults were injected since the process began, or still are. Only then may the node stop.
+    /// Whether disk faults have been injected since the process began, or were still active when it began. Only then
+    /// may the node stop by itself.
     is_disturbed: bool,
     /// Asks the process to stop.
     stop: Option<watch::Sender<bool>>,
@@ -76,22 +77,25 @@ struct ProcessState {
     was_full: bool,
     /// The id that the node uses, if it is a copy of another node.
     copied: Option<String>,
-    /// Whether the process has the upgraded SQLite, and whether the next process will.
+    /// Whether the current process has the upgraded SQLite, and whether the next process will have it.
     is_upgraded: bool,
     is_to_be_upgraded: bool,
-    /// The end of the log when the process was chosen to recompute it. Up to there, the required SQLite may have changed several times.
+    /// The last index of the log when this process was chosen to recompute the entries of another SQLite. Up to that
+    /// index, the required SQLite may have changed several times, so the fingerprint isn't checked.
     recomputes_until: u64,
     last_appended: u64,
     /// Whether an operator told the node to recover alone, although its cluster runs.
     is_recovering_alone: bool,
-    /// SQL that will corrupt this node's database alone, and whether the database is corrupt.
+    /// SQL that is still to be run on this node alone, to make its database differ from the others. `is_corrupted` says
+    /// whether that has happened.
     spoil: Option<&'static str>,
     is_corrupted: bool,
     /// See [`Machine::inherit`].
     inherited: Files,
-    /// The read lease of the process, with the runtime whose clock it follows.
+    /// Returns the term of the process's read lease, if it has one. The function must be called in this runtime,
+    /// because the lease expires by the runtime's clock.
     lease: Option<(LeaseTerm, Handle)>,
-    /// When the node last began to lead, and in which term.
+    /// When the node last became the leader, and in which term.
     elected: (Duration, u64),
     /// The last term in which the process has begun a transfer of leadership.
     given_up: u64,
@@ -139,7 +143,8 @@ impl Machine {
         driver.host(&self.name, move || machine.clone().run_node());
     }
 
-    /// Puts the `files` of rqlite into the data directory. They must survive as long as the disk does.
+    /// Puts the `files` of rqlite into the data directory. From now on, each start of the node checks that they are
+    /// intact, until the disk is wiped.
     pub fn inherit(&self, files: Files) {
         for (name, bytes) in &files {
             let path = Path::new(DATA).join(name);
@@ -150,7 +155,7 @@ impl Machine {
         self.state().inherited = files;
     }
 
-    /// Name of the machine, also in the network.
+    /// Returns the name of the machine, which is also its host name in the network.
     pub fn name(&self) -> &str {
         &self.name
     }
@@ -190,18 +195,20 @@ impl Machine {
         self.disk.cut();
         if result.is_ok() && self.name.starts_with('r') && self.options.has_flag("-raft-cluster-remove-shutdown") {
             let mut history = self.shared.history();
-            // A leader that passes over entries doesn't show what it commits.
+            // A leader that skips entries because it has another SQLite doesn't report what it commits. The history may
+            // then not know of the removal.
             let is_visible = history.reached.count("engines: entries passed over") == 0;
             let left = history.members.check_left(&self.name);
             history.record_check(if is_visible { left } else { Ok(()) });
         }
         if matches!(result, Err(rqlite::node::Error::Restart(_))) && self.disk.has_rotted() {
-            // That is the only way in which damage may end a process.
+            // Silent corruption may end a process only in this way: with a request for a restart.
             self.state().is_disturbed = true;
         }
         self.end(match result {
             Err(rqlite::node::Error::Canceled(_)) => Ok(()),
-            // It was asked to stop, and says that it has found no leader to leave.
+            // The node was asked to stop, and reports that it found no leader that could remove it from the cluster.
+            // That counts as a normal stop.
             Err(error) if error.to_string().starts_with("failed to remove this node from cluster") => Ok(()),
             result => result.map_err(|error| error.to_string()),
         });
@@ -224,7 +231,8 @@ impl Machine {
         self.shared.trace.line(format_args!("{} stop {reason}", self.name));
         let mut history = self.shared.history();
         if let Some(copied) = &state.copied {
-            // Nobody restarts this machine, which would end the tasks that still answer other nodes.
+            // The process's remaining tasks would still answer other nodes. Normally the next restart ends them, but
+            // nobody restarts the spare machine, so they are paused instead.
             self.gate.close_after(0);
             history.reached.note("members: a copy refused");
             history.record_check(stops::check_copy(copied, &self.shared.raft_addr(copied), &reason));
@@ -278,7 +286,8 @@ impl Machine {
         given.expect("the harness's own writes don't fail");
     }
 
-    /// Writes a `peers.json` that names this node alone, although the others go on without it.
+    /// Writes a `peers.json` that lists only this node, although the other nodes keep running. The node must refuse to
+    /// recover with it.
     pub fn mislead(&self) {
         self.give_peers(&serde_json::json!([{"id": self.name, "address": self.raft_addr()}]).to_string());
         self.state().is_recovering_alone = true;
@@ -290,8 +299,9 @@ impl Machine {
         self.disk.undisturbed(|| self.disk.exists(&file).unwrap_or(false))
     }
 
-    /// Makes the next process on this machine a copy of `original`, with the same version: with its data if `has_data`,
-    /// otherwise only with its id. An older version would be refused as too old once all others are upgraded.
+    /// Makes the next process on this machine a copy of `original`. The copy has the original's id, and also its data
+    /// if `has_data` is set. It gets the original's version too, because once all nodes are upgraded, an older version
+    /// would be refused for being too old and not for its id.
     pub fn become_copy(&self, original: &Machine, has_data: bool) {
         if has_data {
             self.disk.copy(&original.disk);
@@ -324,7 +334,7 @@ impl Machine {
         }
     }
 
-    /// The present addresses of the nodes that form the cluster.
+    /// Returns the current addresses of the nodes that form the cluster.
     fn hosts(&self) -> String {
         self.options.cluster.hosts(|name| self.shared.raft_addr(name))
     }
@@ -347,8 +357,8 @@ impl Machine {
         self.ask_to_stop();
     }
 
-    /// Restarts the node with a version that has another SQLite fingerprint. The results are the same, but the nodes
-    /// can't know that.
+    /// Restarts the node with a version that has another SQLite fingerprint. It is really the same SQLite and computes
+    /// the same results, but the nodes can't know that.
     pub fn upgrade(&self) {
         self.install();
         self.ask_to_stop();
@@ -359,8 +369,8 @@ impl Machine {
         self.state().spoil = Some(sql);
     }
 
-    /// Flips a bit in the file of the database whose name ends in `suffix`, at this share of its length in millionths. Returns false if
-    /// there is no such bit.
+    /// Flips a bit in the database file whose name ends in `suffix`. `millionths` is the position of the bit, in
+    /// millionths of the file's length. Returns false if the file is missing or empty.
     pub fn flip_bit(&self, suffix: &str, millionths: u64) -> bool {
         let directory = Path::new(DATA).join("db");
         let names = self.disk.undisturbed(|| self.disk.list(&directory)).unwrap_or_default();
@@ -371,7 +381,8 @@ impl Machine {
         self.disk.rot(&directory.join(name), millionths)
     }
 
-    /// Lets a write to the files of the database land in the wrong place, after this many others.
+    /// Makes one write to the database files land in the wrong place. The first `after` writes from now on still
+    /// succeed.
     pub fn misdirect(&self, after: u64) {
         self.disk.misdirect(&Path::new(DATA).join("db/"), after);
     }
@@ -391,8 +402,8 @@ impl Machine {
         self.state().has_ended
     }
 
-    /// Notes a fault after which the node may stop by itself. Without one, a node that stops fails the run
-    /// (`checks/invariants/stops.rs`).
+    /// Records that a fault was injected after which the node may stop by itself. A node that stops without such a
+    /// fault fails the run (`sim/src/checks/invariants/stops.rs`).
     pub fn disturb(&self) {
         self.state().is_disturbed = true;
         self.shared.history().disturbed.insert(self.name.clone());
@@ -432,15 +443,15 @@ impl Machine {
             lanes: Arc::new(SimLanes::new(seed.fork("lanes"), self.disk.clone(), self.options.lane_longest_ms)),
             host: Arc::new(SimHost {
                 hosts: self.hosts(),
-                // Half of the processes can open only a few files, and so have few clients at once.
+                // Half of the processes have a low limit on open files, and so accept only a few clients at once.
                 descriptors: if seed.fork("descriptors").chance(1, 2) { 256 } else { 1 << 16 },
             }),
             chaos: Arc::new(SimChaos::new(&self.name, rates, seed.fork("chaos"), trace, observer)),
         }
     }
 
-    /// Returns the world in which a recovery point is restored, on this machine's disk, with the old SQLite or the
-    /// upgraded one. Lifts the size limit of the disk.
+    /// Returns a [`World`] for restoring recovery points on this machine's disk, with the old SQLite or the upgraded
+    /// one. Also removes the size limit of the disk.
     pub fn restorer(&self, seed: &Random, is_upgraded: bool) -> World {
         self.disk.set_size(None);
         let observer =

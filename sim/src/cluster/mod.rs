@@ -1,5 +1,5 @@
-//! The machines with their nodes, the object store, the operator who changes the cluster, and what all parts of a run
-//! share.
+//! The simulated cluster: the machines with their nodes, the object store, the operator who changes the cluster, and
+//! the state that all parts of a run share.
 
 pub mod archive;
 pub mod endpoint;

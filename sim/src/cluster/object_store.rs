@@ -1,8 +1,9 @@
 //! The object store for automatic backups: a simulated S3 server on a machine of its own. At the end of a run, all
 //! backups in it are checked.
 //!
-//! The store refuses requests, loses answers, returns old objects, doesn't answer at all, cuts bodies short, and may
-//! ignore the conditions of writes. Its listings may lag or be cut off, its objects may go cold, and it may reach its quota. Nodes crash and restart while they upload.
+//! Fault model: the object store refuses requests, loses responses, returns stale objects, doesn't answer at all, and
+//! truncates bodies. It may ignore the conditions of conditional writes. Its listings may lag behind or be truncated,
+//! its objects may move to cold storage, and it may reach its quota. Nodes also crash and restart while they upload.
 
 mod checks;
 
@@ -31,9 +32,9 @@ use crate::world::clock;
 use crate::world::disk::SimDisk;
 use crate::world::net::SimNet;
 
-/// Name of the store's machine.
+/// Name of the object store's machine.
 pub const HOST: &str = "s3";
-/// Port of the account that all clusters of a usual run have.
+/// Port of the account that all clusters use, except in directed tests with several accounts.
 pub const PORT: u16 = 9000;
 pub const BUCKET: &str = "backups";
 const NAME: &str = "db.sqlite3.gz";
@@ -41,18 +42,18 @@ const NAME: &str = "db.sqlite3.gz";
 const OTHER: (&str, &[u8]) = ("db.sqlite3.gz.2025", b"nobody touches this");
 const KEYS: (&str, &str) = ("AKIDEXAMPLE", "secret");
 
-/// The public and the secret key for encrypted backups, and the file that has the latter.
+/// For encrypted backups: the public key, the secret key, and the path of the file with the secret key.
 const AGE: (&str, &str, &str) = (
     "age16cyg8ukhs623zkpjmrh8pp870s45hjrh59ku6fhdueccnvv2649sauuk4t",
     "AGE-SECRET-KEY-17NY4YCNRAW82HDE26T4PRWPTCZCXMS5K67FEX3NPWE28UX02KWMQUDP908",
     "/backup.key",
 );
 
-/// The statuses with which S3 or a proxy refuses a valid request. Those that say something about the object (404, 412)
-/// or the store's features (501) are left out.
+/// The statuses with which S3 or a proxy refuses a valid request. Statuses that say something about the object
+/// (404, 412) or about the object store's features (501) are left out.
 const REFUSALS: [u16; 11] = [301, 307, 400, 403, 408, 409, 429, 500, 502, 503, 504];
 
-/// A node's timeout for a request to the store.
+/// A node's timeout for a request to the object store.
 ///
 /// Source: `docs/design/object-stores.md`.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -118,7 +119,8 @@ pub struct Store {
     faults: Arc<StoreFaults>,
     /// Names of the objects of the log archive that were removed or damaged on purpose.
     lost: Arc<Mutex<Vec<String>>>,
-    /// In a full store, retention has no grace period.
+    /// Whether the bucket has ever reached its quota. Retention has no grace period while the bucket is full, so the
+    /// grace period can't be checked then.
     has_been_full: Arc<AtomicBool>,
 }
 
@@ -126,10 +128,10 @@ pub struct Store {
 struct StoreFaults {
     storage: Storage,
     random: Mutex<Random>,
-    /// Until when an unanswered request blocks a node.
+    /// Until when a node may be blocked by a request that is never answered.
     waiting_until: Mutex<Duration>,
     outage: Range<Duration>,
-    /// How many more requests get a 403.
+    /// How many more requests get a 403 in the current burst.
     burst: Mutex<u64>,
     /// The cluster whose phases decide when there are faults.
     main: Mutex<Shared>,
@@ -140,7 +142,8 @@ impl Faults for StoreFaults {
         let Storage { refused, lost, stale, cut, unanswered, .. } = self.storage;
         let (mut random, shared) = (self.random.lock(), self.main.lock().clone());
         let awaits_data = shared.history().awaits_data();
-        // What a recovery finds would be a matter of luck if the store showed old objects.
+        // No stale answers while a cluster waits for its restore. Otherwise the state that it restores would be a
+        // matter of luck, and couldn't be checked.
         let stale = if awaits_data { 0 } else { stale };
         let drawn = random.below(1_000);
         let is_read = matches!(what, "GetObject" | "HeadObject");
@@ -152,7 +155,8 @@ impl Faults for StoreFaults {
         let is_in_burst = *burst > 0;
         *burst = burst.saturating_sub(1);
         let fate = match () {
-            // A restore begins anew after some refusals, so it may never end unless they pause like other faults.
+            // A restore starts over after several refusals, so with constant faults it might never finish. If it takes
+            // too long, these faults therefore pause, like all other faults.
             () if shared.phase() >= Phase::Healed || awaits_data && shared.lacks_writes() => Outcome::Done,
             () if self.outage.contains(&clock::elapsed()) && !awaits_data => Outcome::Refused(503),
             () if is_in_burst => Outcome::Refused(403),
@@ -169,7 +173,8 @@ impl Faults for StoreFaults {
             Outcome::ReplyLost => "uploads: answer lost",
             Outcome::Stale => "uploads: old answer",
             Outcome::Never => {
-                // After the first base backup has failed, the leader pauses for as long as that took (`FIRST_BACKOFF_FACTOR`).
+                // If its first base backup fails, the leader backs off for as long as the attempt took
+                // (`FIRST_BACKOFF_FACTOR`). That pause extends the time for which the node is blocked.
                 let is_for_base = key.contains("/base/") || key.contains("/pages/") || what == "ListMultipartUploads";
                 let pauses = if is_for_base { FIRST_BACKOFF_FACTOR } else { 0 };
                 let mut until = self.waiting_until.lock();
@@ -214,7 +219,7 @@ impl Store {
         serve(self.objects, PORT, shared).await
     }
 
-    /// From now on, there are faults while `main` has some.
+    /// Ties the faults to the phases of the cluster `main`: they end when that cluster's faults end.
     pub fn follow(&self, main: &Shared) {
         *self.faults.main.lock() = main.clone();
     }
@@ -225,7 +230,8 @@ impl Store {
             && !self.backups(shared).is_empty()
     }
 
-    /// Prepares the store and the settings for the `successor` of a lost cluster. Returns the index that the recovery must reach.
+    /// Prepares the object store and the backup settings for the `successor` of a lost cluster. Returns the lowest
+    /// index that the successor's restore must reach.
     pub fn hand_over(&self, lost: &Shared, successor: &mut Options) -> Index {
         self.objects.remove(BUCKET, &format!("{NAME}.owner/sign"));
         let (storage, promised) = (successor.storage.as_mut().expect("it has this store"), &lost.history().promised);
@@ -239,7 +245,8 @@ impl Store {
         }
     }
 
-    /// Asks the leader what is backed up until the chaos phase ends, as an operator's monitoring does.
+    /// Polls the leader's `/status` until the chaos phase ends, as an operator's monitoring does. Checks and records
+    /// what the leader reports as backed up.
     pub async fn watch(&self, mut client: Client, shared: &Shared) {
         let interval = Duration::from_secs(1);
         while shared.phase() < Phase::Draining {
@@ -271,7 +278,8 @@ impl Store {
         }
     }
 
-    /// Removes, damages or freezes objects during the chaos phase, as a lifecycle rule or a bad disk does.
+    /// Removes objects, corrupts them or moves them to cold storage during the chaos phase, as a lifecycle rule or a
+    /// bad disk does.
     pub async fn lose_objects(&self, mut random: Random, shared: &Shared) {
         shared.wait_for(Phase::Chaos).await;
         for _ in 0..self.storage.losses {
@@ -301,7 +309,8 @@ impl Store {
         }
     }
 
-    /// Lets listings lag, and the bucket reach its quota, during the chaos phase. Listings are cut off all the time.
+    /// During the chaos phase, makes listings lag and lets the bucket reach its quota. Truncated listings, if the run
+    /// has them, continue after that phase.
     pub async fn lag_and_fill_up(&self, mut random: Random, shared: &Shared) {
         let Storage { lag_ms, cut_after, fills_up, .. } = self.storage;
         self.objects.set_listings(Listings { lag: Duration::from_millis(lag_ms), cut_after });
@@ -333,7 +342,8 @@ impl Store {
         self.lost.lock().clone()
     }
 
-    /// Whether a node may still wait for an answer that never comes. That fault lasts until the node tries again.
+    /// Whether a node may still be waiting for an answer that never comes. Such a fault outlasts the chaos phase, until
+    /// the node times out and retries.
     pub fn blocks_a_node(&self) -> bool {
         clock::elapsed() < *self.faults.waiting_until.lock()
     }
@@ -344,7 +354,8 @@ impl Store {
     }
 }
 
-/// Whether a text, such as the name of an object in the log archive, has the id of the cluster with this history.
+/// Whether `text`, such as the name of an object in the log archive, contains the id of the cluster that `shared`
+/// belongs to.
 pub fn is_own(text: &str, shared: &Shared) -> bool {
     shared.history().cluster_ids.iter().any(|id| !id.is_empty() && text.contains(id))
 }

@@ -87,12 +87,13 @@ pub async fn work(mut random: Random, machines: Vec<Machine>, gap_ms: (u64, u64)
             let leads = machines.iter().find(|machine| machine.raft_addr() == leader);
             chosen = leads.unwrap_or(chosen);
         }
-        // Two nodes always stay, because a node that is left alone may not join others.
+        // Always keep two nodes in the cluster. A node that is left alone may refuse to start with flags that tell it
+        // to join others.
         let may_go = chosen.name() != "n1" && (chosen.name() != "n2" || machines.len() > 3);
         let result = match random.below(6) {
             0 | 1 if may_go => {
                 let removed = client.remove(&leader, chosen.name(), CALL_TIMEOUT).await;
-                // The node is started again and joins again, with its data or without.
+                // The removed node is restarted and joins again, either with its data or with an empty disk.
                 if removed.is_ok() && random.chance(1, 3) {
                     chosen.wipe();
                 }

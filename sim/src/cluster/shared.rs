@@ -29,7 +29,7 @@ pub enum Phase {
     Healed,
     /// The nodes have been restarted, and everything is checked.
     Checking,
-    /// Instead of the last two: all machines are gone for good.
+    /// Replaces `Healed` and `Checking` after a disaster: all machines are gone for good.
     Lost,
 }
 
@@ -57,14 +57,15 @@ pub struct Shared {
     pub scratch: Arc<Scratch>,
 }
 
-/// The addresses at which nodes are reached by others. They are `MACHINE:PORT`, but may lead to another machine later.
+/// The Raft addresses of the nodes. An address has the form `MACHINE:PORT`, but it can be reassigned, and then leads to
+/// a different machine than the one that it names.
 #[derive(Default)]
 struct Addresses {
-    /// The address of the next process on each machine that has moved.
+    /// For each machine that has moved, the address of its next process.
     given: BTreeMap<String, String>,
-    /// The last port that each of these machines got for itself.
+    /// For each machine that has moved, the last port that was allocated under its own name.
     ports: BTreeMap<String, u16>,
-    /// Which machine's process has an address now. A machine that is down still has it.
+    /// For each address, the machine that holds it now. A machine keeps its address while it is down.
     held: BTreeMap<String, String>,
 }
 
@@ -84,7 +85,7 @@ struct Stage {
     is_lost: bool,
     is_finished: bool,
     busy_clients: u64,
-    /// Machines that are to be down.
+    /// Machines that must stay down.
     kept_down: Vec<String>,
 }
 
@@ -102,7 +103,7 @@ impl Shared {
         }
     }
 
-    /// The state of another cluster in the same run. The two have only the network in common.
+    /// Returns the state for another cluster in the same run. The two clusters share only the network and the trace.
     pub fn of_another_cluster(&self) -> Self {
         Self { network: self.network.clone(), ..Self::new(self.trace.clone(), 1) }
     }
@@ -131,7 +132,7 @@ impl Shared {
         addresses.given.insert(name.into(), address);
     }
 
-    /// Gives the next process on the machine `name` the address of another one, which gets a new one.
+    /// Gives the next process on the machine `name` the address of the machine `from`, which gets a new address.
     pub fn take_address(&self, name: &str, from: &str) {
         let address = self.raft_addr(from);
         self.move_away(from);
@@ -146,7 +147,8 @@ impl Shared {
         addresses.given.insert(b.into(), of_a);
     }
 
-    /// Begins to use the address of the machine `name`, as soon as the process that had it has ended.
+    /// Releases the old address of the machine `name`, and takes its new one. Waits until no other machine holds the
+    /// new address.
     pub async fn hold_address(&self, name: &str) {
         for (address, _) in self.addresses().held.extract_if(.., |_, holder| holder == name) {
             self.network.route(&address, None);
@@ -156,7 +158,7 @@ impl Shared {
         }
     }
 
-    /// Gives up the addresses of all machines.
+    /// Releases the addresses of all machines.
     pub fn release_addresses(&self) {
         std::mem::take(&mut self.addresses().held).keys().for_each(|address| self.network.route(address, None));
     }
@@ -205,17 +207,18 @@ impl Shared {
         self.stage().is_quiet = is_quiet;
     }
 
-    /// Makes the machine `name` go down, and stay so until the next restart of all nodes. To be called in [`Phase::Healed`].
+    /// Takes the machine `name` down, and keeps it down until the next restart of all nodes. Call this only in
+    /// [`Phase::Healed`].
     pub fn keep_down(&self, name: &str) {
         self.stage().kept_down.push(name.into());
     }
 
-    /// Lets all machines start at that restart.
+    /// Ends [`Shared::keep_down`], so that all machines start at the next restart of all nodes.
     pub fn keep_none_down(&self) {
         self.stage().kept_down.clear();
     }
 
-    /// Whether the machine `name` is to be down.
+    /// Whether [`Shared::keep_down`] applies to the machine `name`.
     pub fn must_be_down(&self, name: &str) -> bool {
         self.stage().kept_down.iter().any(|kept_down| kept_down == name)
     }
@@ -263,7 +266,7 @@ impl Shared {
         }
     }
 
-    /// Checks the backup in `bytes`, which says that it is at `index`. `baseline` is described at [`History::backup`].
+    /// Checks the backup in `bytes`, which claims to be at `index`. `baseline` is described at [`History::backup`].
     pub fn check_backup(&self, baseline: Option<Index>, form: Form, index: Option<Index>, bytes: &[u8]) {
         let mut history = self.history();
         let Some(index) = index else {

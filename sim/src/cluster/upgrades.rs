@@ -9,11 +9,12 @@ use crate::random::Random;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Upgrades `machines`, and waits until all of them run the new version. Counts as one of the clients.
+/// Upgrades `machines`, and waits until all of them run the new version. The run waits for this task like for any other
+/// client.
 pub async fn work(mut random: Random, machines: Vec<Machine>, shared: Shared) {
     shared.wait_for(Phase::Chaos).await;
     let (mut waiting, mut last): (_, Vec<Machine>) = (machines.clone(), Vec::new());
-    // Operators often begin with the voters.
+    // Operators often upgrade the voters first, and the read replicas last.
     if random.fork("replicas").chance(1, 2) {
         last.extend(waiting.extract_if(.., |machine| machine.name().starts_with('r')));
     }
@@ -22,7 +23,7 @@ pub async fn work(mut random: Random, machines: Vec<Machine>, shared: Shared) {
         let machine = waiting.swap_remove(random.below(waiting.len() as u64) as usize);
         shared.trace.line(format_args!("operator upgrades {}", machine.name()));
         machine.install();
-        // Otherwise the node runs on until a fault ends it.
+        // Without this restart, the node keeps running the old version until a fault ends its process.
         if random.chance(2, 3) {
             machine.ask_to_stop();
         }
@@ -35,7 +36,8 @@ pub async fn work(mut random: Random, machines: Vec<Machine>, shared: Shared) {
         tokio::time::sleep(Duration::from_secs(10)).await;
         last.iter().for_each(Machine::install);
     }
-    // A node that joins late may only begin now, still with the old version, so each is asked until it has the new one.
+    // A node that joins late may be starting only now, still with the old version. Keep restarting each node until it
+    // runs the new version.
     while let Some(machine) = machines.iter().find(|machine| !machine.is_upgraded() && !shared.is_lost()) {
         machine.ask_to_stop();
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -72,7 +72,7 @@ impl Form {
         path
     }
 
-    /// The counters of [`crate::reached`] that such a backup adds to.
+    /// Returns the events in [`crate::reached`] that a backup of this form counts as.
     pub fn names(self) -> Vec<&'static str> {
         let mut names = vec![match self.format {
             Format::Binary => "backups: binary",
@@ -110,7 +110,7 @@ impl Form {
         if !database.connection.is_autocommit() {
             return Err("isolation: a dump doesn't end its transaction".into());
         }
-        // The connection that has run the text doesn't know its virtual tables yet.
+        // Reopen the database, because the connection that has run the dump doesn't know its virtual tables yet.
         scratch.open(&database.into_bytes()).map_err(unreadable)
     }
 }
@@ -132,7 +132,8 @@ mod tests {
 
         assert_eq!(check(Form::PLAIN, &file), Ok(()));
         assert_eq!(check(text, dump), Ok(()));
-        // An error while the last row was written: it was either ignored, or put into the answer.
+        // These two dumps imitate an error near the end of the backup: the server has either ignored the error and
+        // stopped early, or written the error message into the body.
         assert!(check(text, &dump[..dump.len() - 8]).is_err());
         assert!(check(text, &[dump.as_slice(), b"disk I/O error"].concat()).is_err());
         assert!(check(Form { format: Format::Delete, ..Form::PLAIN }, &file).is_err());

@@ -13,8 +13,8 @@ use crate::world::trace::{HASH_START, fold};
 pub struct Content {
     /// Hash of the schema and all rows with their rowids.
     pub hash: u64,
-    /// Hash of the schema and all rows in order. Rowids count only where they are a column, because SQL text and VACUUM
-    /// don't keep the others.
+    /// Hash of the schema and all rows in order, without hidden rowids. A rowid counts only if it is a declared column,
+    /// because an SQL dump and VACUUM don't keep hidden rowids.
     pub without_rowids: u64,
 }
 
@@ -30,7 +30,7 @@ pub fn hash(connection: &Connection) -> Result<u64> {
     of(connection).map(|content| content.hash)
 }
 
-/// Returns the hashes of a database. `schema` is the hash of its schema, and `tables` has those of its tables.
+/// Combines the hash of a database's `schema` and the hashes of its `tables` into the hashes of the whole database.
 pub(super) fn together(schema: u64, tables: impl IntoIterator<Item = Content>) -> Content {
     let start = Content { hash: schema, without_rowids: schema };
     tables.into_iter().fold(start, |whole, table| Content {
@@ -39,7 +39,7 @@ pub(super) fn together(schema: u64, tables: impl IntoIterator<Item = Content>) -
     })
 }
 
-/// The rows of a table that were read so far.
+/// The hashes and the position of the rows of a table that were read so far.
 #[derive(Clone, Copy)]
 pub(super) struct Rows {
     pub content: Content,
@@ -47,12 +47,12 @@ pub(super) struct Rows {
     /// The last rowid. `None`: there are no rows, or they have no rowids.
     pub last: Option<i64>,
     pub have_rowids: bool,
-    /// Empty until the first rows are read.
+    /// The name by which the rowid can be selected. Empty until the first rows are read.
     rowid: &'static str,
 }
 
 impl Rows {
-    /// No rows of the table `name`.
+    /// Returns the state before any row of the table `name` was read.
     pub fn of(name: &str) -> Self {
         let name = fold(HASH_START, name.as_bytes());
         let content = Content { hash: name, without_rowids: name };
@@ -69,7 +69,7 @@ impl Rows {
         Ok(self.rowid)
     }
 
-    /// Reads the rows that follow.
+    /// Reads the rows after the last one that was read, and adds them to the hashes.
     pub fn read_on(mut self, connection: &Connection, table: &str) -> Result<Self> {
         let (rowid, table) = (self.rowid(connection, table)?, quoted(table));
         let sql = format!("SELECT {rowid}, * FROM {table} WHERE {rowid} > ? ORDER BY {rowid}");
@@ -100,7 +100,8 @@ impl Rows {
 
 /// Returns the hash of the whole schema, and the names of all tables that hold rows.
 pub(super) fn schema(connection: &Connection) -> Result<(u64, Vec<String>)> {
-    // These statements run on each node after each entry, and SQLite takes longer to prepare them than to run them.
+    // Cache the statements of this module. They run on each node after each entry, and SQLite takes longer to prepare
+    // them than to run them.
     connection.set_prepared_statement_cache_capacity(160);
     let (mut hash, mut tables) = (HASH_START, Vec::new());
     let mut statement = connection

@@ -46,14 +46,14 @@ pub fn execute(
             break;
         }
     }
-    // A deferred foreign key fails only now.
+    // The commit itself can fail, because deferred foreign keys are checked only then.
     if matches!(results.last(), Some(StatementResult::Error(_))) || connection.execute_batch("COMMIT").is_err() {
         roll_back(connection)?;
     }
     Ok(results)
 }
 
-/// Ends the transaction, unless an error has done that.
+/// Rolls the transaction back, unless an error has already done so.
 pub fn roll_back(connection: &Connection) -> rusqlite::Result<()> {
     if connection.is_autocommit() { Ok(()) } else { connection.execute_batch("ROLLBACK") }
 }
@@ -85,7 +85,7 @@ fn run(connection: &Connection, statement: &Statement) -> rusqlite::Result<State
         let has_inserted = is("INSERT") && rows_affected > 0 && !statement.sql.contains("ON CONFLICT");
         return Ok(StatementResult::Done {
             rows_affected: is_change.then_some(rows_affected),
-            // A table without rowids leaves the counter as it was.
+            // An insert into a table WITHOUT ROWID doesn't change `last_insert_rowid()`.
             last_insert_id: Some(connection.last_insert_rowid()).filter(|id| has_inserted && *id != before),
         });
     }

@@ -1,4 +1,5 @@
-//! The tables of an application, and statements for them, as the crate `generator` makes them.
+//! The random schema of an imaginary application, and random statements for that schema. Both come from the crate
+//! `generator`.
 
 use generator::{Encoding, Generator, Schema};
 
@@ -14,12 +15,13 @@ fn generator(seed: u64) -> Generator {
 /// Returns the application's schema, if the run has one.
 pub fn schema(workload: &Workload) -> Option<Schema> {
     let mut schema = (workload.generated > 0).then(|| generator(workload.schema_seed).schema())?;
-    // The first statement chooses the encoding, which only a new file can.
+    // Drop the first statement. It sets the text encoding, which is possible only in a new database file.
     schema.statements.remove(0);
     Some(Schema { encoding: Encoding::Utf8, ..schema })
 }
 
-/// Returns the operation `op`: a few writes, now and then with a mistake or a migration. Each of them may fail.
+/// Returns the statements of the operation `op`: a few writes, sometimes followed by a schema migration or by a
+/// careless write that changes many rows. Each statement may fail.
 pub fn writes(op: OpId, schema: &Schema, random: &mut Random) -> Vec<Statement> {
     let mut generator = generator(random.next());
     let mut texts: Vec<String> = (0..=random.below(3)).map(|_| generator.write(schema)).collect();
@@ -36,14 +38,15 @@ pub fn is_write(statements: &[Statement]) -> bool {
     statements.get(1).is_some_and(|second| second.sql.contains('"')) && statements[0].sql.contains("INTO ops")
 }
 
-/// Returns a query for what a table has, or what a search finds. Its first row has the state of the database, as [`MARK`] does. Values
-/// come as texts, so that JSON changes none.
+/// Returns a query that reads a table or runs a search. Its row begins with the mark of the database, as in [`MARK`].
+/// The values are encoded as strings, so that the conversion to JSON can't change them.
 pub fn query(schema: &Schema, random: &mut Random) -> Statement {
     let queries = &schema.tables[random.below(schema.tables.len() as u64) as usize].queries;
     let query = &queries[random.below(queries.len() as u64) as usize];
     let exact =
         |column: String| format!("iif(typeof({column}) = 'text', hex({column}), substr(quote({column}), 1, 50))");
-    // A name in double quotes would be taken for a text once a migration has removed its column.
+    // Use backticks. After a migration has dropped a column, SQLite would treat its name in double quotes as a string
+    // literal instead of failing.
     let named = |column: &String| match column.strip_prefix('"').and_then(|name| name.strip_suffix('"')) {
         Some(name) => format!("`{}`", name.replace("\"\"", "\"").replace('`', "``")),
         None => column.clone(),

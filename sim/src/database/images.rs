@@ -51,7 +51,7 @@ pub fn good(op: OpId, random: &mut Random, workload: &Workload, scratch: &Scratc
     build().expect("the scratch disk never fails")
 }
 
-/// Returns the database as `connection` sees it now, also within a transaction.
+/// Returns the database file as `connection` sees it now, including the changes of an open transaction.
 pub fn copy_of(connection: &Connection) -> rusqlite::Result<Vec<u8>> {
     let mut length = 0;
     // SAFETY: the connection is open. SQLite returns `length` bytes that the caller has to free, or null.

@@ -1,13 +1,15 @@
-//! Hashes a database incrementally: after each entry, only the tables that the entry changed are read. If rows were
-//! only appended to a table, only those are read.
+//! Hashes a database incrementally: after each entry, only the tables that the entry changed are read. If the entry
+//! only appended rows to a table, only the new rows are read.
 //!
-//! SQLite reports changed rows (`sqlite3_update_hook`), but it leaves some out. So all tables are read
+//! SQLite reports changed rows through `sqlite3_update_hook`, but that hook misses some changes. All tables are
+//! therefore read again in these cases:
 //!
-//! - if more or fewer rows were changed than reported: a table was emptied at once, or has no rowids
-//! - if there was a commit without any changed row: a VACUUM in parts writes pages, not rows
-//! - if the schema has changed
-//! - if an entry is applied again: what was applied before may have been rolled back
-//! - every sixteenth time, to find tables that change although nobody writes to them.
+//! - SQLite has counted more or fewer changed rows than the hook reported. This happens if a whole table is emptied at
+//!   once, or if a table has no rowids.
+//! - There was a commit without any changed row. A VACUUM that runs in parts writes pages, not rows.
+//! - The schema has changed.
+//! - An entry is applied again. The changes that were hashed before may have been rolled back.
+//! - Every sixteenth time, to detect tables that change although no statement writes to them.
 
 use std::collections::BTreeMap;
 use std::ffi::{CStr, c_char, c_int, c_void};
@@ -20,7 +22,7 @@ use super::content::{self, Content, Rows};
 
 /// Number of incremental updates after which all tables are read again.
 const FULL_READ_INTERVAL: u64 = 16;
-/// Name of [`Tracker`] among the data of a connection.
+/// The key under which the [`Tracker`] is stored in a connection's client data.
 const NAME: &CStr = c"sim: content";
 
 /// The cached hashes and pending changes of a database. SQLite keeps this with the connection.
@@ -29,7 +31,7 @@ struct Tracker(Mutex<TrackerState>);
 
 #[derive(Default)]
 struct TrackerState {
-    /// What has changed in each table since the last time.
+    /// The changes to each table since the database was last hashed.
     changed: BTreeMap<String, Change>,
     cached: Option<Hashes>,
 }
@@ -37,11 +39,11 @@ struct TrackerState {
 /// The changed rows of a table.
 struct Change {
     count: u64,
-    /// The lowest rowid of the new rows. `None`: other rows were changed or deleted too.
+    /// The lowest rowid of the inserted rows. `None`: rows were also updated or deleted.
     inserted_from: Option<i64>,
 }
 
-/// The content at an entry.
+/// The hashes of the database after the entry at `index`.
 struct Hashes {
     index: u64,
     versions: Versions,
@@ -59,7 +61,7 @@ struct Table {
 /// SQLite's own counters.
 struct Versions {
     schema: i64,
-    /// Changes at each commit.
+    /// SQLite's data version, which changes at each commit.
     data: u32,
     rows: u64,
 }
@@ -98,9 +100,10 @@ pub fn of(connection: &Connection, index: u64) -> Result<Content> {
 }
 
 impl Table {
-    /// Reads what has changed.
+    /// Updates the table's hashes, and reads as few rows as `change` allows.
     fn update(&mut self, connection: &Connection, change: Option<&Change>) -> Result<()> {
-        // Changes of SQLite's own tables aren't reported.
+        // The hook doesn't report changes to SQLite's own tables, or to tables without rowids. These are always read in
+        // full.
         let is_reported = self.rows.have_rowids && !self.name.starts_with("sqlite_");
         let start = match change {
             None if is_reported => return Ok(()),
@@ -116,7 +119,7 @@ impl Table {
         if self.rows.last.is_none_or(|last| change.inserted_from.is_none_or(|from| from <= last)) {
             return Ok(false);
         }
-        // SQLite doesn't report the rows that a REPLACE deletes.
+        // The hook doesn't report the rows that a REPLACE deletes, so count the rows to detect that.
         let sql = format!("SELECT count(*) FROM {}", content::quoted(&self.name));
         let count: i64 = connection.prepare_cached(&sql)?.query_row([], |row| row.get(0))?;
         Ok(count as u64 == self.rows.count + change.count)
@@ -135,10 +138,10 @@ fn versions(connection: &Connection) -> Result<Versions> {
     Ok(Versions { schema, data, rows: connection.total_changes() })
 }
 
-/// Returns the tracker of the connection. From the first call on, SQLite reports its changes.
+/// Returns the tracker of the connection. The first call creates it, and installs the hook that reports changes to it.
 fn tracker(connection: &Connection) -> Result<&Tracker> {
-    // SAFETY: only this function uses the name. The data stays where it is until the connection is closed, and SQLite
-    // reports nothing after that.
+    // SAFETY: only this function uses the key `NAME`, so the data has this type. The data stays at its address until
+    // the connection is closed, and SQLite doesn't call the hook after that.
     unsafe {
         if let Some(tracker) = connection.get_clientdata::<Tracker, _>(NAME)? {
             return Ok(tracker);
@@ -150,7 +153,7 @@ fn tracker(connection: &Connection) -> Result<&Tracker> {
 }
 
 unsafe extern "C" fn note(tracker: *mut c_void, how: c_int, _: *const c_char, table: *const c_char, rowid: i64) {
-    // SAFETY: SQLite passes what `tracker` gave it, and the name of a table.
+    // SAFETY: SQLite passes the pointer that the function `tracker` registered, and the name of a table.
     let (tracker, table) = unsafe { (&*tracker.cast::<Tracker>(), CStr::from_ptr(table).to_string_lossy()) };
     let mut state = tracker.0.lock();
     let inserted = (how == ffi::SQLITE_INSERT).then_some(rowid);
@@ -246,7 +249,7 @@ mod tests {
         let connection = &database.connection;
         connection.execute_batch("CREATE TABLE a(v); CREATE TABLE b(v)").unwrap();
         of(connection, 1).unwrap();
-        // Without the hook, this change is one that SQLite doesn't report.
+        // Remove the hook for one statement, to imitate a change that SQLite doesn't report.
         let tracker = ptr::from_ref(tracker(connection).unwrap()).cast_mut().cast();
         let hook = |hook| unsafe { ffi::sqlite3_update_hook(connection.handle(), hook, tracker) };
         hook(None);

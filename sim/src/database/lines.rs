@@ -1,4 +1,6 @@
-//! Reads a database as an application sees it: schema, rows, and what searches find. How an index stores its words isn't part of that.
+//! Describes a database as an application sees it, so that two databases can be compared. The description is a set of
+//! *lines*: one string for each schema object, each row, and each result of a full-text search. It leaves out how a
+//! full-text index stores its words.
 
 use generator::lines::Lines;
 use generator::{WORDS, identifier, literal};
@@ -7,15 +9,16 @@ use rusqlite::{Connection, Result};
 
 use crate::world::trace::{HASH_START, fold};
 
-/// A table, but none of SQLite's own or of those behind a virtual table.
+/// A table of the application. SQLite's own tables and the shadow tables of virtual tables are not included.
 pub struct Table {
     pub name: String,
     pub is_virtual: bool,
     /// An expression for the rowid; `0` if there is none.
     pub rowid: &'static str,
-    /// The columns that are stored. Those of `noise` that hold an entry's time and randomness are left out: the model doesn't know them.
+    /// The stored columns. In the table `noise`, the columns that depend on an entry's time and random seed are left
+    /// out, because the model doesn't know these values.
     pub columns: Vec<String>,
-    /// For each of them, whether it is generated.
+    /// For each of the `columns`, whether it is a generated column.
     are_generated: Vec<bool>,
     sql: String,
 }
@@ -29,7 +32,7 @@ pub fn tables(connection: &Connection) -> Result<Vec<Table>> {
         let (name, is_without_rowid): (String, bool) = (row.get(0)?, row.get(2)?);
         let mut columns = connection.prepare_cached("SELECT name, hidden FROM pragma_table_xinfo(?)")?;
         let columns = columns.query_map([&name], |row| Ok((row.get::<_, String>(0)?, row.get::<_, u8>(1)?)))?;
-        // An index whose content table is gone may not even tell its columns.
+        // Ignore errors: a full-text index whose content table was dropped may even fail to list its columns.
         let columns: Vec<_> = columns.map_while(Result::ok).collect();
         let is_free = |rowid: &&str| !is_without_rowid && !columns.iter().any(|(name, _)| name == rowid);
         let rowid = ["rowid", "oid", "_rowid_"].into_iter().find(is_free).unwrap_or("0");
@@ -50,7 +53,7 @@ impl Table {
     }
 }
 
-/// Reads the database. What follows the `@` in a line is a hidden rowid.
+/// Returns the lines of the database. In each line, the part after the `@` is the hidden rowid.
 pub fn of(connection: &Connection) -> Result<Lines> {
     let mut reader = Reader { connection, lines: Vec::new() };
     reader.add(
@@ -74,7 +77,8 @@ pub fn of(connection: &Connection) -> Result<Lines> {
     Ok(reader.lines.into_iter().collect())
 }
 
-/// Like [`of`], with lines for the rows that refer to nothing, for damage, and for each full-text index that fits its content.
+/// Like [`of`], but adds a line for each row that violates a foreign key, for each problem that the integrity check
+/// finds, and for each full-text index that matches its content.
 pub fn with_checks(connection: &Connection) -> Result<Lines> {
     let mut reader = Reader { connection, lines: of(connection)?.iter().collect() };
     reader.add("damage|", "SELECT *, 0 FROM pragma_integrity_check WHERE integrity_check NOT GLOB 'ok' AND integrity_check NOT GLOB '*FTS*'");
@@ -114,7 +118,7 @@ impl Reader<'_> {
         self.add_marked(start, sql, &[]);
     }
 
-    /// Does the same, and begins the values of generated columns with `=`.
+    /// Like [`Reader::add`], but prefixes the values of generated columns with `=`.
     fn add_marked(&mut self, start: &str, sql: &str, are_generated: &[bool]) {
         let Ok(mut query) = self.connection.prepare(sql) else { return };
         let last = query.column_count() - 1;

@@ -1,5 +1,5 @@
-//! The table `ops`, to which every operation appends its number. So its last row identifies a state of the database:
-//! this is its [`Mark`].
+//! The table `ops`, to which every operation appends a row with its number. The number of rows and the last row
+//! therefore identify a state of the database. Together they are called the state's [`Mark`].
 
 use rusqlite::{Connection, Row};
 use serde_json::{Value, json};
@@ -22,8 +22,9 @@ pub struct Mark {
 pub const MARK: &str = "SELECT (SELECT count(*) FROM ops), (SELECT max(seq) FROM ops),
     (SELECT op FROM ops ORDER BY seq DESC LIMIT 1), (SELECT sum(balance) FROM account)";
 
-/// Returns the state of the database in many rows, and looks it up again for each. The answer is too long for all
-/// buffers between node and client, of which hyper's alone takes 1 MiB.
+/// Returns the mark of the database in many rows, and looks it up again for each row. The answer is too large for all
+/// the buffers between node and client together, of which hyper's alone holds 1 MiB. The query is therefore still
+/// running while a slow client reads.
 pub const MANY_MARKS: &str = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 800)
     SELECT (SELECT count(*) FROM ops), (SELECT seq FROM ops WHERE i > 0 ORDER BY seq DESC LIMIT 1),
       (SELECT op FROM ops WHERE i > 0 ORDER BY seq DESC LIMIT 1), hex(zeroblob(1000)) FROM n";
@@ -39,7 +40,7 @@ pub fn mark_in(values: &Value) -> Option<Mark> {
     Some(Mark { count, last: values.get(1)?.as_i64().zip(values.get(2)?.as_u64()) })
 }
 
-/// Reads the state of a database.
+/// Reads the mark of a database.
 pub fn mark(connection: &Connection) -> rusqlite::Result<Mark> {
     let mark = |row: &Row<'_>| {
         let (seq, op): (Option<i64>, Option<i64>) = (row.get(1)?, row.get(2)?);
@@ -48,7 +49,7 @@ pub fn mark(connection: &Connection) -> rusqlite::Result<Mark> {
     or_empty(connection.prepare_cached(MARK).and_then(|mut statement| statement.query_row([], mark)))
 }
 
-/// Reads the operations at the end of `ops` that are new, in order. `mark` is the state of the database.
+/// Returns the new operations at the end of `ops`, in order. `mark` is the current mark of the database.
 pub fn newest(connection: &Connection, mark: Mark, is_new: impl Fn(OpId) -> bool) -> rusqlite::Result<Vec<OpId>> {
     let mut new = Vec::new();
     if mark.last.is_some_and(|(_, op)| is_new(op)) {
@@ -60,7 +61,7 @@ pub fn newest(connection: &Connection, mark: Mark, is_new: impl Fn(OpId) -> bool
     Ok(new)
 }
 
-/// Before the schema exists, there are no operations.
+/// Treats a missing table as an empty result: before the schema is created, there are no operations.
 fn or_empty<T: Default>(read: rusqlite::Result<T>) -> rusqlite::Result<T> {
     match read {
         Err(error) if error.to_string().contains("no such table") => Ok(T::default()),

@@ -56,11 +56,13 @@ pub fn write(op: OpId, random: &mut Random, value_bytes: u64) -> (Vec<Statement>
             // The pragma has no effect inside a transaction.
             vec![statement(random.one_of(["PRAGMA foreign_keys=ON", "PRAGMA foreign_keys=OFF"]), vec![])]
         } else {
-            // Here each statement takes effect by itself, and half a transfer would lose money.
+            // Leave out transfers between accounts. Without a transaction each statement commits by itself, and half a
+            // transfer would change the total.
             risky(op, random).into_iter().filter(|risky| !risky.sql.contains("account")).collect()
         });
     }
-    // This statement fails: within a transaction all others are undone, otherwise only this one has no effect.
+    // Add a statement that always fails. In a transaction, it rolls back all other statements. Otherwise the others
+    // still take effect.
     if random.chance(1, 16) {
         let at = random.between(1, statements.len() as u64 + 1) as usize;
         statements.insert(at, statement(FAILING, vec![]));
@@ -77,7 +79,7 @@ pub const READS: [&str; 5] = [
     "SELECT k FROM kv ORDER BY n DESC, k LIMIT 2",
 ];
 
-/// Violates a constraint.
+/// A statement that always violates a constraint.
 pub const FAILING: &str = "INSERT INTO counter VALUES (1, 0)";
 
 /// Returns the statements of a transaction that reads and writes. None of them depends on the pragmas of its stream.
@@ -94,33 +96,36 @@ pub fn transaction(op: OpId, random: &mut Random, value_bytes: u64) -> Vec<State
     statements
 }
 
-/// Whether a transaction can go on after this statement has failed. Half a transfer would lose money.
+/// Whether a transaction may continue after this statement has failed. It must not after half a transfer, which would
+/// change the total of the accounts, or without its row in `ops`.
 pub fn may_fail(statement: &Statement) -> bool {
     !statement.sql.contains("account ") && !statement.sql.contains("INTO ops")
 }
 
-/// Counts up to a number, which may take longer than `db_timeout` allows. Whether it does must be the same on all nodes. The column isn't
-/// in [`super::lines`], because plain SQLite always comes to the end.
+/// Counts up to a number, which may take longer than `db_timeout` allows. The statement must time out either on all
+/// nodes or on none. [`super::lines`] leaves out the column that it writes, because the model has no timeout and always
+/// completes the statement.
 pub const LONG: &str =
     "UPDATE noise SET b = (WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < ?)
     SELECT max(i) FROM n) WHERE rowid = (SELECT max(rowid) FROM noise)";
 
-/// The error of a write that has run out of time.
+/// The error message of a write that has timed out.
 pub const TIMEOUT: &str = "execute timeout";
 
-/// A write that may run out of time.
+/// Returns a write that may time out.
 pub fn long(op: OpId, random: &mut Random) -> Vec<Statement> {
     vec![append(op), statement(LONG, vec![json!(random.between(500, 8_000))])]
 }
 
-/// Stores SQLite's change counters. They must cover only their own request, even if other requests share its
-/// transaction.
+/// Returns a statement that stores SQLite's change counters in a row. The counters must cover only this statement's
+/// request, even if other requests share its transaction.
 pub fn count(op: OpId) -> Statement {
     let sql = "INSERT INTO noise(op, b) VALUES (?, changes() || ' ' || total_changes() || ' ' || last_insert_rowid())";
     statement(sql, vec![json!(op)])
 }
 
-/// Statements that belong together and may fail, because money, a parent or a table is missing.
+/// Returns statements that belong together and may fail, because an account has too little money, or a parent row or a
+/// table is missing.
 fn risky(op: OpId, random: &mut Random) -> Vec<Statement> {
     let parent = json!(random.below(8));
     match random.below(8) {
@@ -218,7 +223,7 @@ fn change(op: OpId, random: &mut Random, value_bytes: u64) -> Statement {
             statement(sql, vec![key, value(op, random, value_bytes)])
         }
         5 => {
-            // Few of these survive a careless conversion to text and back.
+            // Few of these random reals survive a conversion to text and back that loses precision.
             let real = f64::from_bits(random.between(0x3f00 << 48, 0x4200 << 48));
             statement("UPDATE kv SET v = ? WHERE k = ?", vec![json!(real), key])
         }

@@ -25,9 +25,9 @@ pub struct Director {
     chosen: Option<usize>,
     /// Nodes whose messages are held back.
     held: Vec<String>,
-    /// Whether the nodes can't reach the endpoint for changes.
+    /// Whether the nodes are cut off from the CDC endpoint.
     has_cut_endpoint: bool,
-    /// Longest time that a segment takes without a fault.
+    /// Maximum latency of a segment when there is no fault.
     latency_ms: u64,
     /// The machine on which copies of nodes are started.
     spare: Option<Machine>,
@@ -44,8 +44,8 @@ impl Director {
         self.steps.is_empty()
     }
 
-    /// Plays all steps that can be done at `now`. Returns why the scenario can't go on. Called after each step of the
-    /// simulation.
+    /// Plays all steps of the scenario that can be done at `now`. Called after each step of the simulation. Returns an
+    /// error message if the scenario is stuck.
     pub fn step(
         &mut self,
         sim: &mut turmoil::Sim<'_>,

@@ -1,4 +1,5 @@
-//! Faults that don't heal. In the liveness check ([`crate::clients::progress`]), each node outside of a healthy quorum has one.
+//! Faults that don't heal. In the liveness check ([`crate::clients::progress`]), each voter outside of a healthy quorum
+//! gets one such fault.
 
 use std::time::Duration;
 
@@ -21,9 +22,9 @@ pub enum LastingFault {
     Mute,
     /// Everything that other nodes send to it is lost.
     Deaf,
-    /// It can call other nodes, but they can't call it, as behind a firewall.
+    /// The node can open connections to other nodes, but they can't open connections to it, as behind a firewall.
     Shielded,
-    /// Its links have this round trip, which may be far beyond what the default flags are meant for.
+    /// The node's links have this round-trip time, which may be far beyond what the default flags are meant for.
     SlowLinks(Duration),
     /// Each of its fsyncs takes this long.
     SlowDisk(Duration),
@@ -69,7 +70,8 @@ impl LastingFault {
         }
     }
 
-    /// Ends these faults on all machines. What has begun to hang goes on hanging, so all nodes must be restarted next.
+    /// Ends the lasting faults on all machines. An operation that is already hanging stays hung, so all nodes must be
+    /// restarted next.
     pub fn end_all(all: &[Machine], options: &Options, shared: &Shared) {
         shared.keep_none_down();
         for machine in all {

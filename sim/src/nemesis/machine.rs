@@ -22,7 +22,7 @@ pub struct MachineNemesis {
     state: FaultState,
     /// When the process last went down.
     went_down: Option<Duration>,
-    /// Whether a scenario decides what happens. If so, faults neither begin nor end by themselves.
+    /// Whether a scenario controls this machine. If so, faults neither begin nor end by themselves.
     is_scripted: bool,
     shared: Shared,
 }
@@ -49,7 +49,8 @@ impl MachineNemesis {
     pub fn new(options: &Options, machine: Machine, shared: &Shared) -> Self {
         let nodes = options.cluster.names().len() as u64;
         let numbered = Numbered::new(machine.name(), options);
-        // After a takeover, one voter has the only copy until it has sent that to the others.
+        // After a takeover, one voter has the only copy of the database until it has sent it to the others. That copy
+        // must not be corrupted.
         let may_be_alone = options.origin == Origin::Rqlite && options.cluster.is_first(machine.name());
         let may_rot = options.has_rot && options.cluster.may_rot(machine.name()) && !may_be_alone;
         let mut nemesis = Self {
@@ -69,7 +70,7 @@ impl MachineNemesis {
         if let Some(failure) = &options.only_failure {
             nemesis.machine.disk.arm(failure.clone());
             nemesis.machine.disturb();
-            // The run ends before this fault does.
+            // This fault never ends, so the failure stays armed for the whole run.
             nemesis.state = FaultState::Disturbed(Fault::ChangeError, Duration::MAX);
         }
         nemesis
@@ -87,7 +88,8 @@ impl MachineNemesis {
                 let mut random = self.random.fork("full disk");
                 let is_full = is_active && !self.is_scripted && random.chance(1, 8);
                 if is_full {
-                    // Everything that the node applies again has to fit into the rest of the disk.
+                    // Start on a nearly full disk. All entries that the node replays have to fit into the remaining
+                    // space.
                     self.fill(random.below(300_000));
                 }
                 self.machine.begin();
@@ -96,7 +98,7 @@ impl MachineNemesis {
                     self.state =
                         FaultState::Disturbed(Fault::FullDisk, now + Duration::from_millis(random.between(500, 5_000)));
                 } else if is_active && !self.is_scripted && self.random.chance(1, 4) {
-                    // The power soon fails again, mostly in the middle of the node's recovery.
+                    // Let the power fail again soon, usually in the middle of the node's crash recovery.
                     self.arm_at("", Counted::Changes, 40, Error::PowerCut);
                     self.machine.disturb();
                     self.state = FaultState::Disturbed(Fault::PowerLossMidway, now + Duration::from_secs(1));
@@ -140,7 +142,7 @@ impl MachineNemesis {
         self.heal();
     }
 
-    /// Half of the time, keeps a machine that is down so for some seconds more.
+    /// If the machine is down, delays its start by a few seconds, with a chance of one half.
     pub fn delay_start(&mut self) {
         if let FaultState::Down(until) = &mut self.state
             && self.random.fork("late").chance(1, 2)
@@ -149,7 +151,7 @@ impl MachineNemesis {
         }
     }
 
-    /// Names of all faults that were injected, by which a run can leave them out.
+    /// Returns the names of all faults so far. `--without` takes these names.
     pub fn names(&self) -> &[String] {
         &self.numbered.names
     }
@@ -244,7 +246,7 @@ impl MachineNemesis {
             }
             Fault::ClockJump => {
                 self.count(fault);
-                // By hours, or by years.
+                // The clock jumps by hours, or sometimes by years.
                 let scale = self.random.one_of([1, 1, 1, 30_000]);
                 let jump_ms = (self.random.below(20_000_000) as i64 - 10_000_000) * scale;
                 self.machine.clock.jump(jump_ms);
@@ -297,7 +299,7 @@ impl MachineNemesis {
         }
         self.shared.trace.line(format_args!("{} fault goes down: {end:?}", self.machine.name()));
         self.went_down = Some(now);
-        // The power goes first, so that no destructor can write.
+        // Cut the power before the process is dropped, so that no destructor can write to the disk.
         self.machine.disk.cut();
         sim.crash(self.machine.name());
         self.count_fired();
@@ -323,7 +325,7 @@ impl MachineNemesis {
         }
     }
 
-    /// Counts an armed failure if it has happened.
+    /// Counts the current fault if its armed disk failure has really been triggered.
     fn count_fired(&mut self) {
         if let FaultState::Disturbed(fault, _) = self.state
             && matches!(fault, Fault::ChangeError | Fault::ReadError | Fault::ChangeNoSpace | Fault::FailedSync)
@@ -333,7 +335,7 @@ impl MachineNemesis {
         }
     }
 
-    /// Records that the node could notice `fault`.
+    /// Counts `fault` as one that has really hit the node, and was not just planned.
     fn count(&mut self, fault: Fault) {
         self.shared.history().reached.fault(format!("{fault:?}"));
     }

@@ -1,5 +1,5 @@
-//! The *nemesis* makes things go wrong: it injects the faults of [`crate::plan::faults`] as the seed decides, and plays
-//! scenarios and mistakes of operators.
+//! The *nemesis* is the fault injector. It injects the faults of [`crate::plan::faults`] as the seed decides, and plays
+//! scenarios and operators' mistakes.
 
 pub mod lasting;
 
@@ -39,7 +39,7 @@ pub struct Nemesis {
     is_finished: bool,
 }
 
-/// A mistake that an operator makes during a drawn run.
+/// A mistake that an operator makes during a random run.
 struct Mistake {
     /// When the mistake is due, counted from the start of the chaos phase. From then on nothing else disturbs the
     /// cluster.
@@ -49,8 +49,9 @@ struct Mistake {
     director: Director,
 }
 
-/// Time without faults before an operator's mistake. Meanwhile, nodes that are down start, and nodes that were removed
-/// join again. A node that was asked to stop just before may need ten seconds for that, if a client doesn't read.
+/// Time without faults before an operator's mistake. During this time, nodes that are down start, and nodes that were
+/// removed join again. It is this long because a node that was just asked to stop may take ten seconds to do so, if one
+/// of its clients doesn't read its response.
 const CALM: Duration = Duration::from_secs(15);
 
 impl Nemesis {
@@ -77,7 +78,7 @@ impl Nemesis {
         }
     }
 
-    /// Names of all faults that were injected, by which a run can leave them out.
+    /// Returns the names of all faults so far. `--without` takes these names.
     pub fn names(&self) -> impl Iterator<Item = &String> {
         self.machines.iter().flat_map(MachineNemesis::names).chain(self.network.names())
     }
@@ -148,7 +149,7 @@ impl Nemesis {
         self.recovery = None;
         self.shared.trace.line(format_args!("fault peers.json for all"));
         self.machines.iter_mut().for_each(|nemesis| nemesis.interrupt(sim, now));
-        // The operator gets to the last machine later.
+        // Sometimes the operator restarts the last machine later than the others.
         self.machines.iter_mut().skip(2).last().into_iter().for_each(MachineNemesis::delay_start);
         give_peers(self.machines.iter().map(|nemesis| &nemesis.machine), &self.shared);
     }
@@ -165,7 +166,8 @@ impl Nemesis {
     /// Reacts to what the nodes have done.
     fn react(&mut self, now: Duration) {
         let history = self.shared.history();
-        // After a boot, the data of the other nodes isn't part of the cluster any more. They lose it and join again.
+        // A boot replaces the database of a single node outside of the log, so the data of the other nodes no longer
+        // belongs to the cluster. Wipe them, and let them join again.
         for alone in history.booted.values().skip(self.boots) {
             let others = self.machines.iter().filter(|nemesis| nemesis.machine.name() != alone);
             others.for_each(|nemesis| nemesis.machine.wipe());
@@ -187,9 +189,10 @@ impl Nemesis {
     /// Ends all faults for the rest of the run.
     pub fn end(&mut self, sim: &mut turmoil::Sim<'_>, now: Duration) {
         self.heal(sim, now);
-        // Otherwise a node that needs a snapshot, and has no space for it, would never recover.
+        // Remove the size limit of the disks. Otherwise a node that needs a snapshot, and has no space for it, would
+        // never recover.
         self.machines.iter().for_each(|nemesis| nemesis.machine.disk.set_size(None));
-        // The final checks read the database of each node, and expect no error.
+        // Remove silent corruption too, because the final checks read the database of each node and expect no error.
         self.machines.iter().for_each(|nemesis| nemesis.machine.disk.end_rot());
     }
 

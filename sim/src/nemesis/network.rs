@@ -17,7 +17,7 @@ pub struct NetworkNemesis {
     nodes: Vec<String>,
     faults: Vec<(NetworkFault, u64)>,
     gap_ms: (u64, u64),
-    /// Longest time that a segment takes without a fault.
+    /// Maximum latency of a segment when there is no fault.
     latency_ms: u64,
     tick_ms: u64,
     shared: Shared,
@@ -96,13 +96,13 @@ impl NetworkNemesis {
         self.numbered.gap(if self.again > 0 { (50, 2_000) } else { self.gap_ms })
     }
 
-    /// Names of all faults that were injected, by which a run can leave them out.
+    /// Returns the names of all faults so far. `--without` takes these names.
     pub fn names(&self) -> &[String] {
         &self.numbered.names
     }
 
-    /// Called when a load has begun. Half of the time a fault follows within 150 ms, so that it hits the load on its
-    /// way, sometimes at its commit.
+    /// Called when a load has begun. Half of the time, schedules a fault within the next 150 ms, so that the fault hits
+    /// the load while it is being replicated or committed.
     pub fn inject_soon(&mut self, now: Duration) {
         if self.present.is_none() && self.random.chance(1, 2) {
             self.next = now + Duration::from_millis(self.random.below(150));
@@ -110,8 +110,8 @@ impl NetworkNemesis {
         }
     }
 
-    /// Called when the commit of a load is proposed. Now and then the leader is cut off while the entry and its answers are on their way, so
-    /// that the outcome of the load is unknown.
+    /// Called when the commit of a load is proposed. Sometimes cuts the leader off while the entry or the followers'
+    /// answers are in flight, so that the outcome of the load is unknown.
     pub fn depose_during_round_trip(&mut self, now: Duration) {
         if self.present.is_none() && self.random.chance(1, 4) {
             self.next = now + Duration::from_millis(self.random.below(2 * (self.latency_ms + self.tick_ms)));
@@ -188,7 +188,7 @@ pub fn partition(sim: &turmoil::Sim<'_>, left: &[String], right: &[String]) {
     }
 }
 
-/// Makes the links between `nodes` fail at this part of all segments.
+/// Makes the links between `nodes` lossy. `part` is the probability that a link fails at a segment.
 pub fn lose(sim: &mut turmoil::Sim<'_>, nodes: &[String], part: f64) {
     for (a, b) in pairs(nodes) {
         sim.set_link_fail_rate(a.as_str(), b.as_str(), part);

@@ -1,5 +1,5 @@
-//! Gives each fault a number, and random numbers of its own. So it stays the same when the run leaves out others
-//! ([`crate::plan::parts`]).
+//! Gives each fault a number, and its own stream of random numbers. A fault therefore stays the same when other faults
+//! are left out to shrink a run ([`crate::plan::parts`]).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,7 +13,7 @@ pub struct Numbered {
     random: Random,
     last: u64,
     left_out: BTreeSet<String>,
-    /// Names of the faults so far, also of those that were left out.
+    /// Names of the faults so far, including those that were left out.
     pub names: Vec<String>,
 }
 
@@ -23,7 +23,7 @@ impl Numbered {
         Self { owner: owner.into(), random, last: 0, left_out: options.left_out.clone(), names: Vec::new() }
     }
 
-    /// Goes on to the next fault. Returns whether the run leaves it out.
+    /// Advances to the next fault. Returns whether the run leaves that fault out.
     pub fn is_next_left_out(&mut self) -> bool {
         self.last += 1;
         let name = format!("{}-fault-{}", self.owner, self.last);

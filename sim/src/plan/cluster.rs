@@ -1,4 +1,4 @@
-//! Which nodes there are, and what happens to them together.
+//! The options of a cluster as a whole: which nodes it has, and which faults and changes affect several of them.
 
 use std::time::Duration;
 
@@ -27,9 +27,9 @@ impl Node {
 pub struct Cluster {
     /// Number of nodes that form the cluster together. With 0 or 1, a single node starts it alone.
     pub voters: u64,
-    /// Number of nodes that join later, with a vote.
+    /// Number of voters that join later.
     pub late: u64,
-    /// Number of nodes that join without a vote.
+    /// Number of read replicas. They also join later.
     pub non_voters: u64,
     /// When the nodes that join are started, in milliseconds.
     pub late_ms: u64,
@@ -47,9 +47,11 @@ pub struct Cluster {
     pub is_encrypted: bool,
     /// Whether the nodes begin with an older version. In a random run, all of them are upgraded during the chaos phase.
     pub begins_old: bool,
-    /// Whether this is the single node `o1`, which runs beside another cluster.
+    /// Whether this cluster is a *neighbour*: the single node `o1`, which runs beside the main cluster and has the same
+    /// backup settings.
     pub is_neighbour: bool,
-    /// Time from the start of the chaos phase until an operator makes a mistake, and which one of [`MISTAKES`].
+    /// Time from the start of the chaos phase until an operator makes a mistake, and the position of that mistake in
+    /// [`MISTAKES`].
     pub mistake: Option<(Duration, usize)>,
 }
 
@@ -79,7 +81,7 @@ impl Cluster {
             begins_old,
             is_neighbour: false,
             mistake: (voters >= 3 && mistakes.chance(1, 2)).then(|| {
-                // The last mistake needs a node without a vote, and those start late.
+                // The last mistake needs a read replica, and read replicas start late.
                 let number = mistakes.below(MISTAKES.len() as u64 - u64::from(non_voters == 0)) as usize;
                 let begins_ms = if number + 1 == MISTAKES.len() { late_ms } else { 0 };
                 (Duration::from_millis(begins_ms + mistakes.between(2_000, 10_000)), number)
@@ -100,8 +102,9 @@ impl Cluster {
         self.names().len() > 1
     }
 
-    /// Whether the disk of the node `name` may damage its database. A sound copy has to remain, whichever nodes the operator removes. So
-    /// only one voter of at least three may, and not `n1`, which always stays.
+    /// Whether the disk of the node `name` may silently corrupt its database. An intact copy has to remain, whichever
+    /// nodes the operator removes. Corruption is therefore limited to clusters with at least three voters, and there to
+    /// the read replica and one voter. That voter is not `n1`, which the operator never removes.
     pub fn may_rot(&self, name: &str) -> bool {
         self.voters >= 3 && ["n3", "r1"].contains(&name)
     }
@@ -124,7 +127,8 @@ impl Cluster {
     pub fn arguments(&self, name: &str, address: impl Fn(&str) -> String) -> Vec<String> {
         let join = format!("-join={}", self.hosts(address));
         match () {
-            // Machines of other names then belong to other clusters.
+            // A single node has no cluster to join. If the plan has only one node, machines with other names start
+            // clusters of their own.
             () if self.voters <= 1 && (self.is_first(name) || !self.is_cluster()) => Vec::new(),
             () if self.is_first(name) => {
                 let find = if self.discovers { "-disco-mode=dns".into() } else { join };

@@ -1,9 +1,9 @@
-//! How far apart the machines of a run are, and how slow their disks. These aren't faults: they last for the whole run, and the
-//! server has to work under them with its default flags.
+//! The *conditions* of a run: how far apart its machines are, and how slow their disks are. Conditions aren't faults:
+//! they last for the whole run, and the server has to work under them with its default flags.
 //!
 //! Source: `docs/guide/clusters.md#clusters-across-zones-and-regions`.
 
-/// The worst conditions that a run has anywhere. Each link and each disk draws its own value up to these.
+/// The worst conditions in a run. Each link and each disk draws its own value, up to these limits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Conditions {
     /// Round trip between two nodes. 0: they are as close to each other as to their clients.
@@ -15,7 +15,7 @@ pub struct Conditions {
 }
 
 impl Conditions {
-    /// Returns how many times longer than usual a client should be prepared to wait.
+    /// Returns the factor by which clients multiply their timeouts under these conditions.
     pub fn slowdown(&self) -> u32 {
         1 + ((self.round_trip_ms + self.sync_ms) / 200) as u32
     }

@@ -1,18 +1,19 @@
-//! The faults that a run can have. To add one, add a variant and a row in `ALL`. The compiler then asks for the code
-//! that injects it ([`crate::nemesis`]).
+//! The faults that a run can have. To add a fault, add a variant and a row in `ALL`. The compiler then points to the
+//! `match` that has to inject it ([`crate::nemesis`]).
 //!
-//! A run fails if a node stops by itself, unless `Machine::disturb` was called for its present process. `inject` in
-//! `nemesis/machine.rs` calls it for the faults after which a node may stop, mostly those of the disk.
+//! A run fails if a node stops by itself, unless `Machine::disturb` was called for its current process. `inject` in
+//! `sim/src/nemesis/machine.rs` calls that function for the faults after which a node may stop, which are mostly disk
+//! faults.
 
 /// A fault of a single machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// The process is asked to stop, and shuts down gracefully.
     Stop,
-    /// The process is killed between two operations, and the machine runs on. Nothing that was written is lost, so
-    /// nothing that was acknowledged may be.
+    /// The process is killed between two operations, and the machine keeps running. The disk loses no writes, not even
+    /// unsynced ones, so the node must not lose anything that it has acknowledged.
     Kill,
-    /// The power fails between two operations. What no sync covered is lost, torn or reordered.
+    /// The power fails between two operations. Writes that no fsync has covered are lost, torn or reordered.
     PowerLoss,
     /// The power fails in the middle of the work, at an operation on the disk. All writes and syncs must be in the
     /// right order to survive this.
@@ -29,16 +30,18 @@ pub enum Fault {
     /// The disk is nearly full for some seconds. Writes may be refused, but none may be half done. The node must also
     /// be able to start again (`docs/design/hazards.md#s57`).
     FullDisk,
-    /// Work on the disk takes longer for some seconds: all of it, or that of one kind of lane, which the others then overtake.
+    /// Work on the disk takes longer for some seconds. This affects either all lanes, or only one kind of lane, which
+    /// the other lanes then overtake.
     SlowDisk,
     /// The process is paused for some time, beginning at any step of any of its tasks, and then goes on.
     Freeze,
     /// The wall clock jumps, perhaps back by years. Entries carry their own time, and nothing else may depend on the
     /// clock.
     ClockJump,
-    /// A bit flips in the main file, the WAL or the checksums. No client may see it, and no other node or backup may get it.
+    /// A bit flips in the main file, the WAL or the checksum file. The corrupt data must not reach a client, another
+    /// node or a backup.
     FlippedBit,
-    /// A write to one of these files lands in the wrong place, and the disk reports success.
+    /// A write to the main file, the WAL or the checksum file lands in the wrong place, and the disk reports success.
     MisdirectedWrite,
 }
 
@@ -59,8 +62,8 @@ impl Fault {
         (Self::ClockJump, 2),
     ];
 
-    /// The faults that damage the database silently, with their weights. Only a minority of the nodes has them
-    /// ([`Cluster::may_rot`](super::cluster::Cluster::may_rot)), so they are frequent there.
+    /// The faults that corrupt the database silently, with their weights. Only a minority of the nodes can have them
+    /// ([`Cluster::may_rot`](super::cluster::Cluster::may_rot)), so their weights are high to make up for that.
     pub const SILENT: &[(Self, u64)] = &[(Self::FlippedBit, 16), (Self::MisdirectedWrite, 16)];
 }
 
@@ -69,7 +72,7 @@ impl Fault {
 pub enum NetworkFault {
     /// The nodes fall into two groups that can't reach each other.
     Partition,
-    /// One node can't reach the others, nor they it.
+    /// One node is cut off from all others, in both directions.
     Isolate,
     /// Everything that one node sends is lost, but it still receives.
     OneWay,
@@ -77,8 +80,8 @@ pub enum NetworkFault {
     Bridge,
     /// Messages between two nodes are held back, and all delivered at once when the fault ends.
     Hold,
-    /// Links between nodes fail now and then, and lose what is sent until they work again. Nothing is sent twice, so a
-    /// connection that lost something falls silent.
+    /// Links between nodes fail now and then, and drop segments until they work again. The simulated TCP never
+    /// retransmits, so a connection that has lost a segment stays silent.
     Loss,
     /// Messages between all nodes take much longer.
     Slow,

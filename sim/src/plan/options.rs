@@ -1,6 +1,7 @@
 //! The options of a run: sizes, speeds, the mix of calls, and which faults are possible.
 //!
-//! Each seed leaves out some kinds of calls and faults, so that the others meet more often. [`super::swarm`] does the same for features.
+//! Each seed leaves out some kinds of calls and faults, so that the remaining kinds coincide more often.
+//! [`super::swarm`] does the same for features.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,18 +22,19 @@ use crate::random::Random;
 use crate::world::disk::{Counted, Error, Failure};
 use crate::world::net::Link;
 
-/// Where the data comes from that a cluster begins with.
+/// Where a cluster's initial data comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
     /// A client creates the schema.
     Empty,
     /// The nodes take over the data directories of rqlite.
     Rqlite,
-    /// The nodes have `-auto-restore`.
+    /// The nodes restore a backup from the object store, with `-auto-restore`.
     Store,
 }
 
-/// The program that a node runs, unless it begins with an older one and is upgraded.
+/// The version of the program that a node runs. A node that begins with an older version runs this one after its
+/// upgrade.
 #[derive(Clone, Copy, Debug)]
 pub struct Version {
     /// The highest format version that the program knows.
@@ -60,10 +62,11 @@ pub struct Options {
     /// Planned length of the phase with calls and faults, in simulated seconds. It begins when the schema is there; the
     /// final checks follow it.
     pub seconds: u64,
-    /// With fewer acknowledged writes than this, or fewer than twice as many calls, a random run proves nothing.
+    /// Minimum number of acknowledged writes. A random run with fewer writes, or with fewer than twice as many calls,
+    /// proves nothing and fails.
     pub writes_min: u64,
-    /// How long each machine runs before the next one does. Most of a run's cost is in its ticks, so long ones make it cheap. Short ones
-    /// let messages arrive at more different times.
+    /// How long each machine runs before the next machine does. Most of a run's CPU time is proportional to its number
+    /// of ticks, so long ticks make a run cheap. Short ticks vary the arrival times of messages more finely.
     pub tick_ms: u64,
     /// Shortest and longest time that a segment takes through the network.
     pub latency_ms: (u64, u64),
@@ -73,33 +76,35 @@ pub struct Options {
     pub clock_drift_ms: i64,
     /// Longest service time of a job on a lane.
     pub lane_longest_ms: u64,
-    /// The lanes that a fault can slow down by themselves.
+    /// The lanes that a fault can slow down individually.
     pub slow_lanes: &'static [&'static str],
     pub clients: u64,
     pub workload: Workload,
     /// The faults that this run can have on each machine, with their weights.
     pub faults: Vec<(Fault, u64)>,
-    /// Whether the disks of a minority also have the [silent faults](Fault::SILENT).
+    /// Whether the disks of a minority of the nodes also have the [silent faults](Fault::SILENT).
     pub has_rot: bool,
     /// Shortest and longest time between two faults.
     pub fault_gap_ms: (u64, u64),
     pub node: Node,
-    /// The leader keeps no log for a follower that has been silent for this long.
+    /// The leader stops keeping log entries for a follower that hasn't answered for this long.
     pub away_after: Duration,
     /// Size of each disk in bytes, if the disks are nearly full throughout the run. `None`: there is plenty of space.
     pub disk_bytes: Option<u64>,
     pub cluster: Cluster,
-    /// Whether changes of rows are delivered to an endpoint.
+    /// Whether change data capture is on, so that changes of rows are delivered to an endpoint.
     pub delivers_changes: bool,
-    /// The settings for that, with their values as JSON.
+    /// The settings of change data capture, with their values as JSON.
     pub delivery: Vec<(&'static str, &'static str)>,
     pub version: Version,
     pub origin: Origin,
-    /// Time from the start of the chaos phase until all nodes are lost. Then a new cluster starts from the store.
+    /// Time from the start of the chaos phase until all nodes are lost. A new cluster then starts from the backups in
+    /// the object store.
     pub disaster: Option<Duration>,
-    /// The origin of another cluster that has the same settings for backups, if there is one.
+    /// If the run has a neighbour, where its initial data comes from. A neighbour is a second cluster with the same
+    /// backup settings.
     pub neighbour: Option<Origin>,
-    /// The object store for automatic backups. `None`: there are none.
+    /// The object store for automatic backups. `None`: the run has no automatic backups.
     pub storage: Option<Storage>,
     /// A disk failure that is armed from the start. Such a run is short, and has no other faults.
     pub only_failure: Option<Failure>,
@@ -225,8 +230,9 @@ impl Options {
     fn with_timing(mut self, mut random: Random) -> Self {
         let kind = random.below(6);
         if kind == 1 {
-            // Here the lease is as long as it may be, so others can lead soon after it has run out. Only clients that read
-            // all the time notice it if the old leader then still answers.
+            // With these timeouts the lease has its maximum length, so a new leader can be elected soon after it
+            // expires. If the old leader still answers reads then, it does so only briefly. Add probes, which read all
+            // the time, to catch that.
             (self.workload.probes, self.workload.probe_levels) = (2, &["weak", FRESH]);
             self.clients += 2;
         }
@@ -244,8 +250,8 @@ impl Options {
         self
     }
 
-    /// Lets every third run deliver changes of rows. The disks are large, and the endpoint is seldom 8 MiB behind, so no change has to be
-    /// removed.
+    /// Turns on change data capture in about every third run. These runs have large disks, and the endpoint is seldom 8
+    /// MiB behind, so no node has to drop an undelivered change.
     fn with_changes(mut self, mut random: Random) -> Self {
         self.delivers_changes = random.chance(2, 5) && self.disk_bytes.is_none();
         if self.delivers_changes && random.chance(1, 2) {
@@ -254,7 +260,7 @@ impl Options {
         self
     }
 
-    /// Draws the flags, and lets every third run have the default checkpoints.
+    /// Draws the flags, and gives every third run the default settings for checkpoints.
     fn with_settings(mut self, mut random: Random) -> Self {
         let drawn = settings::draw(FLAGS, &random).into_iter().map(|(name, value)| &*format!("{name}={value}").leak());
         let flags = self.node.flags.iter().copied().chain(drawn).collect::<Vec<_>>().leak();
@@ -285,14 +291,15 @@ impl Options {
         self.disaster = random.chance(1, 3).then(|| Duration::from_millis(random.between(5_000, 30_000)));
         self.neighbour = random.chance(1, 4).then(|| random.one_of([Origin::Empty, Origin::Store]));
         if self.disaster.is_some() || self.neighbour.is_some() {
-            // A recovery that lacks an object must fail.
+            // Don't let the object store lose objects: the other cluster's restore would rightly fail if one was
+            // missing.
             storage.losses = 0;
         }
         self
     }
 
-    /// Gives every third cluster of three or more voters a *storm*: its leader changes all the time, its nodes are slow or die, and more
-    /// clients have a request under way when that happens.
+    /// Gives every third cluster of three or more voters a *storm*: its leader changes all the time, and its nodes are
+    /// slow or get killed. The run also has more clients, so that more requests are in flight when that happens.
     fn with_storm(mut self, mut random: Random) -> Self {
         if self.cluster.voters < 3 || !random.chance(1, 3) {
             return self;
@@ -311,7 +318,8 @@ impl Options {
         self
     }
 
-    /// The options of the cluster that starts from the store after a disaster. It has the new version.
+    /// Returns the options of the cluster that starts from the object store after a disaster. Its nodes run the new
+    /// version from the start.
     pub fn successor(&self) -> Self {
         let cluster = Cluster { begins_old: false, mistake: None, ..self.cluster.clone() };
         Self { seconds: self.seconds / 2, cluster, origin: Origin::Store, disaster: None, ..self.forked("successor") }
@@ -358,9 +366,9 @@ impl Options {
         }
     }
 
-    /// Options of a short run in which the disk's `nth` change fails, and nothing else. Writes, loads, backups,
-    /// checkpoints and purges follow each other closely, so that a few hundred operations include every step of all of
-    /// them.
+    /// Returns the options of a short run whose only fault is that the `nth` change of the disk fails. Writes, loads,
+    /// backups, checkpoints and purges follow each other closely, so that a few hundred disk operations cover every
+    /// step of each of them.
     pub fn failing_at(seed: u64, nth: u64, error: Error) -> Self {
         let only_failure = Failure { counted: Counted::Changes, path: String::new(), after: nth, error };
         Self {
@@ -388,7 +396,7 @@ impl Options {
             return self;
         }
         let is_far = self.cluster.is_cluster() && random.chance(1, 2);
-        // Runs with nearly full disks write values of 400 kB.
+        // Runs with nearly full disks write values of 400 kB, which would take too long on a link with low bandwidth.
         let is_narrow = is_far && self.disk_bytes.is_none() && random.chance(1, 2);
         self.conditions = Conditions {
             round_trip_ms: if is_far { random.one_of([50, 150, 300, 400, 400]) } else { 0 },
@@ -396,7 +404,8 @@ impl Options {
             sync_ms: if random.chance(1, 4) { random.one_of([30, 150, 300]) } else { 0 },
         };
         if self.conditions.slowdown() > 1 {
-            // Here a restart takes longer than the timeouts that seeds draw for reaping, so a replica could never be sure to stay a member.
+            // Turn reaping off. Under slow conditions, a restart takes longer than the reap timeouts that seeds draw,
+            // so a read replica could be removed at every restart.
             let others = self.node.flags.iter().copied().filter(|flag| !flag.starts_with("-raft-reap-"));
             self.node.flags = others.collect::<Vec<_>>().leak();
         }
@@ -408,7 +417,7 @@ impl Options {
     pub fn link(&self, a: &str, b: &str) -> Link {
         let Conditions { round_trip_ms, bytes_per_second, .. } = self.conditions;
         let round_trip_ms = self.up_to(round_trip_ms, &format!("link {} {}", a.min(b), a.max(b)));
-        // The network below adds its own latency.
+        // Subtract the latency that the underlying network adds to every segment.
         let one_way_ms = (round_trip_ms / 2).saturating_sub(self.latency_ms.1 + self.tick_ms);
         Link { one_way: Duration::from_millis(one_way_ms), bytes_per_second }
     }

@@ -5,7 +5,7 @@
 use super::options::{Options, Origin};
 use super::steps::MISTAKES;
 
-/// A part of a run: its name, and how to leave it out.
+/// A part of a run: its name, and a function that removes it from the options.
 type Part = (&'static str, fn(&mut Options));
 
 /// All parts except faults.
@@ -72,7 +72,8 @@ fn keep_voters(options: &mut Options, most: u64) {
     }
 }
 
-/// Each flag is a part. Raft's timeouts depend on each other, so they are one together.
+/// Returns the name of the part that `flag` belongs to. Each flag is a part of its own, except for Raft's timeouts.
+/// These depend on each other, so they form one part.
 fn part_of(flag: &'static str) -> &'static str {
     let name = flag[1..].split('=').next().unwrap_or_default();
     let is_timeout =
@@ -81,7 +82,7 @@ fn part_of(flag: &'static str) -> &'static str {
 }
 
 impl Options {
-    /// Leaves out the part `name`. A name that isn't in the table is that of a fault.
+    /// Leaves out the part `name`. A name that is neither in [`PARTS`] nor a flag is the name of a fault.
     pub fn leave_out(&mut self, name: &str) {
         self.left_out.insert(name.into());
         if PARTS.iter().any(|(part, _)| *part == name) {
@@ -91,7 +92,7 @@ impl Options {
         self.node.flags = others.collect::<Vec<_>>().leak();
     }
 
-    /// Changes the options as if the part `name` of the table had never been drawn.
+    /// Changes the options as if the part `name`, which must be in [`PARTS`], had never been drawn.
     pub(super) fn switch_off(&mut self, name: &str) {
         let (_, leave_out) = PARTS.iter().find(|(part, _)| *part == name).expect("the part is in the table");
         leave_out(self);

@@ -1,11 +1,13 @@
-//! The flags and settings that a seed draws. Each keeps its default in most runs. The test below names those that no run has.
+//! The flags and settings that a seed draws. Each keeps its default in most runs. The test at the end of this file
+//! lists the flags and settings that no run uses, with the reasons.
 
 use crate::random::Random;
 
 /// The file for `-auth`.
 pub const USERS: &str = "/users.json";
 
-/// Flags, each with its other values. Raft's timeouts are drawn together (`Options::with_timing`).
+/// Flags, each with the values other than its default that a seed can draw. Raft's timeouts aren't here, because they
+/// are drawn together (`Options::with_timing`).
 pub const FLAGS: &[(&str, &[&str])] = &[
     ("-attest-int", &["20s", "20s", "0s"]),
     ("-auth", &[USERS]),
@@ -31,10 +33,11 @@ pub const FLAGS: &[(&str, &[&str])] = &[
     ("-write-queue-tx", &["true"]),
 ];
 
-/// Voters don't get these flags: the last ones to leave could not join again.
+/// Flags that only read replicas get. They make a node leave the cluster when it stops, and the last voters to leave
+/// could not join again.
 pub const ONLY_FOR_REPLICAS: [&str; 2] = ["-raft-cluster-remove-shutdown", "-raft-remove-shutdown"];
 
-/// The keys in the file of `-cdc-config`, each with its other values as JSON.
+/// The keys in the file of `-cdc-config`, each with the values other than its default that a seed can draw, as JSON.
 pub const DELIVERY: &[(&str, &[&str])] = &[
     ("high_watermark_interval", &[r#""100ms""#, r#""10s""#]),
     ("max_batch_delay", &[r#""10ms""#, r#""2s""#]),
@@ -61,7 +64,7 @@ mod tests {
 
     use super::*;
 
-    /// What the options of a run decide in other ways than by the tables above.
+    /// The flags and settings that runs use, but that don't come from the tables above.
     const DRAWN_ELSEWHERE: &str = "
         -auto-backup -auto-restore -bootstrap-expect -cdc-config -disco-mode -http-addr -http-adv-addr -join -join-as -join-attempts
         -join-interval -node-ca-cert -node-cert -node-id -node-key -node-verify-client -node-verify-server-name -raft-addr
@@ -70,7 +73,7 @@ mod tests {
         version type sub interval history history.every history.base_every history.keep history.keep_hourly history.renew_after
         no_compress vacuum timestamp keep verify adopt encrypt_to decrypt_with at latest timeout endpoint";
 
-    /// What no run has, and why.
+    /// The flags and settings that no run uses, with the reasons.
     const NOT_DRAWN: &[(&str, &str)] = &[
         (
             "-at -auto-backup-test -check-takeover -drill -dry-run -hash-password -history -prove -prune -query -restore-from \
@@ -130,7 +133,8 @@ mod tests {
         assert_eq!(all.symmetric_difference(&known).collect::<Vec<_>>(), Vec::<&&str>::new());
     }
 
-    /// With this flag, a statement that fails takes other clients' queued writes with it.
+    /// With `-write-queue-tx`, a failing statement also rolls back the queued writes of other clients. The clients have
+    /// to know of the flag, so that they queue only statements that succeed.
     #[test]
     fn the_clients_of_every_cluster_know_whether_its_queue_has_transactions() {
         let drawn = (0..200).map(crate::plan::options::Options::draw);

@@ -1,4 +1,4 @@
-//! What can happen in a scenario, and what a careless operator does.
+//! The steps of scenarios, and the mistakes of a careless operator.
 
 use std::time::Duration;
 
@@ -6,7 +6,8 @@ use crate::world::disk::Error;
 use Step::*;
 use Who::*;
 
-/// A short time after which a silent follower counts as away.
+/// A shortened value for `Options::away_after`: the time after which the leader stops keeping log entries for a
+/// follower that doesn't answer.
 pub const SOON_AWAY: Duration = Duration::from_secs(2);
 
 /// The nodes that a step is for.
@@ -16,7 +17,7 @@ pub enum Who {
     Leader,
     /// The first node that doesn't lead.
     Follower,
-    /// The node that the last step for a single node was for.
+    /// The node that was chosen by the most recent step for a single node.
     Same,
     Named(&'static str),
     Everyone,
@@ -27,33 +28,34 @@ pub enum Who {
 pub enum Step {
     /// Waits for this many milliseconds.
     Wait(u64),
-    /// Waits until the leader keeps no log for the nodes that it hasn't heard from since before this step. In a scenario with this step,
-    /// that takes [`SOON_AWAY`] instead of half a minute.
+    /// Waits until the leader stops keeping log entries for the nodes that were already silent before this step. In a
+    /// scenario with this step, that takes [`SOON_AWAY`] instead of half a minute.
     Away,
     /// Waits until this event has happened once more (see [`crate::reached`]).
     Until(&'static str),
     /// Waits until the nodes have gone down, because their process ended or their power failed.
     Down(Who),
-    /// Cuts the nodes off: they can't reach the others, nor the others them.
+    /// Cuts the nodes off from all other nodes, in both directions.
     Isolate(Who),
     /// Ends [`Step::Isolate`], but no other fault.
     Rejoin(Who),
-    /// Cuts the node off together with another one. These two still reach each other.
+    /// Cuts the node and the named node off from all others. The two can still reach each other.
     Strand(Who, &'static str),
     /// Loses everything that the nodes send. They still receive.
     Mute(Who),
     /// Holds back all messages between the nodes and the others. [`Step::Heal`] delivers them at once.
     Hold(Who),
-    /// Makes links between nodes fail at this many of a thousand segments. A link that failed loses segments until it
-    /// works again.
+    /// Makes the links between nodes lossy: a link fails at this many out of a thousand segments. A failed link drops
+    /// segments until it works again.
     Loss(u64),
     /// Makes segments take up to this many milliseconds.
     Slow(u64),
-    /// Makes half of what the nodes receive from others arrive late, on each connection by itself.
+    /// Delays half of the data that the nodes receive from other nodes. Each connection is delayed independently, so
+    /// connections overtake each other.
     Delay(Who),
     /// Makes all lookups of nodes' names fail, as if no name server answered.
     Nameless,
-    /// Cuts the endpoint for changes off from all nodes. Only a scenario with this step has an endpoint.
+    /// Cuts the CDC endpoint off from all nodes. Only a scenario with this step has change data capture.
     Unreachable,
     /// Ends all faults of the network.
     Heal,
@@ -66,7 +68,7 @@ pub enum Step {
     Start(Who),
     /// Asks the processes to stop, as SIGTERM does. They start again when they have ended.
     Stop(Who),
-    /// Makes the next change fail of any file whose path contains this text.
+    /// Makes the next change to a file fail with this error. Only files whose path contains this string are affected.
     Arm(Who, &'static str, Error),
     /// Leaves this many bytes free on the disk.
     Fill(Who, u64),
@@ -89,7 +91,8 @@ pub enum Step {
     Restore(Who),
     /// Restarts the nodes with an empty disk.
     Wipe(Who),
-    /// Starts a new node elsewhere with the id of a running one, as if somebody had copied its unit file.
+    /// Starts a new node on the spare machine with the id of a running node, as if somebody had copied its systemd unit
+    /// file.
     CopyId(Who),
     /// Like [`Step::CopyId`], but with a copy of the data directory too.
     CopyDirectory(Who),
@@ -97,9 +100,10 @@ pub enum Step {
     Move(Who),
     /// Restarts the nodes with another SQLite.
     Upgrade(Who),
-    /// Runs SQL on the nodes alone, so that their data differs from that of the others.
+    /// Runs this SQL directly on the nodes, bypassing the log, so that their data differs from that of the others.
     Spoil(Who, &'static str),
-    /// Flips a bit in the file of the database whose name ends in this text, at this share of its length in millionths.
+    /// Flips a bit in the database file whose name ends in this string. The number is the position of the bit, in
+    /// millionths of the file's length.
     Damage(Who, &'static str, u64),
     /// Removes the nodes from the cluster. Those that run with `-join` join again when they are restarted.
     Remove(Who),
@@ -120,12 +124,13 @@ pub const REFUSED: Step = Until("members: a copy refused");
 /// Waits until a node has refused to recover while its cluster is running.
 pub const NOT_RECOVERED: Step = Until("members: recovery refused");
 
-/// Mistakes that an operator may make at any time. Half of the drawn runs with three or more voters play one of them,
+/// Mistakes that an operator may make at any time. Half of the random runs with three or more voters play one of them,
 /// while there are no other faults.
 ///
-/// The last one restores an old disk, which must be that of a node without a vote. Only the present leader remembers
-/// what a voter has acknowledged, and in slow runs leaders change without any fault. After that, nobody could notice
-/// what the voter has lost.
+/// The last mistake puts an old copy of a disk back. It must be the disk of a read replica, because the same mistake on
+/// a voter can't always be detected. Only the current leader remembers which entries a voter has acknowledged, and in
+/// slow runs leaders change even without a fault. After such a change, no node could notice that the voter has lost
+/// entries.
 #[rustfmt::skip]
 pub const MISTAKES: &[&[Step]] = &[
     &[CopyId(Follower), REFUSED],

@@ -2,24 +2,26 @@
 
 use crate::random::Random;
 
-/// Options of the store, as the seed decides them.
+/// The backup settings and the behaviour of the object store, as the seed decides them.
 #[derive(Clone, Copy, Debug)]
 pub struct Storage {
-    /// Time between two full backups. 0: the recommended settings, which have none, and leave the other times to their defaults.
+    /// Time between two full backups. 0 stands for the recommended settings, which set no interval and leave the other
+    /// times at their defaults.
     pub interval_ms: u64,
-    /// Whether each backup is an object of its own, of which the last two are kept.
+    /// Whether each backup gets its own timestamped object. The last two of these objects are kept.
     pub is_timestamped: bool,
     pub is_encrypted: bool,
-    /// What a successor restores: `latest`, `backup`, or a recovery point. `point` stands for the last one that was promised.
+    /// What a successor restores after a disaster: `latest`, `backup`, or a recovery point. `point` is a placeholder
+    /// for the last recovery point that a leader reported as archived.
     pub at: &'static str,
     pub adopts: bool,
-    /// Whether the store refuses an `If-Match` with quotes, as Ceph does.
+    /// Whether the object store refuses an `If-Match` with quotes, as Ceph does.
     pub refuses_quotes: bool,
-    /// Whether it may refuse everything for a while.
+    /// Whether the object store may refuse all requests for a while.
     pub has_outages: bool,
     pub is_compressed: bool,
     pub is_vacuumed: bool,
-    /// Whether the store supports conditional writes.
+    /// Whether the object store supports conditional writes.
     pub is_conditional: bool,
     /// Upload interval of the log archive. `None`: PITR is off.
     pub archive_ms: Option<u64>,
@@ -30,15 +32,16 @@ pub struct Storage {
     pub renew_ms: Option<u64>,
     /// Number of objects of the log archive that somebody removes, damages or moves to cold storage.
     pub losses: u64,
-    /// By how much listings lag, and after how many names they are cut off.
+    /// How far listings lag behind the writes. `cut_after` is the number of names after which a listing is truncated.
     pub lag_ms: u64,
     pub cut_after: Option<usize>,
-    /// Whether a 403 may be the first of a burst.
+    /// Whether the object store sometimes answers several requests in a row with 403.
     pub has_bursts: bool,
     /// Whether the bucket reaches its quota for a while.
     pub fills_up: bool,
-    /// How many of a thousand requests are refused. The next four fields count those that are done although the answer
-    /// is lost, answered with an old object, cut short, and not answered at all.
+    /// How many of a thousand requests are refused. The next four fields are also per thousand requests: `lost`
+    /// requests are carried out but their response is lost, `stale` ones get an old version of the object, `cut` ones
+    /// get a truncated body, and `unanswered` ones get no response at all.
     pub refused: u64,
     pub lost: u64,
     pub stale: u64,

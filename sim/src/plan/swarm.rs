@@ -1,8 +1,11 @@
 //! Keeps a random run cheap, however many features the server gains.
 //!
-//! If every run had every feature, each new one would lengthen all runs, and each would get a smaller share of their calls. So a seed
-//! switches most features off, and spends its time on the rest. This is *swarm testing*. A seed also chooses its length and its tick. Many
-//! short, coarse runs try more combinations than a few long ones in the same time, and a few runs are still long, fine or have everything.
+//! If every run had every feature, each new feature would make all runs longer, and each feature would get a smaller
+//! share of a run's calls. A seed therefore switches most features off, and spends its time on the rest. This is *swarm
+//! testing*.
+//!
+//! A seed also chooses the length of its run and its tick. In the same CPU time, many short runs with long ticks try
+//! more combinations than a few long runs. A few runs are still long, have short ticks, or have all features.
 
 use std::time::Duration;
 
@@ -33,12 +36,13 @@ impl Options {
         self
     }
 
-    /// Chooses the tick and the length of the run. What is planned for certain times moves closer together in a shorter run.
+    /// Chooses the tick and the length of the run. In a shorter run, all planned events happen proportionally earlier.
     pub(super) fn with_pace(mut self, mut random: Random) -> Self {
         self.tick_ms = random.weighted(&[(1, 1), (2, 1), (5, 3), (10, 3)]);
         let divisor: u32 = random.weighted(&[(1, 1), (2, 2), (4, 5)]);
         if self.disk_bytes.is_some() {
-            // A connection carries one window of bytes in a tick. With long ticks, these large databases would never arrive in time.
+            // These runs write large values, and a connection carries only one window of bytes per tick. With long
+            // ticks, their databases could never be transferred in time.
             self.tick_ms = 1;
         }
         let shorten_ms = |ms: u64| ms / u64::from(divisor);
@@ -47,7 +51,8 @@ impl Options {
         self.writes_min /= u64::from(divisor);
         self.disaster = self.disaster.map(shorten);
         self.workload.lull_ms = self.workload.lull_ms.map(|(begins, lasts)| (shorten_ms(begins), lasts));
-        // The recommended settings stay as they are. With the others, something of the log archive has to expire within the run.
+        // The recommended settings stay as they are. Other settings are shortened too, so that some objects of the log
+        // archive expire within the run.
         if let Some(storage) = self.storage.as_mut().filter(|storage| storage.interval_ms > 0) {
             for time in [&mut storage.keep_ms, &mut storage.base_ms, &mut storage.renew_ms] {
                 *time = time.map(|ms| shorten_ms(ms).max(ms.min(1_000)));
@@ -57,7 +62,8 @@ impl Options {
         cluster.late_ms = shorten_ms(cluster.late_ms);
         cluster.recovery = cluster.recovery.map(shorten);
         cluster.mistake = cluster.mistake.map(|(begins, number)| (shorten(begins), number));
-        // Otherwise no fault of a short run would last so long that a follower needs a snapshot.
+        // With the default, no fault of a short run would last long enough for the leader to purge the entries that a
+        // follower needs, and to send it a snapshot.
         if random.chance(1, 2) {
             self.away_after = SOON_AWAY;
         }

@@ -1,10 +1,11 @@
-//! How often clients do what.
+//! The workload of a run: which calls the clients make, and how often.
 
-/// Stands for reads of a node's own data that limit how old it may be (`freshness`).
+/// A pseudo consistency level for probes: a read of a node's local data with a `freshness` limit.
 pub const FRESH: &str = "fresh";
-/// Stands for reads of a node's own data right after the node has said that it is in sync with its leader.
+/// A pseudo consistency level for probes: a read of a node's local data right after the node has said that it is in
+/// sync with its leader.
 pub const IN_SYNC: &str = "in sync";
-/// The kinds of reads that clients which only read choose from, unless a scenario says otherwise.
+/// The kinds of reads that probes choose from by default. A probe is a client that only reads.
 pub const PROBED: &[&str] = &["none", "weak", "strong", "linearizable", FRESH];
 
 /// Mostly writes, without loads.
@@ -35,7 +36,7 @@ pub const WRITES: Workload = Workload {
     lull_ms: None,
 };
 
-/// What clients do. The numbers up to `texts` are weights.
+/// What the clients do. The fields up to `texts` are the relative weights of the kinds of calls.
 #[derive(Clone, Copy, Debug)]
 pub struct Workload {
     pub writes: u64,
@@ -47,19 +48,21 @@ pub struct Workload {
     pub bad_loads: u64,
     /// Loads of SQL text, valid or not.
     pub texts: u64,
-    /// Number of clients that only read, nearly without a pause.
+    /// Number of *probes*: clients that only read, nearly without a pause.
     pub probes: u64,
-    /// The consistency levels at which those clients read.
+    /// The consistency levels at which the probes read.
     pub probe_levels: &'static [&'static str],
     /// Whether all writes without a transaction are queued, instead of one in eight.
     pub are_queued: bool,
     /// Whether one client does nothing but send queued writes to the leader, several at once.
     pub has_stream: bool,
-    /// Whether all writes without a transaction also write SQL's counters.
+    /// Whether all writes without a transaction also store SQLite's change counters, such as `changes()`, in a row.
     pub are_counted: bool,
-    /// Whether clients tell the nodes to give up a forwarded write before they do themselves.
+    /// Whether clients pass a `timeout` for forwarding that is shorter than their own timeout, so that the node gives
+    /// up a forwarded write first.
     pub limits_forwarding: bool,
-    /// Whether clients never ask the leader to hand over. Otherwise one does every few seconds, also between two steps of a scenario.
+    /// Whether clients never ask for a leadership transfer. Otherwise some client asks for one every few seconds, even
+    /// between two steps of a scenario.
     pub keeps_leader: bool,
     /// Longest pause between two calls of a client.
     pub pause_ms: u64,
@@ -68,17 +71,20 @@ pub struct Workload {
     /// Bytes of data that are there from the start and never change. With more than 1 MiB, a backup doesn't fit into
     /// the buffers between node and client.
     pub filler_bytes: u64,
-    /// Weight of the reads and writes that the generator makes, for the tables that it makes of `schema_seed`.
+    /// Weight of the reads and writes from the crate `generator`. They use the schema that it generates from
+    /// `schema_seed`.
     pub generated: u64,
     pub schema_seed: u64,
     /// Whether one more client undoes writes, and restores tables and the database.
     pub undoes: bool,
-    /// Whether one more client asks for the past.
+    /// Whether one more client runs time-travel queries and backups of earlier states.
     pub travels: bool,
-    /// Whether more clients ask each new leader at once.
+    /// Whether additional clients send requests to each new leader right after its election.
     pub follows_elections: bool,
-    /// Whether the nodes have `-write-queue-tx`. Then a queued write that fails would undo others.
+    /// Whether the nodes have `-write-queue-tx`. A queued write that fails would then roll back the other writes of its
+    /// batch.
     pub queue_is_transaction: bool,
-    /// When clients stop writing, counted from the start of the chaos phase, and for how long. Faults go on.
+    /// A period in which clients only read: its start, counted from the start of the chaos phase, and its length.
+    /// Faults continue during it.
     pub lull_ms: Option<(u64, u64)>,
 }

@@ -26,21 +26,22 @@ use crate::reached::Reached;
 use crate::world::log::NodeLogs;
 use crate::world::trace::Trace;
 
-/// The operations of each cluster have numbers of their own, from a multiple of this.
+/// Each cluster of a run numbers its operations from a different multiple of this, so that the numbers are unique in
+/// the run.
 const OPERATIONS: u64 = 1_000_000;
 
 /// All clusters that a run has had, and what they share. Cloning is cheap.
 #[derive(Clone)]
 pub struct Clusters {
     all: Rc<RefCell<Vec<Cluster>>>,
-    /// The history of what isn't simulated: the rqlite whose files the first cluster takes over.
+    /// The history of the rqlite cluster whose files the first cluster takes over. That cluster isn't simulated.
     outsider: Shared,
     store: Option<Store>,
     is_seeded: bool,
     log: NodeLogs,
 }
 
-/// Where the data comes from that a cluster begins with.
+/// The cluster from which another cluster inherits its initial data.
 #[derive(Clone)]
 pub struct Heritage {
     pub from: Shared,
@@ -90,7 +91,8 @@ impl Clusters {
         };
         let spare = options.cluster.is_cluster().then(|| machine(machine::SPARE));
         if spare.is_some() {
-            // Each machine that is on costs time at every tick, even if it is idle.
+            // Keep the spare machine off until it is needed. Each running machine costs time at every tick, even if it
+            // is idle.
             driver.each_step(|sim| {
                 sim.crash(machine::SPARE);
                 crate::driver::Next::Break(Ok(()))
@@ -104,7 +106,7 @@ impl Clusters {
         cluster
     }
 
-    /// Starts the object store and the endpoint for changes. From now on their faults follow the phases of `main`.
+    /// Starts the object store and the CDC endpoint. From now on their faults follow the phases of `main`.
     pub fn serve(&self, driver: &Driver, main: &Cluster) {
         let random = Random::new(main.options.seed);
         if let Some(store) = self.store.clone() {
@@ -119,7 +121,7 @@ impl Clusters {
         }
     }
 
-    /// Compares everything that was seen of each cluster with its model.
+    /// Compares all observations of each cluster with that cluster's model.
     pub fn judge(&self) -> Result<(), String> {
         let has_lost = self.store.as_ref().is_some_and(|store| !store.lost().is_empty());
         if self.all.borrow()[0].options.scenario.is_none() {
@@ -135,7 +137,7 @@ impl Clusters {
         model::judge(&mut self.outsider.history(), &self.outsider.scratch)
     }
 
-    /// Returns what has happened, the names of all faults, and the number of changes to the first node's disk.
+    /// Returns the counts of events, the names of all faults, and the number of changes to the first node's disk.
     pub fn totals(&self) -> (Reached, Vec<String>, u64) {
         let (mut reached, mut faults, all) = (Reached::default(), Vec::new(), self.all.borrow());
         for Cluster { shared, machines, options, nemesis, .. } in all.iter() {
@@ -164,7 +166,8 @@ impl Cluster {
         self.store.as_ref().is_some_and(|store| store.has_backup(&self.shared))
     }
 
-    /// Does what the guide says after all nodes were lost, and completes the `successor`'s settings.
+    /// Follows the guide's steps after all nodes were lost, and completes the backup settings of the `successor`.
+    /// Returns what the successor inherits.
     ///
     /// Source: `docs/guide/disaster-recovery.md`.
     pub fn heritage_after_disaster(&self, successor: &mut Options) -> Heritage {
@@ -173,7 +176,8 @@ impl Cluster {
         Heritage { from: self.shared.clone(), promised: store.hand_over(&self.shared, successor) }
     }
 
-    /// The heritage of a cluster that starts from this one's backups while it runs. The store may answer with old objects.
+    /// Returns what a cluster inherits that starts from this cluster's backups while this cluster still runs. No
+    /// minimum index is promised, because the object store may return stale objects.
     pub fn heritage_of_a_copy(&self) -> Heritage {
         Heritage { from: self.shared.clone(), promised: 0 }
     }
@@ -192,7 +196,8 @@ impl Cluster {
         }
     }
 
-    /// Returns the clients, the final check, and an operator if there is a cluster.
+    /// Returns the tasks that call the nodes: the clients, the final checks, and an operator if there is more than one
+    /// node.
     fn callers(&self) -> Vec<LocalBoxFuture<'_, ()>> {
         let Self { shared, machines, options, store, .. } = self;
         let servers: Vec<String> = machines.iter().map(|machine| format!("{}:{HTTP_PORT}", machine.name())).collect();

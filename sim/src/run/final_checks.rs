@@ -46,7 +46,7 @@ pub async fn check_everything(
         return store.into_iter().for_each(|store| store.check_backups(None, shared));
     }
     if shared.phase() == Phase::Healed {
-        // A node that has left its cluster, or was reaped, joins again when it is started.
+        // Restart the read replicas. A node that has left its cluster, or was reaped, joins again only when it starts.
         if options.loses_members() {
             machines.iter().filter(|machine| machine.name().starts_with('r')).for_each(Machine::ask_to_stop);
         }
@@ -123,7 +123,8 @@ pub async fn check_everything(
     check_temporary_files(&mut client, machines, shared).await;
 }
 
-/// Checks that the endpoint gets the changes of a last write. The model then checks that it has got all others before.
+/// Sends one last write, and checks that its changes reach the CDC endpoint. The model later checks that all earlier
+/// changes arrived before them.
 async fn check_changes_arrive(client: &mut Client, shared: &Shared) {
     let mut written = None;
     for _ in 0..4 * TRIES {
@@ -140,7 +141,7 @@ async fn check_changes_arrive(client: &mut Client, shared: &Shared) {
     shared.history().record_violation(format!("changes: those of the last write, at {written:?}, never arrive"));
 }
 
-/// Checks what is in the database at the end.
+/// Checks the final content of the database, by means of a backup.
 async fn check_last_backup(client: &mut Client, shared: &Shared) {
     let mut last = None;
     for _ in 0..TRIES {
@@ -151,8 +152,10 @@ async fn check_last_backup(client: &mut Client, shared: &Shared) {
     shared.history().record_violation(format!("stops: no backup of a healed node: {last:?}"));
 }
 
-/// If no node can apply the log, the leader first waits for members that it hasn't heard from. A member that has lost
-/// its data never answers. The timeouts of the checks begin after this wait.
+/// Waits until an upgrade is complete, so that the timeouts of the other checks don't include this time.
+///
+/// If no node has the SQLite that is needed to apply the log, the leader first waits for the members that it hasn't
+/// heard from. A member that has lost its data never answers, so this wait can last until its timeout.
 ///
 /// Source: `docs/design/format-versions.md#when-nobody-has-the-old-sqlite`.
 async fn wait_for_the_end_of_an_upgrade(client: &mut Client, shared: &Shared) {
@@ -162,10 +165,10 @@ async fn wait_for_the_end_of_an_upgrade(client: &mut Client, shared: &Shared) {
     }
 }
 
-/// Checks that nothing which a client began and abandoned is in the way of new requests.
+/// Checks that no request which a client has abandoned still blocks new requests.
 async fn check_nothing_hangs(client: &mut Client, names: &[String], shared: &Shared) {
     for (at, name) in names.iter().enumerate() {
-        // The text for /db/load goes through the log, fails there, and changes nothing.
+        // The SQL text for /db/load is invalid on purpose: it goes through the log, fails there, and changes nothing.
         for (method, path, body, statuses) in [
             (Method::GET, "/readyz", "", [200, 200]),
             (Method::GET, STRONG_READ, "", [200, 200]),
@@ -177,7 +180,8 @@ async fn check_nothing_hangs(client: &mut Client, names: &[String], shared: &Sha
                 let is_done = !path.starts_with("/db/load") || answer.body.starts_with(b"{\"results\":[{");
                 (statuses.contains(&answer.status) && is_done).then_some(())
             };
-            // A simulated connection may carry only a megabyte a second, and a database may have ten.
+            // A backup gets more time: a simulated connection may carry only a megabyte a second, and a database may
+            // have ten megabytes.
             let timeout = Duration::from_secs(if path == "/db/backup" { 15 } else { 5 });
             let done = ask_until(client, at, (method, path, body), timeout, is_good).await;
             let hangs = done.map_err(|last| format!("stops: {path} of {name} hangs after all faults ended: {last}"));
@@ -229,7 +233,7 @@ async fn ask_until<T>(
     Err(last)
 }
 
-/// Returns a number in the answer of /status.
+/// Returns the number at the JSON `pointer` in the `/status` of the node at position `at`.
 async fn index_in_status(client: &mut Client, at: usize, pointer: &str) -> Result<u64, String> {
     let index = |answer: &Answer| answer.json()?.pointer(pointer)?.as_u64();
     ask_until(client, at, (Method::GET, "/status", ""), SHORT_TIMEOUT, index).await
@@ -253,7 +257,8 @@ async fn check_convergence(client: &mut Client, names: &[String], shared: &Share
 
 /// Makes calls whose clients disconnect, then checks that no temporary file is left over.
 async fn check_temporary_files(client: &mut Client, machines: &[Machine], shared: &Shared) {
-    // A node keeps the last few states of the past for ten minutes, if a client has asked for some.
+    // After time-travel queries, a node caches the last few recovery points in `tmp/` for ten minutes. These files
+    // don't count as left over.
     let copies = shared.history().reached.count("past: asked for").min(COPIES_MAX as u64) as usize;
     let without_copies = |machine: &Machine| {
         let mut allowed = 0..copies;
@@ -265,7 +270,8 @@ async fn check_temporary_files(client: &mut Client, machines: &[Machine], shared
         let path = Form { format, ..Form::PLAIN }.path();
         let options = CallOptions::new(Duration::from_secs(20)).disconnecting(Disconnect::Receiving(100));
         let result = client.get(&path, options).await;
-        // On nearly full disks, some formats are refused.
+        // The client disconnects early, so it must not get a complete backup. It may get an error, because some formats
+        // are refused on nearly full disks.
         if result.is_ok_and(|answer| answer.status == 200) {
             shared.history().record_violation("the harness: a client that vanished got an answer".into());
         }

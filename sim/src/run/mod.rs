@@ -38,7 +38,8 @@ pub struct Report {
     /// Digest of the trace, if there is one.
     pub digest: Option<Digest>,
     pub simulated: Duration,
-    /// Names of everything that the run could have left out ([`crate::plan::parts`]), and of the faults that it has left out.
+    /// Names of all parts that can be left out of the run ([`crate::plan::parts`]), including the faults that it has
+    /// already left out.
     pub parts: Vec<String>,
     /// Number of operations that changed the first node's disk.
     pub changes: u64,
@@ -74,12 +75,13 @@ pub fn run(options: &Options, manner: &Manner<'_>) -> anyhow::Result<Report> {
         reached,
         failure,
     };
-    // The process ends soon, so all destructors are skipped. They would only get in the way.
+    // Skip the destructors. The process ends soon, and they would only get in the way.
     std::mem::forget(clusters);
     Ok(report)
 }
 
-/// The script of a run: a cluster, its successor if it is lost, and a neighbour that shares the store with the last of them.
+/// The script of a run. It runs a cluster, and then its successor if the cluster is lost in a disaster. A neighbour may
+/// share the object store with the last of these clusters.
 async fn play(driver: driver::Driver, mut options: Options, clusters: Clusters) {
     let predecessor = (options.origin == Origin::Rqlite).then(|| takeover::Rqlite::new(&options, clusters.outsider()));
     let mut main = clusters.start(&driver, &options, predecessor.as_ref().map(takeover::Rqlite::heritage));
@@ -111,7 +113,7 @@ fn caught(run: impl FnOnce() -> Option<String>) -> Option<String> {
     let first: Arc<OnceLock<String>> = Arc::default();
     let hook = first.clone();
     panic::set_hook(Box::new(move |panicked| {
-        // Only the first panic counts. Others follow from it: turmoil gives up when a task panics.
+        // Only the first panic counts. Later panics are its consequences: turmoil panics too when a task panics.
         if hook.set(panicked.to_string().replace('\n', " ")).is_ok() {
             eprintln!("{panicked}\n{}", Backtrace::capture());
         }

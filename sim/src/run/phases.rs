@@ -11,10 +11,12 @@ use crate::world::clock;
 /// With fewer faults than this, a run proves nothing.
 const FAULTS_MIN: usize = 4;
 
-/// If too little has happened, the chaos phase goes on after its planned length, but not for longer than this.
+/// Maximum length of the chaos phase. The phase is extended beyond its planned length if there were too few calls,
+/// writes or faults.
 const CHAOS_MAX: Duration = Duration::from_secs(120);
 
-/// For so long, faults hit a cluster that doesn't have its data yet. Then they pause.
+/// How long faults hit a cluster that is still waiting for its inherited data. After this time they pause until the
+/// data is there.
 const DISTURBED_START: Duration = Duration::from_secs(15);
 
 pub struct Phases {
@@ -25,7 +27,7 @@ pub struct Phases {
     started: Duration,
     /// When the cluster got its data. The length of the chaos phase counts from here.
     began: Duration,
-    /// Whether it lacked them at the last step.
+    /// Whether the cluster was still waiting for its inherited data at the previous step.
     awaited_data: bool,
 }
 
@@ -62,7 +64,8 @@ impl Phases {
             return Err("the run doesn't end".into());
         }
         let awaits_data = shared.history().awaits_data();
-        // A run with parts left out is meant to be short.
+        // Runs with a single disk failure, or with parts left out, are meant to be short. They needn't reach the
+        // minimum numbers.
         let lack =
             || too_little(shared, options).filter(|_| options.only_failure.is_none() && options.left_out.is_empty());
         if std::mem::replace(&mut self.awaited_data, awaits_data) && !awaits_data {
@@ -85,12 +88,14 @@ impl Phases {
             Phase::Chaos if options.scenario.is_some() => nemesis.play_scenario(sim, now).map_or(Ok(()), Err)?,
             Phase::Chaos if main.is_some_and(|main| main > Phase::Chaos) => shared.enter(Phase::Draining),
             Phase::Chaos if main.is_some() || shared.is_quiet() => {}
-            // The disaster waits until the operator has been told of a backup.
+            // The disaster is delayed until a leader has reported a backup. Otherwise the successor would have nothing
+            // to restore.
             Phase::Chaos if options.disaster.is_some() => {
                 if options.disaster < Some(since) && shared.history().promised.full > 0 {
                     nemesis.lose_everything(sim, now);
                 } else if since > chaos && !shared.lacks_writes() {
-                    // A backup may need more space than the disks have.
+                    // The disaster is overdue, so end the faults and the size limits of the disks: a backup may need
+                    // more space than the disks have.
                     shared.set_lacks_writes(true);
                     nemesis.end(sim, now);
                 }
@@ -101,6 +106,7 @@ impl Phases {
             },
             // If faults are rare, the phase lasts until there were enough of them.
             Phase::Chaos if since > chaos && lack().is_none() => shared.enter(Phase::Draining),
+            // If there are still too few writes long after the planned end, stop new faults and let clients only write.
             // Faults can keep a small cluster without a leader, and slow reads can take up all the time of its clients.
             Phase::Chaos => {
                 let lacks_writes = shared.history().reached.count("writes") < options.writes_min;
@@ -110,7 +116,7 @@ impl Phases {
             Phase::Draining if shared.is_lost() => shared.enter(Phase::Lost),
             Phase::Draining => {
                 nemesis.end(sim, now);
-                // A short run is about a single disk operation, and ends after it.
+                // A run that tests the failure of a single disk operation skips the phase `Healed`, to stay short.
                 shared.enter(if options.only_failure.is_some() { Phase::Checking } else { Phase::Healed });
             }
             Phase::Healed | Phase::Checking | Phase::Lost => {}
@@ -119,7 +125,7 @@ impl Phases {
     }
 }
 
-/// Returns why the run proves nothing yet: too little has happened.
+/// Returns an error message if the run has had too few calls, writes or faults to prove anything.
 fn too_little(shared: &Shared, options: &Options) -> Option<String> {
     let reached = &shared.history().reached;
     let (calls, acknowledged, faults) = (reached.count("calls"), reached.count("writes"), reached.faults().len());

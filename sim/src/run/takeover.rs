@@ -1,4 +1,5 @@
-//! The rqlite cluster whose data directories a run begins with. It isn't simulated: its files are written as it would have left them.
+//! The rqlite cluster whose data directories the nodes of a run take over. rqlite itself doesn't run: this module
+//! writes the files that it would have left behind.
 //!
 //! Source: `docs/design/takeover.md`.
 
@@ -14,7 +15,8 @@ use crate::database::{generated, schema};
 use crate::plan::options::Options;
 use crate::random::Random;
 
-/// Number of the operation that a deposed leader has in its log. No other has it.
+/// Number of an operation that exists only in the log of a deposed leader. It was never committed, so it must not
+/// survive the takeover.
 const OVERRULED: u64 = 999_999;
 
 pub struct Rqlite {
@@ -22,7 +24,7 @@ pub struct Rqlite {
     shared: Shared,
     /// The statements of the entries from index 2 on. The first entry names the members.
     writes: Vec<Vec<Statement>>,
-    /// So many of them were acknowledged. Only the last leader has the others.
+    /// Number of `writes` that were acknowledged. The remaining writes are only in the log of the last leader.
     acknowledged: usize,
 }
 
@@ -53,7 +55,9 @@ impl Rqlite {
         Heritage { from: self.shared.clone(), promised: self.acknowledged as u64 + 1 }
     }
 
-    /// Writes the files of the last leader, of enough followers for a quorum, and of others that are behind or were deposed.
+    /// Writes rqlite's files to the voters. One voter gets the files of the last leader. Enough others for a quorum get
+    /// those of followers with all acknowledged writes. Each remaining voter may instead be behind, or be a deposed
+    /// leader.
     pub fn leave_files(&self, machines: &[Machine]) {
         let mut random = Random::new(self.options.seed).fork("rqlite's files");
         let mut voters: Vec<&Machine> = machines.iter().take(self.options.cluster.voters.max(1) as usize).collect();
@@ -85,7 +89,7 @@ impl Rqlite {
                 let database = self.database(covered);
                 let mut files = theirs::snapshot(term, covered, &members, database.clone(), is_v10);
                 files.push(theirs::log_with_vote(purged + 1, &entries[purged as usize..], vote));
-                // The file that rqlite served from, after a power failure has taken its WAL.
+                // The database file that rqlite was serving from, as it is after a power failure has lost its WAL.
                 files.push(("db.sqlite".into(), database));
                 files
             };

@@ -56,7 +56,8 @@ pub struct SimChaos {
 }
 
 impl SimChaos {
-    /// For the machine `name`. `rates` decides how often each path is taken, and `random` decides each single time.
+    /// Creates the [`Chaos`] for the machine `name`. `rates` decides how often each path is taken, and `random` makes
+    /// each individual decision.
     pub fn new(name: &str, rates: Random, random: Random, trace: Trace, observer: Box<dyn Observer>) -> Self {
         Self { name: name.into(), rates, random: Mutex::new(random), trace, observer }
     }

@@ -27,7 +27,7 @@ pub fn published() -> Duration {
     PUBLISHED.try_with(Cell::get).unwrap_or_default()
 }
 
-/// Sets the time of the last step. The runner calls this after each step.
+/// Sets the time of the last step. The driver calls this after each step.
 pub fn publish(elapsed: Duration) {
     PUBLISHED.set(elapsed);
 }
@@ -52,7 +52,8 @@ impl SimClock {
         self.jumped_ms.fetch_add(ms, Ordering::Relaxed);
     }
 
-    /// Whether the jumps add up to zero. Such clocks agree.
+    /// Whether the clock's jumps add up to zero. All such clocks of a cluster show the same time, because they have the
+    /// same offset and drift.
     pub fn is_right(&self) -> bool {
         self.jumped_ms.load(Ordering::Relaxed) == 0
     }

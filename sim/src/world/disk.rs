@@ -1,23 +1,25 @@
 //! A simulated disk in memory that fails as real disks do.
 //!
 //! Fault model:
-//! - **Power failure** ([`SimDisk::power_fail`]): changes that no sync covered may be lost. For each file, chance
-//!   decides what survives of them: nothing, the oldest ones with a torn last write, a random half of the 512-byte
+//! - **Power failure** ([`SimDisk::power_fail`]): changes that no sync has covered may be lost. For each file, a random
+//!   choice decides which of them survive: none, the oldest ones with a torn last write, a random half of the 512-byte
 //!   sectors, nearly all, or all. For each directory, a random number of its oldest unsynced name changes survives. A
-//!   rename between two directories is a new name in one and a removed name in the other. A directory's own name
-//!   belongs to its parent. Modification times since the last sync may be lost too.
-//! - **Kill** ([`SimDisk::kill`]): the process is gone, but the machine runs on, and unsynced data survives.
-//! - In both cases, files and locks of the old process are dead: operations on them fail.
-//! - **A chosen operation fails** ([`SimDisk::arm`]) with EIO or ENOSPC, once, or the power fails there. A write that
-//!   fails may have written a part. A failed sync makes a random part of the changes durable and marks the others
-//!   clean: they can still be read, but no later sync writes them. Linux does the same ("fsyncgate").
-//! - **Full disk** ([`SimDisk::set_capacity`]): whatever needs more space fails with ENOSPC.
+//!   rename between two directories is two separate changes: a new name in one directory, and a removed name in the
+//!   other. A new directory's name is durable only after a sync of its parent. Modification times since the last sync
+//!   may be lost too.
+//! - **Kill** ([`SimDisk::kill`]): the process is gone, but the machine keeps running, and unsynced data survives.
+//! - After a power failure or a kill, operations on the open files and locks of the old process fail.
+//! - **A chosen operation fails** ([`SimDisk::arm`]) once with EIO or ENOSPC, or the power fails at that operation. A
+//!   failed write may have written a part of its bytes. A failed sync makes a random part of the changes durable and
+//!   marks the others clean: they can still be read, but no later sync writes them. Linux does the same ("fsyncgate").
+//! - **Full disk** ([`SimDisk::set_capacity`]): any operation that needs more space fails with ENOSPC.
 //! - **Bit rot** ([`SimDisk::flip_bit`], [`SimDisk::rot`]), and **misdirected writes** ([`SimDisk::misdirect`]).
 //! - **Slow disk** ([`SimDisk::set_slowness`]): the lanes add the delay to the service time of each job.
-//! - **Long work** ([`SimDisk::hold_up`]): one job of a lane takes very long, as a statement that changes every row does.
+//! - **Long work** ([`SimDisk::hold_up`]): one job of a lane takes very long, as a statement that changes every row
+//!   does.
 //!
-//! When a file has more than 16 MiB of unsynced data, the oldest changes are written back, as a kernel does. Not
-//! simulated: links, permissions.
+//! When a file has more than 16 MiB of unsynced data, the oldest changes are written back, as a kernel does. Links and
+//! permissions are not simulated.
 
 mod content;
 mod directory;
@@ -80,7 +82,7 @@ pub enum Error {
     Io,
     /// ENOSPC, once.
     NoSpace,
-    /// The power fails before the operation. It and all later ones fail.
+    /// The power fails just before the operation, so this operation and all later ones fail.
     PowerCut,
 }
 
@@ -90,7 +92,7 @@ pub struct Failure {
     pub counted: Counted,
     /// Only operations on paths that contain this are counted.
     pub path: String,
-    /// How many of the counted operations succeed before.
+    /// How many of the counted operations succeed before one fails.
     pub after: u64,
     pub error: Error,
 }
@@ -110,7 +112,8 @@ struct Shared {
 }
 
 impl SimDisk {
-    /// A disk for a test. It writes no trace, and its clock counts operations.
+    /// Creates a disk for a test. It writes no trace, and uses the number of changes so far as the modification time of
+    /// files.
     pub fn new(seed: u64) -> Self {
         // The disk's VFS has the same name, which must be unique because tests share a process.
         static NEXT: AtomicU64 = AtomicU64::new(0);
@@ -181,8 +184,8 @@ impl SimDisk {
         self.state().was_full
     }
 
-    /// Runs `inspect`, with which the harness reads the disk. No operation in it fails, even if the power is off, and
-    /// none is traced.
+    /// Runs `inspect`, in which the harness accesses the disk on its own behalf. These operations never fail, even if
+    /// the power is off, and are not traced.
     pub fn undisturbed<T>(&self, inspect: impl FnOnce() -> T) -> T {
         self.state().is_harness_reading = true;
         let result = inspect();
@@ -218,7 +221,7 @@ impl SimDisk {
         self.state().slowness
     }
 
-    /// From now on, each fsync takes this long. [`super::lanes`] says who waits for it.
+    /// From now on, each fsync takes this long. [`super::lanes`] describes how the jobs of a node wait for that time.
     pub fn set_sync_time(&self, time: Duration) {
         self.state().sync_time = time;
     }

@@ -1,13 +1,15 @@
-//! Simulated lanes: each lane is a task. A job waits for its service time, and then runs inline.
+//! Simulated lanes. A lane is a serial executor for blocking jobs, and here each lane is a tokio task. For each job,
+//! the task first sleeps for the job's *service time*, and then runs the job inline.
 //!
-//! Fault model: service times are random, so that the jobs of different lanes interleave in ever new ways. A slow disk
-//! (`SimDisk::set_slowness`) delays every job. A crash loses the jobs that are still waiting.
+//! Fault model: service times are random, so that the jobs of different lanes interleave differently in each run. A
+//! slow disk (`SimDisk::set_slowness`) delays every job. A crash loses the jobs that are still waiting.
 //!
-//! A job that may wait for the network runs on a [`worker`] instead.
+//! A job that may wait for the network can't run inline, so it runs on a [`worker`] instead.
 //!
-//! If fsyncs take time (`SimDisk::set_sync_time`), the jobs of Raft's log run on a worker too, and stop in each fsync for that
-//! time. So an entry or a vote is acknowledged exactly as late as on a real disk. Other jobs may hold locks that the node's tasks
-//! need, so they can't stop in the middle. Their lane instead pauses after the job, for as long as its fsyncs would have taken.
+//! If fsyncs take time (`SimDisk::set_sync_time`), the jobs of Raft's log run on a worker too, and are suspended in
+//! each fsync for that time. An entry or a vote is therefore acknowledged exactly as late as on a real disk. Other jobs
+//! can't be suspended in the middle, because they may hold locks that the node's tasks need. Their lane instead pauses
+//! after the job, for as long as the job's fsyncs would have taken.
 
 pub(super) mod worker;
 

@@ -1,9 +1,9 @@
-//! Catches randomness and clocks that bypass the `World`.
+//! Intercepts uses of randomness and clocks that bypass the `World`.
 //!
-//! The keys of a `HashMap`, `rand::rng()`, UUIDs and `Instant`s in log lines ask libc, and not the `World`. This module
-//! defines the libc functions that they call. On a thread inside a simulation, these answer from its seed and its time;
-//! on other threads they make the system call. The linker prefers these definitions in every binary that includes this
-//! crate.
+//! The keys of a `HashMap`, `rand::rng()`, UUIDs and the `Instant`s in log lines come from libc, and not from the
+//! `World`. This module defines the libc functions behind them, and the linker prefers these definitions in every
+//! binary that includes this crate. On a thread inside a simulation, the functions answer from the simulation's seed
+//! and time. On other threads, they make the real system call.
 
 use std::cell::Cell;
 use std::ffi::c_long;
@@ -29,7 +29,8 @@ pub fn unseeded(bytes: &mut [u8]) {
     assert_eq!(got as usize, bytes.len(), "the system has no randomness");
 }
 
-/// Returns libc's own `syscall`. A lock would call it, so there is none.
+/// Returns libc's own `syscall`. The pointer is cached without a lock, because a lock could itself call `syscall` and
+/// recurse.
 fn real() -> unsafe extern "C" fn(c_long, ...) -> c_long {
     static REAL: AtomicPtr<libc::c_void> = AtomicPtr::new(std::ptr::null_mut());
     // SAFETY: the name ends with a zero, and libc has a function of this name and type.
@@ -41,13 +42,14 @@ fn real() -> unsafe extern "C" fn(c_long, ...) -> c_long {
     }
 }
 
-/// The crate `age` gets its randomness this way. Linux passes variadic integers like any others.
+/// Replaces libc's `syscall`, because the crate `age` calls `getrandom` through it. The real function is variadic, but
+/// this signature works because Linux passes variadic integers like any other arguments.
 ///
 /// # Safety
 /// As for syscall(2).
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn syscall(number: c_long, a: usize, b: usize, c: usize, d: usize, e: usize, f: usize) -> c_long {
-    // SAFETY: both get the caller's own arguments.
+    // SAFETY: both functions get the caller's own arguments.
     unsafe {
         match number {
             libc::SYS_getrandom => getrandom(a as _, b, c as _) as _,
@@ -56,7 +58,7 @@ pub unsafe extern "C" fn syscall(number: c_long, a: usize, b: usize, c: usize, d
     }
 }
 
-/// Returns the next random number of this thread. `None`: it isn't in a simulation.
+/// Returns the next random number of this thread. `None`: the thread isn't in a simulation.
 fn next() -> Option<u64> {
     // The thread-local of a thread that is ending is gone, but such a thread needs no seed.
     SEEDED
@@ -107,8 +109,8 @@ pub unsafe extern "C" fn clock_gettime(id: libc::clockid_t, out: *mut libc::time
         // SAFETY: the system call with the caller's own arguments.
         return unsafe { real()(libc::SYS_clock_gettime, id, out) as libc::c_int };
     }
-    // This is the time of the last step. turmoil can't be asked for the present time here, because it may be the
-    // caller.
+    // Use the time of the last step. Asking turmoil for the current time isn't possible here, because turmoil itself
+    // may be the caller.
     let now = clock::published()
         + match id {
             libc::CLOCK_REALTIME | libc::CLOCK_REALTIME_COARSE => clock::EPOCH,

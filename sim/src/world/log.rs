@@ -13,9 +13,9 @@ use super::trace::Trace;
 /// What the log of one machine says.
 #[derive(Clone, Copy, Default)]
 pub struct Said {
-    /// Whether its last line about readiness gives a reason against it.
+    /// Whether the machine's last log line about readiness says that it isn't ready.
     pub is_unready: bool,
-    /// Number of such reasons so far.
+    /// Number of lines so far that gave a reason for not being ready.
     pub reasons: u64,
 }
 
@@ -26,7 +26,8 @@ pub struct NodeLogs(Arc<Mutex<Machines>>, Trace);
 #[derive(Default)]
 struct Machines {
     all: Vec<(String, Said)>,
-    /// Position of the one that runs now. turmoil enters a span with its name.
+    /// Position in `all` of the machine that runs now. It is known because turmoil enters a span with the machine's
+    /// name.
     running: usize,
     /// Warnings and errors, each with its machine.
     warnings: Vec<String>,

@@ -1,5 +1,5 @@
-//! The simulated side of `rqlite::world`. The header of each file describes how that part fails. [`trace`] records what
-//! happens, and [`libc`] catches what goes around the `World`.
+//! The simulated implementation of `rqlite::world`. The module comment of each file describes how that part fails.
+//! [`trace`] records what happens, and [`libc`] intercepts calls that bypass the `World`.
 
 pub mod chaos;
 pub mod clock;

@@ -1,15 +1,17 @@
 //! The simulated network, built on turmoil's TCP.
 //!
-//! Fault model: segments take a random time. Links between machines can lose segments or hold them back. Nothing is
-//! sent twice, so a connection that lost a segment stays silent for ever. A machine that crashes drops its connections.
-//! Some connections of a machine may be slower than others for a moment ([`NetworkState::delay`]). An address between nodes can
-//! lead to another machine than before. For a while, names of nodes may not resolve ([`NetworkState::set_dns_down`]).
+//! Fault model: segments have a random latency. Links between machines can drop segments or hold them back. Nothing is
+//! retransmitted, so a connection that has lost a segment stays silent forever. A machine that crashes drops its
+//! connections. Some connections of a machine may be slower than others for a moment ([`NetworkState::delay`]). A Raft
+//! address can be reassigned to another machine. DNS lookups of nodes may fail for a while
+//! ([`NetworkState::set_dns_down`]).
 //!
-//! A connection takes only a limited number of bytes that its reader has not read yet, so that a slow reader holds up
-//! its writer. turmoil alone has no such limit.
+//! Each connection has flow control: it accepts only a limited number of bytes that its reader has not read yet, so
+//! that a slow reader blocks its writer. turmoil alone has no such limit.
 //!
-//! Two nodes can also be far apart ([`Link`]). Then each byte between them arrives later, the bandwidth may be limited, and
-//! opening a connection takes a round trip. The handshake of TLS is made of ordinary bytes, so it takes its round trips too.
+//! Two nodes can also be far apart ([`Link`]). Each byte between them then arrives later, the bandwidth may be limited,
+//! and opening a connection takes a round trip. A TLS handshake consists of ordinary bytes, so it takes its round trips
+//! too.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -41,10 +43,11 @@ const NOBODY: u16 = 1;
 /// Maximum number of bytes in flight on a connection, in each direction.
 const WINDOW: usize = 16 << 10;
 
-/// The bandwidth that the window of a long link is made for, if the link has no limit of its own.
+/// The bandwidth from which the window of a link is computed if the link has no bandwidth limit of its own.
 const BYTES_PER_SECOND_MAX: u64 = 10_000_000;
 
-/// What lies between two nodes, on top of the latency that all segments have.
+/// The extra latency and the bandwidth limit between two distant nodes. The latency comes on top of the latency that
+/// all segments have.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Link {
     pub one_way: Duration,
@@ -53,7 +56,8 @@ pub struct Link {
 }
 
 impl Link {
-    /// Returns the number of bytes that may be in flight. Like TCP's, this window grows with the distance.
+    /// Returns the number of bytes that may be in flight. As in TCP, this window grows with the bandwidth-delay
+    /// product.
     fn window(&self) -> usize {
         let bytes_per_ms = self.bytes_per_second.unwrap_or(BYTES_PER_SECOND_MAX) / 1_000;
         WINDOW + (bytes_per_ms * self.one_way.as_millis().min(1_000) as u64) as usize
@@ -72,7 +76,8 @@ pub struct NetworkState {
     heard: Arc<Mutex<BTreeMap<String, Duration>>>,
     /// Machines that receive some data late, with the random numbers that decide which.
     delays: Arc<Mutex<BTreeMap<String, Random>>>,
-    /// Addresses between nodes that don't lead to the machine that they name, but to this one, or to nobody.
+    /// Raft addresses that were reassigned. Each leads to the given machine instead of the machine that it names, or to
+    /// no machine if the value is `None`.
     moved: Arc<Mutex<BTreeMap<String, Option<String>>>>,
     /// Whether names of nodes can't be looked up.
     is_dns_down: Arc<AtomicBool>,
@@ -84,12 +89,12 @@ type Direction = (SocketAddr, SocketAddr);
 #[derive(Default)]
 struct Window {
     in_flight: usize,
-    /// The reader is gone. What is written is lost, and the writer learns of it from the network.
+    /// Whether the reader is gone. Further writes are lost, and the writer gets its error from turmoil.
     is_closed: bool,
     writer: Option<Waker>,
-    /// The bytes in flight, in order: when they arrive, and how many they are.
+    /// The writes in flight, in order: the arrival time and the number of bytes of each.
     arrivals: VecDeque<(Duration, usize)>,
-    /// When the link has sent everything that was written.
+    /// The time at which the link will have transmitted everything that was written so far.
     sent: Duration,
 }
 
@@ -124,7 +129,8 @@ pub struct SimNet {
     name: String,
     state: NetworkState,
     trace: Trace,
-    /// Addresses of nodes that this process has connected to. As in `src/os`, it still finds them if names can't be looked up.
+    /// Addresses of nodes that this process has connected to. As in `src/os`, the process can still connect to these
+    /// addresses while DNS is down.
     known: Arc<Mutex<BTreeSet<String>>>,
 }
 
@@ -202,13 +208,13 @@ impl NetworkState {
         self.delays.lock().clear();
     }
 
-    /// From now on, `address` leads to the port of that number on `machine`, or to nobody.
+    /// From now on, connections to `address` go to the same port on `machine`. With `None`, they are refused.
     pub fn route(&self, address: &str, machine: Option<&str>) {
         let mut moved = self.moved.lock();
         moved.insert(address.into(), machine.map(String::from));
     }
 
-    /// From now on, names of nodes can't be looked up, or can again.
+    /// Makes DNS lookups of nodes fail from now on, or work again.
     pub fn set_dns_down(&self, is_dns_down: bool) {
         self.is_dns_down.store(is_dns_down, Ordering::Relaxed);
     }
@@ -352,7 +358,8 @@ impl AsyncRead for Traced {
             }
             let under_way = self.net.state.receive((self.theirs, self.ours), read.len());
             let Some(nodes) = &self.nodes else { return Poll::Ready(Ok(())) };
-            // The machines take turns, so their clocks differ by up to a tick. That must not delay anything on a short link.
+            // Ignore the computed arrival time if the nodes aren't distant. The machines take turns, so their clocks
+            // differ by up to a tick, and that difference must not show up as a delay.
             let is_short = self.net.state.link(Some(nodes)) == Link::default();
             let under_way = if is_short { Duration::ZERO } else { under_way };
             let delay = under_way + self.net.state.draw_delay(&self.net.name).unwrap_or_default();

@@ -31,7 +31,7 @@ use parking_lot::Mutex;
 
 use super::clock;
 
-/// Takes the events of a run. Cloning is cheap.
+/// Collects the events of a run. Cloning is cheap.
 #[derive(Clone)]
 pub struct Trace(Option<Arc<Mutex<TraceWriter>>>);
 

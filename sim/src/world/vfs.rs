@@ -42,7 +42,7 @@ struct Machine {
     temporary: PathBuf,
     next_temporary: AtomicU64,
     locks: Arc<Locks>,
-    /// Owns the text that `zName` points at.
+    /// Owns the string that `zName` points at.
     name: CString,
 }
 
@@ -122,8 +122,8 @@ impl Registered {
 
 impl Drop for Registered {
     fn drop(&mut self) {
-        // SAFETY: both boxes were leaked by `register`; SQLite forgets the VFS first, and whoever drops this promises
-        // that no connection uses it.
+        // SAFETY: both boxes were leaked by `register`. The VFS is unregistered before they are freed, and the owner of
+        // this value must have closed all connections that use it.
         unsafe {
             ffi::sqlite3_vfs_unregister(self.0);
             let vfs = Box::from_raw(self.0);
@@ -256,7 +256,7 @@ unsafe extern "C" fn access(vfs: *mut ffi::sqlite3_vfs, name: *const c_char, fla
     // SAFETY: SQLite passes this VFS, a path and a place for the answer.
     let (disk, path, out) = unsafe { (&machine(vfs).disk, path(name), &mut *out) };
     let found = match disk.stat(path) {
-        // Like the unix VFS: an empty file doesn't "exist", but it can be read and written.
+        // As in the unix VFS, an empty file counts as missing for `SQLITE_ACCESS_EXISTS`, but as readable and writable.
         Ok(stat) => Ok(flags != ffi::SQLITE_ACCESS_EXISTS || stat.is_dir || stat.size > 0),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
         Err(error) => Err(error),
@@ -291,7 +291,7 @@ unsafe extern "C" fn randomness(vfs: *mut ffi::sqlite3_vfs, length: c_int, out: 
 }
 
 unsafe extern "C" fn sleep(_vfs: *mut ffi::sqlite3_vfs, microseconds: c_int) -> c_int {
-    // A simulation must never block: everything that this call could wait for runs on the same thread.
+    // Return at once. Sleeping can't help, because everything that SQLite could wait for runs on this same thread.
     microseconds
 }
 
@@ -314,7 +314,7 @@ static METHODS: ffi::sqlite3_io_methods = ffi::sqlite3_io_methods {
     xUnlock: Some(unlock),
     xCheckReservedLock: Some(check_reserved_lock),
     xFileControl: Some(file_control),
-    // SQLite then takes 4096.
+    // Without this method, SQLite assumes sectors of 4096 bytes.
     xSectorSize: None,
     xDeviceCharacteristics: Some(device_characteristics),
     xShmMap: Some(shm_map),
@@ -402,7 +402,8 @@ unsafe extern "C" fn file_control(file: *mut ffi::sqlite3_file, operation: c_int
     if operation != ffi::SQLITE_FCNTL_PERSIST_WAL {
         return ffi::SQLITE_NOTFOUND;
     }
-    // SAFETY: SQLite passes an open file, and an int for this operation: negative asks, others set.
+    // SAFETY: SQLite passes an open file, and an int for this operation. A negative value queries the setting, and any
+    // other value sets it.
     let (open, value) = unsafe { (opened(file), &mut *argument.cast::<c_int>()) };
     match *value {
         ..0 => *value = c_int::from(open.persist_wal.get()),

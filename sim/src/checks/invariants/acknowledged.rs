@@ -1,5 +1,5 @@
 //! Every acknowledged write is in the database. An answer with status 200 acknowledges a write, as in rqlite.
-//! [`super::model`] checks that it stays there.
+//! [`super::model`] checks that the write stays in the database.
 
 use crate::checks::operations::Index;
 use crate::database::ops::OpId;

@@ -1,17 +1,18 @@
 //! A write returns what plain SQLite returns for the same statements at the same position in the log: the number of
-//! affected rows, the id of the inserted row, the rows of a RETURNING clause or of a read in a transaction, the text
-//! of an error.
+//! affected rows, the id of the inserted row, the rows of a RETURNING clause or of a read in a transaction, and the
+//! text of an error.
 //!
 //! [`super::model`] checks this at the end, when the position of every answer in the log is known.
 //!
-//! Source: `docs/reference/http.md`. Requests that share a transaction must not notice it (`docs/design/hazards.md#h4`).
+//! Source: `docs/reference/http.md`. Requests that share a transaction must get the same results as if they ran alone
+//! (`docs/design/hazards.md#h4`).
 
 use serde_json::Value;
 
 use crate::database::execute::{Statement, StatementResult};
 use crate::database::schema::{LONG, TIMEOUT};
 
-/// Stands for the result of a statement of which the client has learned only that it has succeeded.
+/// Placeholder for the result of a statement if the client has only learned that the statement succeeded.
 pub const UNSEEN: &str = "unseen";
 
 /// Compares the results that the client got (`answered`) with those of plain SQLite (`expected`).
@@ -25,7 +26,7 @@ pub fn check(statements: &[Statement], expected: &[StatementResult], answered: &
             StatementResult::Error(text) => answer["error"].as_str().is_some_and(|error| is_same_error(error, text)),
             _ if answer == UNSEEN => true,
             StatementResult::Rows(rows) => {
-                // Answers leave out an empty list.
+                // The server omits `values` if there are no rows.
                 let is_empty = answer["values"].is_null() && rows == &Value::Array(vec![]);
                 answer["error"].is_null() && (is_empty || answer["values"] == *rows)
             }
@@ -35,7 +36,7 @@ pub fn check(statements: &[Statement], expected: &[StatementResult], answered: &
                     && last_insert_id.is_none_or(|id| number("last_insert_id") == id)
             }
         };
-        // Plain SQLite has no timeout.
+        // The long statement may time out on the server. Plain SQLite has no timeout, so its result differs then.
         let is_late = statement.sql == LONG && answer["error"] == TIMEOUT;
         if !is_right && !is_late {
             return Err(format!("{:.300} is answered {answer}, plain SQLite says {expected:?}", statement.sql));
@@ -44,7 +45,8 @@ pub fn check(statements: &[Statement], expected: &[StatementResult], answered: &
     Ok(())
 }
 
-/// A full-text index names its missing content table only if the connection has prepared its statement before.
+/// Whether two error messages mean the same. If the content table of a full-text index is missing, SQLite names that
+/// table only if the connection has prepared the index's statement before. Otherwise it reports a generic error.
 fn is_same_error(one: &str, other: &str) -> bool {
     let is_vague = |vague: &str, exact: &str| vague == "SQL logic error" && exact.starts_with("no such table: main.");
     one == other || is_vague(one, other) || is_vague(other, one)

@@ -1,5 +1,5 @@
-//! Change data capture is complete: a consumer that applies the delivered changes has the same rows as the database. So
-//! no change is missing, arrives before its commit, or arrives out of order.
+//! Change data capture is complete: a consumer that applies the delivered changes ends up with the same rows as the
+//! database. This means that no change is missing, arrives before its commit, or arrives out of order.
 //!
 //! Source: `docs/reference/server.md`; rqlite's issues about lost events (`docs/design/hazards.md#s26`).
 
@@ -15,14 +15,14 @@ use crate::checks::operations::{Index, Work};
 use crate::database::lines;
 use crate::world::trace::{HASH_START, fold};
 
-/// The events that the endpoint has accepted, by their log entry.
+/// The events that the CDC endpoint has accepted, by the index of their log entry.
 #[derive(Default)]
 pub struct Deliveries {
     pub by_index: BTreeMap<Index, Vec<Value>>,
 }
 
 impl Deliveries {
-    /// Log entry of the last change. All changes of an entry come in one request.
+    /// Returns the log index of the last delivered change. All changes of an entry come in one request.
     pub fn last(&self) -> Index {
         self.by_index.last_key_value().map_or(0, |(index, _)| *index)
     }
@@ -33,7 +33,7 @@ impl Deliveries {
         for transaction in envelope["payload"].as_array().into_iter().flatten() {
             let index = transaction["index"].as_u64().unwrap_or_default();
             ensure!(index <= applied, "changes: those of entry {index} came before it was committed ({applied})");
-            // A new leader repeats the last changes of its predecessor.
+            // A new leader may resend the last changes that its predecessor delivered. Skip these duplicates.
             if index > before {
                 ensure!(index >= self.last(), "changes: those of entry {index} came after those of {}", self.last());
                 self.by_index
@@ -46,12 +46,14 @@ impl Deliveries {
     }
 }
 
-/// A copy of the database's rows, made of the delivered changes. It has how often each row is there.
+/// A consumer's copy of the database's rows, built from the delivered changes. It maps the description of each row to
+/// the number of such rows.
 #[derive(Default)]
 pub struct Replica(BTreeMap<String, u64>);
 
 impl Replica {
-    /// Whether the changes say everything that an operation does. They don't for a load or a migration.
+    /// Whether the captured changes describe everything that an operation does. This is not so for a load or a schema
+    /// migration.
     pub fn captures(work: &Work) -> bool {
         let (Work::Execute { statements, .. } | Work::Stream { statements, .. }) = work else { return false };
         let is_migration = |sql: &str| ["CREATE", "DROP", "ALTER"].iter().any(|verb| sql.starts_with(verb));
@@ -110,7 +112,8 @@ fn as_json(value: ValueRef<'_>) -> Value {
     }
 }
 
-/// Describes a row as far as JSON can tell: not the type of a number, nor the number of bytes that aren't UTF-8.
+/// Describes a row, without the details that are lost in JSON: whether a number is an integer or a real, and how many
+/// bytes of a string are invalid UTF-8.
 fn line(table: &str, rowid: i64, values: &Map<String, Value>) -> String {
     let shown = |(name, value): (&String, &Value)| match value {
         Value::String(text) => match text.replace('\u{fffd}', "") {

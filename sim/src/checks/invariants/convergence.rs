@@ -1,4 +1,5 @@
-//! When all faults are healed, every node reaches the same index. By [`super::replay`] it then also has the same state.
+//! When all faults are healed, every node reaches the same index. [`super::replay`] checks that the same index means
+//! the same state.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,8 @@
-//! The power may fail at any moment. So the log must open whatever survives, with exactly the entries that the node counts on, and
-//! `db.state` must name nothing that isn't durable. Real power failures hit only a few of these moments, and a quorum hides what one node loses.
+//! A node survives a power failure at any moment. Whichever unsynced writes survive, the log must open with exactly the
+//! entries that the node relies on, and `db.state` must refer only to data that is durable.
+//!
+//! These checks work out what a power failure would do, without causing one. Injected power failures alone would miss
+//! most such bugs: they hit only a few moments, and if one node loses data, the rest of the quorum hides the loss.
 //!
 //! Source: `docs/design/hazards.md#h1`, `#h2`, `#h6`, `#h7`.
 
@@ -13,7 +16,7 @@ use rqlite::world::Disk;
 
 use crate::world::disk::{PowerFailure, SimDisk};
 
-/// Sizes of the headers of a WAL, and of each of its frames.
+/// Size of a WAL's header, and size of the header of each frame in it.
 const WAL_HEADERS: (u64, u64) = (32, 24);
 
 /// Checks that the log in `data` would open after a power failure, and that the index after its last entry would be in `next`.
@@ -25,7 +28,8 @@ pub fn check_log(disk: &SimDisk, data: &Path, next: RangeInclusive<u64>, mode: P
     Ok(())
 }
 
-/// Checks the log in `data` before its vote file is replaced. Raft takes all entries before a vote for durable.
+/// Checks that the log in `data` is durable before its vote file is replaced. Once a vote is saved, Raft assumes that
+/// all entries appended before it are durable too.
 pub fn check_vote(disk: &SimDisk, data: &Path) -> Result<(), String> {
     let log = data.join("raft/log");
     let last = disk.list(&log).unwrap_or_default().pop();
@@ -34,7 +38,8 @@ pub fn check_vote(disk: &SimDisk, data: &Path) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks the files that a new `db.state` relies on. `has_moved`: it is at a later entry than the one before it.
+/// Checks that the files on which a new `db.state` relies are durable. `has_moved` says whether the new `db.state` is
+/// at a later entry than the previous one.
 pub fn check_state(disk: &SimDisk, data: &Path, state: &DbState, has_moved: bool) -> Result<(), String> {
     let paths = Paths::new(data);
     let mut needed = vec![match &state.checkpointing {
@@ -49,7 +54,8 @@ pub fn check_state(disk: &SimDisk, data: &Path, state: &DbState, has_moved: bool
     if state.checkpointing.is_none() && state.checksums.is_some_and(|checksums| checksums.covered_pages == u32::MAX) {
         needed.push((paths.checksums(state.generation), u64::MAX));
     }
-    // The entries that have recorded these changes are never applied again.
+    // Entries before the new checkpoint are never applied again. If a power failure lost the changes that they have
+    // captured, nothing would recreate these changes.
     let changes = disk.list(&paths.changes()).unwrap_or_default().into_iter().filter(|_| has_moved);
     needed.extend(changes.map(|name| (paths.changes().join(name), u64::MAX)));
     for (path, length) in needed {

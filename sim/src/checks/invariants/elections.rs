@@ -1,4 +1,4 @@
-//! A term has one leader, in all processes of all nodes.
+//! Each term has at most one leader, even across restarts of the nodes.
 //!
 //! Source: Ongaro, "Consensus: bridging theory and practice", figure 3.2, Election Safety.
 

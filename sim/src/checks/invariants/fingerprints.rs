@@ -14,8 +14,9 @@ pub fn is_upgraded(fingerprint: &str) -> bool {
     fingerprint.ends_with(UPGRADED)
 }
 
-/// Checks an entry that a node has applied. `has_changed`: the entry changed the database. `required` is the SQLite that
-/// the cluster required then.
+/// Checks an entry that a node has applied. `has_changed` says whether the entry changed the database, and
+/// `was_upgraded` whether the node had the new SQLite. `required` is the SQLite fingerprint that the cluster required
+/// at that entry.
 pub fn check(has_changed: bool, was_upgraded: bool, required: &str) -> Result<(), String> {
     let may_change = required.is_empty() || is_upgraded(required) == was_upgraded;
     ensure!(may_change || !has_changed, "fingerprints: a node has applied a write that belongs to another SQLite");

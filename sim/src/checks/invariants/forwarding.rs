@@ -1,11 +1,13 @@
-//! **Followers forward or redirect.** Only the leader runs a write. Another node passes it on, or names the leader if the client has asked
-//! for that. `clients/progress.rs` checks that each node does so once the faults are over.
+//! **Followers forward or redirect.** Only the leader runs a write. Any other node forwards the write, or redirects to
+//! the leader if the client has asked for a redirect. `sim/src/clients/progress.rs` checks that writes succeed through
+//! each node once the faults are over.
 //!
 //! Source: `docs/reference/http.md#forwarding-and-redirects`.
 
 use super::elections::Leaders;
 
-/// Checks a write that `node` has answered with results. `has_proposed`: it was the leader that put the entry into the log.
+/// Checks a write that `node` has answered with results. `has_proposed` says whether `node` was the leader that put the
+/// entry into the log.
 pub fn check(node: &str, has_proposed: bool, is_forwarded: bool, wants_redirect: bool) -> Result<(), String> {
     ensure!(!is_forwarded || !wants_redirect, "forwarding: {node} has forwarded a write instead of a redirect");
     ensure!(is_forwarded || has_proposed, "forwarding: {node} says that it has run a write, but didn't lead");

@@ -1,4 +1,4 @@
-//! SQLite finds no damage in a database.
+//! SQLite's integrity check finds no corruption in a database.
 //!
 //! Source: SQLite's `PRAGMA integrity_check`; `docs/design/hazards.md#s3`, `#s9`, `#s37`.
 
@@ -6,7 +6,7 @@ use rusqlite::Connection;
 
 /// Runs SQLite's integrity check: pages, indexes against tables, constraints.
 pub fn check(connection: &Connection) -> Result<(), String> {
-    // The generator makes FTS4 indexes that only a rebuild brings up to date.
+    // Ignore complaints about FTS4: the generator makes FTS4 indexes that are out of date until they are rebuilt.
     let sql = "SELECT coalesce(min(nullif(integrity_check, 'ok')), 'ok') FROM pragma_integrity_check WHERE integrity_check NOT GLOB '*FTS4*'";
     match connection.query_row(sql, [], |row| row.get::<_, String>(0)) {
         Ok(answer) if answer == "ok" => Ok(()),
@@ -21,7 +21,8 @@ mod tests {
 
     #[test]
     fn an_index_that_lacks_a_row_is_found() {
-        // This must come before the first connection of the process, because it stops and starts SQLite.
+        // This must come before the first connection of the process, because it shuts SQLite down and initialises it
+        // again.
         rqlite::db::setup::initialize(std::path::Path::new("/nowhere"));
         let connection = Connection::open_in_memory().unwrap();
         connection

@@ -1,5 +1,6 @@
-//! **Backups are isolated.** A backup is the database at the index that its header names, and holds everything that was acknowledged before it
-//! was requested. Whatever arrives complete with status 200 must be a valid backup.
+//! **Backups are isolated.** A backup is the database at the index in its response header, and contains every write
+//! that was acknowledged before the backup was requested. Any response that arrives complete with status 200 must be a
+//! valid backup.
 //!
 //! Source: `docs/reference/backup-and-restore.md`; `docs/design/hazards.md#s36`, `#s37`.
 
@@ -7,8 +8,8 @@ use crate::checks::operations::{DatabaseState, Index};
 use crate::database::backup_form::{Form, Format};
 use crate::database::content::Content;
 
-/// Checks a backup with content `found` that names `index`, where the database was `state`. `baseline` is the newest index
-/// that a client had seen when the backup was requested.
+/// Checks a backup that has the content `found` and claims to be at `index`. `state` is the state that the nodes had at
+/// that index. `baseline` is the newest index that any client had seen when the backup was requested.
 pub fn check(
     baseline: Index,
     index: Index,
@@ -17,7 +18,7 @@ pub fn check(
     state: Option<DatabaseState>,
 ) -> Result<(), String> {
     ensure!(index >= baseline, "isolation: a backup at {index}, after index {baseline} was acknowledged");
-    // A dump may build its search indexes anew, so only the model can judge it.
+    // Restoring an SQL dump may rebuild its full-text indexes, which changes the hash. Only the model can check a dump.
     if form.format == Format::Sql {
         return Ok(());
     }
@@ -63,8 +64,8 @@ mod tests {
         assert!(history.violation().unwrap().contains("after index 7 was acknowledged"));
     }
 
-    /// A follower may have applied committed entries before its leader does, and before any client is told of them. So
-    /// a backup of the follower's own data doesn't mean that later answers must show these entries.
+    /// A follower may apply committed entries before its leader does, and before any client is told of them. A backup
+    /// of the follower's local data therefore doesn't oblige later answers to show these entries.
     #[test]
     fn what_a_follower_shows_of_its_own_is_no_promise_of_the_leader() {
         let (mut history, [first, second]) = two_writes();

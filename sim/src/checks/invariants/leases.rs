@@ -1,12 +1,15 @@
-//! A node that would answer a weak read by its lease has everything that clients have seen, and nobody was elected after it. A client has to ask
-//! at the right millisecond to notice anything else, so this is checked at each step.
+//! A node that holds a read lease has applied everything that clients have seen, and no newer leader has been elected.
+//!
+//! A node with a lease answers weak reads without asking the others. A client would notice a wrong lease only if it
+//! read at the right millisecond, so the lease itself is checked at each step of the simulation.
 //!
 //! Source: `docs/guide/clusters.md#what-is-promised`; Ongaro, "Consensus: bridging theory and practice", section 6.4.1.
 
 use super::elections::Leaders;
 use crate::checks::operations::Index;
 
-/// Checks that `node` may have a lease in `term`. It has `applied` the entries up to an index, and clients have `seen` one.
+/// Checks that `node` may have a lease in `term`. `applied` is the last index that the node has applied, and `seen` is
+/// the highest index that clients have seen.
 pub fn check(node: &str, term: u64, (applied, seen): (Index, Index), leaders: &Leaders) -> Result<(), String> {
     let later = leaders.range(term + 1..).next();
     ensure!(later.is_none(), "leases: {node} has one in term {term}, after the election of {later:?}");
@@ -14,8 +17,9 @@ pub fn check(node: &str, term: u64, (applied, seen): (Index, Index), leaders: &L
     Ok(())
 }
 
-/// Checks a lease in `term` of a node that has last begun a transfer of leadership in the term `given_up`. Even if nobody takes over, the
-/// others no longer wait for that lease.
+/// Checks that `node` has no lease in a term in which it has begun to transfer leadership. `given_up` is the last such
+/// term. The lease is invalid even if no other node takes over, because the others no longer wait for it to expire
+/// before they vote.
 pub fn check_kept(node: &str, term: u64, given_up: u64) -> Result<(), String> {
     ensure!(term > given_up, "leases: {node} has one in term {term}, in which it has begun to hand over");
     Ok(())

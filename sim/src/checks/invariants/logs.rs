@@ -15,7 +15,7 @@ use crate::checks::operations::Index;
 pub struct Appended {
     pub index: Index,
     pub term: u64,
-    /// Term of the entry before. `None`: this is the first entry.
+    /// Term of the previous entry. `None`: this is the first entry.
     pub previous_term: Option<u64>,
     /// Hash of the payload.
     pub payload: u64,

@@ -1,9 +1,10 @@
-//! The cluster doesn't get ahead of its members:
+//! The cluster makes no change that its members aren't ready for:
 //!
-//! - a member gets its vote only when it has a part of the log;
-//! - the format version rises only when all members know it;
-//! - the first election after a recovery waits for all nodes;
-//! - a member is reaped only after the whole timeout, and one that says that it has left is gone.
+//! - a member becomes a voter only after it has received a part of the log;
+//! - the format version rises only when all members know the new version;
+//! - the first election after a recovery with `peers.json` waits for all recovered nodes;
+//! - an unresponsive member is reaped (removed by the leader) only after the whole timeout;
+//! - a node that reports that it has left the cluster is no longer a member.
 //!
 //! Source: `docs/guide/clusters.md`, `docs/design/format-versions.md`.
 
@@ -14,14 +15,14 @@ use rqlite::raft::applied::Applied;
 
 use crate::checks::operations::Index;
 
-/// What is known of a machine, over all its processes.
+/// What is known about the node on one machine, across its restarts.
 #[derive(Clone, Copy, Default)]
 pub struct Member {
     pub applied: Index,
     pub has_entries: bool,
-    /// Whether it has got a `peers.json`, and hasn't opened its database since.
+    /// Whether the node has been given a `peers.json`, and hasn't opened its database since.
     pub is_to_recover: bool,
-    /// The highest format version that one of its programs has known.
+    /// The highest format version that any process of the node has known.
     pub format_version: u32,
 }
 
@@ -40,7 +41,7 @@ impl Members {
         self.by_name.get_mut(name).expect("it is there now")
     }
 
-    /// Checks the state after an entry, unless that was applied before.
+    /// Checks the replicated state after an entry. Does nothing if some node has applied that entry before.
     pub fn check(&mut self, now: Applied) -> Result<(), String> {
         let index = |applied: &Applied| applied.last_applied.map(|id| id.index);
         if index(&now) <= index(&self.newest) {
@@ -72,7 +73,8 @@ impl Members {
         Ok(())
     }
 
-    /// Checks a node with `-raft-cluster-remove-shutdown` that has stopped without an error.
+    /// Checks that a node with `-raft-cluster-remove-shutdown` has left the cluster, after it has stopped without an
+    /// error.
     pub fn check_left(&self, name: &str) -> Result<(), String> {
         let is_there = self.newest.membership.membership().nodes().any(|(id, _)| id.as_str() == name);
         ensure!(!is_there, "members: {name} has stopped without leaving its cluster");
@@ -80,7 +82,8 @@ impl Members {
     }
 }
 
-/// Checks a leader that reaps a member after it has `led` for this long. It can't know who has answered earlier leaders.
+/// Checks that a leader which reaps a member has `led` for at least the whole `timeout`. A leader can't know whether
+/// the member was answering the previous leader, so time before its own election must not count.
 pub fn check_reaping(leader: &str, led: Duration, timeout: Duration) -> Result<(), String> {
     ensure!(led >= timeout, "members: {leader} reaps one after {led:?}, not {timeout:?}");
     Ok(())

@@ -12,10 +12,11 @@ use crate::checks::operations::Index;
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Metadata {
-    /// The members, and the entry that set them. `None`: a recovery set them on this node, and not in the log.
+    /// The members, and the entry that set them. `None`: the members come from a recovery on this node, and not from
+    /// the log.
     pub members: Option<String>,
-    /// Members are only compared within one incarnation: after a recovery, other nodes read the same log, but ignore
-    /// the members in it.
+    /// The incarnation of the cluster. Members are only compared within one incarnation, because after a recovery the
+    /// nodes read the same log as before, but ignore the membership entries in it.
     pub incarnation: String,
     pub others: String,
 }

@@ -1,38 +1,38 @@
-//! What must always hold. Each invariant has a file of its own, which names its source and has a test in which the
-//! check fails.
+//! The invariants: rules that must always hold. Each invariant has a file of its own, which names the source of the
+//! rule and has a test in which the check fails.
 //!
 //! | file | says | checked |
 //! |---|---|---|
 //! | [`acknowledged`] | every acknowledged write is in the database | at each acknowledgement |
 //! | [`once`] | every operation is applied once, in the order of the log | at each applied entry |
 //! | [`queued`] | a graceful shutdown flushes queued writes | at a stop after all other faults |
-//! | [`refused`] | what was refused, or never asked for, doesn't happen | at each refusal and applied entry |
-//! | [`proposals`] | no request is in two entries, and one that was turned away is in none | at each refusal and appended entry |
+//! | [`refused`] | a refused or unrequested write never takes effect | at each refusal and applied entry |
+//! | [`proposals`] | no request is in two entries, and a denied request is in none | at each refusal and appended entry |
 //! | [`replay`] | an index gives the same state whenever it is applied | at each applied entry |
 //! | [`reads`] | a read shows a state that existed, and none older than what was seen before | at each read |
-//! | [`isolation`] | a backup is the state at its index, and holds all that was acknowledged before | at each backup |
-//! | [`integrity`] | SQLite finds no damage | at each backup, at the end |
+//! | [`isolation`] | a backup is the state at its index, and has all writes acknowledged before | at each backup |
+//! | [`integrity`] | SQLite finds no corruption | at each backup, at the end |
 //! | [`answers`] | a write or a transaction is answered with what its own statements did | at the end |
 //! | [`metadata`] | nodes agree on the replicated metadata | at each applied entry |
-//! | [`model`] | all that anybody has seen is what plain SQLite makes of the same operations | at the end |
-//! | [`overwrite`] | a load replaces the whole database, and a new cluster serves nothing before it has its data | at each applied entry |
+//! | [`model`] | every observation matches plain SQLite after the same operations | at the end |
+//! | [`overwrite`] | a load replaces all data, and a new cluster waits for its initial data | at each applied entry |
 //! | [`forwarding`] | only the leader runs a write; other nodes forward or redirect it | at each answer |
-//! | [`undo`] | a restore takes back what it was asked to, and nothing else | at the end |
-//! | [`takeover`] | rqlite's files stay whole | at each start |
-//! | [`elections`] | a term has one leader | at each new leader |
-//! | [`logs`] | entries with the same index and term are equal, and so are all before | at each appended entry |
-//! | [`leases`] | a node with a read lease has all that was seen, and no successor | at each step |
-//! | [`durability`] | a power failure would take nothing that a node counts on | at each new `db.state`, at some syncs of the log |
-//! | [`members`] | votes, format versions and removals wait for the members | at each applied entry, at stops |
+//! | [`undo`] | an undo reverts what it was asked to, and nothing else | at the end |
+//! | [`takeover`] | rqlite's files stay intact | at each start |
+//! | [`elections`] | a term has at most one leader | at each new leader |
+//! | [`logs`] | entries with the same index and term are equal, and so are all earlier ones | at each appended entry |
+//! | [`leases`] | a node with a read lease has all writes that were seen, and no successor | at each step |
+//! | [`durability`] | a power failure would lose nothing that a node relies on | at each new `db.state`, at some log syncs |
+//! | [`members`] | promotions, format versions and removals wait for the members | at each applied entry, at stops |
 //! | [`convergence`] | every node reaches the same index | at the end |
 //! | [`fingerprints`] | only a node with the required SQLite changes the database | at each applied entry |
 //! | [`format_versions`] | no node applies a format version that it doesn't know | at each applied entry |
 //! | [`changes`] | a consumer of the delivered changes has the rows of the database | at each request, at the end |
 //! | [`temporary`] | no temporary file is left over | at the end |
-//! | [`uploads`] | each state is backed up once, backups never go back, other objects are left alone | at each report, at the end |
+//! | [`uploads`] | no state is uploaded twice or over a newer one; other objects stay | at each report, at the end |
 //! | [`retention`] | no retained recovery point needs a removed object | at the end |
 //! | [`roots`] | the root of a base backup is written after the objects that it needs | at the end |
-//! | [`readiness`] | a node that is ready serves, and one that isn't has logged why | at each health check |
+//! | [`readiness`] | a ready node serves requests, and an unready node has logged why | at each health check |
 //! | [`warnings`] | no node warns of a loss that hasn't happened | at the end of a random run |
 //! | [`stops`] | a node stops only for a reason, and starts when nothing prevents it | at each stop, at the end |
 
@@ -100,7 +100,7 @@ pub mod tests {
         Mark { count: ops.len() as i64, last: ops.last().map(|op| (ops.len() as i64, *op)) }
     }
 
-    /// Records that a client calls a write.
+    /// Records that a client sends a write.
     pub fn write(history: &mut History) -> OpId {
         history.call(Work::Execute { statements: Vec::new(), transaction: true })
     }

@@ -1,9 +1,11 @@
-//! The model: a plain SQLite outside of the server, which applies the clients' operations in the order of the log. Everything that anybody
-//! has seen is compared with it: the answers to writes, reads, backups, dumps, recovery points, undos, delivered changes, and the data that
-//! another cluster has begun with.
+//! The model: a plain SQLite database outside of the server, which applies the clients' operations in the order of the
+//! log. Every observation of the run is compared with the model: the answers to writes, reads, backups, dumps, recovery
+//! points, undos, delivered changes, and the initial data of another cluster.
 //!
-//! It runs once, at the end. It doesn't know an entry's time and randomness; [`super::replay`] checks that these are the same whenever the
-//! entry is applied. Requests that share a transaction must not notice that (`docs/design/hazards.md#h4`).
+//! The model runs once, at the end of the run. It doesn't know the time and the random seed of an entry, so it can't
+//! check values that depend on them. [`super::replay`] checks that such values are the same whenever the entry is
+//! applied. Requests that share a transaction on the server must get the same results as in the model, where they run
+//! separately (`docs/design/hazards.md#h4`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,7 +31,8 @@ pub fn judge(history: &mut History, scratch: &Scratch) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns what a cluster's first data says about the cluster that it comes from, which had `promised` the state at this index.
+/// Returns the initial data of a cluster as a claim about the cluster that the data comes from. That cluster's model
+/// must have the same state at the index `promised` or later.
 pub fn inherited(history: &History, promised: Index, scratch: &Scratch) -> Result<Claim, String> {
     let index = history.inherited_at.ok_or("overwrite: the cluster never got its data")?;
     let what = "overwrite: the data that another cluster began with".into();
@@ -43,11 +46,12 @@ struct Model<'a> {
     operations: &'a Operations,
     scratch: &'a Scratch,
     database: Database,
-    /// What a consumer of the delivered changes has.
+    /// The rows that a consumer of the delivered changes has.
     replica: Option<Replica>,
-    /// The restores that may have happened, and haven't been found in the log yet.
+    /// The undos that may have taken effect, and haven't been found in the log yet.
     restores: Vec<(OpId, &'a Target)>,
-    /// The states that they refer to: before and after an operation, or at an index.
+    /// The earlier states that these undos refer to: `around` has the states before and after an operation, and `at`
+    /// the state at an index.
     around: BTreeMap<OpId, [Lines; 2]>,
     at: BTreeMap<Index, Lines>,
 }
@@ -65,7 +69,7 @@ impl<'a> Model<'a> {
         Ok(Self { history, operations, scratch, database, replica, restores, around, at })
     }
 
-    /// Returns the number of delivered changes.
+    /// Applies all operations, and confirms the `claims` on the way. Returns the number of delivered changes.
     fn run(mut self, claims: &[Claim]) -> Result<u64, Failure> {
         let Operations { by_index, changes, marks, .. } = self.operations;
         let delivered = &self.history.deliveries.by_index;
@@ -80,7 +84,8 @@ impl<'a> Model<'a> {
                     self.at.insert(wanted, self.lines()?);
                 }
             }
-            // After a disaster, the last changes never arrive.
+            // Stop comparing the consumer's rows after the last delivery: if the cluster was lost in a disaster, its
+            // last changes never arrive.
             if index > self.history.deliveries.last() {
                 self.compare_replica(index)?;
                 self.replica = None;
@@ -95,7 +100,8 @@ impl<'a> Model<'a> {
         Ok(delivered.values().map(|events| events.len() as u64).sum())
     }
 
-    /// Compares `claims` with the present state, which lasts until `next`. Returns those that only a later one can confirm.
+    /// Compares `claims` with the model's current state, which lasts until the index `next`. Returns the claims that
+    /// don't match yet, but that a later state may still confirm.
     fn confirm<'c>(&self, claims: Vec<&'c Claim>, next: Index) -> Result<Vec<&'c Claim>, Failure> {
         let (connection, mut open) = (&self.database.connection, Vec::new());
         let (mark, mut own) = (ops::mark(connection)?, None);
@@ -165,7 +171,8 @@ impl<'a> Model<'a> {
         Ok(operation.answer.iter().try_for_each(|answer| answers::check(statements, &expected, &answer.results))?)
     }
 
-    /// Runs a transaction in which each statement fails by itself.
+    /// Runs `statements` in a transaction in which a failed statement doesn't abort the others. Rolls the transaction
+    /// back unless `commits` is set.
     fn transact(
         &self,
         statements: &[Statement],
@@ -188,8 +195,9 @@ impl<'a> Model<'a> {
         Ok(results)
     }
 
-    /// Finds the reason for an entry that has added no operation, and goes on with the database that it has left. `named` is the restore
-    /// whose answer has this index.
+    /// Finds the reason for an entry that has changed the database without adding an operation: inherited data, a
+    /// VACUUM or an undo. The model then continues with the node's database after that entry. `named` is the undo whose
+    /// answer reported this index, if there is one.
     fn explain(&mut self, index: Index, named: Option<OpId>) -> Result<(), Failure> {
         let found = self.operations.changes.get(&index).map(|file| self.scratch.open(file)).transpose()?;
         let now = self.lines()?;
@@ -213,7 +221,8 @@ impl<'a> Model<'a> {
         self.deliver(index, is_captured)
     }
 
-    /// Returns the restore that has made `result` of `now`: the `named` one, or else one whose outcome is unknown.
+    /// Returns the undo that has changed the state `now` into `result`. That is the `named` undo if there is one, and
+    /// otherwise any fitting undo whose outcome is unknown.
     fn find_restore(
         &self,
         index: Index,
@@ -244,7 +253,8 @@ impl<'a> Model<'a> {
         Ok(self.database.enforce_foreign_keys(foreign_keys)?)
     }
 
-    /// Gives the consumer the changes of the entry at `index`. After one that isn't captured, it reads the tables again.
+    /// Gives the consumer the changes of the entry at `index`. If the captured changes don't describe all that the
+    /// entry did, the consumer reads the tables again instead.
     fn deliver(&mut self, index: Index, is_captured: bool) -> Result<(), Failure> {
         let Some(replica) = &mut self.replica else { return Ok(()) };
         if !is_captured {
@@ -269,7 +279,8 @@ impl<'a> Model<'a> {
     }
 }
 
-/// Whether the present state is the last one that has the claim's mark. Then the difference to it says most.
+/// Whether the current state is the last one that has the claim's mark. No later state can confirm the claim then, and
+/// the difference from this state makes the most useful error message.
 fn is_last_chance(claim: &Claim, mark: ops::Mark, operations: &Operations, next: Index) -> bool {
     let comes_again = || operations.marks.range(next..).any(|(_, later)| *later == mark);
     claim.mark == Some(mark) && !operations.marks.is_empty() && !comes_again()
@@ -280,7 +291,7 @@ mod tests {
     use super::*;
     use crate::database::execute::statement;
 
-    /// Judges a history in which a backup has the rows of `sql`, and says that it is at `index`.
+    /// Checks a history with a backup that has the rows which `sql` inserts, and that claims to be at `index`.
     fn judged(index: Index, sql: &str) -> Result<(), String> {
         let (scratch, mut history) = (Scratch::new(), History::default());
         for (at, sql) in (4..).zip(["CREATE TABLE t(a)", "INSERT INTO t VALUES (1)", "INSERT INTO t VALUES (2)"]) {

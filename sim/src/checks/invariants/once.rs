@@ -1,13 +1,13 @@
 //! Every operation is applied exactly once, in the order of the log.
 //!
-//! Source: `docs/design/hazards.md#s2`, `#s20`; `docs/design/hazards.md#h1` (entries that are applied again to a
-//! newer file double its rows).
+//! Source: `docs/design/hazards.md#s2`, `#s20`; `docs/design/hazards.md#h1` (replaying entries onto a file that already
+//! contains them duplicates their rows).
 
 use crate::checks::operations::{Index, Operations, Work};
 use crate::database::ops::{Mark, OpId};
 
-/// Checks an entry that is applied for the first time, and has the operations `new`. `ops` must have grown by just these, unless a load
-/// or a restore has replaced it. [`super::model`] checks those.
+/// Checks an entry that is applied for the first time, and has the operations `new`. The table `ops` must have grown by
+/// exactly these operations, unless a load or an undo has replaced its rows. [`super::model`] checks loads and undos.
 pub fn check(index: Index, new: &[OpId], mark: Mark, operations: &Operations) -> Result<(), String> {
     let before = operations.marks.range(..index).next_back().map_or(0, |(_, mark)| mark.count);
     if mark.count == before + new.len() as i64 {

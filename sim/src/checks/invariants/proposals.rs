@@ -1,5 +1,7 @@
-//! An entry in any log may be committed later. So a node never proposes a client's request a second time, and a request that is turned away
-//! has reached no log. Most such entries are overwritten, so the database shows this mistake only rarely.
+//! No client request is proposed twice, and a request that is denied has reached no node's log.
+//!
+//! Both rules matter because an entry in any node's log may still be committed later. In practice most such entries are
+//! overwritten, so the database would reveal a violation only rarely. This check therefore looks at the logs.
 //!
 //! Source: `docs/guide/clusters.md#what-is-promised`.
 
@@ -24,7 +26,8 @@ impl Proposals {
         let Some(write) = Write::of(command) else { return Ok(()) };
         for op in write.statements().filter_map(|statement| operation(&statement)) {
             let first = *self.entries.entry(op).or_insert(entry);
-            // Clients repeat the requests of streams, and a text is tried as a file first.
+            // Only plain writes are limited to one entry. Clients resend the requests of Hrana streams, and loaded SQL
+            // text is first tried as a file.
             ensure!(
                 first == entry || write.origin != Origin::Execute,
                 "proposals: operation {op} is in {first:?} and {entry:?}"
@@ -34,7 +37,7 @@ impl Proposals {
         Ok(())
     }
 
-    /// Checks an operation that was turned away, or never sent completely.
+    /// Records that an operation was denied, or was never sent completely. Checks that it is in no log.
     pub fn deny(&mut self, op: OpId) -> Result<(), String> {
         self.denied.insert(op);
         self.check(op)

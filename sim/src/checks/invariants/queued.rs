@@ -1,5 +1,5 @@
 //! On a graceful shutdown, a node first flushes its queued writes, in the order of the queue. [`super::once`] checks
-//! that each is written once.
+//! that each of them is applied only once.
 //!
 //! Source: `docs/guide/http-api.md#queued-writes`.
 

@@ -1,13 +1,15 @@
-//! A node whose `/readyz` is 200 serves requests, and one that isn't ready has said why.
+//! A node whose `/readyz` answers 200 serves requests, and a node that isn't ready has logged why.
 //!
 //! Source: `docs/guide/monitoring.md`.
 
 use std::time::Duration;
 
-/// Around an election, a node can be ready and refuse reads for more than a second, but not for this long.
+/// Longest time for which a node may refuse reads while it reports that it is ready. Around an election, this can
+/// legitimately last for more than a second.
 const REFUSING_MAX: Duration = Duration::from_secs(12);
 
-/// Checks a node that has been ready before each read for the time `refusing`, and has refused them all, the last one with `refusal`.
+/// Checks a node that has refused all reads for the time `refusing`, although it reported that it was ready before each
+/// read. `refusal` is its last answer.
 pub fn check_ready(node: &str, refusing: Duration, refusal: &str) -> Result<(), String> {
     ensure!(
         refusing <= REFUSING_MAX,
@@ -16,9 +18,10 @@ pub fn check_ready(node: &str, refusing: Duration, refusal: &str) -> Result<(), 
     Ok(())
 }
 
-/// Checks the `body` of a 503. `is_logged`: the node's log said that it isn't ready while it was asked.
+/// Checks the `body` of a 503 from `/readyz`. `is_logged` says whether, at the time of the request, the node's log said
+/// that the node isn't ready.
 pub fn check_unready(node: &str, body: &str, is_logged: bool) -> Result<(), String> {
-    // Whichever part stands in the way has logged this reason itself.
+    // With these two messages, the component that keeps the store from working has logged the reason itself.
     let has_reason = body.contains("store not ready: ") || body.contains("store not open: ");
     ensure!(has_reason || is_logged, "readiness: {node} isn't ready, but its log doesn't say so: {body:?}");
     Ok(())

@@ -1,9 +1,11 @@
-//! A read shows a state that existed, and none older than what a client has seen before.
+//! A read shows a state that existed, and never a state older than one that a client has seen before.
 //!
-//! With a single node this holds for every consistency level, also for `none`, and across restarts: a node isn't ready
-//! until it has applied the saved commit index again (`docs/design/hazards.md#h22`). In a cluster, a read of a node's
-//! own data is never older than what the same process has shown before, and one that is forwarded counts as the
-//! leader's. With `freshness` it is also no older than the client allows, as far as the node can know.
+//! With a single node this holds for every consistency level, including `none`, and across restarts: a node isn't ready
+//! until it has replayed its log up to the saved commit index (`docs/design/hazards.md#h22`).
+//!
+//! In a cluster, a read of a node's local data is only required to be no older than what the same process has shown
+//! before. A forwarded read is checked like a read from the leader. With `freshness`, the data must also be no older
+//! than the client allows, as far as the node can know.
 //!
 //! Source: `docs/reference/http.md`.
 
@@ -13,14 +15,14 @@ use crate::checks::operations::{Index, Operations};
 use crate::database::ops::Mark;
 use crate::database::schema::TOTAL;
 
-/// Checks a read at `level` that saw `mark`, and that began when clients had observed the index `baseline`. Returns the
-/// index that it shows.
+/// Checks a read at `level` that saw `mark`. `baseline` is the highest index that clients had observed when the read
+/// began. Returns the index of the state that the read shows.
 pub fn check(level: &str, baseline: Index, mark: Mark, operations: &Operations) -> Result<Index, String> {
     let needed = operations.last_index(baseline);
     if needed == 0 && mark == Mark::default() {
         return Ok(0);
     }
-    // After an undo, the database can have a mark again.
+    // An undo can bring an earlier mark back, so several indexes may have the same mark.
     let first = |from: Index| operations.marks.range(from..).find(|(_, had)| **had == mark).map(|(index, _)| *index);
     first(needed).ok_or_else(|| match first(0) {
         Some(seen) => format!("reads: {level} shows index {seen}, after index {needed} was seen"),
@@ -46,7 +48,8 @@ pub fn check_fresh(
     Ok(())
 }
 
-/// Checks a node that says that it is in sync, and has `applied` the entries up to an index. Clients had `seen` one when it was asked.
+/// Checks a node that says that it is in sync with its leader. `applied` is the last index that the node has applied.
+/// `seen` is the highest index that clients had seen when the node was asked.
 pub fn check_in_sync(node: &str, applied: Index, seen: Index) -> Result<(), String> {
     ensure!(applied >= seen, "reads: {node} says that it is in sync at index {applied}, after index {seen} was seen");
     Ok(())

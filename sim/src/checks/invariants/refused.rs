@@ -1,5 +1,5 @@
-//! What was refused never takes effect: a failed transaction or SQL text leaves nothing behind, and a refused load
-//! changes nothing. The same holds for a load of which the client sent only a part.
+//! A refused operation never takes effect: a failed transaction or a failed load of SQL text leaves nothing behind, and
+//! a refused load changes nothing. The same holds for a load whose client sent only a part of the body.
 //!
 //! Source: `docs/reference/backup-and-restore.md`.
 

@@ -4,7 +4,8 @@
 
 use crate::checks::operations::{DatabaseState, Index};
 
-/// Compares the state after the entry at `index` with the state when it was applied before, if it was.
+/// Checks that the state after the entry at `index` equals the state `before`, which is known if any node has applied
+/// the entry earlier.
 pub fn check(index: Index, before: Option<DatabaseState>, now: DatabaseState) -> Result<(), String> {
     match before {
         Some(before) if before != now => Err(format!(

@@ -1,5 +1,5 @@
-//! Retention removes no object of the log archive that a recovery point within `keep` needs, whatever the nodes' clocks
-//! say.
+//! Retention never removes an object of the log archive that is needed for a recovery point within the period `keep`.
+//! This holds even if the nodes' clocks are wrong.
 
 use std::time::Duration;
 
@@ -11,14 +11,15 @@ pub struct Object {
     pub is_base: bool,
     /// Index of its first entry.
     pub index: u64,
-    /// When it was written, by the store's clock.
+    /// When the object was written, by the object store's clock.
     pub written: Duration,
     /// When it was removed, if it was.
     pub removed: Option<Duration>,
 }
 
-/// Checks all objects that were ever written. When an object is removed, a base backup must lie between it and the oldest recovery point
-/// that is retained, unless its whole timeline is older than that.
+/// Checks all objects that were ever written. An object may be removed only if a remaining base backup makes it
+/// unnecessary: a base backup at or after the object's index that is itself at least `keep` old. An object may also be
+/// removed if its whole timeline is at least that old.
 pub fn check(objects: &[Object], keep: Duration) -> Result<(), String> {
     for removed in objects {
         let Some(now) = removed.removed else { continue };

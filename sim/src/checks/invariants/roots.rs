@@ -1,20 +1,22 @@
-//! The root of a base backup is written after the objects that it needs, and they stay while somebody may read it.
+//! A base backup is complete for as long as it can be read. Its *root* is the object that lists the objects with its
+//! pages. The root is written after these objects, and they are not removed while somebody may still read the root.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// An object that the store has or had.
+/// An object that the object store has or had.
 #[derive(Clone, Debug)]
 pub struct Object {
-    /// When it was first written, by the store's clock.
+    /// When the object was first written, by the object store's clock.
     pub written: Duration,
     /// When it was removed, if it was.
     pub removed: Option<Duration>,
-    /// If it is a root: the names of its objects.
+    /// If the object is a root, the names of the objects that it refers to.
     pub needs: Vec<String>,
 }
 
-/// Checks all objects that were ever written. A retired root may be read for the time `grace`.
+/// Checks all objects that were ever written. After retention has retired a root, readers may still use it for the time
+/// `grace`.
 pub fn check(objects: &BTreeMap<String, Object>, grace: Duration) -> Result<(), String> {
     for (name, root) in objects {
         let readable_until = if name.contains("/retired/") { Some(root.written + grace) } else { root.removed };

@@ -1,24 +1,24 @@
-//! A node stops only for a reason that it names, and starts when nothing prevents it.
+//! A node stops only for a good reason, which it reports. It starts when nothing prevents it.
 //!
-//! A failing disk is such a reason. After a failed sync a node can't know what is on its disk, and an entry that it
-//! can't apply must not be skipped.
+//! A failing disk is a good reason: after a failed fsync, a node can't know what is on its disk, and it must not skip
+//! an entry that it can't apply.
 
-/// Checks a node that stopped or didn't start, and gave `reason`. `is_disturbed`: disk faults were injected since it
-/// began.
+/// Checks a node that stopped or failed to start, and reported `reason`. `is_disturbed` says whether disk faults were
+/// injected since its process began.
 pub fn check(reason: &str, is_disturbed: bool) -> Result<(), String> {
     ensure!(!reason.trim().is_empty(), "stops: the node stopped and gave no reason");
     ensure!(is_disturbed, "stops: the node stopped although its disk didn't fail: {reason}");
     Ok(())
 }
 
-/// Whether a leader has stopped because the disk of `node` couldn't take the backup that the cluster begins with. A restore that fails
-/// ends the leader, and the next one tries again.
+/// Whether `reason` says that a leader stopped because the disk of `node` couldn't store the backup that the cluster
+/// starts from. A failed automatic restore stops the leader, and the next leader tries again.
 pub fn blames(reason: &str, node: &str) -> bool {
     reason.starts_with("failed to auto-restore") && reason.contains(&format!("node {node}: cannot stage the load"))
 }
 
-/// Checks that a copy of the node `original`, which runs at `address`, stopped because the node's id is in use, and for no other
-/// reason.
+/// Checks that a copy of the node `original` stopped because its id is in use at `address`, where the original runs,
+/// and for no other reason.
 pub fn check_copy(original: &str, address: &str, reason: &str) -> Result<(), String> {
     ensure!(
         reason.contains(&format!("node id {original} is in use at {address}")),

@@ -1,4 +1,6 @@
-//! Whenever a node starts, rqlite would find its files as they were, or couldn't start: the files are then set aside, whole.
+//! A takeover never damages rqlite's files. Whenever a node starts, one of two things is true. Either all of rqlite's
+//! files are in place and unchanged, so rqlite could start again. Or a guard file keeps rqlite from starting, and all
+//! of its files have been set aside unchanged.
 //!
 //! Source: `docs/design/takeover.md`.
 

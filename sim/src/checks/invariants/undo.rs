@@ -1,4 +1,5 @@
-//! A restore takes back what it was asked to, and nothing else. If it says that it is complete, it is.
+//! An undo (`/db/restore`) reverts what it was asked to revert, and nothing else. If its answer says that it is
+//! complete, it has reverted all of that.
 //!
 //! Source: `docs/guide/time-travel-and-undo.md`.
 
@@ -8,12 +9,13 @@ use serde_json::Value;
 use crate::checks::operations::Target;
 use crate::database::lines::difference;
 
-/// The tables that aren't the generator's. Undone operations touch only `ops` of them.
+/// The simulation's fixed tables, as opposed to those from the generator. Of these tables, the operations that get
+/// undone write only to `ops`.
 const OWN: [&str; 11] =
     ["ops", "kv", "trail", "noise", "counter", "parent", "child", "account", "register", "words", "filler"];
 
-/// Checks a restore that has made `result` of `now`. `before` is the state to go back to, and `after` that after the undone write, or
-/// when the request was sent.
+/// Checks an undo that has changed the state `now` into `result`. `before` is the state to go back to. `after` is the
+/// state right after the undone write or, for a table, the state when the undo was requested.
 pub fn check(target: &Target, [before, after, now, result]: [&Lines; 4], answer: Option<&Value>) -> Result<(), String> {
     let is_complete = answer.is_some_and(|answer| answer["complete"] == true);
     let same = |wanted: Lines, found: Lines, why: &str| {
@@ -26,7 +28,8 @@ pub fn check(target: &Target, [before, after, now, result]: [&Lines; 4], answer:
             let rows = |lines: &Lines| select(&lines.only(&["row"]), |table| table == name);
             let others = |lines: &Lines| select(lines, |table| OWN.contains(&table));
             same(others(now), others(result), "other tables have changed")?;
-            // A write beside the restore may count as a later one.
+            // A write that runs concurrently with the undo may be treated as a later write, and be kept. The table must
+            // therefore match `before` only if nothing has changed it since the request.
             if is_complete && rows(after) == rows(now) {
                 same(rows(before), rows(result), "it isn't the earlier table")
             } else {
@@ -34,7 +37,8 @@ pub fn check(target: &Target, [before, after, now, result]: [&Lines; 4], answer:
             }
         }
         Target::Write(_) => {
-            // What is owed to a table that was dropped or altered since can't be told from its lines.
+            // Ignore tables that were dropped or altered after the write: their lines don't show what the undo should
+            // do to them.
             let altered = after.only(&["schema"]).step_to(&now.only(&["schema"]));
             let is_altered = |table: &str| altered.tables().iter().any(|name| name[1..] == *table);
             let unaltered = |lines: &Lines| lines.iter().filter(|(line, _)| !is_altered(table_of(line))).collect();
@@ -48,14 +52,15 @@ pub fn check(target: &Target, [before, after, now, result]: [&Lines; 4], answer:
     }
 }
 
-/// Whether the write has removed a row of `ops`, as an undo does, whose key a later operation has got.
+/// Whether the undone write had removed a row of `ops`, and a later operation has reused the key of that row. This can
+/// happen if the undone write was itself an undo.
 fn is_key_taken(states: [&Lines; 3]) -> bool {
     let [before, after, now] = states.map(|lines| select(&lines.only(&["row"]), |table| table == "ops"));
     let key = |line: &str| line.split('|').nth(2).map(String::from);
     before.without(&after).iter().any(|(gone, _)| now.iter().any(|(line, _)| key(&line) == key(&gone)))
 }
 
-/// Returns the visible lines about some tables.
+/// Returns the lines that an application can see, for the tables that `is_wanted` selects.
 fn select(lines: &Lines, is_wanted: impl Fn(&str) -> bool) -> Lines {
     lines.visible().iter().filter(|(line, _)| is_wanted(table_of(line))).collect()
 }
@@ -91,7 +96,7 @@ mod tests {
         assert!(check("b|c|a", "a|c|a", Some(&complete)).is_err() && check("b|c|a", "a|a|a", None).is_err());
     }
 
-    /// Nothing is removed unless all old rows come back.
+    /// An undo removes no rows unless it can bring back all old rows.
     #[test]
     fn a_row_of_ops_is_in_the_way_only_with_the_same_key() {
         let rows = |rows: &[&str]| rows.iter().map(|row| (format!("row|{row}@1"), 1)).collect::<Lines>();

@@ -1,6 +1,11 @@
-//! **An unchanged database isn't uploaded again.** Also, the last change is backed up, no backup is replaced by an older one,
-//! a node only reports backups that the store has got, and objects of others are left alone. [`super::isolation`] checks
-//! that each backup is the state that it names.
+//! **An unchanged database isn't uploaded again.** This module also checks that:
+//!
+//! - the last change is backed up;
+//! - no backup is replaced by an older one;
+//! - a node reports only backups that the object store has received;
+//! - objects that belong to somebody else are left alone.
+//!
+//! [`super::isolation`] checks that each backup contains the state that its metadata names.
 //!
 //! Source: `docs/design/hazards.md#s12`, `#s34`, `#s35`; `docs/design/hazards.md#h17`.
 
@@ -12,7 +17,7 @@ use bucket::Object;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Upload {
     pub incarnation: String,
-    /// Term and index of the last change in it.
+    /// Term and index of the last change in the backup.
     pub changed: (u64, u64),
 }
 
@@ -25,8 +30,11 @@ pub fn read(metadata: &BTreeMap<String, String>) -> Result<Upload, String> {
     Ok(Upload { incarnation: metadata.get("rqlite-incarnation").cloned().unwrap_or_default(), changed })
 }
 
-/// Checks all versions of the object, in order. The cluster's last change is at `index`, if that has to be backed up by now. In a store that ignores
-/// conditions, a state may be uploaded twice after a lost answer, and a deposed leader may upload late.
+/// Checks all versions of the backup object, in the order of their upload. `index` is the index of the cluster's last
+/// change, if that change must be backed up by now.
+///
+/// Duplicates and order are checked only if `is_conditional`. In an object store without conditional writes, a state
+/// may be uploaded twice after a lost response, and the late upload of a deposed leader may replace a newer one.
 pub fn check(uploads: &[Upload], index: Option<u64>, is_conditional: bool) -> Result<(), String> {
     let newest = uploads.last().map_or(0, |upload| upload.changed.1);
     ensure!(
@@ -42,7 +50,7 @@ pub fn check(uploads: &[Upload], index: Option<u64>, is_conditional: bool) -> Re
     Ok(())
 }
 
-/// Checks what `node` reports: that there is a backup whose last change is at `index`.
+/// Checks that the backup which `node` reports, with its last change at `index`, was really uploaded.
 pub fn check_reported(node: &str, index: u64, uploads: &[Upload]) -> Result<(), String> {
     ensure!(
         uploads.iter().any(|upload| upload.changed.1 == index),
@@ -51,15 +59,17 @@ pub fn check_reported(node: &str, index: u64, uploads: &[Upload]) -> Result<(), 
     Ok(())
 }
 
-/// Returns the last `count` of the backups that a store has got. An upload that was sent again counts once.
+/// Returns the last `count` backups that the object store has received, the newest first. An upload that was resent
+/// counts once.
 pub fn newest(backups: &[(String, Object)], count: usize) -> Vec<&(String, Object)> {
     let mut newest: Vec<_> = backups.iter().rev().collect();
     newest.dedup_by_key(|backup| (backup.0.clone(), backup.1.metadata.clone()));
     newest.into_iter().take(count).collect()
 }
 
-/// Checks where a cluster's `count` backups are. One is `misplaced` if it has the name of another cluster that lives, or a name of its own
-/// without a reason. `are_kept`: the newest ones are still there.
+/// Checks that a cluster has made backups (`count`), under the right name, and that the newest ones still exist
+/// (`are_kept`). A backup is `misplaced` if it has the name that another running cluster uses, or if it has a separate
+/// name although the usual name was available.
 pub fn check_place(count: usize, misplaced: Option<&String>, are_kept: bool) -> Result<(), String> {
     ensure!(count > 0, "uploads: the cluster has never made a backup");
     ensure!(misplaced.is_none(), "uploads: a backup has the wrong name for its cluster: {misplaced:?}");
@@ -67,7 +77,8 @@ pub fn check_place(count: usize, misplaced: Option<&String>, are_kept: bool) -> 
     Ok(())
 }
 
-/// Checks `names`, which are all objects except those of backups. There must be only one, named `wanted`.
+/// Checks the `names` of all objects that don't belong to the backups. There must be exactly one such object, named
+/// `wanted`.
 pub fn check_others(names: &[String], wanted: &str) -> Result<(), String> {
     if names == [wanted] { Ok(()) } else { Err(format!("uploads: besides the backup there are {names:?}")) }
 }

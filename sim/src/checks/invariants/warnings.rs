@@ -1,13 +1,17 @@
-//! A node doesn't warn of a loss that hasn't happened. It may get over such a mistake by itself, so that no other check notices it.
+//! A node doesn't warn of a loss that hasn't happened. A node may recover from such a false alarm by itself, so no
+//! other check would notice it.
 //!
 //! Source: `docs/guide/monitoring.md`.
 
-/// What nodes say about objects in the store that somebody has changed. That one is missing may be an old answer of the store.
+/// Phrases with which nodes warn of corrupt objects in the object store. Warnings of missing objects are not listed,
+/// because a stale answer of the object store can cause them.
 const DAMAGE: [&str; 2] = ["is damaged", "can't be decrypted"];
 
-/// Checks a line of a node's log. `has_lost`: objects in the store were removed or damaged.
+/// Checks a warning in a node's log. `has_lost` says whether the simulation has removed or corrupted objects in the
+/// object store.
 pub fn check(warning: &str, has_lost: bool) -> Result<(), String> {
-    // Where a node finds damage in its database, the machine checks whether its disk has any.
+    // Warnings of a corrupt database are checked elsewhere: when a node reports corruption, its `Machine` checks that
+    // the disk really has some.
     let is_about_database = warning.contains("database is damaged") || warning.contains(".sqlite-wal is damaged");
     ensure!(
         has_lost || is_about_database || !DAMAGE.iter().any(|damage| warning.contains(damage)),

@@ -1,4 +1,5 @@
-//! What applications do on a stream besides transactions, and rely on because SQLite does it.
+//! Usage patterns of applications on a Hrana stream, other than plain transactions. Applications rely on them because
+//! they work in SQLite.
 //!
 //! Source: `docs/guide/transactions.md`.
 
@@ -11,7 +12,8 @@ use crate::database::ops::{OpId, append};
 use crate::database::schema::FAILING;
 
 impl Caller<'_> {
-    /// Returns `None` if there was no answer, or if older nodes are in the cluster.
+    /// Checks a random one of these patterns. Returns `None` if there was no answer, or if the cluster has nodes with
+    /// an older version.
     pub(super) async fn habit(&mut self) -> Option<()> {
         self.run("SELECT last_insert_rowid()").await?.ok()?;
         let op = self.shared.history().next_id();
@@ -52,7 +54,8 @@ impl Caller<'_> {
         self.run("COMMIT").await.map(drop)
     }
 
-    /// Writes in a transaction that also has a temporary table, and more changed pages than stay in memory. Neither may leave a trace.
+    /// Writes in a transaction that also creates a temporary table, and changes more pages than fit in memory before it
+    /// rolls them back. Neither the table nor these pages may leave a trace in the database.
     async fn migrate(&mut self, op: OpId) -> Option<()> {
         self.shared.history().call(Work::Stream { statements: vec![append(op)], foreign_keys: None });
         for sql in [
@@ -72,7 +75,8 @@ impl Caller<'_> {
         Some(())
     }
 
-    /// Inserts a row without a transaction, and asks for its id. Returns what is wrong with the answer.
+    /// Inserts a row outside of a transaction, and then asks for `last_insert_rowid()`. Returns what is wrong with the
+    /// answer, if anything.
     async fn insert_and_ask(&mut self, op: OpId) -> Option<Option<String>> {
         self.shared.history().call(Work::Stream { statements: vec![append(op)], foreign_keys: None });
         let inserted = self.stream.execute(&append(op)).await?.ok()?;

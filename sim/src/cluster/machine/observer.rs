@@ -1,4 +1,4 @@
-//! Passes on to the history what happens inside a node.
+//! Reports the events inside a node to the history.
 
 use std::ops::RangeInclusive;
 
@@ -17,14 +17,14 @@ use crate::world::chaos::Observer;
 use crate::world::clock;
 use crate::world::trace::{HASH_START, fold};
 
-/// The format version that nodes know before their upgrade. All later versions are gated, so a run passes each of those
-/// gates.
+/// The highest format version that nodes know before their upgrade. The features of each later version are enabled only
+/// once the cluster has raised its format version, so an upgrade from this version tests all of these transitions.
 const OLD_FORMAT_VERSION: u32 = 2;
 
 impl Machine {
     /// Runs the SQL of [`Machine::spoil`] if that is due. Returns whether the node's data is deliberately corrupt.
     fn is_corrupted(&self, entry: &Look<'_>) -> bool {
-        // Otherwise the change could be undone together with the entry.
+        // Wait until no transaction is open. Otherwise a rollback of that transaction could revert the corruption.
         let sql = self.state().spoil.take_if(|_| entry.connection.is_autocommit());
         if let Some(sql) = sql {
             self.shared.trace.line(format_args!("{} is corrupted after {}", self.name, entry.index));
@@ -67,12 +67,14 @@ impl Machine {
 impl Observer for Machine {
     fn applied(&self, entry: &Look<'_>) {
         if entry.index.is_multiple_of(16) {
-            // Each node has another page cache, so SQLite writes pages at different times. This must change no result.
+            // Give each node a page cache of a different size, so that SQLite spills pages at different times on each
+            // node. This must not change any result.
             let pages = Random::new(self.options.seed).fork(&self.name).fork("cache").between(5, 2_000);
             let _ = entry.connection.query_row(&format!("PRAGMA cache_size={pages}"), [], |_| Ok(()));
         }
         let (index, connection, is_corrupted) = (entry.index, entry.connection, self.is_corrupted(entry));
-        // The harness reads here, not the node. So no fault may happen here, and only the result is traced.
+        // These reads are the harness's and not the node's. They must therefore not hit injected faults, and only their
+        // result is traced.
         let read = self.disk.undisturbed(|| {
             let mut history = self.shared.history();
             let member = history.members.of(&self.name);
@@ -109,7 +111,8 @@ impl Observer for Machine {
         let mut state = self.state();
         if index > state.applied {
             let has_changed = metadata.last_change.is_some_and(|id| id.index == index);
-            // The database of another node may come from another SQLite.
+            // Check only entries that this node has applied itself. A database that it has received from another node
+            // may have been computed by another SQLite.
             if entry.origin == Origin::Applied && index > state.recomputes_until {
                 history.record_check(fingerprints::check(has_changed, state.is_upgraded, &metadata.fingerprint));
             }

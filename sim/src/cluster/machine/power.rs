@@ -1,5 +1,6 @@
-//! Chooses the moments at which a node is checked for what a power failure would do to it ([`durability`]). Reading the log takes
-//! milliseconds, so that is done after its rare changes, and only now and then after others.
+//! Chooses the moments at which the simulation checks what a power failure would do to a node ([`durability`]). Such a
+//! check reads the whole log, which takes milliseconds. It therefore always runs after rare changes of the log, such as
+//! a truncation, but only occasionally after ordinary appends.
 
 use std::ops::RangeInclusive;
 use std::path::Path;
@@ -19,11 +20,11 @@ use crate::world::disk::{PowerFailure, SimDisk};
 /// On disks with more data than this, the log is read less often.
 const SMALL_BYTES: u64 = 40 << 20;
 
-/// What a process has last said about its log.
+/// What a process has last reported about the end of its log.
 #[derive(Default)]
 pub(super) struct LogProgress {
     next: u64,
-    /// How often the end has moved since the start, or since the last truncation.
+    /// How often the end of the log has moved since the process started, or since the last truncation.
     moves: u64,
 }
 
@@ -71,12 +72,13 @@ impl Machine {
     }
 }
 
-/// Checks `db.state`, which was at the entry `checkpoint` before.
+/// Checks a new `db.state`. `checkpoint` is the index of the previous `db.state`, and is updated.
 fn check_state(disk: &SimDisk, checkpoint: &mut Option<Index>, history: &History) -> Result<(), String> {
     let data = Path::new(DATA);
     let Ok(Some(state)) = state::read(disk, &Paths::new(data).state()) else { return Ok(()) };
     let index = Applied::decode(&state.applied).ok().and_then(|applied| applied.last_applied).map(|id| id.index);
-    // A start removes the parts of a load that have arrived, and applies no entry again that comes before the checkpoint.
+    // A checkpoint in the middle of a load would break the load: a restart deletes the chunks received so far, and
+    // doesn't replay the entries before the checkpoint that would bring them back.
     if index.is_some_and(|index| history.loading.contains(&index)) {
         return Err(format!("db.state is at {index:?}, in the middle of a load"));
     }

@@ -15,7 +15,8 @@ use crate::cluster::shared::Shared;
 use crate::database::backup_form::{Form, Format};
 use crate::plan::options::{Options, Origin};
 
-/// The longest wait for a backup. A cluster that shares the store first has to see that the other one lives.
+/// The longest wait for a backup. It is long because a cluster that shares the object store first has to find out that
+/// the other cluster is still running.
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(150);
 
 impl Store {
@@ -51,7 +52,8 @@ impl Store {
         tokio::time::sleep(Duration::from_millis(self.storage.interval_ms) * 3).await;
         self.check_backups(due, shared);
         let backups = self.backups(shared);
-        // A cluster that began with an earlier state gets the name only with `adopt`.
+        // A cluster that was restored from an earlier state takes over the backup's name only with the setting `adopt`.
+        // Otherwise it may upload under another name.
         let may_move = options.origin == Origin::Store && self.storage.at == "backup" && !self.storage.adopts;
         let misplaced = backups.iter().find(|(name, _)| name.ends_with(NAME) == is_neighbour && !may_move);
         let is_kept = |(name, object): &&(String, Object)| {
@@ -75,7 +77,7 @@ impl Store {
         history.record_check(uploads::check_place(backups.len(), misplaced.map(|(name, _)| name), kept));
     }
 
-    /// Whether the store has a copy of another cluster's backup.
+    /// Whether the object store has, or has had until it expired, a copy of another cluster's backup.
     fn has_copy(&self, shared: &Shared) -> bool {
         let is_foreign = |object: &Object| object.metadata.get("rqlite-cluster").is_some_and(|id| !is_own(id, shared));
         let versions = |name: &str| self.objects.versions(BUCKET, name).into_iter().flatten().filter(is_foreign);
@@ -112,7 +114,8 @@ impl Store {
         history.record_check(roots);
         history.reached.add("uploads", backups.len() as u64);
         let Some(states) = history.record_check(read) else { return };
-        // No condition can keep a deposed leader from adding an object with a new name.
+        // With timestamped names, conditional writes don't help: no condition can keep a deposed leader from adding an
+        // object under a new name.
         history.record_check(uploads::check(
             &states,
             index,
@@ -146,9 +149,10 @@ impl Store {
         }
     }
 
-    /// Checks that no root came before its pages, or has outlived them.
+    /// Checks that the root of each base backup was written after its pages, and that no page was removed while a root
+    /// still needed it.
     fn check_roots(&self, shared: &Shared) -> Result<(), String> {
-        // A timeline may share pages with that of another cluster.
+        // Look at the objects of all clusters, because a timeline may share pages with a timeline of another cluster.
         let names = self.objects.names().into_iter().chain(self.objects.removed());
         let read = |(_, name): Name| {
             let versions = self.objects.versions(BUCKET, &name);

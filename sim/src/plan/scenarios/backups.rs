@@ -38,7 +38,8 @@ pub const ALL: &[Scenario] = &[
         ],
         ..BASE
     },
-    // A leader without followers is asked for backups. None of them lacks a write that another leader has acknowledged.
+    // A leader that is cut off from its followers is asked for backups. No backup may lack a write that a newer leader
+    // has acknowledged.
     Scenario {
         name: "s36_a_deposed_leader_serves_no_backup",
         workload: BACKUPS,
@@ -49,8 +50,8 @@ pub const ALL: &[Scenario] = &[
         reaches: &["backups", "terms: another node leads"],
         ..BASE
     },
-    // The leader is cut off or killed before it can answer a load. What the client was told is true, and all nodes
-    // agree.
+    // The leader is cut off or killed before it can answer a load. Whatever the client is told about the load must be
+    // true, and all nodes must agree on its outcome.
     Scenario {
         name: "s40_loads_whose_leader_is_gone",
         workload: LOADS,
@@ -73,7 +74,8 @@ pub const ALL: &[Scenario] = &[
         reaches: &["loads: committed under a new leader"],
         ..BASE
     },
-    // Leaders fail while followers forward their large backups. No client takes a truncated backup for a complete one.
+    // Leaders fail while followers are relaying large backups from them. No client may mistake a truncated backup for a
+    // complete one.
     Scenario {
         name: "f76_leaders_end_during_forwarded_backups",
         workload: Workload { backups: 120, reads: 0, filler_bytes: 2 << 20, ..WRITES },

@@ -1,4 +1,4 @@
-//! Scenarios about disks that are full or fail, and data that is wrong.
+//! Scenarios about disks that are full or fail, and about corrupt data.
 
 use super::{BASE, CUT, INSTALLED, LOADS, NODE, PURGED, Scenario, TAKEN_OVER, WRITTEN};
 use crate::plan::cluster::Node;
@@ -9,11 +9,11 @@ use crate::world::disk::Error;
 
 /// A workload for runs with a corrupted node: it has no backups, so no client sees the corruption.
 const COMPARED: Workload = Workload { backups: 0, ..WRITES };
-/// A disk is full, and its node can't write any more.
+/// Waits until a disk is so full that its node serves only reads.
 const ONLY_READS: Step = Until("disks: full, and reads go on");
-/// A node has found out that its data differs from that of the others.
+/// Waits until a node has found out that its data differs from that of the others.
 const DIFFERENT: Step = Until("attestation: wrong data found");
-/// A node has met a page that fails its checksum.
+/// Waits until a node has read a page with a wrong checksum.
 const DAMAGED: Step = Until("checksums: damage found");
 const HAS_OTHER_HEADER: &str = "PRAGMA user_version=7";
 const COMPUTES_MORE: &str =
@@ -33,8 +33,9 @@ pub const ALL: &[Scenario] = &[
         reaches: &["stops: disk full, and applied again"],
         ..BASE
     },
-    // A node starts on a disk that others have filled, and has much to apply and to catch up with. At first it uses its
-    // reserve. Once that is used up, the node applies nothing more, and starts again when there is space.
+    // A node starts on a disk that other programs have filled, and has many entries to replay and to catch up on. At
+    // first it uses its reserved space. Once that is used up, the node stops applying entries, and restarts when there
+    // is space again.
     Scenario {
         name: "s30_a_node_that_starts_on_a_full_disk",
         workload: Workload { value_bytes: 400_000, ..WRITES },
@@ -68,7 +69,8 @@ pub const ALL: &[Scenario] = &[
         reaches: &["stops"],
         ..BASE
     },
-    // The power fails during a write, and the process ends before the nemesis has seen that. It still counts as a fault.
+    // The power fails during a write, and the process ends before the nemesis has noticed the power failure. The
+    // failure must still be counted as a fault.
     Scenario {
         name: "f81_a_power_failure_that_ends_the_process_is_counted",
         steps: &[Wait(2_000), Arm(Follower, "/db/", Error::PowerCut), Down(Same), Wait(2_000)],
@@ -86,8 +88,8 @@ pub const ALL: &[Scenario] = &[
         ],
         ..BASE
     },
-    // One node computes different results, which the next write reveals. The node is killed before it is repaired, but
-    // not for so long that it gets a snapshot for another reason.
+    // One node computes different results, which the next write reveals. The node is killed before it is repaired. It
+    // stays down only briefly, so that it doesn't get a snapshot merely for being behind.
     Scenario {
         name: "f29_another_result_is_found",
         workload: COMPARED,
@@ -97,7 +99,7 @@ pub const ALL: &[Scenario] = &[
         ],
         ..BASE
     },
-    // A bit flips on a disk while the node was down, in a page that nobody reads.
+    // While a node is down, a bit flips on its disk, in a page that no client reads.
     Scenario {
         name: "f29_a_lost_bit_is_found",
         workload: Workload { filler_bytes: 2 << 20, ..WRITES },
@@ -107,7 +109,8 @@ pub const ALL: &[Scenario] = &[
         ],
         ..BASE
     },
-    // The leader's file is damaged while clients use it. Later its first page is, without which SQLite can't even open it.
+    // The leader's database file is corrupted while clients use it. Later the first page of a leader's file is
+    // corrupted, without which SQLite can't even open the file.
     Scenario {
         name: "f93_a_damaged_leader_gives_way",
         workload: Workload { filler_bytes: 2 << 20, ..WRITES },

@@ -9,7 +9,8 @@ use crate::plan::workload::{WRITES, Workload};
 
 #[rustfmt::skip] // Otherwise each step would take a line.
 pub const ALL: &[Scenario] = &[
-    // A node is removed while it is down, and gets the leader's last messages when it starts. It joins again all the same.
+    // A node is removed while it is down, and receives the leader's last messages when it starts. It must join again
+    // despite these messages.
     Scenario {
         name: "f80_a_node_that_is_removed_while_it_is_down_joins_again",
         workload: Workload { keeps_leader: true, ..WRITES },
@@ -27,7 +28,8 @@ pub const ALL: &[Scenario] = &[
         reaches: &["members: joined again with a new address"],
         ..BASE
     },
-    // One of two voters moves. The new address can't be committed without this very node.
+    // One of two voters gets a new address. The quorum that has to commit the new address includes the node that has
+    // moved.
     Scenario {
         name: "s28_one_of_two_voters_moves",
         voters: 2,
@@ -60,8 +62,9 @@ pub const ALL: &[Scenario] = &[
         reaches: &["boots"],
         ..BASE
     },
-    // One of three nodes is lost, and the others recover without it. It comes back empty, together with a new node.
-    // Both are sent the log, which doesn't mention the recovery, but they must stay members when all connections end.
+    // One of three nodes is lost, and the others recover without it. It comes back with an empty disk, together with a
+    // new node. Both receive the log, which doesn't mention the recovery. They must still be members after all
+    // connections have been closed.
     Scenario {
         name: "h19_nodes_join_after_a_recovery",
         late: 1,
@@ -85,8 +88,8 @@ pub const ALL: &[Scenario] = &[
         reaches: &["members: kept out"],
         ..BASE
     },
-    // Somebody copies a unit file, so that two nodes have the same id. The running node keeps it, and the new one
-    // stops.
+    // Somebody copies a systemd unit file, so that two nodes have the same id. The running node keeps the id, and the
+    // new node stops.
     Scenario {
         name: "f30_a_copied_id_is_refused",
         steps: &[
@@ -106,8 +109,9 @@ pub const ALL: &[Scenario] = &[
         ],
         ..BASE
     },
-    // A node was removed, and joins again. It only reaches the last leader, which has been replaced, and for which the node is
-    // still a member. That leader had its lease when it was asked, but its slow disk held the answer up.
+    // A node was removed, and joins again. It can reach only the previous leader, which has been replaced and still
+    // considers the node a member. That leader had its lease when the request arrived, but its slow disk delayed the
+    // answer. It must not tell the node that it is a member.
     Scenario {
         name: "f30_a_replaced_leader_lets_nobody_join",
         non_voters: 1,
@@ -121,8 +125,8 @@ pub const ALL: &[Scenario] = &[
         reaches: &["members: a replaced leader was asked"],
         ..BASE
     },
-    // Somebody copies a data directory, so that two nodes have the same votes and the same log. The second one stops
-    // before it can use them.
+    // Somebody copies a data directory, so that two nodes have the same votes and the same log. The copy stops before
+    // it can use them.
     Scenario {
         name: "f30_a_copied_directory_is_refused",
         steps: &[
@@ -131,8 +135,8 @@ pub const ALL: &[Scenario] = &[
         ],
         ..BASE
     },
-    // A node's disk is replaced by an empty one. The node is then a new one with an old id, at the same address or
-    // another. Its former votes and acknowledgements don't count for it.
+    // A node's disk is replaced by an empty one. The node then counts as a new node with an old id, whether it keeps
+    // its address or not. The votes and acknowledgements from before the replacement must not be attributed to it.
     Scenario {
         name: "f30_an_empty_disk_is_another_node",
         steps: &[
@@ -141,8 +145,8 @@ pub const ALL: &[Scenario] = &[
         ],
         ..BASE
     },
-    // No name server answers, and then the leader dies. The others know each other's last addresses, so one of them leads, and writes go
-    // on.
+    // DNS stops answering, and then the leader dies. The other nodes remember each other's last addresses, so they
+    // elect a leader, and writes continue.
     Scenario {
         name: "f72_names_fail_and_then_the_leader",
         steps: &[
@@ -151,8 +155,8 @@ pub const ALL: &[Scenario] = &[
         ],
         ..BASE
     },
-    // Two of three voters are lost. The third one was cut off, so only a node without a vote has the last writes. The two are
-    // recovered, and the voter is there first.
+    // Two of three voters are lost. The third voter was cut off before, so only the read replica has the last writes.
+    // The remaining voter and the read replica are recovered, and the voter starts first. The last writes must survive.
     Scenario {
         name: "f75_a_recovery_keeps_what_only_a_replica_has",
         non_voters: 1,

@@ -41,10 +41,10 @@ pub struct Scenario {
     pub at_most: &'static [(&'static str, u64)],
 }
 
-/// Keeps some writes in flight all the time.
+/// A workload that keeps some writes in flight all the time.
 const MANY: Workload = Workload { pause_ms: 5, reads: 5, backups: 0, ..WRITES };
 const LOADS: Workload = Workload { loads: 12, texts: 4, filler_bytes: 2 << 20, ..WRITES };
-/// Only the steps change the leader.
+/// A workload whose clients never ask for a leadership transfer, so that only the scenario's steps change the leader.
 const LED: Workload = Workload { keeps_leader: true, backups: 0, ..WRITES };
 const NODE: Node = Node { snapshot_entries: 16, snapshot_wal_bytes: 0, snapshot_interval_ms: 200, flags: &[] };
 
@@ -63,8 +63,8 @@ const BASE: Scenario = Scenario {
 };
 
 const PURGED: Step = Until("log purged past a follower");
-/// openraft keeps the log entries that it is sending, so it purges them only after sending to the follower has failed
-/// once more.
+/// Follows [`PURGED`], and waits until the entries are really gone. openraft keeps the log entries that it is sending,
+/// so it purges them only after sending to the follower has failed once more.
 const CUT: Step = Wait(3_000);
 const INSTALLED: Step = Until("snapshots: installed");
 const TAKEN_OVER: Step = Until("engines: database taken over");
@@ -87,7 +87,7 @@ impl Scenario {
         Cluster { voters, late, non_voters, late_ms: 12_000, begins_old, ..Cluster::default() }
     }
 
-    /// Returns which event didn't happen, or happened too often.
+    /// Returns an error message if a required event didn't happen, or if an event happened too often.
     pub fn verdict(&self, count: impl Fn(&'static str) -> u64) -> Option<String> {
         if let Some(what) = self.reaches.iter().find(|what| count(what) == 0) {
             return Some(format!("the scenario never reached: {what}"));

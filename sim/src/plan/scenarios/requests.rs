@@ -1,4 +1,4 @@
-//! Scenarios about reads and writes, also those that a node forwards.
+//! Scenarios about reads and writes, including those that a node forwards.
 
 use super::{BASE, CUT, INSTALLED, LED, LOADS, MANY, NODE, PURGED, Scenario, WRITTEN};
 use crate::plan::cluster::Node;
@@ -38,7 +38,8 @@ pub const ALL: &[Scenario] = &[
         reaches: &["writes: forwarded, then unknown"],
         ..BASE
     },
-    // Followers, a node without a vote and a deposed leader know how old their data is.
+    // A follower, a read replica and the leader are cut off in turn. Each must know how old its data is, and refuse
+    // reads that require fresher data.
     Scenario {
         name: "s21_fresh_reads_of_nodes_that_hear_nobody",
         non_voters: 1,
@@ -50,8 +51,8 @@ pub const ALL: &[Scenario] = &[
         reaches: &["reads: fresh", "reads: stale"],
         ..BASE
     },
-    // The leader hands over, and is the last to hear of its successor. Its lease has not run out, but its data may be
-    // outdated, so it must answer neither weak reads nor reads that require fresh data.
+    // The leader transfers leadership, and is the last node to hear of its successor. Its lease has not expired, but
+    // its data may be outdated, so it must answer neither weak reads nor reads that require fresh data.
     Scenario {
         name: "s21_a_leader_that_hands_over_is_not_fresh",
         workload: Workload { probes: 5, probe_levels: &[FRESH, "weak"], ..MANY },
@@ -61,8 +62,8 @@ pub const ALL: &[Scenario] = &[
         reaches: &["terms: another node leads"],
         ..BASE
     },
-    // A leader's process is paused while others are elected and write. When it goes on, its answers are no older than
-    // those writes.
+    // A leader's process is paused while another node is elected and accepts writes. When the old leader resumes, it
+    // must not answer with data from before those writes.
     Scenario {
         name: "f12_a_leader_that_stood_still_shows_nothing_old",
         workload: Workload { probes: 6, ..MANY },
@@ -75,8 +76,9 @@ pub const ALL: &[Scenario] = &[
         reaches: &["terms: another node leads"],
         ..BASE
     },
-    // A leader with a slow disk checks its lease before a read. When the data is there, others may lead and have
-    // written, so the leader must not answer with this data. A read waits for the disk twice, and its client for five seconds.
+    // A leader with a slow disk checks its lease before a read. By the time that it has read the data, another node may
+    // have been elected and have accepted writes, so the old leader must not return this data. A read waits for the
+    // disk twice, so the disk's delay is chosen to fit twice into the client's timeout of five seconds.
     Scenario {
         name: "f28_a_lease_that_runs_out_during_a_read",
         workload: Workload { probes: 5, probe_levels: &["weak"], ..READS },
@@ -97,9 +99,9 @@ pub const ALL: &[Scenario] = &[
         reaches: &["reads: probes"],
         ..BASE
     },
-    // A leader loses its quorum while a queued write is on its way to the others. It can't tell the follower that has
-    // sent the write whether it will be committed, so the follower must not send it again. The leader says so after its
-    // lease and a heartbeat timeout: 1.5 s.
+    // A leader loses its quorum while it replicates a queued write that a follower has forwarded. The leader can't tell
+    // that follower whether the write will be committed, so the follower must not send it again. The leader reports the
+    // unknown outcome after its lease and one heartbeat timeout, which is 1.5 s.
     Scenario {
         name: "f33_queued_writes_with_an_unknown_outcome",
         workload: Workload { are_queued: true, has_stream: true, ..MANY },
@@ -117,8 +119,8 @@ pub const ALL: &[Scenario] = &[
         ],
         ..BASE
     },
-    // Nodes are asked to stop while they apply a statement of two minutes. They don't wait for its end, and apply it after the
-    // start.
+    // Nodes are asked to stop while they apply a statement that takes two minutes. They stop without waiting for the
+    // statement, and apply it again after the restart.
     Scenario {
         name: "f70_a_stop_doesnt_wait_for_a_long_statement",
         steps: &[
@@ -139,7 +141,8 @@ pub const ALL: &[Scenario] = &[
         ],
         ..BASE
     },
-    // A node leads for the second time, but is still busy with the writes of the leader in between. It answers no read without them.
+    // A node becomes the leader for the second time, while it is still applying the writes of the leader in between. It
+    // must not answer a read before it has applied them.
     Scenario {
         name: "f74_a_leader_of_before_catches_up_first",
         workload: Workload { probes: 3, probe_levels: &["weak", FRESH], ..LED },

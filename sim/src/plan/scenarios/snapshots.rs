@@ -11,8 +11,8 @@ const BEGUN: Step = Until("snapshots: begun");
 
 #[rustfmt::skip] // Otherwise each step would take a line.
 pub const ALL: &[Scenario] = &[
-    // A follower has received a snapshot, and the power fails before the snapshot replaces its database. This happens
-    // at each of the file replacements that are needed for that.
+    // A follower has received a snapshot, and the power fails before the snapshot replaces its database. Installing a
+    // snapshot replaces several files, and the power fails once at each of these steps.
     Scenario {
         name: "s01_a_snapshot_that_is_received_and_not_applied",
         steps: &[
@@ -33,8 +33,8 @@ pub const ALL: &[Scenario] = &[
         reaches: &["stops"],
         ..BASE
     },
-    // One after the other, both ends of a snapshot transfer are killed in the middle of it. Each starts again, whatever
-    // is left of its log and the snapshot.
+    // The receiver and then the sender of a snapshot are killed in the middle of the transfer. Each must be able to
+    // restart, whatever is left of its log and of the snapshot.
     Scenario {
         name: "s04_kills_during_a_snapshot",
         workload: LOADS,
@@ -57,7 +57,7 @@ pub const ALL: &[Scenario] = &[
         reaches: &["snapshots: installed after an attempt that was interrupted", "terms: another node leads"],
         ..BASE
     },
-    // A node without a vote starts several times although its log was purged. It answers /status meanwhile.
+    // A read replica restarts several times after its log was purged. It answers /status meanwhile.
     Scenario {
         name: "s23_a_read_replica_starts_with_a_purged_log",
         non_voters: 1,
@@ -69,7 +69,7 @@ pub const ALL: &[Scenario] = &[
         reaches: &["snapshots: installed"],
         ..BASE
     },
-    // A snapshot transfer stands still, and both its ends can still stop.
+    // A snapshot transfer stalls. Both its receiver and its sender must still be able to shut down.
     Scenario {
         name: "s25_a_snapshot_that_stalls_holds_up_no_stop",
         workload: LOADS,
@@ -101,8 +101,9 @@ pub const ALL: &[Scenario] = &[
         reaches: &["writes: pending when the lease expired"],
         ..BASE
     },
-    // A follower on a slow network was away for long. One snapshot is enough to bring it back, however much is written
-    // meanwhile. The leader stays, because each new one would have to begin again.
+    // A follower on a slow network was unreachable for a long time. One snapshot must be enough for it to catch up,
+    // however much is written meanwhile. The leader doesn't change, because each new leader would have to start the
+    // transfer again.
     Scenario {
         name: "s56_one_snapshot_is_enough",
         workload: Workload { filler_bytes: 2 << 20, keeps_leader: true, ..WRITES },

@@ -24,7 +24,8 @@ pub const ALL: &[Scenario] = &[
         reaches: &["engines: entries passed over", "engines: changed"],
         ..BASE
     },
-    // A node has another SQLite, so it forwards all reads. The other two lead in turn, each before it has applied its log.
+    // A node has another SQLite, so it forwards all reads. The other two nodes become the leader in turn, each while it
+    // is still behind in applying its log. The forwarded reads must never go back in time.
     Scenario {
         name: "h16_forwarded_reads_never_go_back",
         workload: Workload { probes: 5, probe_levels: &["none"], ..LED },
@@ -37,8 +38,8 @@ pub const ALL: &[Scenario] = &[
         ],
         ..BASE
     },
-    // During an upgrade, the power of the last node with the old SQLite fails as soon as the cluster requires the new one.
-    // Until it is back, nobody can apply the log.
+    // During an upgrade, the last node with the old SQLite loses its power as soon as the cluster requires the new
+    // SQLite. Until that node is back, no node can apply the log.
     Scenario {
         name: "h16_the_old_engine_fails_right_after_the_change",
         steps: &[
@@ -50,8 +51,8 @@ pub const ALL: &[Scenario] = &[
         reaches: &["engines: entries passed over"],
         ..BASE
     },
-    // All nodes are killed with entries that they have to apply again, and come back with another SQLite. No old one is left
-    // that could apply them.
+    // All nodes are killed with entries that they will have to replay, and restart with another SQLite. No node with
+    // the old SQLite is left to apply these entries.
     Scenario {
         name: "h16_no_crash_needs_the_old_engine",
         node: Node { snapshot_entries: 8192, ..NODE },
@@ -62,8 +63,8 @@ pub const ALL: &[Scenario] = &[
         reaches: &["engines: entries recomputed", "levels: raised"],
         ..BASE
     },
-    // The same, but the read replica comes back without its data. It can't join yet, and the leader doesn't wait
-    // forever for its former membership.
+    // As in the previous scenario, but the read replica comes back without its data. It can't join yet, and the leader
+    // must not wait forever for the member that it used to be.
     Scenario {
         name: "h16_a_lost_member_only_delays_an_upgrade",
         non_voters: 1,
@@ -72,7 +73,7 @@ pub const ALL: &[Scenario] = &[
         reaches: &["engines: entries recomputed"],
         ..BASE
     },
-    // All nodes are killed, as above, but the cluster has only one.
+    // As in `h16_no_crash_needs_the_old_engine`, but the cluster has only one node.
     Scenario {
         name: "h16_a_single_node_needs_no_old_engine",
         voters: 1,

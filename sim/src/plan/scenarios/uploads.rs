@@ -37,7 +37,8 @@ const STORAGE: Storage = Storage {
 
 #[rustfmt::skip] // Otherwise each step would take a line.
 pub const ALL: &[Scenario] = &[
-    // Leaders come and go, and each purges its log. The next one still continues the same timeline.
+    // Leaders come and go, and each purges its log. Each new leader still continues the same timeline in the log
+    // archive.
     Scenario {
         name: "f32_the_history_outlives_its_leaders",
         workload: MANY,
@@ -50,7 +51,8 @@ pub const ALL: &[Scenario] = &[
         at_most: &[("history: lines", 1)],
         ..BASE
     },
-    // A node that was cut off gets a snapshot, and may lead before the next upload. Then it archives what another node has in its log.
+    // A node that was cut off gets a snapshot, and may become the leader before the next upload. Its own log then lacks
+    // entries that aren't archived yet, so it fetches them from another node's log.
     Scenario {
         name: "f32_the_history_outlives_snapshots",
         workload: MANY,
@@ -62,7 +64,7 @@ pub const ALL: &[Scenario] = &[
         at_most: &[("history: lines", 1)],
         ..BASE
     },
-    // The same, but the voter that it asks first is down.
+    // As in the previous scenario, but the first voter that the new leader asks for the entries is down.
     Scenario {
         name: "f32_the_history_outlives_a_snapshot_and_a_voter",
         workload: Workload { pause_ms: 200, ..LED },
@@ -76,8 +78,8 @@ pub const ALL: &[Scenario] = &[
         at_most: &[("history: lines", 1)],
         ..BASE
     },
-    // The node is killed while it uploads the first base backup for its new SQLite. The timeline that it then begins
-    // still follows the old one.
+    // The node is killed while it uploads the first base backup for its new SQLite. After the restart it begins another
+    // timeline, which must still be linked to the old timeline as its successor.
     Scenario {
         name: "f32_a_line_that_begins_twice_follows_the_old_one",
         voters: 1,
@@ -90,8 +92,8 @@ pub const ALL: &[Scenario] = &[
         at_most: &[("history: ends", 1)],
         ..BASE
     },
-    // The store never answers. Writes don't notice it, and afterwards the log archive has them all. The timeouts are
-    // long, because a write may also go wrong when another node leads.
+    // The object store never answers. Writes are not affected, and afterwards the log archive has them all. Raft's
+    // timeouts are long to avoid elections, because an election could make a write fail for an unrelated reason.
     Scenario {
         name: "f32_a_dead_store_holds_up_nothing",
         workload: MANY,
@@ -116,8 +118,8 @@ pub const ALL: &[Scenario] = &[
         at_most: &[("history: lines", 2), ("history: entries missing before a change of SQLite", 0)],
         ..BASE
     },
-    // The clock is behind for a while, and then ahead. A time from before is restored as if nothing had happened. An
-    // ambiguous time is refused.
+    // The clock is behind for a while, and later ahead. A restore to a time before the jumps works as usual. A restore
+    // to a time that the jumps have made ambiguous is refused.
     Scenario {
         name: "f32_the_history_survives_a_wrong_clock",
         workload: Workload { pause_ms: 200, ..WRITES },
@@ -144,7 +146,8 @@ pub const ALL: &[Scenario] = &[
         reaches: &["terms: another node leads"],
         ..BASE
     },
-    // The store saves a backup, but its answer is lost. The node finds the backup there, and doesn't upload it again.
+    // The object store saves a backup, but its response is lost. The node finds the backup in the bucket, and doesn't
+    // upload it again.
     Scenario {
         name: "f32_lost_answers_of_uploads",
         voters: 1,
@@ -153,8 +156,8 @@ pub const ALL: &[Scenario] = &[
         reaches: &["uploads: answer lost"],
         ..BASE
     },
-    // After a recovery, log indexes are used again for other writes. The new state is uploaded although its index is
-    // the same.
+    // After a recovery, log indexes are reused for other writes. The new state must be uploaded even if it has the same
+    // index as the last backup.
     Scenario {
         name: "s35_a_recovered_cluster_is_backed_up",
         storage: Some(STORAGE),
@@ -164,8 +167,9 @@ pub const ALL: &[Scenario] = &[
         ],
         ..BASE
     },
-    // A follower is away while changes are delivered, and then the endpoint is away too. The follower gets a snapshot and leads. It
-    // delivers everything that the endpoint lacks, although it has applied none of that.
+    // A follower is cut off while changes are delivered, and then the CDC endpoint becomes unreachable too. The
+    // follower gets a snapshot and becomes the leader. It must deliver all changes that the endpoint lacks, although it
+    // has never applied the entries that made them.
     Scenario {
         name: "f73_changes_outlive_a_snapshot",
         workload: Workload { pause_ms: 600, reads: 0, ..LED },
@@ -175,12 +179,12 @@ pub const ALL: &[Scenario] = &[
         ],
         ..BASE
     },
-    // The endpoint is away first, so a follower has changes of its own that aren't delivered. It gets a snapshot, loses its power,
-    // and leads. It still has these changes.
+    // The CDC endpoint becomes unreachable first, so a follower has undelivered changes that it has captured itself.
+    // The follower gets a snapshot, loses its power, and becomes the leader. It must still have these changes.
     Scenario {
         name: "f78_changes_before_a_snapshot_outlive_the_power",
         workload: Workload { pause_ms: 600, reads: 0, ..LED },
-        // A checkpoint would sync the changes.
+        // Make checkpoints rare. A checkpoint would fsync the changes, and hide the bug.
         node: Node { snapshot_entries: 200, ..NODE },
         steps: &[
             Lead(Named("n1")), Unreachable, Wait(2_000), Isolate(Named("n3")), Away, PURGED, CUT, Rejoin(Same), INSTALLED,
@@ -188,8 +192,8 @@ pub const ALL: &[Scenario] = &[
         ],
         ..BASE
     },
-    // The store saves log segments, but its answers are lost. The leader stays, and finds out where the log archive
-    // ends.
+    // The object store saves log segments, but its responses are lost. The leader doesn't change, and has to find out
+    // by itself where the log archive ends.
     Scenario {
         name: "f79_the_history_outlives_lost_answers",
         voters: 1,
@@ -199,7 +203,8 @@ pub const ALL: &[Scenario] = &[
         reaches: &["uploads: answer lost"],
         ..BASE
     },
-    // A backup is read twice, for its checksum and for its upload, and checkpoints are due in between. It holds one state all the same.
+    // The database is read twice for a backup, once for the checksum and once for the upload, and checkpoints are due
+    // in between. The backup must still hold a single state.
     Scenario {
         name: "f77_checkpoints_overtake_automatic_backups",
         workload: Workload { pause_ms: 200, ..LED },
@@ -209,8 +214,9 @@ pub const ALL: &[Scenario] = &[
         reaches: &["uploads"],
         ..BASE
     },
-    // The disk has less room than the log takes, and the next upload is far away. The node gives up the log that it has kept for the archive,
-    // instead of running out of space. Afterwards the archive goes on from a new base backup.
+    // The disk has too little room for the log, and the next upload is a long way off. Instead of running out of space,
+    // the node purges the entries that it was keeping for the log archive. Afterwards the archive continues from a new
+    // base backup.
     Scenario {
         name: "f82_a_full_disk_gives_up_the_log_for_the_archive",
         voters: 1,

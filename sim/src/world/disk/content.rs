@@ -1,4 +1,5 @@
-//! The content of a simulated file: its present bytes, the durable ones, and the changes between the two.
+//! The content of a simulated file: the bytes that a read sees now, the durable bytes, and the unsynced changes between
+//! the two versions.
 //!
 //! Both versions consist of shared 4 KiB pages, so a sync copies references and no bytes. A page that was never written
 //! is missing (a hole). A page that was only allocated refers to one shared page of zeros, and counts as used space.
@@ -76,7 +77,8 @@ impl Pages {
         let count = (length as usize).div_ceil(PAGE);
         self.present -= self.pages[count..].iter().flatten().count() as u64;
         self.pages.truncate(count);
-        // If the file grows again, zeros must follow the cut, not the old bytes.
+        // Zero the rest of the last page. If the file grows again, reads must return zeros there, and not the old
+        // bytes.
         if let Some(Some(last)) = self.pages.last_mut()
             && !(length as usize).is_multiple_of(PAGE)
         {
@@ -103,7 +105,7 @@ impl Pages {
         }
     }
 
-    /// Replaces the pages that hold these bytes by those of `newer`.
+    /// Replaces the pages that hold the `length` bytes at `offset` with the same pages of `newer`.
     fn take(&mut self, newer: &Pages, offset: u64, length: usize) {
         let end = (offset as usize + length).div_ceil(PAGE).min(newer.pages.len());
         for page in offset as usize / PAGE..end {
@@ -170,8 +172,8 @@ impl Content {
         self.unsynced.push(Change::Allocate(length));
     }
 
-    /// Makes every page durable that changed since the last sync. Changes that an earlier, failed sync lost stay lost,
-    /// unless their page changed again: a kernel does the same.
+    /// Makes every page durable that has changed since the last sync. Changes that an earlier, failed sync has marked
+    /// clean are not written, unless their page has changed again. A kernel does the same.
     pub fn sync(&mut self) {
         for change in std::mem::take(&mut self.unsynced) {
             match change {
@@ -187,7 +189,7 @@ impl Content {
         self.durable.set_len(self.now.len());
     }
 
-    /// Returns the offset of the first byte that isn't durable as it reads now.
+    /// Returns the offset of the first byte whose current value differs from its durable value.
     pub fn first_volatile(&self) -> Option<u64> {
         let in_page = |(number, page): (usize, &Option<Page>)| {
             let pages = [page.as_ref(), self.durable.pages.get(number).and_then(Option::as_ref)];

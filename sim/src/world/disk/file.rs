@@ -22,7 +22,7 @@ pub struct SimFile {
 pub struct Lock(pub(super) SimFile);
 
 impl SimFile {
-    /// Identifies this file among those of all processes: number of the process, inode.
+    /// Identifies this file among the files of all processes, by the number of the process and the inode.
     pub fn identity(&self) -> (u64, u64) {
         (self.process, self.inode)
     }
@@ -42,7 +42,7 @@ impl SimFile {
         } else {
             let failure = state.admit(operation, &self.path).err();
             match failure {
-                // Without power nothing happens at all.
+                // If the power is off, the operation has no effect at all, not even a partial one.
                 Some(error) if !state.powered => Err(error),
                 failure => {
                     if matches!(operation, Operation::Write | Operation::Name) {

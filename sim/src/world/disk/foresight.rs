@@ -1,4 +1,4 @@
-//! Shows what a power failure would do to a disk, without one. Nothing here changes the course of a run.
+//! Computes what a power failure would do to a disk, without causing one. Nothing here changes the course of a run.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -10,7 +10,8 @@ use super::{PowerFailure, SimDisk};
 pub(super) type Watcher = Box<dyn Fn(&SimDisk, &Path) + Send + Sync>;
 
 impl SimDisk {
-    /// Calls `watcher` before each sync of a file or a directory, which is when most is uncertain.
+    /// Calls `watcher` before each sync of a file or a directory. At that moment the most changes are unsynced, so a
+    /// power failure would do the most harm.
     pub fn watch_syncs(&self, watcher: impl Fn(&Self, &Path) + Send + Sync + 'static) {
         assert!(self.shared.watcher.set(Box::new(watcher)).is_ok(), "a disk has only one watcher");
     }
@@ -23,7 +24,8 @@ impl SimDisk {
         self.shared.watcher.get().filter(|_| is_by_the_node).into_iter().for_each(|watcher| watcher(self, path));
     }
 
-    /// Returns a copy of the disk after a power failure. Only the files in `directories` have their content.
+    /// Returns a copy of the disk as it could be after a power failure. Only the files in `directories` are copied with
+    /// their content; all other files are empty.
     pub fn after_power_failure(&self, directories: &[&Path], mode: PowerFailure) -> Self {
         let mut state = self.state();
         let mut wanted = Vec::new();

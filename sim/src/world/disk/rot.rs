@@ -1,7 +1,8 @@
-//! Silent damage in files: bits that flip, and writes that land in the wrong place.
+//! Silent corruption of files: bits that flip, and writes that land in the wrong place.
 //!
-//! The wrong bytes lie over the right ones instead of replacing them. The node reads the wrong ones. The harness looks at the database
-//! after each entry, and reads the right ones. So it can still tell what the node should have, and it never finds the damage for the node.
+//! The corrupt bytes are kept in a separate layer on top of the correct bytes, instead of replacing them. The node
+//! reads the corrupt bytes. The harness, which inspects the database after each entry, reads the correct bytes. It can
+//! therefore still tell what data the node should have, and its reads never detect the corruption on the node's behalf.
 
 use std::path::Path;
 
@@ -10,7 +11,8 @@ use super::state::DiskState;
 use super::wrong_bytes::Rot;
 
 impl DiskState {
-    /// Returns what the node sees now in the place where `length` bytes are about to be written, if that write is to be misdirected.
+    /// Decides whether the write of `length` bytes at `offset` is misdirected. If it is, returns the bytes that the
+    /// node sees at that place before the write.
     pub fn take_misdirection(&mut self, inode: u64, path: &str, offset: u64, length: usize) -> Option<Vec<u8>> {
         if self.is_harness_reading {
             return None;
@@ -27,10 +29,12 @@ impl DiskState {
         Some(old)
     }
 
-    /// Lets the place of a write keep its `old` content, and puts the `written` bytes somewhere else in the file.
+    /// Makes a write look misdirected: the node keeps seeing the `old` bytes at `offset`, and sees the `written` bytes
+    /// somewhere else in the file.
     pub fn misdirect(&mut self, inode: u64, old: &[u8], written: &[u8], offset: u64) {
         let (length, size) = (written.len() as u64, self.file(inode).map_or(0, |file| file.now.len()));
-        // Pages land on pages, which SQLite can then use without noticing.
+        // Keep the alignment, so that a page lands exactly on another page. SQLite could then use it without noticing
+        // anything.
         let elsewhere = self.random.below((size - offset % length) / length) * length + offset % length;
         let rot = &mut self.inode(inode).rot;
         rot.put(written, elsewhere);
@@ -40,7 +44,8 @@ impl DiskState {
 }
 
 impl SimDisk {
-    /// Lets the node see a bit of a file flipped: the one at this share of its length, in millionths. Returns false if the file is empty.
+    /// Flips a bit of a file, as the node sees it. `millionths` is the position of the bit, in millionths of the file's
+    /// length. Returns false if the file is missing or empty.
     pub fn rot(&self, path: &Path, millionths: u64) -> bool {
         let mut state = self.state();
         let Some(inode) = state.find(path) else { return false };
@@ -54,12 +59,12 @@ impl SimDisk {
         true
     }
 
-    /// Misdirects one write to a file whose path begins with `prefix`, after this many others.
+    /// Misdirects one write to a file whose path begins with `prefix`. The first `after` such writes still succeed.
     pub fn misdirect(&self, prefix: &Path, after: u64) {
         self.state().misdirection = Some((prefix.to_string_lossy().into(), after));
     }
 
-    /// Ends [`SimDisk::misdirect`]. Returns whether the write has happened.
+    /// Cancels [`SimDisk::misdirect`]. Returns whether the misdirected write had already happened.
     pub fn end_misdirection(&self) -> bool {
         self.state().misdirection.take().is_none()
     }

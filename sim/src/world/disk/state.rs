@@ -57,7 +57,8 @@ pub type Image = (BTreeMap<u64, Inode>, u64);
 pub struct Inode {
     pub kind: Kind,
     pub open: u32,
-    /// Whether no directory named it when unused inodes were last removed. It then exists only as long as it is open.
+    /// Whether no directory referred to this inode when unused inodes were last removed. Such an inode exists only as
+    /// long as it is open.
     pub is_orphan: bool,
     pub locked: bool,
     pub mtime_ns: i64,

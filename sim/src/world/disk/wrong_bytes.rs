@@ -1,4 +1,4 @@
-//! What silent damage has done to one file.
+//! The corrupt bytes that the node sees in one file, in place of the correct ones.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,8 @@
-//! Runs jobs that wait in the middle of their work. They need a stack of their own, and so a thread. But only one thread runs at any
-//! time: the simulation stands still while the job runs, and the job while it waits. So a run stays deterministic.
+//! Runs jobs that have to wait in the middle of their work. Such a job needs a stack of its own, so it runs on a
+//! separate thread.
+//!
+//! The two threads take turns, and never run at the same time: the simulation is blocked while the job runs, and the
+//! job is blocked while the simulation runs. This keeps a run deterministic.
 
 use std::any::Any;
 use std::cell::{Cell, OnceCell};
@@ -20,10 +23,11 @@ thread_local! {
     static OWN: OnceCell<(Receiver<Turn>, Sender<Event>)> = const { OnceCell::new() };
 }
 
-/// Lets the thread run at this time: a new job, or the one that waits.
+/// Tells the worker's thread to run. It holds the current simulated time, and either a new job or `None` to resume the
+/// waiting job.
 type Turn = (Duration, Option<Job>);
 
-/// Why the thread has stopped.
+/// Why the worker's thread has handed control back to the simulation.
 enum Event {
     Waits(Wait),
     Done(Result<(), Box<dyn Any + Send>>),
@@ -36,7 +40,7 @@ enum Wait {
 }
 
 pub(super) struct Worker {
-    /// `None` while it is dropped.
+    /// Sends turns to the thread. `None` only while the worker is being dropped.
     turns: Option<Sender<Turn>>,
     events: Receiver<Event>,
     is_waiting: bool,
@@ -64,14 +68,14 @@ impl Worker {
         let mut job = Some(job);
         while let Some(wait) = self.take_turn(job.take()) {
             match wait {
-                // The job finds out what has happened.
+                // The result can be ignored: the job finds out by itself whether its wait was successful.
                 Wait::Signal(signal) => drop(signal.await),
                 Wait::Time(time) => tokio::time::sleep(time).await,
             }
         }
     }
 
-    /// Lets the thread run until its job ends or waits. Returns what it waits for.
+    /// Lets the thread run until its job ends or waits. Returns what the job waits for, or `None` if it has ended.
     fn take_turn(&mut self, job: Option<Job>) -> Option<Wait> {
         self.is_waiting = false;
         self.turns.as_ref()?.send((clock::elapsed(), job)).expect("the thread lives as long as the worker");
@@ -88,7 +92,8 @@ impl Worker {
 
 impl Drop for Worker {
     fn drop(&mut self) {
-        // After a crash, the job gets nothing of what it waits for, and so it fails.
+        // The node has crashed while a job was waiting. Resume the job until it ends. It gets none of the results that
+        // it waits for, so it fails.
         while self.is_waiting {
             self.take_turn(None);
         }
@@ -97,24 +102,24 @@ impl Drop for Worker {
     }
 }
 
-/// Stops the job on this thread until `signal` has come.
+/// Suspends the job on this thread until `signal` arrives.
 pub(super) fn wait(signal: oneshot::Receiver<()>) {
     send(Event::Waits(Wait::Signal(signal)));
     next_turn();
 }
 
-/// Stops the job on this thread for `time`.
+/// Suspends the job on this thread for `time`.
 pub(super) fn sleep(time: Duration) {
     send(Event::Waits(Wait::Time(time)));
     next_turn();
 }
 
 thread_local! {
-    /// Whether the jobs on this thread can be stopped in the middle of an fsync.
+    /// Whether the jobs on this thread can be suspended in the middle of an fsync.
     pub(super) static STOPS_IN_SYNCS: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Is called before an fsync that takes `time`. Stops the current job for so long, if it can be stopped.
+/// Called before an fsync that takes `time`. Suspends the current job for that time, if the job can be suspended.
 pub(in crate::world) fn wait_for_sync(time: Duration) {
     if STOPS_IN_SYNCS.get() {
         sleep(time);

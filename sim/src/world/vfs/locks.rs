@@ -8,7 +8,8 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use rusqlite::ffi;
 
-/// Identifies a file of a process: number of the process, inode. So a new process finds no locks of an old one.
+/// Identifies a file by the number of the process and the inode. Because the process is included, a new process doesn't
+/// see the locks of an old one.
 pub type Identity = (u64, u64);
 
 /// All locks of a machine.
@@ -98,7 +99,8 @@ impl Holder {
                         }
                         file.reserved = true;
                     }
-                    // This lock is kept even if readers are in the way, so that no new ones come.
+                    // The PENDING lock is kept even if readers block the exclusive lock, so that no new readers can
+                    // start.
                     file.pending = true;
                     own.level = ffi::SQLITE_LOCK_PENDING;
                     if file.shared > 1 {
