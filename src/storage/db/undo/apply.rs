@@ -1,4 +1,5 @@
-//! Runs the steps of a [plan](super::plan): in a trial, and then on each node. Triggers and the actions of foreign keys are off.
+//! Runs the steps of a [plan](super::plan): first in a trial on the leader, and then on each node when it applies the
+//! entry. Triggers and foreign key actions are off.
 
 use std::ffi::CString;
 use std::path::Path;
@@ -20,14 +21,15 @@ use crate::db::table_set::TableSet;
 use crate::db::value::ValueRef;
 use crate::db::writer::Writer;
 
-/// Ends a step that has written to `sqlite_schema`.
+/// The step that makes SQLite reload the schema. It follows the steps that write to `sqlite_schema`.
 pub(super) const READ_SCHEMA: &str = "PRAGMA writable_schema=RESET";
 
 /// The names under which a plan and its settlement are attached.
 pub(super) const PLAN: &str = "plan";
 pub(super) const SETTLEMENT: &str = "settlement";
 
-/// A digest has two halves. The second one holds if another SQLite has computed real numbers a little differently.
+/// Length in bytes of each half of a digest. The first half hashes real numbers exactly. The second half hashes them
+/// rounded to `f32`, so it still matches if another version of SQLite has computed them slightly differently.
 const HALF: usize = 12;
 
 /// Where a node finds a plan.
@@ -42,7 +44,8 @@ pub(super) fn is_about_content(error: &SqlError) -> bool {
     [ffi::SQLITE_ERROR, ffi::SQLITE_CONSTRAINT, ffi::SQLITE_MISMATCH, ffi::SQLITE_CORRUPT].contains(&error.primary())
 }
 
-/// Runs the steps in the attached `file`, and writes the digests to it. Returns what `changes()` is after each step.
+/// Runs the steps of the attached `file` as a trial, and stores the digest of each step in that file. Returns the value
+/// of `changes()` after each step.
 pub(super) fn try_out(connection: &Connection, file: &str) -> Result<Vec<u64>, SqlError> {
     connection.raw.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false)?;
     connection.run("BEGIN")?;
@@ -60,7 +63,8 @@ pub(super) fn try_out(connection: &Connection, file: &str) -> Result<Vec<u64>, S
 /// A statement, and its digest if it is checked.
 type Step = (String, Option<Vec<u8>>);
 
-/// Steps are read one at a time, because some of them make SQLite forget its schema.
+/// Reads the step with this `number`. Steps are read one at a time, instead of by one long-running query, because some
+/// of them make SQLite reload its schema.
 fn read_step(connection: &Connection, file: &str, number: i64) -> Result<Option<Step>, SqlError> {
     let sql = format!("SELECT sql, digest FROM {file}.steps WHERE rowid=?");
     Ok(connection.inspect(|raw| raw.query_row(&sql, [number], |row| row.try_into()).optional())?)
@@ -70,10 +74,10 @@ fn is_write(sql: &str) -> bool {
     ["INSERT", "UPDATE", "DELETE"].iter().any(|verb| sql.starts_with(verb))
 }
 
-/// Returns the digest of the rows that a statement returns, or of how many it changes.
+/// Runs a step. Returns a digest of the rows that the statement returns, or of the number of rows that it changes.
 fn run_step(connection: &Connection, sql: &str) -> Result<Vec<u8>, SqlError> {
     if sql == READ_SCHEMA {
-        // This makes all other connections read it too.
+        // Raising the schema version makes all other connections reload the schema too.
         let version = connection.pragma("main.schema_version")?.unwrap_or_default() as i32;
         connection.run(&format!("PRAGMA main.schema_version={}", version.wrapping_add(1)))?;
     }
@@ -108,8 +112,8 @@ fn run_step(connection: &Connection, sql: &str) -> Result<Vec<u8>, SqlError> {
 }
 
 impl Writer {
-    /// Runs a plan in one transaction, with its `settlement` unless that is empty. `None`: nothing was changed, because something that it
-    /// relies on is different now.
+    /// Runs a plan in one transaction, with its `settlement` unless that is empty. Returns `None`, and changes nothing,
+    /// if data that the plan relies on has changed since the trial.
     pub fn undo(
         &mut self,
         plan: PlanSource<'_>,
@@ -138,7 +142,7 @@ impl Writer {
         self.set_triggers(true)?;
         self.set_foreign_keys(foreign_keys);
         self.set_defensive(is_defensive)?;
-        // Virtual tables forget what they have cached, too.
+        // Report the plan as a schema change, so that virtual tables also drop what they have cached.
         self.connection.authorizer.see(seen::PRAGMA | seen::SCHEMA | seen::UNUSUAL_SCHEMA | seen::ALTER);
         self.end()?;
         Ok(executed)
@@ -162,7 +166,8 @@ impl Writer {
         ran
     }
 
-    /// After a success, the caller has to detach the file before its bytes go.
+    /// Attaches `file` as `name`. The bytes of an entry aren't copied, so after a success the caller must detach the
+    /// file before they are freed.
     fn attach(&self, file: PlanSource<'_>, name: &str) -> Result<(), SqlError> {
         let bytes = match file {
             PlanSource::File(path) => return self.connection.run(&attach_for_reads(path, name)),
@@ -183,7 +188,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Runs the steps in the attached `file`. `None`: they were not committed.
+    /// Runs the steps of the attached `file`, and commits them. Returns `None` without committing if a step's digest
+    /// differs from that of the trial.
     fn run_plan(&mut self, file: &str, precision: Precision) -> Result<Option<Executed>, Failure> {
         let mut executed = Executed { changed: true, ..Executed::default() };
         let compared = if precision == Precision::Exact { 0..HALF } else { HALF..2 * HALF };

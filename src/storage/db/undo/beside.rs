@@ -1,5 +1,6 @@
-//! Restores a table beside the present one, under another name. It gets the columns with their types, and the rows with their rowids,
-//! but no constraints, indexes or triggers. So nothing can be in its way.
+//! Restores an old version of a table beside the present one, under another name. The copy gets the columns with their
+//! types, and the rows with their rowids. It gets no constraints, indexes or triggers, so it can't conflict with any
+//! existing data.
 
 use super::change::{Change, SchemaChange};
 use super::plan::Plan;
@@ -33,7 +34,8 @@ pub fn restore_beside(states: &States, source: &str, name: &str) -> Result<Prove
     };
     let listed = format!("pragma_table_list({}) WHERE schema='{BEFORE}' AND strict", literal(&source.name));
     let is_strict = states.exists(&listed)?;
-    // Outside of a STRICT table, ANY would convert texts to numbers. A virtual table converts nothing.
+    // Leave out a declared type that would convert values in the copy but didn't in the source. Outside a STRICT table,
+    // ANY converts numeric strings to numbers. A virtual table ignores its declared types.
     let is_typed = |declared: &str| {
         !(declared.is_empty() || table.is_virtual || is_strict && declared.eq_ignore_ascii_case("ANY"))
     };

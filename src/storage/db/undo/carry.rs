@@ -1,7 +1,9 @@
-//! Carries later writes into a table that gets its old definition back, for example after a `DROP COLUMN`.
+//! Carries later writes over into a table that gets its old definition back, for example when a `DROP COLUMN` is
+//! undone.
 //!
-//! Rows that others have updated are [merged](super::cells) like any other. All rows that don't go back, above all those that were inserted
-//! since, are *carried*: they keep the values of the columns that both definitions have, and get the defaults of the others.
+//! Rows that later writes have updated are [merged](super::cells) as in any other table. All rows that aren't reverted,
+//! above all those that were inserted after the write, are *carried*: they keep their values in the columns that both
+//! definitions have, and get the defaults in the other columns.
 
 use super::pairs::Pair;
 use super::plan::Plan;
@@ -14,7 +16,8 @@ use rqlite_base::sql::identifier;
 struct Carried<'a> {
     before: &'a Table,
     now: &'a Table,
-    /// The source of these rows, which have the alias `n`. It ends with a condition.
+    /// SQL that selects these rows after a `FROM`, under the alias `n`. It ends with a `WHERE` condition, so callers
+    /// can append `AND …`.
     rows: String,
     /// The columns that both definitions have.
     columns: Vec<String>,
@@ -34,7 +37,7 @@ impl<'a> Carried<'a> {
 }
 
 impl Undo<'_> {
-    /// Adds the steps that insert the carried rows. They follow those for the rows that go back.
+    /// Adds the steps that insert the carried rows. They must follow the steps for the reverted rows.
     pub(super) fn write_carried(&self, pair: &Pair, plan: &mut Plan<'_>) -> Result<()> {
         let Some(carried) = Carried::of(pair) else { return Ok(()) };
         let Carried { before, now, rows, .. } = &carried;
@@ -55,7 +58,7 @@ impl Undo<'_> {
         if before.columns.contains(&rowid.name) || !before.has_rowid {
             return insert("carried", &names, &values, "TRUE");
         }
-        // A hidden rowid stays, unless one of the old rows needs it.
+        // A carried row keeps its hidden rowid, unless a reverted row needs that rowid.
         let is_taken =
             format!("EXISTS(SELECT 1 FROM main.change w WHERE {} AND w.b0=+{})", pair.going(), rowid.of("n"));
         let with_rowid = |first: String, rest: &[String]| [&[first], rest].concat();
@@ -64,7 +67,8 @@ impl Undo<'_> {
         insert("carried_elsewhere", &names, &values, &is_taken)
     }
 
-    /// Refuses unless the result has the carried rows with their values. Returns their number.
+    /// Refuses the undo unless the trial's result has all carried rows with their values. Returns the number of these
+    /// rows.
     pub(super) fn check_carried(&self, pair: &Pair) -> Result<i64> {
         let (states, Some(carried)) = (self.states, Carried::of(pair)) else { return Ok(0) };
         let (result, [wanted, found]) =

@@ -1,12 +1,12 @@
-//! Merges a row that the write has updated with what others have written to it since, value by value. The column `cells` of `change` has
-//! a letter for each column of the table:
+//! Merges, value by value, a row that the write has updated with what later writes have done to the same row. The
+//! column `cells` of the scratch table `change` records the result, with one letter for each column of the row:
 //!
 //! ```text
 //!     before   after   now
-//! b     1        2      2     the value goes back to 1
-//! n     1        1      3     the write hasn't changed it, so it stays as it is now
-//! n     1        2      1     somebody has changed it back already
-//! x     1        2      3     it was changed again: a conflict, and it stays too
+//! b     1        2      2     the value is reverted to 1
+//! n     1        1      3     the write hasn't changed the value, so it stays as it is now
+//! n     1        2      1     a later write has already changed it back
+//! x     1        2      3     a later write has changed it again: a conflict, and it stays as it is now
 //! ```
 
 use super::fate::Fate;
@@ -16,10 +16,10 @@ use super::schema::{Table, column};
 use super::states::NOW;
 use super::{Result, Undo, all, fingerprint, list};
 
-/// Most arguments in one call of `concat()`.
+/// Maximum number of arguments in one call of `concat()`.
 const ARGUMENTS_MAX: usize = 100;
 
-/// Returns the expression that joins these texts.
+/// Returns an SQL expression that concatenates the expressions in `texts`.
 pub(super) fn joined(texts: impl IntoIterator<Item = String>) -> String {
     let texts = Vec::from_iter(texts);
     match texts.len() {
@@ -28,8 +28,9 @@ pub(super) fn joined(texts: impl IntoIterator<Item = String>) -> String {
     }
 }
 
-/// Returns the condition that the rows `one` and `other` have the same text or blob in one of these `unique` columns. An address or a
-/// product code says which row it is, whatever has happened to its rowid. Numbers don't count, because they are often given again too.
+/// Returns the condition that the rows `one` and `other` have the same text or blob in one of the `unique` columns. A
+/// value such as an address or a product code identifies a row, whatever has happened to its rowid. Numbers don't
+/// count, because they are often reused, like rowids.
 pub(super) fn has_same_identity(unique: &[String], one: &str, other: &str) -> String {
     let each = unique.iter().map(|name| {
         let [one, other] = [one, other].map(|alias| column(alias, name));
@@ -38,14 +39,14 @@ pub(super) fn has_same_identity(unique: &[String], one: &str, other: &str) -> St
     format!("({})", Vec::from_iter(each.chain(["FALSE".into()])).join(" OR "))
 }
 
-/// Returns the letter for the column at `position` in the row `w` of `change`.
+/// Returns the SQL expression for the letter of the column at `position`, in the row `w` of `change`.
 pub(super) fn letter(position: usize) -> String {
     format!("substr(w.cells,{},1)", position + 1)
 }
 
-/// Expressions for a row `w` of `change` that goes back.
+/// SQL expressions for a row `w` of `change` that is reverted.
 impl Pair {
-    /// Returns what the column `name` holds after the undo. `alias` is the row before the write.
+    /// Returns the expression for the value of the column `name` after the undo. `alias` is the row before the write.
     pub(super) fn target(&self, alias: &str, name: &str) -> String {
         let old = column(alias, name);
         let Some((now, position)) = self.now.as_ref().zip(self.table().position(name)) else { return old };
@@ -58,7 +59,8 @@ impl Pair {
         self.table().columns.iter().map(|name| self.target(alias, name)).collect()
     }
 
-    /// Returns the condition that the columns with these present `names` keep their values in the row `alias` of `change`.
+    /// Returns the condition that the undo doesn't change the columns `names` of the row `alias` of `change`. `names`
+    /// are the columns' present names.
     pub(super) fn keeps<'a>(&self, alias: &str, names: impl Iterator<Item = &'a String>) -> String {
         let table = self.now.as_ref().filter(|_| self.way != Way::Rebuild).unwrap_or(self.table());
         let kept = names.map(|name| match table.position(name) {
@@ -68,7 +70,8 @@ impl Pair {
         format!("coalesce({},FALSE)", all(kept))
     }
 
-    /// Returns the value in the row `alias` of `table` that belongs to the old column at `position`.
+    /// Returns the expression for the column of `table` that corresponds to the old column at `position`, in the row
+    /// `alias`.
     fn counterpart(&self, table: &Table, position: usize, alias: &str) -> Option<String> {
         let position =
             if self.way == Way::Rebuild { table.position(&self.table().columns[position])? } else { position };
@@ -77,7 +80,8 @@ impl Pair {
 }
 
 impl Undo<'_> {
-    /// Notes what becomes of each value in the rows that the write has updated. Rows that were changed since go back as far as they can.
+    /// Decides for each value of the rows that the write has updated whether it is reverted, and stores that in
+    /// `cells`. A row that a later write has changed too is reverted as far as possible.
     pub(super) fn merge(&self, pair: &Pair, now: &Table, scope: Scope) -> Result<()> {
         use Fate::{Changed, GoesBack, IsBack};
         let (Some(before), Some(after)) = (&pair.before, &pair.after) else { return Ok(()) };
@@ -97,7 +101,8 @@ impl Undo<'_> {
                  ELSE CASE {present} WHEN {new} THEN 'b' WHEN {old} THEN 'n' ELSE 'x' END END"
             )
         });
-        // After a VACUUM, the row at the same rowid may be any other one.
+        // A VACUUM may renumber hidden rowids. For a row without a key, the row that has the same rowid now may then be
+        // a different one, and must not be merged.
         let is_known = if self.may_have_other_rowids()? {
             about_row(&format!("NOT {}", after.is_anonymous("a")))
         } else {
@@ -127,10 +132,12 @@ impl Undo<'_> {
         self.keep_new_values(pair, now, scope)
     }
 
-    /// Returns the condition that the row `n` may be a new one which has only got the rowid of the row `a`, unless none of the `rows` can be.
+    /// Returns the condition that the row `n` may be a new row that has merely reused the rowid of the row `a`. Returns
+    /// `None` if that is impossible for all of the `rows`.
     ///
-    /// Without AUTOINCREMENT, SQLite gives a rowid again once that row and all later ones are deleted. A later row that is unchanged shows
-    /// that this hasn't happened, and so does a unique text that is unchanged.
+    /// Without AUTOINCREMENT, SQLite reuses a rowid once that row and all rows with higher rowids are deleted. An
+    /// unchanged row with a higher rowid shows that this hasn't happened. An unchanged text in a unique column also
+    /// shows that it is still the same row.
     fn may_be_another(&self, after: &Table, now: &Table, rows: &str) -> Result<Option<String>> {
         let states = self.states;
         let is_counted = states.schema(NOW).table(&now.name).is_some_and(|table| table.mentions("autoincrement"));
@@ -155,8 +162,8 @@ impl Undo<'_> {
         Ok(Some(all([has_only_rowid, is_later, format!("NOT {}", has_same_identity(&unique, "a", "n"))])))
     }
 
-    /// Returns the condition that the row `n` has something in one of the new columns of its table which a later write may have put there.
-    /// `after` has the same row as `a`, if the write has left it behind.
+    /// Returns the condition that a later write may have stored a value in one of the new columns of the row `n`.
+    /// `after` is the table in which the same row is `a`, if the row existed after the write.
     pub(super) fn has_new_values(&self, pair: &Pair, now: &Table, after: Option<&Table>) -> Result<String> {
         let earlier = after.map(|after| self.states.table(after.state, &after.name)).transpose()?;
         let differs = |(name, default): (String, String)| {
@@ -170,7 +177,7 @@ impl Undo<'_> {
         Ok(format!("{} GLOB '*1*'", joined(each.chain(["''".into()]))))
     }
 
-    /// Lets the rows stay that would take later values in new columns with them.
+    /// Keeps the rows whose undo would destroy values that later writes have stored in new columns.
     fn keep_new_values(&self, pair: &Pair, now: &Table, scope: Scope) -> Result<()> {
         let Some(after) = pair.after.as_ref().filter(|_| !pair.new_columns.is_empty()) else { return Ok(()) };
         let loses_them = if pair.way == Way::Rebuild { "w.merged NOT NULL" } else { "w.old IS NULL" };

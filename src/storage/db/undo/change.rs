@@ -3,13 +3,13 @@
 /// What an undo does with a row, or with a part of the schema.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// It brings something back.
+    /// The undo restores something that the write has removed.
     Added,
     Removed,
     Changed,
 }
 
-/// What an undo does with a table, an index, a view, a trigger, or whatever else isn't a row.
+/// What an undo does with a table, an index, a view, a trigger, or anything else that isn't a row.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SchemaChange {
     pub change: Change,

@@ -11,7 +11,8 @@ use rqlite_base::sql::{literal, words};
 pub(super) struct Counter {
     pub table: String,
     value: Option<i64>,
-    /// If it is higher than this, somebody has inserted a row, and it stays.
+    /// The counter is only set if it isn't higher than this. A higher counter means that a later write has inserted a
+    /// row.
     highest: i64,
 }
 
@@ -47,13 +48,15 @@ impl Undo<'_> {
             let name_now = successor.filter(|new| migration.is_pending(new)).or(Some(table));
             let now = if is_created { None } else { states.counter(NOW, name_now)? };
             let pair = self.pairs.iter().find(|pair| pair.before.as_ref().is_some_and(|old| old.name == table.name));
-            // A row that comes back raises the counter, even if it has got its id by an UPDATE.
+            // Inserting a restored row raises the counter to that row's rowid. This can exceed the old counter, if the
+            // row originally got its rowid from an UPDATE.
             let mut restored = None;
             if let Some(pair) = pair.filter(|pair| pair.table().has_rowid) {
                 restored = states.value(&format!("SELECT max(b0) FROM main.change w WHERE {}", pair.going()))?;
             }
             if pair.is_some_and(|pair| pair.carries_rows) {
-                // The rebuild drops the counter, which may have given out more numbers since.
+                // Rebuilding the table deletes its counter. Later inserts may have raised the counter, so restore the
+                // higher of the old and the present value.
                 let value = before.max(states.counter(NOW, Some(table))?);
                 counters.push(Counter { table: table.name.clone(), value, highest: value.unwrap_or(0) });
                 continue;

@@ -1,5 +1,6 @@
-//! Lets rows stay that depend on a row which can't go back. The scratch table `needs` says which `row` of `change` has to stay if an `other`
-//! one does; [`foreign_keys`](super::foreign_keys) and [`ties`](super::ties) fill it.
+//! Keeps the rows that depend on a row which can't be reverted. The scratch table `needs` lists the dependencies
+//! between rows of `change`: if the row `other` is kept, then `row` has to be kept too.
+//! [`foreign_keys`](super::foreign_keys) and [`ties`](super::ties) fill that table.
 
 use super::cells::{joined, letter};
 use super::fate::{CONFLICTS, Fate, STAYS};
@@ -7,7 +8,7 @@ use super::pairs::{Pair, Way};
 use super::{Error, Result, Undo, list};
 
 impl Undo<'_> {
-    /// Lets everything stay that depends on a row that stays.
+    /// Keeps every row that depends on a kept row, directly or through other rows.
     pub(super) fn keep_dependents(&self) -> Result<()> {
         use Fate::{Changed, GoesBack, HasMovedValue, MayBeMoved};
         let states = self.states;
@@ -17,7 +18,9 @@ impl Undo<'_> {
         if !states.exists(&format!("main.change WHERE {CONFLICTS}"))? {
             return Ok(());
         }
-        // An old value that a later write would have replaced anyway isn't missed. Neither is a deleted row of a table that is rebuilt.
+        // `missed` selects the kept rows whose old content the undo fails to restore. A row that a later write has
+        // changed again doesn't count, because that write would have replaced the old values anyway. Neither does a row
+        // that a later write has deleted from a table that is rebuilt.
         let rebuilt = self.numbers(|pair| pair.way == Way::Rebuild);
         let missed = format!(
             "main.change WHERE {STAYS} AND old NOT NULL AND fate<>{Changed} AND NOT (fate={} AND pair IN ({rebuilt}))",
@@ -29,7 +32,8 @@ impl Undo<'_> {
              WHERE needs.reason<>{HasMovedValue} OR staying.reason NOT IN ({GoesBack},{Changed})) \
              UPDATE main.change SET fate=reason FROM staying WHERE change.id=staying.id AND fate={GoesBack} AND reason<>fate"
         );
-        // Nobody knows where the write has moved the values of a row.
+        // The write may have moved the content of such a row to any row that it has inserted. Keep all inserted rows,
+        // because one of them may be the only copy.
         let copies = format!(
             "UPDATE main.change SET fate={MayBeMoved} WHERE fate={GoesBack} AND old IS NULL AND pair IN ({})",
             self.numbers(|pair| pair.owner.is_none())
@@ -56,7 +60,8 @@ impl Undo<'_> {
         Ok(())
     }
 
-    /// Lets everything stay that the write has stored. It may have taken that from a table or a column which doesn't come back.
+    /// Keeps every row in which the write has stored a value. This is for a write that has dropped a table or a column
+    /// which isn't restored: the value may have come from there, and would then be the only copy.
     fn keep_possible_copies(&self) -> Result<()> {
         for pair in self.pairs.iter().filter(|pair| pair.owner.is_none()) {
             let Some(after) = &pair.after else { continue };
@@ -75,7 +80,7 @@ impl Undo<'_> {
         Ok(())
     }
 
-    /// Returns the numbers of some pairs, separated by commas.
+    /// Returns the numbers of the pairs that satisfy `is_wanted`, separated by commas.
     fn numbers(&self, is_wanted: impl Fn(&Pair) -> bool) -> String {
         list(self.pairs.iter().filter(|pair| is_wanted(pair)).map(|pair| pair.number.to_string()))
     }

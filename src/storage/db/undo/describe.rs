@@ -1,4 +1,4 @@
-//! Asks SQLite about the schema of a state.
+//! Reads the schema of a state from `sqlite_schema` and SQLite's pragmas.
 
 use super::schema::{Column, KeyColumn, Object, Schema, Table};
 use super::states::{State, States};
@@ -28,7 +28,8 @@ impl Schema {
 }
 
 impl States {
-    /// Returns the columns of `table` that have a UNIQUE constraint of their own.
+    /// Returns the columns of `table` that are unique by themselves: each has a single-column unique index that isn't
+    /// partial.
     pub(super) fn unique_columns(&self, state: State, table: &str) -> Result<Vec<String>> {
         let sql = format!(
             "SELECT min(c.name) FROM pragma_index_list({},'{state}') i, pragma_index_info(i.name,'{state}') c \
@@ -94,7 +95,8 @@ impl States {
         })
     }
 
-    /// Returns each of the `names` with the default of that column, if this is a plain constant, and otherwise with `NULL`.
+    /// Returns each of the column `names` with its default as SQL. A default that isn't a plain constant is returned as
+    /// `NULL`.
     pub(super) fn defaults(&self, state: State, table: &str, names: &[String]) -> Result<Vec<(String, String)>> {
         let columns = self.columns(state, table)?;
         let is_constant = |text: &String| {

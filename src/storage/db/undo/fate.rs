@@ -1,8 +1,10 @@
-//! What becomes of each row that the write has changed. It is the column `fate` of the scratch table `change`.
+//! The *fate* of a row that the write has changed: whether the row is reverted, and if not, why. It is stored as a
+//! number in the column `fate` of the scratch table `change`.
 
 use std::fmt;
 
-/// What becomes of a row. All but the first two are reasons for which it stays as it is.
+/// What the undo does with a row. `GoesBack`: the row is reverted. `IsBack`: the row is already as it was before the
+/// write. All other variants are reasons why the row is kept; [`Fate::REASONS`] describes them in the same order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fate {
     GoesBack,
@@ -25,14 +27,15 @@ pub(super) enum Fate {
     HasMovedValue,
 }
 
-/// The condition that a row of `change` stays as it is.
+/// The SQL condition that a row of `change` is kept as it is now.
 pub(super) const STAYS: &str = "fate > 1";
 
-/// The condition that a row of `change`, or one of its values, can't go back.
+/// The SQL condition that a row of `change`, or one of its values, can't be reverted.
 pub(super) const CONFLICTS: &str = "(fate > 1 OR fate = 0 AND cells GLOB '*x*')";
 
 impl Fate {
-    /// The reasons for clients. A row that goes back has one if some of its values don't.
+    /// The description of each fate for clients. The first one is shown for a row that is reverted except for some of
+    /// its values.
     pub(super) const REASONS: [&str; 18] = [
         "some of its values were changed since; only the others go back",
         "it is as it was",

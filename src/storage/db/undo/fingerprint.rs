@@ -1,5 +1,6 @@
-//! The SQL function `fingerprint(value, …)`. Unlike `IS`, it tells all stored values apart: 1 from 1.0, 0.0 from -0.0, and texts whatever
-//! their collation and even if they aren't valid Unicode.
+//! The SQL function `fingerprint(value, …)`, which hashes its arguments. Unlike `IS`, a comparison of fingerprints
+//! distinguishes all stored values: 1 from 1.0, 0.0 from -0.0, and any two different strings, whatever their collation
+//! and even if they aren't valid Unicode.
 
 use std::ffi::c_int;
 
@@ -10,7 +11,7 @@ use super::list;
 use crate::db::SqlError;
 use crate::db::connection::Connection;
 
-/// Most arguments in one call.
+/// Maximum number of arguments in one call.
 const ARGUMENTS_MAX: usize = 500;
 
 const BYTES: c_int = 16;
@@ -24,7 +25,8 @@ pub(super) fn of(values: impl IntoIterator<Item = String>) -> String {
     }
 }
 
-/// rusqlite would convert the texts of a UTF-16 database, so this uses SQLite's own interface.
+/// Registers the function on `connection`. This uses SQLite's C interface, because rusqlite would convert the strings
+/// of a UTF-16 database to UTF-8.
 pub(super) fn install(connection: &Connection) -> Result<(), SqlError> {
     let (db, flags) = (connection.handle(), ffi::SQLITE_UTF8 | ffi::SQLITE_DETERMINISTIC);
     // SAFETY: the connection is open, and the function has no state.
@@ -66,7 +68,8 @@ unsafe extern "C" fn call(context: *mut ffi::sqlite3_context, count: c_int, valu
 }
 
 unsafe extern "C" {
-    /// Converts nothing if the text is in UTF-16 already, in either byte order. rusqlite has no bindings for UTF-16.
+    /// Returns the length of a string in UTF-16. A string that is already in UTF-16, in either byte order, isn't
+    /// converted. Declared here because rusqlite has no bindings for UTF-16.
     #[link_name = "sqlite3_value_bytes16"]
     fn wide_length(value: *mut ffi::sqlite3_value) -> c_int;
 }

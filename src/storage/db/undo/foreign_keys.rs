@@ -1,5 +1,6 @@
-//! Keeps each row with the one that it refers to, whether or not SQLite enforces foreign keys. What that takes is noted in the scratch
-//! table `needs`, for [`dependents`](super::dependents).
+//! Makes sure that an undo leaves no row without the parent that it refers to, whether or not SQLite enforces foreign
+//! keys. The dependencies between rows are recorded in the scratch table `needs`, which
+//! [`dependents`](super::dependents) evaluates.
 
 use super::apply::is_about_content;
 use super::cells::has_same_identity;
@@ -20,7 +21,8 @@ pub(super) struct ForeignKey {
 }
 
 impl ForeignKey {
-    /// Returns the condition that finds the `parent` row with these values, as SQLite does.
+    /// Returns the condition that the row `parent` has these key `values`. It compares with the parent's affinity and
+    /// collation, as SQLite does.
     fn finds(&self, parent: &str, values: impl Iterator<Item = String>) -> String {
         all(self.to.iter().zip(values).map(|(to, value)| format!("{}=+{value}", to.collated(parent))))
     }
@@ -38,7 +40,8 @@ impl ForeignKey {
         self.to.iter().map(move |to| to.of(parent))
     }
 
-    /// Returns the further condition that the row `w` of `change` gets the reference of its old row `c` back, and doesn't have it now.
+    /// Returns ` AND` and the condition that the undo gives the row `w` of `change` the reference of its old version
+    /// `c`, and that the row doesn't have this reference now.
     fn and_is_new(&self, pair: &Pair, child: &Table) -> String {
         let now = pair.now.as_ref().filter(|now| pair.way != Way::Rebuild && now.columns == child.columns);
         let [old, new] = ["c", "n"].map(|alias| fingerprint::of(self.from(alias)));
@@ -48,13 +51,15 @@ impl ForeignKey {
         format!(" AND {lacks_it} AND {}", self.goes_back(pair))
     }
 
-    /// Returns the condition that the row `w` of `change` has the reference of its old row `c` after the undo.
+    /// Returns the condition that, after the undo, the row `w` of `change` has the same reference as its old version
+    /// `c`.
     fn goes_back(&self, pair: &Pair) -> String {
         let target = fingerprint::of(self.from.iter().map(|name| pair.target("c", name)));
         format!("(w.merged IS NULL OR {target}={})", fingerprint::of(self.from("c")))
     }
 
-    /// Returns the condition that the row `c` refers to one of these `keys`. It reads the child's table once at most.
+    /// Returns the condition that the row `c` refers to one of the keys that the query `keys` returns. With this form,
+    /// SQLite scans the child table once at most.
     fn refers_to(&self, keys: &str) -> String {
         let from =
             self.from("c").zip(&self.to).map(|(from, to)| format!("{from} COLLATE {}", identifier(&to.collation)));
@@ -63,7 +68,8 @@ impl ForeignKey {
 }
 
 impl States {
-    /// Leaves out the keys that lack their parent's table or columns. SQLite itself refuses to use them.
+    /// Returns the foreign keys of the table `child`. Keys whose parent table or parent columns don't exist are left
+    /// out, because SQLite itself refuses to use them.
     fn foreign_keys(&self, state: State, child: &str) -> Result<Vec<ForeignKey>> {
         let parts: Vec<(i64, i64, String, String, Option<String>)> =
             self.rows(&format!("PRAGMA {state}.foreign_key_list({})", identifier(child)), |row| row.try_into())?;
@@ -89,9 +95,13 @@ impl States {
         Ok(keys)
     }
 
-    /// Returns the condition that the parent `new` may be another row than `old`, which had its key in an earlier state. Without
-    /// AUTOINCREMENT, SQLite gives a rowid again once that row and all later ones are gone. The states can't tell that from an UPDATE, so
-    /// it is assumed if all of these rows look like others: they have kept no unique text, and a unique value or half of all values differ.
+    /// Returns the condition that the parent `new` may be a different row than `old`, which had the same key in the
+    /// `earlier` state.
+    ///
+    /// Without AUTOINCREMENT, SQLite reuses a rowid once that row and all rows with higher rowids are deleted. In the
+    /// states, such a reuse looks like an UPDATE. It is therefore assumed if this row and all rows with higher rowids
+    /// look like different rows. A row looks different if it has kept no unique text, and either a unique value or at
+    /// least half of its values have changed.
     fn is_replaced(&self, key: &ForeignKey, [earlier, later]: [State; 2], [old, new]: [&str; 2]) -> Result<String> {
         let definition = self.schema(later).table(&key.parent).filter(|table| self.schema(earlier).has(table));
         if definition.is_none_or(|table| table.mentions("autoincrement")) {
@@ -133,7 +143,7 @@ impl Undo<'_> {
         self.pairs.iter().find_map(|pair| Some((pair, side(pair).as_ref().filter(|table| table.name == name)?)))
     }
 
-    /// Returns the keys by which rows that come back refer to others.
+    /// Returns the foreign keys in which a table of the undo is the child, as they were before the write.
     fn outgoing(&self) -> Result<Vec<(&Pair, &Table, ForeignKey)>> {
         let mut found = Vec::new();
         for (pair, child) in self.pairs.iter().filter_map(|pair| Some((pair, pair.before.as_ref()?))) {
@@ -142,7 +152,7 @@ impl Undo<'_> {
         Ok(found)
     }
 
-    /// Returns the keys by which rows refer to tables in which something goes back.
+    /// Returns the present foreign keys in which a table of the undo is the parent.
     fn incoming(&self) -> Result<Vec<(&Pair, &Table, ForeignKey)>> {
         let is_dropped =
             |name: &str| self.pair_of(name, |pair| &pair.now).is_some_and(|(pair, _)| pair.way == Way::Rebuild);
@@ -157,13 +167,14 @@ impl Undo<'_> {
         Ok(found)
     }
 
-    /// Returns the names of the tables at the other ends of these keys.
+    /// Returns the names of the tables at the other ends of the outgoing and the incoming foreign keys.
     pub(super) fn relatives(&self) -> Result<Vec<String>> {
         let parents = self.outgoing()?.into_iter().map(|(_, _, key)| key.parent);
         Ok(parents.chain(self.incoming()?.into_iter().map(|(_, _, key)| key.child)).collect())
     }
 
-    /// Returns the source of the rows `p` in `now` that lose their key, each with its row `w` of `change`.
+    /// Returns SQL for a `FROM` that selects the parent rows `p` in `now` whose key the undo removes or changes, each
+    /// with its row `w` of `change`.
     fn losing(&self, pair: &Pair, parent: &Table, key: &ForeignKey) -> Result<String> {
         let states = self.states;
         let names = || key.to.iter().map(|to| &to.name);
@@ -197,7 +208,7 @@ impl Undo<'_> {
         states.run(
             "CREATE TABLE IF NOT EXISTS main.needs(other INTEGER, row INTEGER, reason, PRIMARY KEY(other, row)) WITHOUT ROWID",
         )?;
-        // What needs this row stays in any case.
+        // Insert a placeholder with the id 0. A row that depends on this placeholder is kept unconditionally.
         states.run(&format!("INSERT INTO main.change(id, fate) VALUES(0, {})", Fate::IsBack))?;
         for (pair, child, key) in self.outgoing()? {
             self.need_parents(pair, child, &key)?;
@@ -212,7 +223,8 @@ impl Undo<'_> {
         states.run("DELETE FROM main.change WHERE id=0").map(drop)
     }
 
-    /// A row comes back only to the parent that it had.
+    /// Records in `needs` that a row's old reference is restored only if the parent that it referred to exists after
+    /// the undo.
     fn need_parents(&self, pair: &Pair, child: &Table, key: &ForeignKey) -> Result<()> {
         let states = self.states;
         let mut rows = format!(
@@ -223,7 +235,8 @@ impl Undo<'_> {
             key.finds("p", key.from("c"))
         );
         if key.from.len() > 1 {
-            // Half of an old reference and half of a later one would refer to a row that nobody has meant.
+            // Keep a row whose merge would mix old and later values in a key of several columns. The mixture would
+            // refer to a row that no write has meant.
             let keeps_it = pair.keeps("w", key.from.iter());
             let is_mixed = format!(
                 "SELECT 1 FROM {} c WHERE {} AND NOT {}",
@@ -245,7 +258,8 @@ impl Undo<'_> {
         }
         rows += &format!(" WHERE {}", pair.going());
         rows += &key.and_is_new(pair, child);
-        // If the write has renamed the parent's table or columns, nobody has written to it since.
+        // If the write has renamed the parent's table or columns, the parent counts as present: such a table is only
+        // reverted if it hasn't been written to since.
         let is_renamed = |(pair, old): (&Pair, &Table)| {
             pair.after.as_ref().is_none_or(|new| (&old.name, &old.columns) != (&new.name, &new.columns))
         };
@@ -278,8 +292,9 @@ impl Undo<'_> {
         states.run(&format!("INSERT OR IGNORE INTO main.needs {sql}")).map(drop)
     }
 
-    /// Returns the condition that the write has taken the key from the old parent `p`, which is `o` in `change`. If it has only changed other
-    /// values, the children don't depend on what becomes of those.
+    /// Returns the condition that the write has removed or changed the key of the old parent `p`, whose row in `change`
+    /// is `o`. If the write has only changed other columns of the parent, the children don't depend on whether the
+    /// parent is reverted.
     fn has_lost_key(&self, parents: &Pair, key: &ForeignKey) -> Result<String> {
         let states = self.states;
         let Some(after) = parents.after.as_ref().filter(|_| parents.way != Way::Rebuild && !parents.is_renamed())
@@ -297,7 +312,8 @@ impl Undo<'_> {
         Ok(format!("NOT EXISTS(SELECT 1 FROM {} a WHERE {place} AND {has_key} AND NOT {is_replaced})", after.path()))
     }
 
-    /// A row keeps its key while a row refers to it that didn't before the write.
+    /// Records in `needs` that the undo must not remove a parent's key while a child refers to that key which didn't
+    /// refer to it before the write.
     fn need_children(&self, pair: &Pair, parent: &Table, key: &ForeignKey) -> Result<()> {
         let states = self.states;
         let losing = self.losing(pair, parent, key)?;
@@ -350,7 +366,8 @@ impl Undo<'_> {
             .map(drop)
     }
 
-    /// Adds the check that no more rows refer to those that lose their key.
+    /// Adds a check to the plan that the number of children that refer to the removed keys hasn't changed since the
+    /// trial.
     pub(super) fn guard_children(&self, plan: &mut Plan<'_>) -> Result<()> {
         for (number, (pair, parent, key)) in self.incoming()?.into_iter().enumerate() {
             let losing =
@@ -373,7 +390,8 @@ impl Undo<'_> {
         Ok(())
     }
 
-    /// Returns a query for the keys of the parents that the rows which come back have had, and need afterwards.
+    /// Returns a query for the keys of the parents that the reverted rows had before the write, and need again after
+    /// the undo.
     fn needed_parents(&self, pair: &Pair, child: &Table, key: &ForeignKey) -> String {
         let mut rows = format!(
             "main.change w CROSS JOIN {} c ON {} WHERE {}",
@@ -386,7 +404,7 @@ impl Undo<'_> {
         format!("SELECT DISTINCT {} FROM {rows} AND {}", list(values), key.has_parent(BEFORE, key.from("c")))
     }
 
-    /// Adds the check that these parents exist in the end.
+    /// Adds a check to the plan that the parents which the reverted rows need exist at the end.
     pub(super) fn guard_parents(&self, plan: &mut Plan<'_>) -> Result<()> {
         for (number, (pair, child, key)) in self.outgoing()?.into_iter().enumerate() {
             let id = fingerprint::of(columns_of("r").take(key.to.len()));
@@ -401,7 +419,7 @@ impl Undo<'_> {
         Ok(())
     }
 
-    /// Refuses if a row of the result lacks a parent that it had.
+    /// Refuses the undo if a row in the trial's result has lost its parent.
     pub(super) fn check_foreign_keys(&self) -> Result<()> {
         let states = self.states;
         let refuse = |key: &ForeignKey| {
@@ -436,7 +454,7 @@ impl Undo<'_> {
                 return refuse(&key);
             }
         }
-        // Here, rows come under foreign keys that they have never had.
+        // In these tables, rows become subject to foreign keys that they have never had, so the whole table is checked.
         for pair in self.pairs.iter().filter(|pair| pair.carries_rows || pair.is_redefined()) {
             let name = &pair.table().name;
             if self.orphans(RESULT, name)? > self.orphans(NOW, name)? + self.orphans(BEFORE, name)? {
@@ -446,7 +464,8 @@ impl Undo<'_> {
         Ok(())
     }
 
-    /// Returns the number of references in a table that find no parent. SQLite doesn't check a table whose keys it can't use.
+    /// Returns the number of references in a table that have no parent. Returns 0 if SQLite can't use the table's
+    /// foreign keys, and so can't check them.
     fn orphans(&self, state: State, table: &str) -> Result<i64> {
         match self.states.value(&format!("SELECT count(*) FROM pragma_foreign_key_check({},'{state}')", literal(table)))
         {
@@ -462,6 +481,8 @@ fn columns_of(alias: &str) -> impl Iterator<Item = String> {
 
 /// Returns the prefix of the columns in `change` that have a row's place now.
 fn present_place(pair: &Pair) -> &'static str {
-    // Such rows aren't looked for. A table with a key keeps its rowids, and nobody has written to this one.
+    // The rows of a table that is rebuilt without carried rows aren't located in `now`, so their place after the write
+    // is used. That place is still valid: the table hasn't been written to since, and a table with a key keeps its
+    // rowids.
     if pair.way == Way::Rebuild && !pair.carries_rows { "w.a" } else { "w.n" }
 }

@@ -1,8 +1,10 @@
-//! Settles a plan: brings it up to date with what others have written while it was made.
+//! *Settles* a plan: brings it up to date with what other clients have written while it was made.
 //!
-//! A large plan takes seconds, and the application doesn't wait for that. Afterwards the leader takes the write lock, and the state from
-//! which it has planned becomes `planned`. Only the rows in which the new present differs from that are looked at again. They can stop going
-//! back, wholly or in part, but no row begins to. The result is a small second file, the *settlement*, which the entry carries beside the plan.
+//! Making a large plan takes seconds, and the application keeps writing during that time. Afterwards, the leader takes
+//! the write lock. The state from which it has planned is renamed to `planned`, and the newest state becomes `now`.
+//! Only the rows that differ between these two states are examined again. Such a row may drop out of the undo, wholly
+//! or in part, but no row is added to the undo. The result is a small second file, the *settlement*, which the log
+//! entry carries together with the plan.
 
 use std::path::{Path, PathBuf};
 
@@ -27,13 +29,13 @@ pub struct Findings {
     pub(super) lacks_a_table: bool,
 }
 
-/// What has become of a plan.
+/// The outcome of settling a plan.
 pub enum Settled {
-    /// Nobody has written to the tables that it concerns.
+    /// The tables that the plan concerns haven't been written to, so it needs no settlement.
     Unchanged,
-    /// The file is the settlement. `None`: nothing is left to do.
+    /// The new report, and the settlement's file. `None`: nothing is left to undo.
     Revised(Report, Option<PathBuf>),
-    /// More than rows has changed, so a new plan is needed.
+    /// The plan can't be settled, for example because the schema has changed. A new plan is needed.
     Outdated,
 }
 
@@ -83,14 +85,16 @@ impl Undo<'_> {
         Ok(Settled::Revised(self.report()?, settlement))
     }
 
-    /// Marks the rows that were to go back, and that others have written to. So is a deleted row whose key another row has got.
+    /// Marks the rows that the plan reverts, and that were written to after the plan was made. Also marks a deleted row
+    /// that the plan restores, if another row has got its key in the meantime.
     fn mark_touched(&self, pair: &Pair, now: &Table) -> Result<()> {
         let (states, planned) = (self.states, Table { state: PLANNED, ..now.clone() });
         let mark = |rows: String| {
             let rows = format!("SELECT w.id FROM {rows} WHERE {}", pair.going());
             states.run(&format!("UPDATE main.change AS w SET planned={} WHERE id IN ({rows})", pair.part_in_plan()))
         };
-        // Columns that the old definition lacks count too: a row that is removed would take their values with it.
+        // Also compare the columns that the old definition lacks, because removing a row would destroy their values
+        // too.
         let with_all_columns = |table: &Table| Table {
             columns: [table.columns.clone(), table.lacks(&pair.new_columns)].concat(),
             is_redefined: false,
@@ -112,7 +116,8 @@ impl Undo<'_> {
             before.is_noted("b", "w.b")
         ))?;
         if now.hides_rowid && pair.way != Way::Rebuild {
-            // As many rows stay as equal ones have arrived.
+            // Rows without a key are identified by their values. For each equal row that was inserted in the meantime,
+            // one deleted row isn't restored.
             let (print, is_anonymous) = (now.print("n"), now.is_anonymous("n"));
             let twins =
                 format!("SELECT {print} AS old, count(*) AS count FROM {arrived} WHERE {is_anonymous} GROUP BY 1");
@@ -129,13 +134,15 @@ impl Undo<'_> {
 }
 
 impl Pair {
-    /// Returns the fingerprint of what a plan's UPDATE says about the row `w` of `change`, apart from its old values.
+    /// Returns the fingerprint of the `cells` and the present place of the row `w` of `change`. Apart from the old
+    /// values, these are all that a plan's UPDATE stores about the row.
     fn part_in_plan(&self) -> String {
         let width = self.now.as_ref().map_or(1, |now| now.place.len());
         format!("fingerprint(w.cells,{})", numbered("w.n", width))
     }
 
-    /// Returns the id of that row in the tables of a plan. It gets another one if the settlement has to say something else about it.
+    /// Returns the id of the row `w` in the tables of a plan. If the settlement has to store something else for the
+    /// row, the id is negated, so that the settlement's row replaces the plan's.
     pub(super) fn id_in_plan(&self) -> String {
         format!("iif(w.planned IS NULL OR {} AND w.planned={},w.id,-w.id)", self.is_updated(), self.part_in_plan())
     }

@@ -1,4 +1,4 @@
-//! Finds the rows of the write in the present, and gives each its first [`Fate`].
+//! Finds the rows that the write has changed in the state `now`, and gives each its initial [`Fate`].
 
 use super::fate::Fate;
 use super::pairs::{Pair, Way};
@@ -6,11 +6,12 @@ use super::schema::{Object, Table};
 use super::states::{NOW, PLANNED, State};
 use super::{Error, Result, Undo, numbered};
 
-/// Which rows are looked for.
+/// Which rows of `change` are processed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Scope {
     All,
-    /// Those that others have written to after the plan was made. They are followed from their places at that time.
+    /// Only the rows that were written to after the plan was made. The search for them starts from their places in the
+    /// state `planned`.
     Touched,
 }
 
@@ -81,7 +82,8 @@ impl Undo<'_> {
         };
         let (is_found, print) = (now.is_found("n"), now.print("n"));
         if let Some(after) = &pair.after {
-            // A table that is made anew needs all its rows, also those that have their old values again.
+            // A table that is rebuilt needs all its rows inserted, including those that already have their old values
+            // again. `IsBack` must not match them.
             let old = if pair.way == Way::Rebuild { "NULL" } else { "w.old" };
             let fate = format!(
                 "CASE WHEN NOT {is_found} THEN iif(w.old IS NULL,{IsBack},{Deleted}) \
@@ -102,7 +104,8 @@ impl Undo<'_> {
         );
         update(before, "w.b", fate, vec!["NULL"; now.place.len()].join(","), "new IS NULL")?;
         if now.hides_rowid && pair.way != Way::Rebuild {
-            // Only the hidden rowid of these has changed, and it can't go back any more.
+            // The write has changed only the hidden rowid of these rows, and another row has their old rowid now. There
+            // is nothing left to revert.
             let is_taken = format!("EXISTS(SELECT 1 FROM {} n WHERE {})", now.path(), now.is_at("n", "w.b"));
             let is_freed = format!("b0<>n0 AND b0 IN (SELECT n0 FROM main.change w WHERE {})", pair.going());
             states.run(&format!(
@@ -125,13 +128,14 @@ impl Undo<'_> {
         self.merge(pair, now, scope)
     }
 
-    /// A row that the write has added isn't gone if it has only got another key since, or another hidden rowid.
+    /// Looks again for inserted rows that seem to have been deleted since. If a new row has the same values apart from
+    /// its key, a later write may only have changed the key or the hidden rowid. The row then counts as changed.
     fn locate_rekeyed(&self, pair: &Pair, now: &Table) -> Result<()> {
         let states = self.states;
         let gone = format!("w.pair={} AND w.old IS NULL AND w.fate={}", pair.number, Fate::IsBack);
         let is_key = |name: &&String| now.place.iter().chain(&now.key).any(|part| part.name == **name);
         let rest = Table { columns: now.columns.iter().filter(|name| !is_key(name)).cloned().collect(), ..now.clone() };
-        // After a VACUUM, `locate_anonymous` has looked for rows without a key.
+        // After a VACUUM, skip the tables without a key, because `locate_anonymous` searches for their rows.
         let most = now.columns.len() - usize::from(self.may_have_other_rowids()?);
         let Some(after) = pair.after.as_ref().filter(|_| (1..=most).contains(&rest.columns.len())) else {
             return Ok(());
@@ -159,7 +163,8 @@ impl Undo<'_> {
             .map(drop)
     }
 
-    /// Each VACUUM that gives new rowids also raises the version of the schema.
+    /// Whether a VACUUM may have renumbered hidden rowids since the write. Every such VACUUM also raises the schema
+    /// version, so this compares the versions.
     pub(super) fn may_have_other_rowids(&self) -> Result<bool> {
         let version = |state: State| self.states.value::<i64>(&format!("PRAGMA {state}.schema_version"));
         Ok(version(self.states.after)? != version(NOW)?)
@@ -192,7 +197,8 @@ impl Undo<'_> {
             format!("(SELECT id, fate, b0, {print} AS print, {rank} FROM main.change w WHERE {condition})")
         };
         if let Some(after) = &pair.after {
-            // The write has only given these rows other rowids. That is undone exactly, or not at all.
+            // A deleted and an inserted row with equal values mean that the write has only changed the row's rowid.
+            // Such a change is either reverted exactly, or dropped from the undo.
             let removed = ranked("new", &format!("{own} AND w.old IS NULL AND {}", anonymous(after, "w.a")));
             let is_taken = format!("EXISTS(SELECT 1 FROM {} n WHERE {})", now.path(), now.is_at("n", "a.b"));
             let pairs = format!(
@@ -208,20 +214,22 @@ impl Undo<'_> {
             let found = format!(
                 "(SELECT p0, print, row_number() OVER (PARTITION BY print ORDER BY p0) AS rank FROM {arrived})"
             );
-            // If fewer rows have these values now, nobody knows which one is gone.
+            // If fewer rows have these values now, there is no way to tell which of them was deleted, so none of them
+            // is matched.
             states.run(&format!(
                 "UPDATE main.change SET fate={GoesBack}, n0=f.p0 FROM {} r JOIN {found} f USING(print, rank) \
                  WHERE change.id=r.id AND r.print NOT IN (SELECT print FROM {surplus} WHERE more<0)",
                 ranked("new", &lost)
             ))?;
         }
-        // So many rows with these values have come since, apart from what has happened to the write's other rows.
+        // For each fingerprint, the number of rows with those values that were added since the write. Changes to the
+        // write's other rows are factored out.
         let twins = format!(
             "(SELECT print, sum(more) AS more FROM (SELECT * FROM {surplus} \
              UNION ALL SELECT new, 1 FROM main.change w WHERE {own} AND new NOT NULL AND fate<>{GoesBack} \
              UNION ALL SELECT old, -1 FROM main.change w WHERE {own} AND new NOT NULL AND fate={IsBack}) GROUP BY print)"
         );
-        // After a VACUUM, an equal row at the old rowid proves nothing.
+        // After a VACUUM, an equal row at the old rowid doesn't prove that the row was restored.
         let fate = format!(
             "CASE WHEN rank<=more THEN iif(r.fate={IsBack},{IsBack},{HasTwin}) ELSE iif({may_have_moved},{GoesBack},r.fate) END"
         );

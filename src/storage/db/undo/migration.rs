@@ -1,7 +1,8 @@
-//! Finds what differs in the schema, and how to undo that.
+//! Finds the schema changes that the write has made, and plans how to revert them.
 //!
-//! A table keeps its pages if only names have changed in its definition. Any other table that differs is dropped, and made anew. Views,
-//! triggers and virtual tables are no more than rows in `sqlite_schema`, and are restored as such.
+//! A table keeps its pages if only names have changed in its definition. Any other table that differs is dropped and
+//! created again. Views, triggers and virtual tables have no pages of their own, so they are restored by editing their
+//! rows in `sqlite_schema`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,32 +15,35 @@ use rqlite_base::sql::{identifier, literal, words};
 /// The values in the file's header that applications set.
 const PRAGMAS: [&str; 2] = ["user_version", "application_id"];
 
-/// Which changes of the schema go back. The parts of a migration depend on each other in ways that the schema doesn't show, so it goes back
-/// as a whole or not at all. Only a dropped table can always come back by itself, because that takes nothing away.
+/// Which schema changes are reverted. The parts of a migration depend on each other in ways that the schema doesn't
+/// show, so a migration is reverted as a whole or not at all. The exception is a dropped table: it can always be
+/// restored by itself, because that removes nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Reach {
     All,
     /// Tables and views that don't exist any more, with their indexes and triggers.
     DroppedTables,
-    /// None.
+    /// No schema change is reverted, only rows.
     Rows,
 }
 
 pub(super) struct Migration<'a> {
     states: &'a States,
-    /// The tables that the client has named, or none.
+    /// The tables that the client has named. Empty means all tables.
     pub wanted: &'a [String],
     pub reach: Reach,
-    /// Tables and indexes that keep their pages: as they were before, and after.
+    /// Tables and indexes that keep their pages, each with its definition before and after the write.
     pub linked: Vec<(&'a Object, &'a Object)>,
-    /// The objects of `before` that differ in `after`, and the other way round.
+    /// `old` has the objects of `before` that differ or are missing in `after`. `new` has those of `after` that differ
+    /// or are missing in `before`.
     pub old: Vec<&'a Object>,
     pub new: Vec<&'a Object>,
-    /// What has to be done now. An object that somebody has changed back already isn't among these.
+    /// The work to do: the linked objects that get their old names back (`labels`), and the objects to drop and to
+    /// create. Objects that a later write has already changed back aren't listed.
     pub labels: Vec<(&'a Object, &'a Object)>,
     pub dropped: Vec<&'a Object>,
     pub created: Vec<&'a Object>,
-    /// The schema afterwards.
+    /// The schema after the undo.
     pub target: Schema,
 }
 
@@ -70,7 +74,7 @@ impl<'a> Migration<'a> {
         Ok(migration)
     }
 
-    /// Whether the client wants this table back.
+    /// Whether the client has asked to restore this table.
     pub(super) fn wants(&self, table: &str) -> bool {
         self.wanted.is_empty() || self.wanted.iter().any(|name| name.eq_ignore_ascii_case(table))
     }
@@ -113,7 +117,7 @@ impl<'a> Migration<'a> {
         Ok(())
     }
 
-    /// Whether the object with this name is to go back, and nobody has changed it since the write.
+    /// Whether the object with this name is to be reverted, and is unchanged since the write.
     pub(super) fn is_pending(&self, object: &Object) -> bool {
         let [after, now] = [self.states.after, NOW].map(|state| self.states.schema(state));
         let is_dropped = |table: &String| {
@@ -145,7 +149,8 @@ impl<'a> Migration<'a> {
             objects.map(|object| object.key()).filter(|key| !linked.contains(key)).collect::<BTreeSet<Key>>()
         };
         let (mut created, mut dropped) = (pending(&self.old, &old_keys), pending(&self.new, &new_keys));
-        // Indexes and triggers go with their table. The triggers of a table fire by their order, so they are restored together.
+        // Indexes and triggers are dropped and created together with their table. The order of a table's triggers
+        // decides the order in which they fire, so if one is restored, all of them are created again.
         let renamed = self.labels.iter().filter(|(old, new)| old.name != new.name).map(|(_, new)| new.key());
         let leaving: BTreeSet<Key> = dropped.iter().cloned().chain(renamed).collect();
         let table = |object: &Object| (false, object.table.to_ascii_lowercase());
@@ -168,12 +173,13 @@ impl<'a> Migration<'a> {
             .collect();
     }
 
-    /// Whether virtual tables are dropped or created. They get all their old data, so all rows that feed them have to go back too.
+    /// Whether the undo drops or creates a virtual table. A restored virtual table gets all its old data, so all rows
+    /// that feed it have to be reverted too.
     pub(super) fn changes_virtual_tables(&self) -> bool {
         self.created.iter().chain(&self.dropped).any(|object| object.is_table() && !object.is_stored())
     }
 
-    /// Refuses unless the schema can go back without harm to what was changed in it since.
+    /// Refuses the undo if reverting the schema would break a schema change that was made after the write.
     pub(super) fn check(&self) -> Result<()> {
         if self.reach == Reach::All {
             self.check_unchanged()?;
@@ -236,7 +242,8 @@ impl<'a> Migration<'a> {
         Ok(())
     }
 
-    /// Returns a table or a column that `object` mentions, and that exists in its `origin` but not afterwards.
+    /// Returns a table or a column that `object` mentions, and that exists in the state `origin` but would be missing
+    /// after the undo.
     fn lacking(&self, object: &Object, origin: State) -> Result<Option<String>> {
         let schema = self.states.schema(origin);
         let mentioned = words(&object.sql).filter_map(|word| schema.named(&word.name()?));
@@ -268,13 +275,13 @@ impl<'a> Migration<'a> {
         Ok(found)
     }
 
-    /// Returns the changes that the undo makes, for clients.
+    /// Returns the schema changes that the undo makes, for the report.
     pub(super) fn shown(&self) -> Result<Vec<SchemaChange>> {
         let is_whole = self.reach == Reach::All;
         self.describe(|object| is_whole || self.is_pending(object), is_whole)
     }
 
-    /// Returns those that it doesn't make.
+    /// Returns the schema changes that the undo doesn't make, because they are outside its [`Reach`].
     pub(super) fn kept(&self) -> Result<Vec<SchemaChange>> {
         let is_whole = self.reach == Reach::All;
         self.describe(|object| !is_whole && !self.is_pending(object), !is_whole)
@@ -310,7 +317,7 @@ impl<'a> Migration<'a> {
         Ok(())
     }
 
-    /// Adds the steps that come before those for the rows.
+    /// Adds the schema steps that must come before the steps for the rows.
     pub(super) fn write(&self, plan: &mut Plan<'_>) -> Result<()> {
         let is_row = |object: &&&Object| object.root == 0;
         let mut edits = Vec::new();
@@ -351,7 +358,7 @@ impl<'a> Migration<'a> {
         plan.edit_schema(self.created.iter().filter(is_row).map(insert).collect())
     }
 
-    /// Adds the steps that follow the rows.
+    /// Adds the steps that create indexes. They follow the steps for the rows.
     pub(super) fn write_indexes(&self, plan: &mut Plan<'_>) -> Result<()> {
         let mut indexes = self.created.iter().filter(|object| object.kind == "index" && !object.sql.is_empty());
         indexes.try_for_each(|index| plan.write(&index.sql))

@@ -1,21 +1,31 @@
-//! Compares two states of the database, and undoes the step between them (`docs/design/undo.md`).
+//! Compares two states of the database, and undoes the change between them (`docs/design/undo.md`).
+//!
+//! An undo works with three *states* of the database: `before` the write that is undone, `after` that write, and `now`.
+//! "The write" may also be a range of writes. A row that the write has changed is either *reverted*, or *kept* as it is
+//! now, for example because a later write has changed it again. The *plan* holds the statements that revert the rows. A
+//! *trial* runs the plan on a private layer over `now`, and the *proof* checks the result of the trial.
 //!
 //! ```text
-//! before ─┐                     ┌─► what stays, and why ◄───────────────┐
+//! before ─┐                     ┌─► what is kept, and why ◄─────────────┐
 //! after  ─┼─► rows that differ ─┤                                       │
 //! now    ─┘                     └─► plan ─► trial on a layer over now ─► proof ─► log entry
 //! ```
 //!
-//! SQLite does all comparing, and what it finds is kept in a scratch database, so a large write needs no memory.
+//! All comparisons are SQL statements, and their results are stored in a scratch database, so memory use doesn't grow
+//! with the size of the write. Many functions here therefore return pieces of SQL. In these, the alias `w` is a row of
+//! the scratch table `change`, and `b`, `a` and `n` are usually a row's versions before, after and now. A row's *place*
+//! is its rowid, or its primary key in a table WITHOUT ROWID. Its *print* is the [`fingerprint`] of its values.
 //!
-//! - [`states`] opens the databases, [`describe`] reads their [`schema`], and [`pages`] says where they can differ.
-//! - [`migration`] finds what differs in the schema, [`pairs`] in which tables, and [`rows`] in which rows. Each gets a [`fate`].
-//! - [`locate`] finds these rows in the present, and [`cells`] and [`carry`] merge them with later writes.
-//! - [`foreign_keys`], [`search`] and [`ties`] find what depends on them, and [`dependents`] lets that stay with a row that stays.
-//!   [`counters`] looks after the numbers beside the rows.
+//! - [`states`] opens the databases, [`describe`] reads their [`schema`], and [`pages`] narrows down where they can
+//!   differ.
+//! - [`migration`] finds what differs in the schema, [`pairs`] which tables differ, and [`rows`] which rows. Each row
+//!   gets a [`fate`].
+//! - [`locate`] finds these rows in `now`, and [`cells`] and [`carry`] merge them with later writes.
+//! - [`foreign_keys`], [`search`] and [`ties`] find the rows that depend on each other. If a row is kept,
+//!   [`dependents`] also keeps the rows that depend on it. [`counters`] restores the counters of AUTOINCREMENT.
 //! - [`steps`] writes the statements to a [`plan`], [`apply`] runs them, and [`proof`] checks their result.
-//! - [`late`] brings a plan up to date with what others have written while it was made.
-//! - [`report`] is what the client learns about each [`change`].
+//! - [`late`] brings a plan up to date with what other clients have written while it was made.
+//! - [`report`] describes each [`change`] for the client.
 
 mod apply;
 mod beside;
@@ -64,16 +74,16 @@ pub use report::{Counts, KeptRow, KeptSchema, Report, Sample, TableReport};
 use search::Search;
 pub use states::{Deletions, StateFiles, States, StopGuard};
 
-/// After this many trials, a table stays as it is if its rows still get in each other's way.
+/// Number of trials after which all rows of a table are kept, if SQLite still rejects some of them for a constraint.
 const TRIALS_MAX: usize = 8;
 
 /// Why a comparison failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The request makes no sense.
+    /// The request is invalid, for example because it names a table that doesn't exist.
     #[error("{0}")]
     Invalid(String),
-    /// The text says what is in the way of an exact undo.
+    /// An exact undo isn't possible. The string says why.
     #[error("{0}")]
     Refused(String),
     #[error("{0}")]
@@ -102,7 +112,7 @@ impl From<rusqlite::Error> for Error {
 /// An undo that is ready to be written.
 pub struct Proved {
     pub report: Report,
-    /// The file with its steps. `None`: there is nothing to do, or the report has a refusal.
+    /// The plan's file. `None`: there is nothing to do, or the report has a refusal.
     pub plan: Option<PathBuf>,
     /// What [`settle`] needs. `None`: this plan can't be settled.
     pub findings: Option<Findings>,
@@ -114,16 +124,16 @@ impl From<Report> for Proved {
     }
 }
 
-/// The step from `before` to `after`, and what can be undone of it.
+/// The change from `before` to `after`, and the findings on how much of it can be undone.
 struct Undo<'a> {
     states: &'a States,
     migration: Migration<'a>,
-    /// Why the schema doesn't go back as a whole.
+    /// The reason why the schema can't be reverted as a whole, if it can't.
     obstacle: Option<String>,
     /// The tables whose rows differ.
     pairs: Vec<Pair>,
     searches: Vec<Search>,
-    /// Whether the write has dropped a table or a column that doesn't come back.
+    /// Whether the write has dropped a table or a column that the undo doesn't restore.
     lacks_a_table: bool,
 }
 
@@ -132,9 +142,10 @@ pub fn compare(states: &States) -> Result<Report> {
     Undo::find(states, Migration::find(states, &[], Reach::All)?, None)?.report()
 }
 
-/// Plans how to undo the step in the `wanted` tables, or in all if there are none, and proves that plan.
+/// Plans the undo of the `wanted` tables, or of all tables if `wanted` is empty, and proves that plan.
 ///
-/// If the changes of the schema can't go back as a whole, it tries with less of them. The undo is only refused if nothing can go back then.
+/// If the schema changes can't be reverted as a whole, this tries again with a smaller [`Reach`]. The undo is refused
+/// only if these attempts can't revert anything either.
 pub fn prove(states: &States, wanted: &[String]) -> Result<Proved> {
     let refused = |report: Report, why: String| Ok(Report { refusal: Some(why), ..report }.into());
     let wanted = match ties::with_followers(states, wanted) {
@@ -174,7 +185,7 @@ impl<'a> Undo<'a> {
         Ok(undo)
     }
 
-    /// Decides what goes back, and returns the plan for it.
+    /// Decides which rows are reverted, and returns the file of the plan that reverts them.
     fn plan(&mut self) -> Result<Option<PathBuf>> {
         self.migration.check()?;
         self.find_conflicts()?;
@@ -183,7 +194,9 @@ impl<'a> Undo<'a> {
         self.try_until_accepted(Scope::All, Plan::begin)
     }
 
-    /// Leaves out rows until SQLite takes all others, and returns the file for these. The rows in `scope` have no proof yet.
+    /// Writes a plan and tries it. Rows that SQLite rejects are kept, and the trial is repeated until SQLite accepts
+    /// all remaining rows. Returns the plan's file, or `None` if nothing is left to do. `scope` selects the rows that
+    /// no earlier trial has proved.
     fn try_until_accepted(
         &mut self,
         scope: Scope,
@@ -209,7 +222,8 @@ impl<'a> Undo<'a> {
         let report = self.report()?;
         let Self { states, migration, obstacle, pairs, searches, lacks_a_table } = self;
         let (wanted, reach) = (migration.wanted.to_vec(), migration.reach);
-        // If the step leads up to the present, whatever is written meanwhile becomes a part of it.
+        // Without a separate `after`, the undo reverts everything up to the present, including what is written during
+        // the planning. Such a plan has no later writes to keep, so it can't be settled.
         let findings = states.files.after.is_some().then_some(Findings {
             wanted,
             reach,

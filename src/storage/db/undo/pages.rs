@@ -1,7 +1,9 @@
-//! Finds the rows that can differ between two states, from the pages that do. A table's other rows needn't be read.
+//! Compares the pages of two states to find the rows that can differ, so that the other rows of a table needn't be
+//! read.
 //!
-//! A row is the same in both states if its leaf belongs to its table in both and is unchanged, and so are its overflow pages. These need
-//! a look of their own, because SQLite overwrites a long value in place, and leaves its leaf alone if the beginning stays.
+//! A row is the same in both states if its leaf page belongs to the same table in both, and if that leaf and the row's
+//! overflow pages are unchanged. The overflow pages need a check of their own: SQLite overwrites a long value in place,
+//! and doesn't touch the leaf if the beginning of the value stays the same.
 
 use std::io;
 use std::ops::RangeInclusive;
@@ -13,12 +15,14 @@ use crate::db::vacuum::file::{Stop, number, varint};
 use crate::db::vacuum::node::{DEPTH_MAX, Node};
 use crate::db::value::Value;
 
-/// Where the file's header has the reserved bytes of each page, the first trunk page of the free list, and 1 for UTF-8.
+/// Offsets in the file header: the number of reserved bytes in each page, the first trunk page of the freelist, and the
+/// text encoding (1 for UTF-8).
 const RESERVED: usize = 20;
 const FIRST_TRUNK: usize = 32;
 const ENCODING: usize = 59;
 
-/// The pages don't tell, so SQLite compares all rows. If a page can't be read, it finds that out too.
+/// The pages don't show which rows differ, so the caller falls back to comparing all rows in SQL. An unreadable page
+/// also gives this result, and that comparison then reports the error.
 pub(super) struct Unknown;
 
 impl From<Stop> for Unknown {
@@ -45,7 +49,7 @@ pub(super) struct Pages<'a> {
 /// Which pages differ between two states.
 pub(super) struct ChangedPages {
     changed: PageSet,
-    /// Those of them that may be overflow pages of an unchanged leaf.
+    /// The changed pages that may be overflow pages of an unchanged leaf.
     suspects: PageSet,
 }
 
@@ -68,8 +72,8 @@ impl<'a> Pages<'a> {
         Ok(Node::of(page, self.read(page)?, self.usable)?)
     }
 
-    /// Calls `each` for all pages of a b-tree, with whether it is a leaf and the rowids that a table may have there. Reads only the
-    /// inner pages.
+    /// Calls `each` for every page of a b-tree. It passes the page's number, whether it is a leaf, and for a table the
+    /// range of rowids that the page can hold. Only the interior pages are read, and one leaf to find the height.
     fn walk(&self, root: u32, each: &mut Visit<'_>) -> Result<(), Unknown> {
         let (mut node, mut height) = (self.node(root)?, 0);
         while !node.kind.is_leaf && height < DEPTH_MAX {
@@ -165,7 +169,8 @@ impl<'a> Pages<'a> {
 type Visit<'a> = dyn FnMut(u32, bool, &RangeInclusive<i64>) -> Result<(), Unknown> + 'a;
 
 impl ChangedPages {
-    /// Compares the pages of two files: only those that may differ, if both are layers over the same image or over the recent past.
+    /// Finds the pages that differ between two files. If both files are layers over the same image or over the recent
+    /// past, only the pages that are known to have been written are compared.
     pub(super) fn find(files: [&DatabaseFile; 2], [one, other]: [&Pages<'_>; 2]) -> Result<Self, Unknown> {
         if (one.size, one.usable) != (other.size, other.usable) {
             return Err(Unknown);
@@ -182,7 +187,8 @@ impl ChangedPages {
             let contents = [one.read(page)?, other.read(page)?];
             if contents[0] != contents[1] {
                 found.changed.insert(page);
-                // An overflow page begins with the number of the next one, and a b-tree's page with its kind.
+                // Guess from the first byte whether this can be an overflow page. An overflow page begins with the
+                // big-endian number of the next one, so its first byte is small. A b-tree page begins with its type.
                 if page > 1 && contents.iter().all(|bytes| u32::from(bytes[0]) <= most >> 24) {
                     found.suspects.insert(page);
                 }
@@ -196,7 +202,8 @@ impl ChangedPages {
         Ok(found)
     }
 
-    /// Clears the suspects that belong to the changed pages of the b-trees with these roots.
+    /// Removes the suspects that are overflow pages of a changed page in one of the b-trees with these `roots`. The
+    /// rows of a changed page are compared anyway.
     pub(super) fn explain(&mut self, state: &Pages<'_>, roots: &[u32]) -> Result<(), Unknown> {
         for root in roots {
             if self.suspects.is_empty() {
@@ -225,8 +232,9 @@ impl ChangedPages {
         state.walk(root, &mut |page, _, _| if self.has_changed(state, page)? { Err(Unknown) } else { Ok(()) }).is_ok()
     }
 
-    /// Calls `each` for the places of a table's rows in `state` that may not be the same in `other`: with the first and the last rowid of
-    /// a range, or with a primary key that has `width` columns. Each state comes with the table's root page.
+    /// Calls `each` for the places of those rows of a table in `state` that may differ in `other`. It passes the first
+    /// and the last rowid of a range or, for a table WITHOUT ROWID, a primary key of `width` columns. Each state is
+    /// given with the table's root page.
     pub(super) fn places(
         &self,
         (state, root): (&Pages<'_>, u32),

@@ -1,4 +1,5 @@
-//! Pairs each table that the write has changed with its forms in the other states, and decides in which [`Way`] its rows go back.
+//! Matches each table that the write has changed with its versions in the other states, which gives a [`Pair`]. Also
+//! decides in which [`Way`] the table's rows are reverted.
 
 use std::cell::OnceCell;
 
@@ -8,35 +9,40 @@ use super::schema::{Object, Table};
 use super::states::{BEFORE, NOW, State};
 use super::{Error, Result, Undo};
 
-/// How the rows of a table go back.
+/// How the rows of a table are reverted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Way {
     /// One by one, with an UPDATE for those that have changed.
     Update,
-    /// One by one, but changed rows are deleted and inserted. So they can swap unique values.
+    /// One by one, but changed rows are deleted and inserted again. This works even if rows have to swap unique values,
+    /// which an UPDATE would reject.
     Replace,
     /// The table is dropped, or created, or both.
     Rebuild,
-    /// Not at all: the table has its old definition again, and has to have its old rows too.
+    /// Nothing is written. The table already has its old definition again, and the undo only confirms that it has its
+    /// old rows too.
     Confirm,
-    /// With the tables in which it keeps its data: it is a virtual table that is dropped or created.
+    /// The table is a virtual table that is dropped or created. Its rows are restored through its shadow tables, in
+    /// which it keeps its data.
     Shadows,
 }
 
-/// A table in the states that have it.
+/// The versions of one table, in each state that has the table.
 pub(super) struct Pair {
     pub number: usize,
     pub before: Option<Table>,
     pub after: Option<Table>,
     pub now: Option<Table>,
     pub way: Way,
-    /// The virtual table that keeps its data there.
+    /// If this is a shadow table: the virtual table that keeps its data in it.
     pub owner: Option<String>,
-    /// Whether it is rebuilt although others have written to it since. What they wrote is [carried](super::carry) into the old definition.
+    /// Whether the table is rebuilt although later writes have changed it. Their rows are [carried](super::carry) into
+    /// the old definition.
     pub carries_rows: bool,
-    /// The columns that it has now, but didn't have before.
+    /// The columns that the table has now, but didn't have before the write.
     pub new_columns: Vec<String>,
-    /// The positions of the columns that its UPDATE sets. The first plan decides them.
+    /// The positions of the columns that the plan's UPDATE of this table sets. The first plan decides them, and later
+    /// trials and the settlement use the same ones.
     pub updated_columns: OnceCell<Vec<usize>>,
 }
 
@@ -51,18 +57,18 @@ impl Pair {
         both.is_some_and(|(old, new)| (&old.name, &old.columns) != (&new.name, &new.columns))
     }
 
-    /// Whether its rows go back into a table that keeps another definition than it had before.
+    /// Whether the rows are reverted in a table whose definition stays different from the one before the write.
     pub(super) fn is_redefined(&self) -> bool {
         self.after.iter().chain(&self.now).any(|table| table.is_redefined)
     }
 
-    /// Whether it can only go back if nobody has written to it since.
+    /// Whether the table can only be reverted if it hasn't been written to since the write.
     pub(super) fn must_be_unwritten(&self) -> bool {
         let is_replaced = self.way == Way::Rebuild || self.is_renamed() && self.now.is_some();
         is_replaced && self.after.is_some() && !self.carries_rows
     }
 
-    /// Returns the condition for its rows `w` in `change` that go back.
+    /// Returns the condition that selects the rows `w` of `change` that belong to this table and are reverted.
     pub(super) fn going(&self) -> String {
         format!("w.pair={} AND w.fate={}", self.number, Fate::GoesBack)
     }
@@ -122,7 +128,7 @@ impl<'a> Undo<'a> {
             tables.push(match migration.is_pending(old) {
                 true if old.is_stored() || new.is_some_and(Object::is_stored) => (Some(*old), new, Way::Rebuild),
                 true => (Some(*old), new, Way::Shadows),
-                // The definition stays, or an application has created a dropped table again.
+                // The table's definition isn't reverted, or the application has created the dropped table again.
                 false if is_plain(old) && new.is_none_or(is_plain) => (Some(*old), new, Way::Update),
                 false => (Some(*old), None, Way::Confirm),
             });
@@ -139,17 +145,19 @@ impl<'a> Undo<'a> {
             self.searches.iter().filter(|search| search.is_unwritten).flat_map(|search| before.shadows(&search.name));
         let shadows = shadows.filter(|shadow| !shadow.name.ends_with("_config"));
         tables.extend(shadows.map(|shadow| (Some(shadow), Some(shadow), Way::Update)));
-        // They are in one vector, so this is the order of their creation.
+        // The objects of a schema are in one vector in the order of their creation, so sorting by address gives that
+        // order.
         tables.sort_by_key(|(old, new, _)| (old.is_none(), old.or(*new).map(std::ptr::from_ref)));
         tables
     }
 
-    /// `None`: the write has dropped or altered the table, that stays so, and the old rows have no place in what there is now.
+    /// Builds the pair for a candidate. Returns `None` if the write has dropped or altered the table, that change isn't
+    /// reverted, and the old rows don't fit into the present schema.
     fn pair(&self, (old, new, way): Candidate<'_>, is_indexed: bool) -> Result<Option<Pair>> {
         let (states, migration, present) = (self.states, &self.migration, self.states.schema(NOW));
         let describe = |state: State, object: Option<&Object>| {
             let table = object.map(|object| states.table(state, &object.name)).transpose()?;
-            // A full-text index knows these rows by their rowids.
+            // A full-text index refers to these rows by their rowids, so the rowids must be restored exactly.
             let by_rowid =
                 |table| if is_indexed { Table { hides_rowid: false, key: Vec::new(), ..table } } else { table };
             Ok::<_, Error>(table.map(by_rowid))
@@ -167,7 +175,8 @@ impl<'a> Undo<'a> {
             updated_columns: OnceCell::new(),
         };
         let (Some(old), Some(before)) = (old, pair.before.clone()) else { return Ok(Some(pair)) };
-        // ALTER TABLE keeps the rowids and the root page. In a copy of the table, a rowid may belong to any other row.
+        // Without a key, only the rowid identifies a row. ALTER TABLE keeps the rowids, and also the root page. With
+        // another root page the table may be a copy, in which the same rowid can belong to any other row.
         let has_same_rows = |other: &Table, object: &Object| {
             let is_keyed = !before.key.is_empty() || before.columns.contains(&before.place[0].name);
             is_plain(old) && is_plain(object) && before.has_key_of(other) && (is_keyed || old.root == object.root)
@@ -191,7 +200,8 @@ impl<'a> Undo<'a> {
             }
             Way::Update if pair.now.is_none() || new.is_some() && !is_linked => {
                 let now = describe(NOW, present.table(&old.name).filter(|now| is_plain(now) && is_plain(old)))?;
-                // A column that a later write has dropped needs no old values. But if the table also has new columns, it may have been renamed.
+                // A column that a later write has dropped needs no old values. But if the table also has new columns,
+                // the missing column may only have been renamed, so it can't be ignored.
                 let has_only_lost_columns = |now: &&Table| new == Some(old) && before.lacks(&now.columns).is_empty();
                 let before = match now.as_ref().filter(has_only_lost_columns) {
                     Some(now) => {
@@ -227,7 +237,7 @@ impl<'a> Undo<'a> {
     }
 }
 
-/// Whether `table` is neither a virtual table, nor one in which such a table keeps its data.
+/// Whether `table` is an ordinary table: neither a virtual table, nor a shadow table of one.
 fn is_plain(table: &Object) -> bool {
     table.is_stored() && table.owner.is_none()
 }

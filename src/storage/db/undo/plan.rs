@@ -1,12 +1,12 @@
-//! Writes the plan of an undo. It is a SQLite file, so that values reach all nodes exactly as they are stored:
+//! Writes the plan of an undo. A plan is a SQLite file, so that values reach all nodes exactly as they are stored:
 //!
 //! ```text
-//! steps(sql, digest)    statements in their order; each has to return what it did in the trial, unless it has no digest
-//! updated_0, …          the rows and places that they read, each with an id
+//! steps(sql, digest)    the statements, in order. One with a digest must return the same as it did in the trial
+//! updated_0, …          the rows and places that the statements read, each with an id
 //! ```
 //!
-//! A [settlement](super::late) is such a file too. It has all steps anew, but of each table only the rows that the plan lacks, and the ids
-//! of those in the plan that don't count any more.
+//! A [settlement](super::late) has the same format. It has a complete list of steps, which replaces the plan's. For
+//! each table of rows, it has only the rows that the plan lacks, and the ids of the plan's rows that are withdrawn.
 
 use std::path::{Path, PathBuf};
 
@@ -19,10 +19,12 @@ use crate::db::connection::Connection;
 use rqlite_base::sql::literal;
 use rqlite_base::world::Open;
 
-/// Most plans have a few short rows in a few tables, and each table takes a page.
+/// Page size of a plan's file. It is small because most plans have a few short rows in a few tables, and each table
+/// takes at least one page.
 const PAGE_BYTES: u64 = 1024;
 
-/// Statistics come and go by themselves.
+/// The first step of every plan, which checks that the schema is unchanged. It leaves out SQLite's own tables, because
+/// the statistics tables can appear and disappear without any client's request.
 const SCHEMA: &str =
     "SELECT type, name, tbl_name, sql FROM main.sqlite_schema WHERE name NOT GLOB 'sqlite_s*' ORDER BY type, name";
 
@@ -33,7 +35,7 @@ pub(super) struct Plan<'a> {
     /// The plan that this file settles, if it is a settlement.
     base: Option<PathBuf>,
     has_writes: bool,
-    /// The numbers of the steps that write rows of the plan, and how many each has to write.
+    /// For each step that writes rows of the plan: the step's number, and how many rows it should write.
     row_counts: Vec<(usize, u64)>,
     steps: usize,
 }
@@ -46,7 +48,7 @@ pub(super) struct Tried {
 }
 
 impl<'a> Plan<'a> {
-    /// Begins a plan in place of an earlier one.
+    /// Begins a plan, and removes the file of any earlier one.
     pub(super) fn begin(states: &'a States) -> Result<Self> {
         Self::create(states, None)
     }
@@ -83,8 +85,11 @@ impl<'a> Plan<'a> {
         self.has_writes
     }
 
-    /// Copies the rows of a query to the table `name` of the plan. The query has an id, and `width` more columns, which become `c0`, `c1`
-    /// and so on. Rows with the same id must be equal in a plan and its settlement. Returns their source, if there are any rows.
+    /// Copies the rows of `query` to the table `name` of the plan. Returns SQL that selects these rows after a `FROM`,
+    /// or `None` if there are none.
+    ///
+    /// The query returns an id and `width` more columns, which are named `c0`, `c1` and so on. A settlement stores only
+    /// the rows whose ids the plan lacks, so rows with the same id must be equal in both.
     pub(super) fn table(&mut self, name: &str, width: usize, query: &str) -> Result<Option<String>> {
         let states = self.states;
         if !states.exists(&format!("({query})"))? {
@@ -107,7 +112,7 @@ impl<'a> Plan<'a> {
         Ok(Some(format!("(SELECT * FROM {base} WHERE id NOT IN {withdrawn} UNION ALL SELECT * FROM {own})")))
     }
 
-    /// Adds a query that has to return the same on the nodes as in the trial.
+    /// Adds a query that has to return the same result on each node as in the trial.
     pub(super) fn check(&mut self, sql: &str) -> Result<()> {
         self.add_step(sql, "x''")
     }
@@ -117,7 +122,7 @@ impl<'a> Plan<'a> {
         self.states.run(&format!("INSERT INTO {}.steps VALUES({}, {digest})", self.name(), literal(sql))).map(drop)
     }
 
-    /// Adds the check that nobody writes to a table meanwhile.
+    /// Adds a check that the whole table is the same on each node as in the trial.
     pub(super) fn check_table(&mut self, name: &str) -> Result<()> {
         self.check(&format!("SELECT * FROM {} NOT INDEXED", column("main", name)))
     }
@@ -128,7 +133,8 @@ impl<'a> Plan<'a> {
         self.check(sql)
     }
 
-    /// Does the same for a statement that writes one row for each of the `rows`, unless a constraint forbids that.
+    /// Like [`Self::write`], for a statement that writes one row for each of the `rows`, but skips those that violate a
+    /// constraint. The trial reports whether any were skipped.
     pub(super) fn write_each(&mut self, sql: &str, rows: &str) -> Result<()> {
         let count: i64 = self.states.value(&format!("SELECT count(*) FROM {rows}"))?;
         self.row_counts.push((self.steps, count as u64));
@@ -140,7 +146,8 @@ impl<'a> Plan<'a> {
         self.add_step(sql, "NULL")
     }
 
-    /// Adds statements that may write to `sqlite_schema`. The first step has checked what they find there.
+    /// Adds statements that may write to `sqlite_schema`. They need no digests, because the first step of the plan has
+    /// checked the schema.
     pub(super) fn edit_schema(&mut self, edits: Vec<String>) -> Result<()> {
         if edits.is_empty() {
             return Ok(());
@@ -150,7 +157,8 @@ impl<'a> Plan<'a> {
         steps.try_for_each(|sql| self.write_unchecked(sql))
     }
 
-    /// Runs the plan on a layer over `now`, which becomes the state `result`, and notes what each step returns.
+    /// Runs the plan on a layer over `now`, and stores the digest of each step in the plan. The layer becomes the state
+    /// `result`.
     pub(super) fn try_out(self) -> Result<Tried> {
         let (states, files) = (self.states, &self.states.files);
         states.run(&format!("DETACH {}", self.name()))?;
@@ -162,7 +170,7 @@ impl<'a> Plan<'a> {
         let pages = (count? as u64 + files.room / size? as u64).min(u32::MAX.into());
         trial.run(&self.attach())?;
         self.base.iter().try_for_each(|base| trial.run(&attach_for_reads(base, PLAN)))?;
-        // After a failure, both files are thrown away.
+        // No journal and no fsync are needed, because both the layer and the plan are discarded after a failure.
         for pragma in [
             "journal_mode=off",
             "main.synchronous=off",

@@ -1,4 +1,5 @@
-//! Checks what a trial has made of the present: what goes back is as it was before the write, and everything else is as it is now.
+//! Checks the result of a trial: everything that is reverted must be as it was before the write, and everything else
+//! must be as it is now.
 
 use super::fate::Fate;
 use super::locate::Scope;
@@ -10,7 +11,7 @@ use crate::db::SqlError;
 use rqlite_base::sql::identifier;
 
 impl Undo<'_> {
-    /// Returns the tables whose rows were written, each with its form in the result.
+    /// Returns the tables to which the plan writes rows, each with its version in the trial's result.
     fn written(&self) -> Result<Vec<(&Pair, Table)>> {
         let mut written = Vec::new();
         for pair in self.pairs.iter().filter(|pair| !matches!(pair.way, Way::Confirm | Way::Shadows)) {
@@ -24,7 +25,8 @@ impl Undo<'_> {
         Ok(written)
     }
 
-    /// Returns a query for the rows of `change` in `scope` that the `result` doesn't have as they should be.
+    /// Returns a query for the ids of the reverted rows in `scope` that are missing from `result`, or have the wrong
+    /// values there.
     fn missing(&self, pair: &Pair, result: &Table, scope: Scope) -> Result<String> {
         const WANTED: &str = "coalesce(w.merged,w.old)";
         let rows = format!("FROM main.change w WHERE {} AND w.old NOT NULL", pair.going());
@@ -53,8 +55,10 @@ impl Undo<'_> {
         Ok(missing)
     }
 
-    /// Lets the rows stay that SQLite has skipped because of a constraint; after the `last` trial, all of their table. Returns whether
-    /// another trial is needed. Rows outside of `scope` have passed an earlier trial, so they are only looked at if SQLite `has_skipped` any.
+    /// Keeps the rows that SQLite has skipped in the trial because of a constraint. If this was the last trial, keeps
+    /// all rows of their tables. Returns whether another trial is needed.
+    ///
+    /// Rows outside `scope` have passed an earlier trial, so they are only examined if SQLite `has_skipped` any row.
     pub(super) fn keep_rejected(&mut self, scope: Scope, has_skipped: bool, is_last: bool) -> Result<bool> {
         let (mut is_repeated, mut replaced) = (false, Vec::new());
         for (pair, result) in self.written()? {
@@ -70,7 +74,8 @@ impl Undo<'_> {
                         result.name
                     )));
                 }
-                // The rows may only be in each other's way. New columns would lose their values if rows were replaced.
+                // The rows may only conflict with each other, for example if they swap unique values, so try deleting
+                // and inserting them. That isn't possible if the table has new columns, which would lose their values.
                 Way::Update if scope == Scope::All && pair.new_columns.is_empty() => {
                     replaced.push(pair.number);
                     continue;
@@ -84,10 +89,12 @@ impl Undo<'_> {
         Ok(is_repeated)
     }
 
-    /// Refuses unless the rest of the result is right. The rows that go back are there.
+    /// Refuses the undo unless the rest of the trial's result is right. [`Self::keep_rejected`] has already checked
+    /// that the reverted rows are there.
     pub(super) fn check_result(&self, scope: Scope) -> Result<()> {
         let carried = self.pairs.iter().map(|pair| self.check_carried(pair)).collect::<Result<Vec<_>>>()?;
-        // A settlement has the same statements as its plan, which have been seen to touch nothing else.
+        // A settlement can skip this check. It has the same statements as its plan, whose trial has shown that they
+        // change nothing else.
         if scope == Scope::All {
             self.check_other_rows(&carried)?;
         }
@@ -96,7 +103,8 @@ impl Undo<'_> {
         if scope == Scope::All { self.check_statements() } else { Ok(()) }
     }
 
-    /// Refuses unless the schema is the planned one, and nothing has changed but the rows that go back. `carried` has a count for each pair.
+    /// Refuses the undo unless the schema is the planned one, and only the reverted rows have changed. `carried` has
+    /// the number of carried rows for each pair.
     fn check_other_rows(&self, carried: &[i64]) -> Result<()> {
         let (states, target) = (self.states, &self.migration.target);
         let unproved =
@@ -129,7 +137,8 @@ impl Undo<'_> {
                 return unproved(&format!("the number of rows in {}", result.name));
             }
         }
-        // The data of a virtual table changes with its rows, and a table that is only renamed has been compared too.
+        // Check that all remaining tables are unchanged. Shadow tables are exempt, because they change with the rows of
+        // their virtual table. A table that is only renamed is among the written ones, and has been compared above.
         let is_written = |name: &str| written.iter().any(|(_, table)| table.name == name);
         for table in
             target.objects.iter().filter(|table| table.is_stored() && table.owner.is_none() && !is_written(&table.name))
@@ -144,7 +153,8 @@ impl Undo<'_> {
         Ok(())
     }
 
-    /// Refuses if the new schema makes a table or a view unusable, for example because a later trigger or foreign key needs what goes.
+    /// Refuses the undo if the resulting schema makes a table or a view unusable, for example because a later trigger
+    /// or foreign key needs something that the undo removes.
     fn check_statements(&self) -> Result<()> {
         let (states, migration) = (self.states, &self.migration);
         if migration.dropped.is_empty() && migration.created.is_empty() && migration.labels.is_empty() {
@@ -172,7 +182,8 @@ impl Undo<'_> {
         Ok(_ = states.connection.pragma("foreign_keys=off")?)
     }
 
-    /// Returns why SQLite can't compile a SELECT, an INSERT, an UPDATE and a DELETE, with their triggers and foreign keys.
+    /// Compiles a SELECT, an INSERT, an UPDATE and a DELETE on `object`, with their triggers and foreign keys. Returns
+    /// the error of each statement that doesn't compile.
     fn statement_errors(&self, state: State, object: &Object) -> Result<[Option<SqlError>; 4]> {
         let columns = self.states.columns(state, &object.name).unwrap_or_default();
         let set = columns.iter().filter(|it| it.hidden == 0).map(|it| format!("{}=NULL", identifier(&it.name)));

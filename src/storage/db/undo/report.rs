@@ -1,4 +1,4 @@
-//! Describes an undo for its client: how many rows go back, a few of them, and those that stay.
+//! Describes an undo for its client: how many rows are reverted, a few samples of them, and the rows that are kept.
 
 use sha2::{Digest, Sha256};
 
@@ -12,10 +12,10 @@ use crate::db::value::{Value, ValueRef};
 /// Number of samples for each kind of change in a table.
 pub(super) const SAMPLES: usize = 3;
 
-/// Longer values are cut off.
+/// Values in a report are truncated to this length.
 pub(super) const VALUE_BYTES_MAX: usize = 1 << 10;
 
-/// Most rows that a report names because they stay, and the most bytes of their values.
+/// Maximum number of kept rows that a report lists, and maximum total size of their values.
 const KEPT_ROWS_MAX: usize = 1000;
 const KEPT_BYTES_MAX: usize = 1 << 20;
 
@@ -34,7 +34,7 @@ pub struct Report {
     pub tables: Vec<TableReport>,
     /// Why nothing can be undone.
     pub refusal: Option<String>,
-    /// Identifies what stays, if anything does.
+    /// A digest of everything that is kept. `None` if the undo is complete.
     pub conflicts: Option<String>,
 }
 
@@ -53,7 +53,7 @@ pub struct Counts {
     pub added: u64,
     pub removed: u64,
     pub changed: u64,
-    /// Rows that stay as they are, wholly or in part. In the latter case they count as `changed` too.
+    /// Rows that are kept, wholly or in part. A row that is kept in part also counts as `changed`.
     pub kept: u64,
 }
 
@@ -65,17 +65,17 @@ pub struct Sample {
     pub now: Option<Vec<Value>>,
 }
 
-/// A row that stays as it is, with the change that isn't made.
+/// A row that is kept as it is now. `sample` shows the change that the undo doesn't make.
 #[derive(Clone, Debug, PartialEq)]
 pub struct KeptRow {
     pub sample: Sample,
     pub reason: &'static str,
-    /// The columns whose values were changed again.
+    /// The columns whose values a later write has changed again.
     pub columns: Vec<String>,
 }
 
 impl Report {
-    /// Returns the number of rows that stay.
+    /// Returns the number of kept rows.
     pub fn kept(&self) -> u64 {
         self.tables.iter().map(|table| table.counts.kept).sum()
     }
@@ -85,7 +85,7 @@ impl Report {
     }
 }
 
-/// The condition for each change in the table `change`.
+/// For each kind of change, the condition that selects its rows in the table `change`.
 const CHANGES: [(Change, &str); 3] = [
     (Change::Added, "new IS NULL"),
     (Change::Changed, "old NOT NULL AND new NOT NULL"),
@@ -145,7 +145,8 @@ impl Undo<'_> {
         report
             .schema
             .extend(self.changed_searches()?.iter().map(|name| SchemaChange::changed("full-text index", name)));
-        // A counter follows its rows, so it is only worth a line if they don't change.
+        // A counter of AUTOINCREMENT normally changes together with rows, so it is only reported if nothing else
+        // changes.
         if report.schema.is_empty() && report.tables.is_empty() {
             report
                 .schema
@@ -228,7 +229,8 @@ struct Described {
 }
 
 impl Described {
-    /// Returns the sample with old values only in the cells that have one of these `letters`. It then differs from the present row in these.
+    /// Returns the sample with old values only in the cells that have one of these `letters`. All other cells get their
+    /// present values, so that only the chosen cells differ from the present row.
     fn showing(self, letters: &[u8]) -> Sample {
         let Self { mut sample, cells, .. } = self;
         for ((value, present), letter) in sample.row.iter_mut().zip(sample.now.iter().flatten()).zip(cells.bytes()) {

@@ -1,14 +1,15 @@
-//! Finds the rows that the write has changed. Each is a row of the scratch table `change`:
+//! Finds the rows that the write has changed. Each of them becomes a row of the scratch table `change`:
 //!
 //! ```text
-//! pair          the number of its table
-//! old, b0, …    its fingerprint and its place before the write; NULL if the write has inserted it
-//! new, a0, …    the same after the write; NULL if the write has deleted it
+//! pair          the number of the row's table
+//! old, b0, …    the row's fingerprint and place before the write; NULL if the write has inserted the row
+//! new, a0, …    its fingerprint and place after the write; NULL if the write has deleted the row
 //! n0, …         its place now
 //! fate          a `Fate`
-//! cells         for a row that the write has updated: what becomes of each value (see `cells`)
-//! merged        if others have written to that row since: its fingerprint after the undo
-//! planned       if others have written to it after the plan was made: the fingerprint of its cells and place then (see `late`)
+//! cells         if the write has updated the row: one letter for each value (see the module `cells`)
+//! merged        if a later write has changed that row too: its fingerprint after the undo
+//! planned       if the row was written to after the plan was made: the fingerprint of its cells and place
+//!               in the plan (see the module `late`)
 //! ```
 
 use super::pairs::{Pair, Way};
@@ -33,7 +34,8 @@ impl Undo<'_> {
     fn note_rows(&self, pair: &Pair) -> Result<()> {
         let (states, Pair { number, before, after, way, .. }) = (self.states, pair);
         let is_alike = matches!(way, Way::Update | Way::Replace);
-        // Unless they are merged, rows of tables with other definitions are only matched for the report.
+        // If the table's definition has changed and its rows aren't carried, the old and the new rows are matched only
+        // for the report. Matching by place is enough for that.
         let same = |own: &Table, alias: &str, other: &Table, other_alias: &str| match is_alike || pair.carries_rows {
             true => own.is_same(alias, other, other_alias),
             false if own.has_rowid && other.has_rowid || own.place == other.place => {
@@ -74,7 +76,8 @@ impl Undo<'_> {
             ))?;
         }
         if is_alike && (states.after == NOW || pair.is_redefined()) {
-            // Another file, or a table that was made anew, may have the same rows under other hidden rowids.
+            // Ignore rows that differ only in their hidden rowid. Another file, or a table that was created again, may
+            // have the same rows under other rowids.
             states.run(&format!("DELETE FROM main.change WHERE pair={number} AND old=new"))?;
         }
         Ok(())

@@ -1,11 +1,11 @@
-//! The schema of a state, and the pieces of SQL that follow from it.
+//! Describes the schema of a state, and builds pieces of SQL that refer to its tables.
 
 use std::collections::BTreeMap;
 
 use super::{all, fingerprint, list};
 use rqlite_base::sql::{VirtualTable, identifier, words};
 
-/// The name of a state on the connection.
+/// The name under which a state is attached to the connection.
 pub(super) type State = &'static str;
 
 /// A row of `sqlite_schema`.
@@ -18,14 +18,15 @@ pub(super) struct Object {
     /// Empty for the index of a constraint.
     pub sql: String,
     pub root: u32,
-    /// The virtual table that keeps its data in `table`.
+    /// If `table` is a shadow table: the virtual table that keeps its data in it.
     pub owner: Option<String>,
 }
 
-/// Identifies an object. Triggers have names of their own, and all other objects share theirs.
+/// Identifies an object by whether it is a trigger, and by its name in lower case. Triggers have a namespace of their
+/// own, and all other objects share one.
 pub(super) type Key = (bool, String);
 
-/// The objects of a state in their order, without SQLite's own tables.
+/// The objects of a state in the order of `sqlite_schema`, without SQLite's own tables.
 #[derive(Default)]
 pub(super) struct Schema {
     pub objects: Vec<Object>,
@@ -39,17 +40,21 @@ pub(super) struct Table {
     pub name: String,
     /// The columns that can be written.
     pub columns: Vec<String>,
-    /// What says where a row is stored: the rowid, or the primary key of a table WITHOUT ROWID.
+    /// The columns that form a row's *place*, under which it is stored: the rowid, or the primary key of a table
+    /// WITHOUT ROWID.
     pub place: Vec<KeyColumn>,
     pub has_rowid: bool,
-    /// Whether clients needn't know the rowid, so that a row may get another one.
+    /// Whether the rowid is hidden, which means that no column is an alias for it. Clients don't rely on such a rowid,
+    /// so the undo may give a row another one.
     pub hides_rowid: bool,
-    /// The primary key of such a table.
+    /// The primary key of a table with a hidden rowid. Empty if there is none.
     pub key: Vec<KeyColumn>,
     pub is_virtual: bool,
-    /// Whether it has another definition than before the write. Its `columns` are then those of the old one.
+    /// Whether the table has another definition in this state than before the write. `columns` then lists the columns
+    /// of the old definition.
     pub is_redefined: bool,
-    /// Those of them that it lacks, each with the expression that stands for its values.
+    /// The `columns` that the table lacks in this state, each with the SQL expression that is used for its values
+    /// instead.
     pub absent: Vec<(String, String)>,
 }
 
@@ -87,18 +92,19 @@ impl Object {
         self.table.eq_ignore_ascii_case(table)
     }
 
-    /// Whether a word of its SQL may mean `name`.
+    /// Whether the object's SQL contains `name` as a word that may be an identifier.
     pub(super) fn mentions(&self, name: &str) -> bool {
         words(&self.sql).any(|word| word.name().is_some_and(|word| word.eq_ignore_ascii_case(name)))
     }
 
-    /// For a full-text index that doesn't store its texts: the table or view that has them, or an empty name.
+    /// For a full-text index that doesn't store its texts, returns the table or view that has them, or an empty name if
+    /// the index is contentless. Returns `None` for all other objects.
     pub(super) fn content(&self) -> Option<String> {
         VirtualTable::of(&self.sql)?.content().map(String::from)
     }
 }
 
-/// Where an object is stored doesn't count.
+/// The root page isn't compared.
 impl PartialEq for Object {
     fn eq(&self, other: &Self) -> bool {
         (&self.kind, &self.name, &self.sql) == (&other.kind, &other.name, &other.sql) && self.is_on(&other.table)
@@ -129,7 +135,8 @@ impl Schema {
         self.objects.iter().filter(|object| object.is_table()).filter(is_shadow).collect()
     }
 
-    /// Returns the names of the tables whose writes reach a full-text index: by its content, or by triggers.
+    /// Returns the names of the *feeders* of a virtual table: the tables whose writes reach it, either because they are
+    /// its content table or through triggers.
     pub(super) fn feeders(&self, index: &Object) -> Vec<&str> {
         let mut sources: Vec<&Object> = index.content().and_then(|name| self.named(&name)).into_iter().collect();
         let is_feeding = |object: &&Object| object.kind == "trigger" && object.mentions(&index.name);
@@ -157,7 +164,7 @@ impl KeyColumn {
         column(alias, &self.name)
     }
 
-    /// Returns the column for a comparison that its index can answer.
+    /// Returns the column with its collation, so that a comparison can use the key's index.
     pub(super) fn collated(&self, alias: &str) -> String {
         format!("{} COLLATE {}", self.of(alias), identifier(&self.collation))
     }
@@ -168,12 +175,12 @@ pub(super) fn column(alias: &str, name: &str) -> String {
 }
 
 impl Table {
-    /// Returns its name on the connection that has all states.
+    /// Returns the table's qualified name on the connection to which all states are attached.
     pub(super) fn path(&self) -> String {
         column(self.state, &self.name)
     }
 
-    /// Returns its name in a plan.
+    /// Returns the table's qualified name in the statements of a plan, which run on `main`.
     pub(super) fn on_node(&self) -> String {
         column("main", &self.name)
     }
@@ -194,7 +201,7 @@ impl Table {
         self.columns.iter().position(|own| own.eq_ignore_ascii_case(name))
     }
 
-    /// Returns those of the `names` that aren't among its columns.
+    /// Returns the `names` that aren't among the table's columns.
     pub(super) fn lacks(&self, names: &[String]) -> Vec<String> {
         names.iter().filter(|name| self.position(name).is_none()).cloned().collect()
     }
@@ -225,7 +232,7 @@ impl Table {
         self.is_placed(alias, (0..).map(|number| format!("{prefix}{number}")))
     }
 
-    /// Does the same for the place of a row of `other`.
+    /// Returns the condition that finds the row `alias` at the same place as the row `other_alias` of `other`.
     pub(super) fn is_beside(&self, alias: &str, other: &Table, other_alias: &str) -> String {
         self.is_placed(alias, other.place.iter().map(|part| part.of(other_alias)))
     }
@@ -235,13 +242,16 @@ impl Table {
         all(self.place.iter().zip(values).map(|(part, value)| format!("{}={value}", own(part))))
     }
 
-    /// Returns the condition that finds the columns `prefix0` and so on with the place of the row `alias`.
+    /// The reverse of [`Self::is_at`]: returns the condition that finds the row of a scratch table whose columns
+    /// `prefix0` and so on hold the place of the row `alias`.
     pub(super) fn is_noted(&self, alias: &str, prefix: &str) -> String {
-        // With an affinity on this side, no index would be used on the other one.
+        // The unary `+` removes the column's affinity. With that affinity, SQLite wouldn't use the index of the scratch
+        // table.
         all(self.place.iter().enumerate().map(|(number, part)| format!("{prefix}{number}=+{}", part.of(alias))))
     }
 
-    /// Returns the condition that nothing but its hidden rowid identifies a row.
+    /// Returns the condition that the row `alias` is *anonymous*: only its hidden rowid identifies it, because the
+    /// table has no primary key, or the row has a NULL in that key.
     pub(super) fn is_anonymous(&self, alias: &str) -> String {
         match &self.key[..] {
             [] => self.hides_rowid.to_string(),
@@ -249,7 +259,8 @@ impl Table {
         }
     }
 
-    /// Returns the condition that finds the row `alias` that is the same one as a row of `other`, the same table in another state.
+    /// Returns the condition that the row `alias` is the same row as `other_alias` of `other`, which is this table in
+    /// another state. Rows are matched by their primary key if they have one, and otherwise by their place.
     pub(super) fn is_same(&self, alias: &str, other: &Table, other_alias: &str) -> String {
         if self.key.is_empty() {
             return self.is_beside(alias, other, other_alias);

@@ -1,7 +1,8 @@
-//! Keeps full-text indexes in step that don't store their texts.
+//! Keeps full-text indexes that don't store their own texts consistent with the reverted rows.
 //!
-//! If nobody has written to such an index since, the tables in which it keeps its data go back like any other. Otherwise single documents
-//! are removed and added, which only FTS5 can prove: it lists the place of each word.
+//! If such an index hasn't been written to since the write, its shadow tables are reverted like any other tables.
+//! Otherwise single documents are removed and added. The result of that can only be proved for FTS5, which can list the
+//! position of each word.
 
 use std::cell::OnceCell;
 use std::cmp::Ordering;
@@ -17,17 +18,18 @@ use super::states::{BEFORE, NOW, State, States};
 use super::{Error, Result, Undo, list, numbered};
 use rqlite_base::sql::{VirtualTable, identifier, literal};
 
-/// A full-text index without its texts, which the write has changed.
+/// A full-text index that doesn't store its own texts, and that the write has changed.
 pub(super) struct Search {
     pub name: String,
     /// Its position in the old schema.
     number: usize,
-    /// Whether nobody has written to it since.
+    /// Whether the index is unchanged since the write.
     pub is_unwritten: bool,
     feeders: Vec<String>,
     is_fts5: bool,
     is_contentless: bool,
-    /// The tables of the documents that the write has changed, and of those that were changed since.
+    /// The names of two scratch tables: one lists the documents that the write has changed, and the other those that
+    /// later writes have changed.
     documents: OnceCell<[String; 2]>,
 }
 
@@ -46,21 +48,22 @@ impl Search {
 }
 
 impl States {
-    /// Returns a table with the place of each word in an FTS5 index.
+    /// Creates a virtual table that lists the position of each word in an FTS5 index, and returns its name.
     fn words(&self, state: State, index: &str) -> Result<String> {
         let name = format!("temp.{}", self.new_name());
         self.run(&format!("CREATE VIRTUAL TABLE {name} USING fts5vocab({state}, {}, instance)", literal(index)))?;
         Ok(name)
     }
 
-    /// Makes a table of the documents that differ in two states of an FTS5 index. This reads all of the index.
+    /// Creates a scratch table of the documents that differ between two states of an FTS5 index, and returns its name.
+    /// This reads the whole index.
     fn differing_documents(&self, search: &Search, states: [State; 2]) -> Result<String> {
         let name = format!("main.{}", self.new_name());
         self.run(&format!("CREATE TABLE {name}(doc INTEGER PRIMARY KEY)"))?;
         if self.is_untouched(states[0], states[1], [&search.name; 2]) {
             return Ok(name);
         }
-        // A document without words only has a size.
+        // Compare the sizes too, because a document without words appears only in the table `_docsize`.
         for [one, other] in
             [states, [states[1], states[0]]].map(|states| states.map(|state| search.shadow(state, "docsize")))
         {
@@ -92,7 +95,7 @@ impl States {
     }
 }
 
-/// A word in a document, with a hash of its places there.
+/// A word in a document, with a hash of its positions there.
 struct Posting {
     term: Vec<u8>,
     doc: i64,
@@ -140,7 +143,8 @@ impl Undo<'_> {
             if !is_wanted || !after.has(index) || !states.schema(NOW).has(index) {
                 continue;
             }
-            // The write may have left it to a later one to bring the index up to date.
+            // Even an index that the write hasn't touched is affected if the write has changed its texts, and a later
+            // write has brought the index up to date.
             if states.is_untouched(BEFORE, states.after, [&index.name; 2])
                 && (states.is_untouched(states.after, NOW, [&index.name; 2]) || !self.changes_texts(index, &content)?)
             {
@@ -165,18 +169,20 @@ impl Undo<'_> {
         Ok(())
     }
 
-    /// Finds the indexes anew for a later present.
+    /// Finds the affected indexes again, after `now` has advanced to a newer state.
     pub(super) fn find_searches_again(&mut self) -> Result<()> {
         let earlier = std::mem::take(&mut self.searches);
         self.find_searches()?;
-        // Only then do the tables with its data have pairs.
+        // The shadow tables of an index only have pairs if the index was already found, and unwritten, when the plan
+        // was made. Without those pairs it can't be reverted as a whole.
         for search in &mut self.searches {
             search.is_unwritten &= earlier.iter().any(|earlier| earlier.name == search.name && earlier.is_unwritten);
         }
         Ok(())
     }
 
-    /// Returns the names of the full-text indexes that the undo has to keep in step, and of the tables that feed them.
+    /// Returns the names of the full-text indexes that the undo has to keep consistent, and of the tables that feed
+    /// them.
     pub(super) fn search_tables(&self) -> Vec<String> {
         let target = &self.migration.target;
         let mut names = Vec::new();
@@ -190,8 +196,8 @@ impl Undo<'_> {
         names
     }
 
-    /// Lets a merged row stay if both the write and a later one have changed its document. The index has never had the merged text, so
-    /// nothing could prove its words.
+    /// Keeps a merged row if both the write and a later write have changed its document. No state of the index has ever
+    /// had the merged text, so there would be nothing to compare the result with.
     pub(super) fn keep_reindexed(&self) -> Result<()> {
         for search in self.searches.iter().filter(|search| !search.is_unwritten) {
             let merged = format!("fate={} AND merged NOT NULL AND {}", Fate::GoesBack, self.feeding(&search.feeders));
@@ -216,7 +222,8 @@ impl Undo<'_> {
         }
         for [one, other] in [[BEFORE, states.after], [states.after, BEFORE]] {
             let (own, others) = (states.table(one, &index.name)?, states.table(other, &index.name)?);
-            // If the documents have the rowids of a table, its pages tell where to look.
+            // If the documents have the rowids of the content table, only the rows that differ in that table need to be
+            // compared.
             let mut source = format!("{} f", own.path());
             if let Some(table) = before.table(content).filter(|table| table.is_stored()) {
                 let (from, to) = (states.table(one, &table.name)?, states.table(other, &table.name)?);
@@ -241,20 +248,21 @@ impl Undo<'_> {
         format!("pair IN ({})", list(self.pairs.iter().filter(is_feeding).map(|pair| pair.number.to_string())))
     }
 
-    /// Whether a row stays that may be in the index.
+    /// Whether the undo keeps a row that may be in the index.
     fn holds_rows(&self, search: &Search) -> Result<bool> {
         let feeding = if search.feeders.is_empty() { "TRUE".into() } else { self.feeding(&search.feeders) };
         self.states.exists(&format!("main.change WHERE {STAYS} AND {feeding}"))
     }
 
-    /// Whether the index goes back as a whole.
+    /// Whether the index is reverted as a whole, by its shadow tables, and not document by document.
     fn is_whole(&self, search: &Search) -> Result<bool> {
         Ok(search.is_unwritten
             && search.feeders.iter().all(|name| self.migration.wants(name))
             && !self.holds_rows(search)?)
     }
 
-    /// Whether `pair` has the data of an index that goes back by its documents instead.
+    /// Whether `pair` is a shadow table of an index that is reverted document by document. The rows of such a table
+    /// aren't written directly.
     pub(super) fn is_left_to_search(&self, pair: &Pair) -> Result<bool> {
         let owner = pair.owner.as_ref().filter(|_| !pair.table().name.ends_with("_config"));
         self.searches
@@ -263,7 +271,7 @@ impl Undo<'_> {
             .map_or(Ok(false), |search| Ok(!self.is_whole(search)?))
     }
 
-    /// Returns the tables of the documents that the write has changed, and of those that were changed since.
+    /// Returns the scratch tables of [`Search::documents`], and creates them at the first call.
     fn documents<'s>(&self, search: &'s Search) -> Result<&'s [String; 2]> {
         let states = self.states;
         if search.documents.get().is_none() {
@@ -277,7 +285,7 @@ impl Undo<'_> {
         Ok(search.documents.get().expect("they were just found"))
     }
 
-    /// Returns a query for the documents that go back.
+    /// Returns a query for the documents that are reverted.
     fn going_documents(&self, search: &Search) -> Result<String> {
         let [written, later] = self.documents(search)?;
         let rowids = |place| {
@@ -303,7 +311,8 @@ impl Undo<'_> {
                 list(table.values("f"))
             ));
         }
-        // Most tokenizers find the same words again. The proof tells.
+        // A contentless index has no texts, so they are reconstructed from its words. Most tokenizers find the same
+        // words in the reconstructed text; if not, the proof notices.
         let words = self.states.words(state, &search.name)?;
         let text = |(number, name): (usize, &String)| {
             format!("group_concat(term,' ' ORDER BY offset) FILTER (WHERE col={}) AS c{number}", literal(name))
@@ -316,8 +325,8 @@ impl Undo<'_> {
         ))
     }
 
-    /// Refuses if an index would lag behind its table because one of the two is dropped or created. Adds the checks that the indexes
-    /// are unchanged.
+    /// Refuses the undo if an index would no longer match its table because only one of the two is dropped or created.
+    /// Otherwise adds checks to the plan that the indexes are unchanged since the trial.
     pub(super) fn guard_searches(&self, plan: &mut Plan<'_>) -> Result<()> {
         let (states, target) = (self.states, &self.migration.target);
         for index in target.objects.iter().filter(|index| index.content().is_some()) {
@@ -355,7 +364,8 @@ impl Undo<'_> {
                     search.shadow("main", "docsize")
                 ))?;
             } else if search.is_fts5 {
-                // Each write changes its totals or its list of segments.
+                // Every write to an FTS5 index changes its totals (row 1) or its list of segments (row 10), so checking
+                // these two rows is enough.
                 plan.check(&format!("SELECT * FROM {} WHERE id IN (1,10) ORDER BY id", search.shadow("main", "data")))?;
             } else {
                 plan.check_table(&format!("{}_segdir", search.name))?;
@@ -397,7 +407,8 @@ impl Undo<'_> {
         Ok(())
     }
 
-    /// Refuses unless each document of the `result` is as it was before the write, or stays together with its row.
+    /// Refuses the undo unless each document in the state `result` either is as it was before the write, or is kept
+    /// together with its row.
     pub(super) fn check_searches(&self, result: State) -> Result<()> {
         let states = self.states;
         for search in &self.searches {
@@ -426,7 +437,7 @@ impl Undo<'_> {
         Ok(())
     }
 
-    /// Returns the names of the indexes in which something goes back.
+    /// Returns the names of the indexes in which something is reverted.
     pub(super) fn changed_searches(&self) -> Result<Vec<String>> {
         let mut names = Vec::new();
         for search in &self.searches {

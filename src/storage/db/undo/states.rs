@@ -1,4 +1,5 @@
-//! Opens the states of the database on one connection, beside a scratch database, and finds the rows in which two of them differ.
+//! Attaches the states of the database to one connection, whose main database is the scratch database, and finds the
+//! rows in which two states differ.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -25,9 +26,9 @@ use rqlite_base::world::{Disk, Open};
 pub(super) const BEFORE: State = "before";
 const AFTER: State = "after";
 pub(super) const NOW: State = "now";
-/// What was the present when the plan was made, once that is being settled.
+/// While a plan is settled: the state that was `now` when the plan was made.
 pub(super) const PLANNED: State = "planned";
-/// What the last trial has made of `now`.
+/// The result of the last trial: `now` with the plan applied.
 pub(super) const RESULT: State = "result";
 
 /// A part of SQLite's error for an attached database with another encoding.
@@ -35,13 +36,13 @@ const OTHER_ENCODING: &str = "same text encoding";
 
 /// The files of the states. They never change.
 pub struct StateFiles {
-    /// The node's disk, and the VFS over it that knows layers.
+    /// The node's disk, and the name of a VFS over that disk which can open layers.
     pub disk: Arc<dyn Disk>,
     pub vfs: String,
     pub before: DatabaseFile,
-    /// `None`: the state now.
+    /// `None`: `after` is the same state as `now`.
     pub after: Option<DatabaseFile>,
-    /// It has to be a layer.
+    /// Must be a layer, because each trial forks it.
     pub now: DatabaseFile,
     /// The directory for scratch files, and how many bytes each of them may have.
     pub directory: PathBuf,
@@ -49,19 +50,20 @@ pub struct StateFiles {
     pub deletions: Deletions,
 }
 
-/// The tables from which rows may have been deleted. Only there can SQLite have given the number of a row to another one.
+/// The tables from which rows may have been deleted, by the write itself (`in_step`) and by later writes (`since`).
+/// Only in these tables can SQLite have reused a rowid.
 #[derive(Clone, Copy)]
 pub struct Deletions {
     pub in_step: TableSet,
     pub since: TableSet,
 }
 
-/// Ends a comparison when it is dropped.
+/// Interrupts the running statements of a comparison when it is dropped.
 #[derive(Default)]
 pub struct StopGuard(Arc<Mutex<Vec<InterruptHandle>>>);
 
 impl StopGuard {
-    /// Returns what a comparison needs to be stopped.
+    /// Returns a second guard, for the comparison, that shares this guard's list of connections.
     pub fn handle(&self) -> Self {
         Self(self.0.clone())
     }
@@ -82,13 +84,13 @@ pub struct States {
     pub(super) connection: Connection,
     pub(super) files: StateFiles,
     pub(super) stop: StopGuard,
-    /// [`NOW`], if the step leads up to the present.
+    /// The state after the write. It is [`NOW`] if the undo reverts everything up to the present.
     pub(super) after: State,
     schemas: BTreeMap<State, Schema>,
     planned: Option<DatabaseFile>,
     result: RefCell<Option<DatabaseFile>>,
     result_schema: RefCell<Arc<Schema>>,
-    /// `None`: the pages of these two can't be compared.
+    /// Caches the pages that differ between two states. `None`: the pages of these states can't be compared.
     changed: RefCell<BTreeMap<[State; 2], Option<Arc<ChangedPages>>>>,
     /// The file of the last plan or settlement.
     plan: RefCell<Option<PathBuf>>,
@@ -131,14 +133,15 @@ impl States {
         Ok(states)
     }
 
-    /// Makes `latest` the present, and the present [`PLANNED`]. Returns whether nothing but rows differs between the two.
+    /// Renames the state [`NOW`] to [`PLANNED`], and attaches `latest` as the new [`NOW`]. Returns whether the two
+    /// differ only in rows, and not in their schema or settings.
     pub(super) fn advance(&mut self, latest: DatabaseFile, deletions: Deletions) -> Result<bool> {
         let planned = std::mem::replace(&mut self.files.now, latest);
         self.files.deletions = deletions;
         self.run(&format!("DETACH {NOW}"))?;
         self.run(&attach_for_reads(&planned.path, PLANNED))?;
         self.planned = Some(planned);
-        // The caller has taken over that file.
+        // The plan's file belongs to the caller now, and must not be removed when the settlement is written.
         self.plan.take();
         self.changed.get_mut().retain(|states, _| !states.contains(&NOW));
         match self.run(&attach_for_reads(&self.files.now.path, NOW)) {
@@ -171,7 +174,8 @@ impl States {
         self.run(sql).map(drop)
     }
 
-    /// Lets the empty database `name` be written quickly, but not fill the disk.
+    /// Configures the empty database `name` for fast writes without a journal, and limits its size so that it can't
+    /// fill the disk.
     pub(super) fn prepare_scratch(&self, name: &str, page_size: u64) -> Result<()> {
         let pages = (self.files.room / page_size).clamp(1, u32::MAX.into());
         let pragmas = [
@@ -183,7 +187,7 @@ impl States {
         pragmas.iter().try_for_each(|pragma| Ok(_ = self.connection.pragma(&format!("{name}.{pragma}"))?))
     }
 
-    /// Returns why a page could not be read, if one couldn't. SQLite only knows that much.
+    /// Returns the reason if a page of a state could not be read. SQLite's own error only says that a read has failed.
     pub fn failure(&self) -> Option<String> {
         let StateFiles { before, after, now, .. } = &self.files;
         [before, now]
@@ -212,7 +216,7 @@ impl States {
         Ok(())
     }
 
-    /// Notes the file of a new plan or settlement, and removes that of the trial before it.
+    /// Records the file of a new plan or settlement, and removes the file of the previous trial.
     pub(super) fn replace_plan(&self, path: &Path) -> Result<()> {
         Ok(self.plan.replace(Some(path.into())).map_or(Ok(()), |earlier| self.files.disk.remove(&earlier))?)
     }
@@ -221,7 +225,7 @@ impl States {
         self.result_schema.borrow().clone()
     }
 
-    /// Returns a name that wasn't given before.
+    /// Returns a new, unique name for a scratch table or file.
     pub(super) fn new_name(&self) -> String {
         format!("t{}", self.names.replace(self.names.get() + 1))
     }
@@ -240,17 +244,19 @@ impl States {
         self.value(&format!("SELECT EXISTS(SELECT 1 FROM {rows})"))
     }
 
-    /// Returns what `item` makes of each row.
+    /// Runs a query, and converts each row with `item`.
     pub(super) fn rows<T>(&self, sql: &str, item: impl FnMut(&Row<'_>) -> rusqlite::Result<T>) -> Result<Vec<T>> {
         Ok(self.connection.raw.prepare(sql)?.query_map([], item)?.collect::<rusqlite::Result<_>>()?)
     }
 
-    /// Makes a table of the rows that are in `from`, but not with the same place and values in `to`. It has their places in `p0` and
-    /// so on, and their fingerprints in `print`. Returns its name, unless there are no such rows.
+    /// Creates a scratch table of the rows of `from` that `to` doesn't have with the same place and values. The columns
+    /// `p0` and so on hold a row's place, and `print` its fingerprint. Returns the table's name, or `None` if there are
+    /// no such rows.
     pub(super) fn differing(&self, from: &Table, to: Option<&Table>) -> Result<Option<String>> {
         let (mut source, mut condition) = (format!("{} f", from.path()), String::new());
         if let Some(to) = to {
-            // Under two definitions, the same page can mean other rows.
+            // Comparing pages only works under the same definition. Under two definitions, the same page can stand for
+            // different rows.
             if !(from.is_redefined || to.is_redefined) || self.definition(from) == self.definition(to) {
                 if self.is_untouched(from.state, to.state, [&from.name, &to.name]) {
                     return Ok(None);
@@ -280,7 +286,8 @@ impl States {
         schema.table(&table.name).map(|table| table.sql.clone())
     }
 
-    /// Makes a table that says for each `print` how many `more` rows have it in `to` than in `from`, unless that is 0.
+    /// Creates a scratch table that says, for each fingerprint `print`, how many `more` rows have it in `to` than in
+    /// `from`. Fingerprints with equal counts are left out. Returns the table's name.
     pub(super) fn surplus(&self, from: Option<&Table>, to: &Table) -> Result<String> {
         let name = format!("main.{}", self.new_name());
         self.run(&format!("CREATE TABLE {name}(print PRIMARY KEY, more) WITHOUT ROWID"))?;
@@ -295,7 +302,8 @@ impl States {
         Ok(name)
     }
 
-    /// Whether the table `name` has the same definition and rows now as in `state`. A VACUUM changes nothing.
+    /// Whether the table `name` has the same definition and rows now as in `state`. Hidden rowids aren't compared, so a
+    /// VACUUM doesn't count as a write.
     pub(super) fn is_unwritten_since(&self, state: State, name: &str) -> Result<bool> {
         if self.schema(state).table(name) != self.schema(NOW).table(name) {
             return Ok(false);
@@ -325,9 +333,10 @@ impl States {
         Ok(tables.into_iter().map(|table: &Object| table.root).collect())
     }
 
-    /// Returns a source of those rows `f` of `from` whose pages differ in `to`. `None`: the pages don't tell.
+    /// Returns SQL for a `FROM` that selects those rows `f` of `from` whose pages differ in `to`. Returns `None` if the
+    /// pages can't be compared.
     pub(super) fn candidates(&self, from: &Table, to: &Table) -> Result<Option<String>> {
-        // A full-text table has its rows in a table with the same rowids.
+        // A full-text table stores its rows in the shadow table `_content`, under the same rowids.
         let root = |table: &Table| match &self
             .roots(table.state, &(table.name.clone() + if table.is_virtual { "_content" } else { "" }))?[..]
         {
@@ -377,7 +386,8 @@ impl States {
     }
 }
 
-/// All databases on a connection must have the same encoding, and SQLite only tells whether they have.
+/// Opens the scratch database, and attaches the states. All databases on a connection must have the same text encoding.
+/// SQLite only reports a mismatch, and not the encoding of the attached file, so each encoding is tried in turn.
 fn connect(files: &StateFiles) -> Result<Connection> {
     let path = files.directory.join("work.sqlite");
     files.disk.open(&path, Open::CreateNew)?;

@@ -1,4 +1,4 @@
-//! Writes the statements that take the rows back.
+//! Writes the statements that revert the rows.
 
 use super::cells::{joined, letter};
 use super::pairs::{Pair, Way};
@@ -8,7 +8,8 @@ use super::states::NOW;
 use super::{Result, Undo, list, numbered};
 use rqlite_base::sql::identifier;
 
-/// The tables of a plan with the present rows of a table that go back. Both begin with the places of these rows.
+/// The plan's tables for those rows of one table that exist now and are reverted: the rows to update, and the rows to
+/// delete. In both, the first columns are a row's place.
 #[derive(Default)]
 struct PresentRows {
     updated: Option<String>,
@@ -49,7 +50,8 @@ impl Undo<'_> {
     /// Adds the check that the rows which are overwritten or removed are unchanged.
     fn guard_rows(&self, pair: &Pair, plan: &mut Plan<'_>) -> Result<PresentRows> {
         let Some(now) = &pair.now else { return Ok(PresentRows::default()) };
-        // The data of a virtual table is only sound as a whole.
+        // The shadow tables of a virtual table are only consistent as a whole, so they are checked whole if its
+        // definition is reverted.
         let is_redefined = |owner: &String| self.migration.old.iter().any(|old| old.name == *owner);
         let is_altered = pair.way == Way::Rebuild || pair.is_renamed() && !now.is_virtual;
         if is_altered || pair.owner.as_ref().is_some_and(is_redefined) {
@@ -82,7 +84,8 @@ impl Undo<'_> {
         Ok(rows)
     }
 
-    /// Copies the rows that are updated to the plan: the place, a letter for each of the updated columns, and the values that go back.
+    /// Copies the rows that are updated to the plan. For each row, that is its place, a letter for each updated column,
+    /// and the old values to restore.
     fn updated_rows(&self, pair: &Pair, now: &Table, plan: &mut Plan<'_>) -> Result<Option<String>> {
         let Some(table) = pair.before.as_ref().filter(|_| pair.way == Way::Update) else { return Ok(None) };
         let updated = format!("{} AND {}", pair.going(), pair.is_updated());
@@ -109,7 +112,8 @@ impl Undo<'_> {
         plan.table(&pair.name("updated"), now.place.len() + 1 + columns.len(), &query)
     }
 
-    /// `table` is the one of `before`: the schema has gone back by now.
+    /// Adds the steps that delete and update rows. `table` is the version in `before`, because earlier steps have
+    /// already reverted the schema.
     fn write_present_rows(&self, pair: &Pair, table: &Table, rows: PresentRows, plan: &mut Plan<'_>) -> Result<()> {
         let (name, width) = (table.on_node(), table.place.len());
         if let Some(places) = rows.deleted {
@@ -159,19 +163,20 @@ impl Undo<'_> {
         let with_rowid = |first: String, rest: &[String]| [&[first], rest].concat();
         let (all_columns, all_values) = (with_rowid(rowid.clone(), &table.columns), with_rowid(pair.rowid(), &values));
         insert("inserted", &all_columns, &all_values, &format!("NOT {}", pair.is_moved()))?;
-        // SQLite appends these, after whichever row is the last one then.
+        // These rows can't get their old rowids back. They are inserted without one, so SQLite appends them after the
+        // row that is the last at that time.
         insert("moved", &table.columns, &values, &pair.is_moved())
     }
 }
 
-/// Conditions and values for a row `w` of `change` that goes back.
+/// SQL conditions and expressions for a row `w` of `change` that is reverted.
 impl Pair {
-    /// Returns the name of one of its tables in a plan.
+    /// Returns the name of this pair's table of the given `kind` in a plan.
     pub(super) fn name(&self, kind: &str) -> String {
         format!("{kind}_{}", self.number)
     }
 
-    /// Whether it stays where it is, and gets other values.
+    /// Returns the condition that the row is reverted by an UPDATE: it stays in its place, and gets other values.
     pub(super) fn is_updated(&self) -> String {
         match self.way {
             Way::Update => format!("(w.old NOT NULL AND w.n0 NOT NULL AND {})", self.has_kept_rowid("w")),
@@ -179,8 +184,8 @@ impl Pair {
         }
     }
 
-    /// Whether the row `alias` of `change` has had the same rowid before the write and after it. In a table that stays redefined, rowids
-    /// don't go back.
+    /// Returns the condition that the row `alias` of `change` had the same rowid before and after the write. It is
+    /// always true for a table whose definition isn't reverted, because rowids aren't reverted there either.
     fn has_kept_rowid(&self, alias: &str) -> String {
         if self.table().has_rowid && !self.is_redefined() {
             format!("({alias}.b0 IS {alias}.a0)")
@@ -189,7 +194,8 @@ impl Pair {
         }
     }
 
-    /// Its rowid afterwards, unless it is moved.
+    /// Returns the expression for the row's rowid after the undo. It doesn't apply to a row that [is
+    /// moved](Self::is_moved).
     pub(super) fn rowid(&self) -> String {
         match self.way {
             Way::Rebuild => "w.b0".into(),
@@ -197,7 +203,7 @@ impl Pair {
         }
     }
 
-    /// Whether it gets a new rowid, because a row that stays has its old one.
+    /// Returns the condition that the row gets a new rowid, because another row has its old one and keeps it.
     pub(super) fn is_moved(&self) -> String {
         let Some(now) = self.now.as_ref().filter(|now| now.hides_rowid && self.way != Way::Rebuild) else {
             return "FALSE".into();

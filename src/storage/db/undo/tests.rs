@@ -53,7 +53,8 @@ struct Fixture {
 }
 
 impl Fixture {
-    /// `write` is what will be undone, and `later` what others write after it. Without that, the step leads up to the present.
+    /// `write` is what will be undone, and `later` is what other clients write after it. If `later` is `None`, there is
+    /// no separate state `after`, and the undo reverts everything up to the present.
     fn new(setup: &str, write: &str, later: Option<&str>) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let mut writer = testing::writer(&directory.path().join("now"));
@@ -107,7 +108,7 @@ impl Fixture {
         proved.report.refusal.clone().map_or(Ok(proved), Err)
     }
 
-    /// Returns whether the plan still fits.
+    /// Applies the plan. Returns false if the plan has changed nothing because its checks failed.
     fn apply(&mut self, plan: PlanSource<'_>) -> bool {
         self.apply_settled(plan, &[])
     }
@@ -118,14 +119,16 @@ impl Fixture {
         executed.inspect(|executed| assert_eq!(executed.error, None)).is_some()
     }
 
-    /// Undoes the write. Returns the numbers of added, removed, changed and kept rows for each table, and the reasons for the last.
+    /// Undoes the write. Returns the numbers of added, removed, changed and kept rows for each table, and the reasons
+    /// why rows were kept.
     fn restore(&mut self, tables: &[&str]) -> Result<String, String> {
         let Proved { report, plan, .. } = self.plan(tables)?;
         assert!(plan.is_none_or(|plan| self.apply(PlanSource::Entry(&fs::read(plan).unwrap()))));
         Ok(summary(report))
     }
 
-    /// Does the same, but `meanwhile` is written after the plan was made. `None`: the plan couldn't be settled, and nothing was undone.
+    /// Like `restore`, but `meanwhile` is written after the plan was made. `None`: the plan couldn't be settled, and
+    /// nothing was undone.
     fn restore_during(&mut self, meanwhile: &str) -> Option<String> {
         let mut states = self.open();
         let Proved { report, plan, findings } = prove(&states, &[]).unwrap();
@@ -146,7 +149,7 @@ impl Fixture {
         self.writer.connection().value(sql).unwrap()
     }
 
-    /// Whether all is as before the write.
+    /// Whether the whole database is as it was before the write.
     fn is_back(&mut self) -> bool {
         let has_after = std::mem::replace(&mut self.has_after, false);
         let report = compare(&self.open()).unwrap();
@@ -203,8 +206,9 @@ fn a_write_is_undone_in_every_kind_of_table() {
     }
 }
 
-/// Each case has a schema with rows, a write, later writes, the outcome, and a query with its answer afterwards. It makes no difference
-/// whether the later writes come before the plan or before its settlement.
+/// Runs `cases` on the database that `setup` creates. Each case has a write, later writes, the expected summary, and a
+/// query with its expected answer after the undo. Each case runs twice, and must end the same: with the later writes
+/// before the plan, and with them between the plan and its settlement.
 #[track_caller]
 fn check(setup: &str, cases: &[[&str; 5]]) {
     for ([write, later, want, query, answer], is_meanwhile) in
@@ -381,7 +385,7 @@ fn changes_of_the_schema_go_back_exactly_or_not_at_all() {
             [rename, again, "u can't get the name t back: one of the two was changed since", rows, "01,02"],
             [rename, "INSERT INTO u(a) VALUES('04')", "the table u has been written to since", rows, "01,02,04"],
             [rename, "CREATE VIEW w AS SELECT * FROM u", "the view w needs u, which would be missing", rows, "01,02"],
-            // Only the dropped view comes back.
+            // Only the dropped view is restored.
             [rebuild, "CREATE INDEX j ON t(a)", "the schema stays: the index j was added to t since;", rows, "1,2"],
             [
                 rebuild,
@@ -522,7 +526,7 @@ fn rows_stay_with_a_full_text_index_that_has_moved_on() {
     );
 }
 
-/// Somebody writes while the plan is on its way to the nodes.
+/// Another client writes after the trial, but before the nodes apply the plan.
 #[test]
 fn a_plan_does_nothing_if_what_it_relies_on_has_changed() {
     let setup = "CREATE TABLE p(id INTEGER PRIMARY KEY, a); CREATE TABLE c(p REFERENCES p); CREATE TABLE other(a);
@@ -584,7 +588,7 @@ fn samples_are_few_and_short() {
     assert_eq!(fixture.plan(&["t", "x"]).err().as_deref(), Some(why));
 }
 
-/// SQLite is the judge: it compares all rows.
+/// The expected result comes from an `EXCEPT` query, in which SQLite compares all rows.
 #[test]
 fn rows_in_equal_pages_are_left_out_and_no_others() {
     let numbers = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 1500)";

@@ -1,5 +1,6 @@
-//! Finds what belongs together without a foreign key: a row and its copy in a virtual table that triggers keep in step, and a value that
-//! the write has moved from one row to another.
+//! Finds rows that depend on each other without a foreign key. There are two cases: a row and its copy in a virtual
+//! table that triggers keep up to date, and two rows between which the write has moved a value. Such a virtual table is
+//! called a *follower*, and the tables with the triggers are its *feeders*.
 
 use super::cells::letter;
 use super::fate::Fate;
@@ -14,7 +15,8 @@ fn has_own_rows(object: &Object) -> bool {
     object.is_table() && !object.is_stored() && object.content().is_none()
 }
 
-/// Returns the `wanted` tables, and the virtual tables that their triggers have written to. The error is a refusal.
+/// Returns the `wanted` tables, plus the virtual tables that their triggers have written to. The error is the reason
+/// for refusing the undo.
 pub(super) fn with_followers(states: &States, wanted: &[String]) -> Result<Vec<String>, String> {
     let [before, now] = [BEFORE, NOW].map(|state| states.schema(state));
     let is_wanted = |name: &str| wanted.iter().any(|wanted| wanted.eq_ignore_ascii_case(name));
@@ -37,7 +39,7 @@ pub(super) fn with_followers(states: &States, wanted: &[String]) -> Result<Vec<S
 }
 
 impl Undo<'_> {
-    /// Adds to `needs` that the rows of a virtual table and of the tables that feed it go back together.
+    /// Records in `needs` that the rows of a virtual table and of the tables that feed it are only reverted together.
     pub(super) fn tie_followers(&self) -> Result<()> {
         let states = self.states;
         let [before, after] = [BEFORE, states.after].map(|state| states.schema(state));
@@ -62,7 +64,8 @@ impl Undo<'_> {
             let feeders = feeding([before.feeders(follower), after.feeders(follower)].concat());
             let pairs = list(feeders.iter().chain([&own]).map(|pair| pair.number.to_string()));
             let rows = format!("main.change WHERE pair IN ({pairs})");
-            // Rows with the same `knot` stay together. Unless the rowids tell which belong to each other, all do.
+            // Rows with the same value of `knot` form a group: if one is kept, all are. If the rowids don't show which
+            // rows belong together, all rows form one group.
             let knot = match feeders[..] {
                 [] => continue,
                 [feeder] if self.has_same_rowids(own, feeder)? => "coalesce(b0,a0)",
@@ -79,9 +82,10 @@ impl Undo<'_> {
         Ok(())
     }
 
-    /// Refuses to bring back a trigger that feeds a virtual table if its table has been written to without it. The virtual table lacks
-    /// those writes, and for a full-text index the trigger would later remove words that were never added, which corrupts it. Otherwise adds
-    /// the check that nobody writes to the table meanwhile.
+    /// Refuses to restore a trigger that feeds a virtual table if the trigger's table has been written to while the
+    /// trigger was missing. The virtual table lacks those writes. In a full-text index, the trigger would later remove
+    /// words that were never added, which corrupts the index. If the table hasn't been written to, adds a check to the
+    /// plan that it stays unchanged.
     pub(super) fn guard_feeding_triggers(&self, plan: &mut Plan<'_>) -> Result<()> {
         let (states, migration, now) = (self.states, &self.migration, self.states.schema(NOW));
         let followers = now.objects.iter().filter(|object| object.is_table() && !object.is_stored());
@@ -134,9 +138,12 @@ impl Undo<'_> {
         Ok(!self.states.exists(&format!("({own} EXCEPT {others})"))? && !self.states.exists(&is_rekeyed)?)
     }
 
-    /// Adds to `needs` that a row keeps a text or a blob which the write has taken from a row that stays. Numbers are too often equal by
-    /// chance. Each value has a negative number in `needs`, between the rows that have lost it and those that have got it. Only the
-    /// first call does anything.
+    /// Records in `needs` that a row is kept if the write has moved a text or a blob into it from another row that is
+    /// kept. Reverting only the receiving row would destroy the last copy of that value. Numbers are ignored, because
+    /// they are too often equal by chance.
+    ///
+    /// Each moved value gets a negative id in `needs`. That id depends on the rows that have lost the value, and the
+    /// rows that have received the value depend on that id. Only the first call does anything.
     pub(super) fn tie_moved_values(&self) -> Result<()> {
         let states = self.states;
         if states.exists("main.sqlite_schema WHERE name='moved'")? {

@@ -1,4 +1,4 @@
-//! Rows that the write and later ones have both changed.
+//! Tests the undo of rows that both the write and later writes have changed.
 
 use super::*;
 
