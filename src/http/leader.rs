@@ -66,7 +66,8 @@ async fn step_down(call: &Call, params: Leader, body: Body) -> Result<Response, 
         if member.is_leader {
             return Err(Failure::Stepdown(cause("cannot step down to the current Leader")));
         }
-        // rqlite accepts a non-voter. It can't be elected, so the old leader is elected again.
+        // rqlite accepts a non-voter here. But a non-voter can't be elected, so in rqlite the old leader is just
+        // elected again.
         if !member.is_voter {
             return Err(Failure::Stepdown(cause("cannot step down to a non-voter")));
         }

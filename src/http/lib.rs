@@ -5,7 +5,8 @@
 //!                                          └ params, receive, body              └─► failure ─► error ─► status and text
 //! ```
 //!
-//! To add an endpoint, write its parameters and its handler in one of the modules or a new one, and add a row to `routes`.
+//! To add an endpoint, write its parameters and its handler in an existing or a new module, and add a row to the table
+//! in `src/http/routes.rs`.
 
 pub mod serve;
 

@@ -9,22 +9,24 @@ use bytes::Bytes;
 use super::error::Failure;
 use rqlite_storage::command::BODY_MAX;
 
-/// Maximum memory for requests, and for the results of those that go through the log, in bytes. It is enough for a
-/// request with the largest body, which takes three times its size, and some small ones.
+/// Maximum memory, in bytes, for all requests and for the results of the requests that go through the log. It is enough
+/// for one request with the largest allowed body, which takes three times the body's size, and for some small requests.
 pub const BYTES_MAX: usize = 3 * BODY_MAX + (64 << 20);
 
-/// What even the smallest node needs for its code and its caches, and the least that it leaves to requests.
+/// `NODE_BYTES` is the memory that even the smallest node needs for its code and its caches. `BYTES_MIN` is the minimum
+/// that a node leaves to requests.
 const NODE_BYTES: u64 = 48 << 20;
 const BYTES_MIN: u64 = 16 << 20;
 
-/// One statement is in memory this many times more than the others of its request: while it is parsed, decoded, bound, and made into a
-/// row. Only the largest one counts, because the statements of a request run one after the other.
+/// Number of additional copies of a statement that exist while the statement runs: it is parsed, decoded, bound, and
+/// made into a row. These copies are reserved only for the largest statement of a request, because the statements run
+/// one after the other.
 const RUNNING_COPIES: usize = 4;
 
-/// The limit of one node, and how much is free.
+/// A node's memory limit for requests, and how much of that memory is free.
 pub struct Memory {
     limit: usize,
-    /// What the node could give to requests beyond the limit.
+    /// Memory beyond `limit` that the node could also afford for requests. Only running statements use it.
     spare: usize,
     free: Arc<AtomicUsize>,
 }
@@ -50,8 +52,9 @@ impl Memory {
         Self { spare: available - limit, ..Self::new(limit) }
     }
 
-    /// Adds the memory for running a request's largest statement, which has `bytes`, and `preparing` for SQLite's parser. A node with
-    /// memory to spare uses that first, so that the largest body can be a single statement there.
+    /// Adds to `held` the memory for running a request's largest statement. `bytes` is the size of that statement, and
+    /// `preparing` is the memory that SQLite's parser needs. The node's spare memory is used first, so that on a large
+    /// node even the largest allowed body can consist of a single statement.
     pub(crate) fn add_for_running(
         &self,
         held: &mut Reservation,
@@ -78,7 +81,8 @@ impl Memory {
         Ok(held)
     }
 
-    /// Reserves a quarter of the limit, for work whose need isn't known in advance. Also returns the number of bytes.
+    /// Reserves a quarter of the limit, for work whose memory use isn't known in advance. Also returns the number of
+    /// reserved bytes.
     pub(crate) fn quarter(&self) -> Result<(Reservation, usize), Failure> {
         let bytes = self.limit / 4;
         Ok((self.reserve(bytes)?, bytes))
@@ -89,8 +93,8 @@ impl Memory {
         held.add(bytes.saturating_sub(held.bytes))
     }
 
-    /// Reserves `bytes` that are in memory already, so it can't fail. If less is free, it takes all that is free, and
-    /// other requests are refused until the memory is released.
+    /// Reserves `bytes` that are already allocated, and therefore never fails. If less memory is free, the reservation
+    /// takes all that is free, and other requests are refused until the memory is released.
     pub(crate) fn reserve_allocated(&self, bytes: usize) -> Reservation {
         let mut held = self.reservation();
         let free =

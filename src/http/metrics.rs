@@ -49,7 +49,7 @@ pub(crate) async fn handle(call: Call, _: Params<AnyNode>) -> Result<Response, F
     Ok(response)
 }
 
-/// Returns the best of our formats for a client.
+/// Returns the Content-Type of the supported format that the client prefers.
 fn content_type(headers: &HeaderMap) -> &'static str {
     let format = |name: &str, version: Option<&str>| match (name, version) {
         ("application/openmetrics-text", None | Some("1.0.0")) => Some(OPEN_METRICS),
@@ -128,7 +128,8 @@ fn describe(api: &Api, registry: &mut Registry) {
         for Lag { id, entries, silent } in store.members().lags() {
             let node = [("node", id)];
             lag.get_or_create(&node).set(entries as i64);
-            // A node that was down at the election has never answered.
+            // A node that has been down since the election has never answered this leader. Its silence counts from the
+            // election.
             if let Some(silent) = silent.or(judgement.leading) {
                 silence.get_or_create(&node).set(silent.as_secs_f64());
             }

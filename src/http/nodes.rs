@@ -21,7 +21,7 @@ pub(crate) struct Node {
     latency: Result<std::time::Duration, String>,
     api_url: String,
     version: String,
-    /// The release of its program, if the client has asked for it.
+    /// The release of rqlited that the member runs, if the client has asked for it.
     release: Option<String>,
 }
 

@@ -1,5 +1,5 @@
-//! GET /openapi.json: describes the API for tools, from the table of endpoints. The file `openapi.json` has the rest:
-//! the schemas of bodies.
+//! GET /openapi.json: describes the API for tools. The paths are generated from the table of endpoints. The rest, above
+//! all the schemas of bodies, is in the file `src/http/openapi.json`.
 
 use serde_json::{Map, Value, json};
 
@@ -9,7 +9,7 @@ use super::response;
 use hyper::Method;
 use rqlite_base::version::RQLITE_VERSION;
 
-/// The usual forms of Go's durations.
+/// A regular expression for the usual forms of Go's durations.
 const DURATION: &str = r"^(0|([0-9]{1,4}(\.[0-9]{1,3})?(ns|us|ms|s|m|h)){1,3})$";
 
 pub(crate) async fn handle(call: Call, _: Params<AnyNode>) -> Result<Response, Failure> {
@@ -22,7 +22,7 @@ fn document(routes: &[Route]) -> Value {
         let Some(about) = &route.about else { continue };
         let methods = if route.methods.is_empty() { &[Method::GET] } else { route.methods };
         let operation = |method: &Method| (method.as_str().to_lowercase(), operation(route, method, about));
-        // A HEAD is a GET without the content.
+        // HEAD isn't listed, because it is just a GET without the response body.
         let methods = methods.iter().filter(|method| **method != Method::HEAD);
         let operations = Value::from(methods.map(operation).collect::<Map<_, _>>());
         let aliases = route.aliases.iter().map(String::as_str).filter(|alias| !alias.contains('{'));

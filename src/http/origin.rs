@@ -1,16 +1,18 @@
 //! Protects against cross-site request forgery (CSRF) and DNS rebinding.
 //!
-//! A browser adds the console's password to every request to this node, whichever page makes it. It also sends many kinds of requests
-//! to other sites without asking them first: forms, the pings of links, reports of a page's errors, the handshakes of WebSockets. No list
-//! of these stays complete. So a request that comes from another site may only be a GET, a HEAD or an OPTIONS, which change nothing,
-//! unless its origin is that of `-http-allow-origin`.
+//! Once a user has logged in to the console, the browser adds the password to every request to this node, whichever
+//! page makes the request. A browser also sends many kinds of cross-site requests without a CORS preflight: forms, the
+//! pings of links, reports of a page's errors, and the handshakes of WebSockets. A list of the requests to block would
+//! never stay complete. A cross-site request is therefore allowed only if it is a GET, a HEAD or an OPTIONS, which
+//! change nothing, or if it comes from the origin in `-http-allow-origin`.
 //!
-//! Most programs send neither `Origin` nor `Sec-Fetch-Site`, so they aren't affected. Some do send an `Origin`. They are recognised by
-//! a content type that no browser sends to another site before it has asked that site in a CORS preflight.
+//! Most clients that aren't browsers send neither `Origin` nor `Sec-Fetch-Site`, so they aren't affected. Some do send
+//! an `Origin`. They are recognised by a content type that a browser sends to another site only after that site has
+//! agreed in a CORS preflight.
 //!
-//! With DNS rebinding, an attacker points a name of their own at this node. The browser then treats their page as the
-//! node's, but doesn't give it the password. So by default only a node without users checks the host name
-//! (`-http-allow-hosts`).
+//! With DNS rebinding, an attacker points a DNS name of their own at this node. The browser then treats the attacker's
+//! page and the node as the same origin. But it doesn't send the password, which it remembers only for the node's real
+//! name. By default, only a node without users therefore checks the host name (`-http-allow-hosts`).
 //!
 //! Source: <https://fetch.spec.whatwg.org/#origin-header>; <https://www.w3.org/TR/fetch-metadata/>.
 
@@ -40,14 +42,15 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 pub(crate) struct Guard {
     /// The origin whose pages may write.
     origin: Option<String>,
-    /// The names under which this node is served, in lower case; `None`: all.
+    /// The host names by which clients may address this node, in lower case. `None` allows every name.
     hosts: Option<Vec<String>>,
     /// When a refusal was logged last.
     last_logged: Mutex<Option<Instant>>,
 }
 
 impl Guard {
-    /// `machine` is the host name, and `discovery` the DNS name of all nodes, if there is one.
+    /// `machine` is the machine's host name. `discovery` is the DNS name with which the nodes discover each other, if
+    /// there is one.
     pub(crate) fn new(config: &Config, machine: &str, discovery: Option<&str>) -> Self {
         let own = [&config.http_addr, &config.http_adv, &config.raft_addr, &config.raft_adv];
         let own = own.into_iter().chain(&config.cluster.join).filter_map(|address| host(address));
@@ -73,7 +76,7 @@ impl Guard {
     }
 
     fn check(&self, method: &Method, uri: &Uri, headers: &HeaderMap) -> Option<String> {
-        // With HTTP/2, and in requests to a proxy, the name is in the URL.
+        // With HTTP/2, and in requests to a proxy, the host name is in the URL instead of the `Host` header.
         let named = headers
             .get(HOST)
             .map(|name| name.to_str().map_or_else(|_| String::from_utf8_lossy(name.as_bytes()), Into::into));
@@ -108,7 +111,8 @@ fn host(authority: &str) -> Option<String> {
 
 /// Whether a node with these names serves requests for `requested_host`.
 fn is_served(requested_host: &str, names: &[String]) -> bool {
-    // Browsers always send a host, and most programs an IPv4 address.
+    // Fast path for an IPv4 address, which most clients send. It also accepts an empty host, which is safe because
+    // browsers always send a host.
     if requested_host.bytes().all(|byte| byte.is_ascii_digit() || matches!(byte, b'.' | b':')) {
         return true;
     }
@@ -130,9 +134,11 @@ fn is_private(host: &str) -> bool {
     !can_be_registered || PRIVATE_SUFFIXES.iter().any(|end| host.ends_with(end))
 }
 
-/// Whether no browser has marked the request, and none could have sent it unasked.
+/// Whether the request certainly isn't one that a page has sent without a CORS preflight: it has no `Sec-Fetch-Site`,
+/// which browsers add, and its content type requires a preflight.
 fn is_from_program(headers: &HeaderMap) -> bool {
-    // A browser goes by the last type in a list, so a page could hide a form's type behind another one.
+    // A list of types isn't accepted. A browser uses the last type in a list, so a page could avoid the preflight by
+    // putting a form's type after one of [`PREFLIGHT_TYPES`].
     let needs_preflight = |value: &HeaderValue| {
         let value = String::from_utf8_lossy(value.as_bytes()).to_lowercase();
         !value.contains(',') && PREFLIGHT_TYPES.contains(&value.split(';').next().unwrap_or_default().trim())
@@ -145,11 +151,13 @@ fn is_from_program(headers: &HeaderMap) -> bool {
 /// Returns the origin of a cross-site request; `None` if it comes from this node's own page, or from no page.
 fn foreign_origin(headers: &HeaderMap, requested_host: &str) -> Option<String> {
     let text = |name: &str| headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()));
-    // No page can set this header, and the browser knows better than this node, which may be behind a proxy.
+    // This header is checked first. No page can set it, and the browser knows better than this node whether a request
+    // is same-origin, because the node may be behind a proxy.
     let site = text("sec-fetch-site");
     let origin = text(ORIGIN.as_str());
-    // `none` means that no page has caused the request: the user has, or an extension of the browser. But the browser also sends it
-    // with what it reports by itself, on behalf of the page that `Origin` names.
+    // `Sec-Fetch-Site: none` means that the user or a browser extension has caused the request, not a page. But the
+    // browser also sends `none` with the reports that it makes on behalf of a page. `Origin` then names that page, and
+    // has to be checked.
     let is_of_page = origin.as_deref().is_some_and(|origin| origin == "null" || origin.starts_with("http"));
     match site.as_deref() {
         Some("same-origin") => return None,
@@ -160,7 +168,8 @@ fn foreign_origin(headers: &HeaderMap, requested_host: &str) -> Option<String> {
     if matches!(site.as_deref(), Some("cross-site" | "same-site")) {
         return Some(origin.into_owned());
     }
-    // A proxy may rewrite the host. Another site can't set this header without a preflight.
+    // A proxy may rewrite the host, and pass the original in `X-Forwarded-Host`. That header can be trusted here,
+    // because another site can't set it without a preflight.
     let forwarded = headers.get_all("x-forwarded-host").iter();
     let forwarded = forwarded.flat_map(|value| value.to_str().unwrap_or_default().split(',')).map(str::trim);
     let is_own = normalize(&origin).is_some_and(|(scheme, authority)| {
@@ -169,8 +178,8 @@ fn foreign_origin(headers: &HeaderMap, requested_host: &str) -> Option<String> {
     (!is_own).then(|| origin.into_owned())
 }
 
-/// Returns the scheme and the authority of an origin, in lower case and without the scheme's usual port. `None`: it names no
-/// site, like the `null` of a file or of a page in a sandbox.
+/// Returns the scheme and the authority of an origin, in lower case and without the scheme's default port. Returns
+/// `None` if the origin names no site, like the origin `null` of a local file or of a page in a sandbox.
 fn normalize(origin: &str) -> Option<(String, String)> {
     let (scheme, authority) = origin.trim().trim_end_matches('/').split_once("://")?;
     let scheme = scheme.to_lowercase();
@@ -294,7 +303,7 @@ mod tests {
         {
             check("", host, true);
         }
-        // As containers, pods and machines without a DNS server call a node.
+        // The names by which containers, pods and machines without a DNS server address a node.
         for host in [
             "my_node.shop_default:4001",
             "rqlite-svc.default:4001",

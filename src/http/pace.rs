@@ -14,8 +14,8 @@ use super::api::Body;
 /// How long a client may send nothing.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
-/// Minimum average rate of a body. Each such number of bytes earns the client one more second of pause, up to
-/// [`PAUSE_MAX`].
+/// Minimum average rate of a body. Pauses use up the client's allowance. For every `BYTES_PER_SECOND` bytes that
+/// arrive, the allowance grows by one second, up to [`PAUSE_MAX`].
 const BYTES_PER_SECOND: usize = 500;
 
 /// The client has sent too little for too long.
@@ -28,7 +28,7 @@ struct Paced<B> {
     body: B,
     /// How long the client may pause now.
     allowance: Duration,
-    /// Runs while the client sends nothing.
+    /// A timer that runs while the client sends nothing.
     pause: Option<Pin<Box<Sleep>>>,
 }
 

@@ -1,7 +1,9 @@
-//! The parameters of endpoints. Each endpoint declares its own type with [`parameters!`]. From that one declaration
-//! come the code that reads it, its description in `/openapi.json` and the reference, and what the endpoint refuses.
+//! The query parameters of endpoints. Each endpoint declares its own struct with [`parameters!`]. That one declaration
+//! provides the code that parses the parameters, their description in `/openapi.json` and in the reference manual, and
+//! the list by which the endpoint refuses other parameters.
 //!
-//! axum's `Query` doesn't fit: rqlite's flags have no value, the first of equal names counts, and errors have Go's texts.
+//! axum's `Query` doesn't fit: rqlite's flags have no value, the first value of a repeated parameter wins, and errors
+//! have Go's messages.
 
 mod query_string;
 mod refusals;
@@ -12,8 +14,9 @@ use rqlite_store::query::ConsistencyLevel;
 pub use query_string::{Error, QueryString};
 pub(crate) use refusals::{check_honoured, check_strictly};
 
-/// Declares a struct of parameters. A field is the parameter of that name, and its comment is what clients read about
-/// it. A field that is such a struct itself adds all of its parameters.
+/// Declares a struct of parameters. Each field is the parameter of the same name, and the field's doc comment is the
+/// description that clients read. If a field's type is itself such a struct, the field adds all parameters of that
+/// struct.
 macro_rules! parameters {
     ($(#[$meta:meta])* $visibility:vis struct $name:ident {
         $($(#[doc = $meaning:literal])* $field_visibility:vis $field:ident: $type:ty,)*
@@ -36,7 +39,7 @@ macro_rules! parameters {
 }
 pub(crate) use parameters;
 
-/// A parameter, or a struct of them, which has no use for the name and the meaning.
+/// A single parameter, or a struct of parameters. A struct ignores the arguments `name` and `meaning`.
 pub(crate) trait Parameters {
     fn read(name: &str, query: &QueryString) -> Self;
 
@@ -57,18 +60,19 @@ pub(crate) enum Kind {
     Duration,
     Number,
     Text,
-    /// A text that may be empty.
+    /// A string that may be empty.
     Words,
-    /// A text that may be given several times.
+    /// A string that may be given several times.
     Texts,
     OneOf(&'static [&'static str]),
 }
 
-/// The type of a parameter of which only the first value counts.
+/// The type of a single-valued parameter. If the parameter is repeated, only the first value is used.
 pub(crate) trait Value {
     const KIND: Kind;
 
-    /// `text` is `None` if the parameter is absent. [`QueryString::parse`] has refused invalid durations and numbers.
+    /// Parses the value. `text` is `None` if the parameter is absent. This can't fail, because [`QueryString::parse`]
+    /// has already refused invalid durations and numbers.
     fn parse(text: Option<&str>) -> Self;
 }
 
@@ -92,7 +96,7 @@ impl Parameters for Vec<String> {
     }
 }
 
-/// Implements [`Value`]: the type, its [`Kind`], and how it is parsed.
+/// Implements [`Value`]. The arguments are the type, its [`Kind`], and a closure that parses it.
 macro_rules! value {
     ($type:ty, $kind:expr, |$text:ident| $parse:expr) => {
         impl $crate::params::Value for $type {

@@ -1,8 +1,8 @@
-//! Forwards requests that only the leader can answer, or redirects the client to it. Status requests go to any node
-//! that the client names.
+//! Forwards requests that only the leader can answer, or redirects the client to the leader. Status requests are
+//! forwarded to whichever node the client names.
 //!
-//! Each request is sent once. If it has certainly done nothing, [`resend`](super::resend) tries it again. The receiver never
-//! forwards a request further.
+//! This module sends each request only once. If a failed request has certainly had no effect, [`resend`](super::resend)
+//! retries it. A node that receives a forwarded request never forwards it again.
 //!
 //! Source: `docs/reference/http.md`.
 
@@ -20,7 +20,8 @@ use rqlite_cluster::client::Error;
 use rqlite_cluster::forward::{ClientAddress, Timeouts};
 use rqlite_store::members::Member;
 
-/// Says whether a request only reads. It is called only after the leader has failed, so it may take a moment.
+/// A function that says whether a request only reads. It is called only after the leader has failed or was replaced, so
+/// it needn't be fast.
 type IsRead<'a> = &'a (dyn Fn() -> bool + Sync);
 
 /// Sends a request with the body `bytes` to the leader, and returns its response. Returns `None` if this node leads, and
@@ -29,8 +30,9 @@ pub(crate) async fn forward(call: &Call, params: Forwarding, bytes: Bytes) -> Re
     forward_read(call, params, bytes, &|| false).await
 }
 
-/// Like [`forward`], for a request that may be only a read. A read can be repeated without harm, so it doesn't wait for a leader that has
-/// been replaced, and it counts as undelivered whatever has gone wrong.
+/// Like [`forward`], for a request that may be only a read. A read can be repeated without harm. If `is_read` returns
+/// true, this node therefore stops waiting as soon as the leader is replaced, and reports every failure as one that
+/// allows a retry.
 pub(crate) async fn forward_read(
     call: &Call,
     params: Forwarding,
@@ -39,14 +41,14 @@ pub(crate) async fn forward_read(
 ) -> Result<Option<Response>, Failure> {
     call.store()?.damage().wait_for_successor().await;
     match remote_leader(call, params)? {
-        // Boxed, or the future of every request would include the space for this one.
+        // Boxed, because otherwise the future of every request would be large enough to hold this future.
         Some(leader) => Box::pin(send(call, timeouts(params), leader, bytes.into(), is_read)).await.map(Some),
         None => Ok(None),
     }
 }
 
-/// Like [`forward`], but waits as long as the leader works. That responds with its progress after the client's
-/// `timeout`, so this node must not give up at the same time.
+/// Like [`forward`], but waits for as long as the leader works on the request. When the client's `timeout` expires, the
+/// leader responds with its progress. If this node gave up at the same time, the client wouldn't get that response.
 pub(crate) async fn forward_patiently(
     call: &Call,
     params: Forwarding,
@@ -190,10 +192,11 @@ fn request(call: &Call, body: Body) -> Request {
     request
 }
 
-/// Quirk: the header that names the node that answered holds its Raft address if the request was forwarded.
+/// Adjusts the headers of another node's response for the client. Quirk: for a forwarded request, the header that names
+/// the answering node holds that node's Raft address instead of its HTTP address.
 fn fix_headers(call: &Call, mut response: Response, leader: &str) -> Response {
     let headers = response.headers_mut();
-    // `backup` checks the body against this length.
+    // A backup keeps its Content-Length, because `src/http/backup.rs` checks the body against that length.
     if call.route.endpoint != Endpoint::Backup {
         headers.remove(CONTENT_LENGTH);
     }

@@ -52,9 +52,13 @@ pub(crate) async fn handle(call: Call, Params(params): Params<Present>, body: Bo
     read(&call, &execution, reads, held, bytes, slow).await
 }
 
-/// Returns the consistency level of a read. A node that forwards one wants the leader's data, and a node that was just
-/// elected or deposed may be behind what the client has already seen. A node that was removed gets no more writes, so it
-/// serves its own data only to a client that asks for just that.
+/// Returns the consistency level at which a read runs. In two cases this is `weak` instead of the level that the client
+/// has asked for:
+///
+/// - The read was forwarded with `none` or `auto`. The forwarding node wants the leader's data, but a node that was
+///   just elected or deposed may be behind what the client has already seen.
+/// - The level is `auto`, and this node was removed from the cluster. Such a node gets no more writes, so it serves its
+///   own data only to a client that explicitly asks for `none`.
 pub(crate) fn level(call: &Call, asked: ConsistencyLevel) -> ConsistencyLevel {
     match asked {
         ConsistencyLevel::None | ConsistencyLevel::Auto if call.is_forwarded => ConsistencyLevel::Weak,
@@ -65,8 +69,8 @@ pub(crate) fn level(call: &Call, asked: ConsistencyLevel) -> ConsistencyLevel {
     }
 }
 
-/// Sends the results of `reads`. If this node is no longer the leader, it forwards `bytes`, the request's body, to the
-/// new one.
+/// Sends the results of `reads`. If this node is no longer the leader, forwards the request with its body `bytes` to
+/// the new leader instead.
 pub(crate) async fn read(
     call: &Call,
     params: &Execution,

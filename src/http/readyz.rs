@@ -10,7 +10,7 @@ use super::params::{AnyNode, parameters};
 use super::{health, response};
 use rqlite_store::Store;
 
-/// Pause before the leader is asked again what it has acknowledged.
+/// Pause before the leader is asked again for the index of its last acknowledged write.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 parameters! {
@@ -42,7 +42,8 @@ pub(crate) async fn handle(call: Call, Params(params): Params<Readyz>) -> Result
         if let Some(refusal) = health::judge(&call.api).refusal() {
             return not_ready(&lines, refusal);
         }
-        // A leader that has appeared meanwhile may know a reason against it.
+        // If the leader has changed meanwhile, repeat the checks. The new leader may know a reason why this node isn't
+        // ready.
         if asked.is_some() && asked == leader() {
             break;
         }

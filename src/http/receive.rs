@@ -50,7 +50,8 @@ pub(crate) async fn json(call: &Call, body: Body) -> Result<Received, Failure> {
     Ok(Received { statements, bytes, held })
 }
 
-/// Reserves memory for running the statements in `texts`, the `largest` of which has that many bytes with its arguments.
+/// Reserves memory for running the statements in `texts`. `largest` is the size in bytes of the largest statement,
+/// including its arguments.
 pub(crate) fn reserve_for_running<'a>(
     call: &Call,
     held: &mut Reservation,
@@ -65,22 +66,25 @@ pub(crate) fn reserve_for_running<'a>(
     call.api.memory.add_for_running(held, largest, preparing)
 }
 
-/// Reserves memory for parsing `body`. Returns the size of the body with the copies that the parser makes of all of it.
+/// Reserves memory for parsing `body`. Returns the size of the body plus the size of the full copies that the parser
+/// makes of it.
 fn reserve_for_parsing(call: &Call, held: &mut Reservation, body: &[u8]) -> Result<usize, Failure> {
     let copied = body.len() + body::copied_bytes(body);
-    // The body may be a single statement, which is parsed and encoded before its size is known.
+    // Reserve at least three times the body. The body may be a single statement, which is parsed and encoded before its
+    // size is known.
     call.api.memory.grow(held, copied.max(3 * body.len()))?;
     Ok(copied)
 }
 
 /// Reserves the memory that a request takes until it is answered: the body with its copies, the log entry, the results,
-/// and the statements (first the parsed ones, later the copy that is applied). So an entry that is accepted also fits
-/// into memory when it is replayed after a restart.
+/// and the statements (first the parsed statements, later the copy that is applied). Because the reservation includes
+/// applying the entry, an accepted entry also fits into memory when it is replayed after a restart.
 fn admit(call: &Call, held: &mut Reservation, body: usize, statements: &Statements) -> Result<(), Failure> {
     call.api.memory.grow(held, body + 2 * statements.size() + RESULT_BYTES * statements.len())
 }
 
-/// Refuses a body. A client that sends parameters in one would otherwise get what it hasn't asked for.
+/// Refuses a request that has a non-empty body, with the message `why`. If the body were ignored, a client that sends
+/// its parameters in the body would get something that it hasn't asked for.
 pub(crate) async fn nothing(call: &Call, body: Body, why: &str) -> Result<(), Failure> {
     let is_empty = matches!(collect(call, body).await?.0.trim_ascii(), b"" | b"{}" | b"[]" | b"null");
     if is_empty { Ok(()) } else { Err(Failure::invalid(why)) }
@@ -132,8 +136,9 @@ async fn read_whole(call: &Call, mut body: Body) -> Result<(Bytes, Reservation),
     }
 }
 
-/// Returns the size of the buffer for a body of which `length` bytes have arrived. The `announced` length is believed only once a quarter
-/// of it is there, or clients could take all memory without sending anything.
+/// Returns the size of the buffer for a body of which `length` bytes have arrived. The `announced` length is allocated
+/// only once a quarter of it has arrived. Otherwise clients could take all memory by announcing large bodies and
+/// sending nothing.
 fn next_capacity(length: usize, announced: usize) -> usize {
     if (length..=4 * length).contains(&announced) { announced } else { BODY_MAX.min(2 * length) }
 }

@@ -1,7 +1,8 @@
-//! Keeps what [`resend`](super::resend) needs to run a request again, above all its body.
+//! Keeps what [`resend`](super::resend) needs to retry a request, above all the request's body.
 //!
-//! A body that is passed on while it arrives is recorded, so that it can be read again from its start. A load may be larger than the node's
-//! memory. So the recording is given up after [`BYTES_MAX`], and such a request can be sent again only if it is refused before then.
+//! A body that is streamed onward while it arrives is recorded, so that it can be read again from its start. The body
+//! of a load may be larger than the node's memory, so the recording is discarded once it exceeds [`BYTES_MAX`]. A
+//! larger request can be retried only if it is refused before that many bytes have been read.
 
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
@@ -22,7 +23,7 @@ const BYTES_MAX: usize = 4 << 20;
 #[derive(Clone, Default)]
 pub(crate) struct Resend {
     pub body: OnceLock<KeptBody>,
-    /// The client's own limit on the wait, if it has one beside the parameter `timeout`.
+    /// The client's own limit on the wait for a leader, if the client has set one other than the parameter `timeout`.
     pub limit: OnceLock<Duration>,
 }
 
@@ -53,7 +54,7 @@ struct State {
     has_ended: bool,
     /// The size of the whole body, as the client has announced it.
     size: SizeHint,
-    /// Everything that was read so far. `None`: that is too much, or the body has broken off.
+    /// Everything that was read so far. `None` if the recording became too large, or if reading the body has failed.
     read: Option<Chunks>,
 }
 
@@ -77,7 +78,8 @@ impl Recording {
         Self(Arc::new(Mutex::new(State { size: body.size_hint(), rest: body, has_ended: false, read: Some(read) })))
     }
 
-    /// Returns the whole body, or `None` if its beginning is gone. An earlier replay must no longer be read.
+    /// Returns the whole body from its start, or `None` if the recording was discarded. After this call, the body that
+    /// an earlier call has returned must not be read any more.
     pub(crate) fn replay(&self) -> Option<Body> {
         self.0.lock().read.is_some().then(|| Body::new(Replay { recording: self.clone(), chunks: 0, bytes: 0 }))
     }

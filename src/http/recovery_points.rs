@@ -34,7 +34,8 @@ pub(crate) async fn handle(call: Call, Params(params): Params<Naming>) -> Result
         }
         _ => {}
     }
-    // Without its name, a state will be deleted. An account that only makes backups must not be able to cause that.
+    // Removing a name also needs the permission `restore`, because retention will delete a state that has lost its
+    // name. An account that only makes backups must not be able to cause that.
     if call.method == Method::DELETE && !call.has_permission(Permission::Restore).await? {
         return Err(Failure::Unauthorized);
     }
@@ -52,8 +53,8 @@ pub(crate) async fn handle(call: Call, Params(params): Params<Naming>) -> Result
             with_backups(&call, |backups| async move { Ok(backups.remove_name(name).await?) }).await?;
             json!({"removed": name})
         }
-        // This goes on if the client gives up. Under live traffic each attempt needs a base backup of its own, so a client with a short
-        // timeout would otherwise never get its name.
+        // Naming runs in a task of its own, so that it continues if the client disconnects. Under live traffic each
+        // attempt needs a new base backup, so a client with a short timeout would otherwise never get its name.
         Some(name) => describe(&spawn(give_name(call, name, deadline)).await.map_err(|_| Failure::Stopping)??),
     };
     Ok(response::ok(response::JSON, format!("{answer}\n")))
@@ -63,7 +64,7 @@ async fn give_name(call: Call, name: String, deadline: Instant) -> Result<NamedP
     let name = &name;
     let named =
         with_backups(&call, |backups| async move { Ok(backups.name_present_state(name, deadline).await?) }).await;
-    // The client may be gone.
+    // The failure is logged too, because the client may have disconnected, and then nobody would see it.
     named.inspect_err(|why| tracing::info!("the present state was not named {name}: {why}"))
 }
 

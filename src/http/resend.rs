@@ -1,12 +1,15 @@
-//! Lets a request wait for the next leader, if it has certainly not taken effect.
+//! Retries a request on the next leader, if the request has certainly not taken effect.
 //!
-//! This is the one place that tries a request again, for all endpoints. A handler doesn't retry anything. It fails with
-//! [`Failure::LeaderNotFound`] or [`Failure::Undelivered`], which promise that nothing was done. This module then waits, and runs the handler
-//! again with the same body. The handler forwards the request to the new leader, or answers it if this node has been elected.
+//! This is the only place that retries requests, for all endpoints. A handler never retries anything itself. Instead it
+//! fails with [`Failure::LeaderNotFound`] or [`Failure::Undelivered`], which promise that nothing was done. This module
+//! then waits for a leader, and runs the handler again with the same body. The handler forwards the request to the new
+//! leader, or answers it if this node has been elected.
 //!
-//! Only the node that the client has called does this. A node that got the request from another one reports that it doesn't lead.
+//! Only the node that the client has called retries. A node that has received a forwarded request just reports that it
+//! isn't the leader.
 //!
-//! A write with an unknown outcome fails with another error, and is never sent again (`docs/design/hazards.md#h14`).
+//! A write with an unknown outcome fails with a different error, and is never sent again
+//! (`docs/design/hazards.md#h14`).
 
 use std::time::Duration;
 
@@ -18,30 +21,33 @@ use super::params::{Forwarding, Parameters};
 use super::recording::{KeptBody, Recording};
 use rqlite_store::Store;
 
-/// The requests of streams wait at least this long, because programs for SQLite have no retry loop.
+/// Requests of Hrana streams wait at least this long for a leader, because programs that were written for SQLite have
+/// no retry loop.
 const STREAM_WAIT_MIN: Duration = Duration::from_secs(10);
 
 /// How often a request that waits looks for a new leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// While the same node still seems to lead, it is tried again after pauses that double up to this length.
+/// Upper limit of the backoff. While the same node still seems to be the leader, the request is retried after pauses
+/// that double up to this length.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
-/// Passes a request to its handler, and again as long as the handler fails for want of a leader.
+/// Passes a request to its handler, and retries it for as long as the handler fails because no leader is available.
 pub(crate) async fn answer(call: &Call, mut request: Request) -> Response {
     let has_body = !request.body().is_end_stream();
-    // The handlers of these endpoints may fail before they have read the whole body.
+    // The handlers of these endpoints may fail before they have read the whole body. The body is therefore recorded
+    // while it is read, so that a retry can read it from the start.
     if has_body && !call.is_forwarded && matches!(call.route.endpoint, Endpoint::Load | Endpoint::Queue) {
         let recording = Recording::new(std::mem::take(request.body_mut()), &call.api.memory);
         *request.body_mut() = recording.replay().expect("nothing has been read yet");
         call.resend.body.get_or_init(|| KeptBody::Streamed(recording));
     }
     let response = handle(call, request).await;
-    // `/leader` is about the present leader.
+    // `/leader` isn't retried, because it refers to the current leader, not to the next one.
     if !lacks_leader(&response) || call.is_forwarded || call.route.endpoint == Endpoint::Leader {
         return response;
     }
-    // Boxed, or the future of every request would include the space for this one.
+    // Boxed, because otherwise the future of every request would be large enough to hold this future.
     Box::pin(repeat(call, has_body, response)).await
 }
 
@@ -65,7 +71,8 @@ async fn repeat(call: &Call, has_body: bool, mut response: Response) -> Response
             Some(KeptBody::Streamed(recording)) => (recording.replay(), 0),
             None => ((!has_body).then(Body::default), 0),
         };
-        // The handler has released its memory, but the body is still there.
+        // The handler has released its memory reservation, but the body stays in memory during the wait, so it needs a
+        // reservation of its own.
         let (Some(body), Ok(held)) = (body, call.api.memory.reserve(bytes)) else { break };
         if !wait.for_leader().await {
             break;
@@ -82,7 +89,8 @@ async fn repeat(call: &Call, has_body: bool, mut response: Response) -> Response
 /// One request's wait for a leader.
 struct Wait<'a> {
     store: &'a Store,
-    /// A node that has known no leader for this long lets nobody wait: its cluster has probably lost the quorum.
+    /// Once this node has known no leader for this long, requests stop waiting, because the cluster has probably lost
+    /// its quorum.
     leaderless_max: Duration,
     deadline: Instant,
     pause: Duration,

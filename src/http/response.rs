@@ -23,7 +23,7 @@ pub(crate) const JSON: &str = "application/json; charset=utf-8";
 /// Content-Type of errors, and of /db/load.
 pub(crate) const TEXT: &str = "text/plain; charset=utf-8";
 
-/// Room for the headers of a usual response, with the common ones.
+/// Initial capacity of a response's header map. It is enough for a typical response, including the common headers.
 const HEADERS: usize = 6;
 
 const NOSNIFF: HeaderName = HeaderName::from_static("x-content-type-options");
@@ -124,7 +124,7 @@ pub(crate) fn finished(body: Result<Bytes, Broken>) -> Result<Response, Failure>
 }
 
 impl Failure {
-    /// Classifies an error of the store. `cause` is that error, or a transparent wrapper of it.
+    /// Converts an error of the store into a failure. `cause` is that same error, or a transparent wrapper of it.
     pub(crate) fn from_store(error: &store::Error, cause: Cause) -> Self {
         use store::Error as E;
         match error {

@@ -49,7 +49,8 @@ struct Results {
     rows: Option<(std::vec::IntoIter<Vec<Value>>, Duration)>,
 }
 
-/// Starts the response to reads. If this fails, nothing has been sent, so a new leader can still answer.
+/// Starts the response to reads. If this fails, nothing has been sent, so the request can still be forwarded to a new
+/// leader.
 pub(crate) async fn read(
     call: &Call,
     params: &Execution,
@@ -64,7 +65,8 @@ pub(crate) async fn read(
     if first.render.refusal() == Some(Refusal::Busy) {
         return Err(Failure::TooBusy);
     }
-    // One check is enough: rows that are read later can't show an older state of the database.
+    // The lease has to be confirmed only once, because rows that are read later can't show an older state of the
+    // database.
     call.store()?.confirm_lease(basis).await?;
     respond(call, params, first, index)
 }
@@ -96,7 +98,7 @@ pub(crate) async fn executed(
     held: Reservation,
     slow: Option<SlowLog>,
 ) -> Result<Response, Failure> {
-    // The memory of the statements is free again; from here on, that of the results counts.
+    // Release the memory of the statements. The memory of the results is reserved below.
     drop(held);
     if let Some(error) = executed.error {
         let raft_index = if params.raft_index { index } else { 0 };
@@ -117,8 +119,8 @@ pub(crate) fn served_by(call: &Call, response: &mut Response) {
     }
 }
 
-/// Sends the response chunk by chunk. After an error the connection is closed, so that the client doesn't take the
-/// response for complete.
+/// Sends the response chunk by chunk. After an error the connection is closed, so that the client doesn't mistake the
+/// truncated response for a complete one.
 fn remaining_chunks(
     first: Pending,
     trailer: impl Fn() -> Trailer<'static> + Send + 'static,

@@ -29,7 +29,7 @@ const RESULTS: Content = Json("Results");
 
 pub static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(table);
 
-/// Returns the router of a node: all endpoints, inside the layer of [`Checks`].
+/// Returns the router of a node: all endpoints, each wrapped in the middleware [`Checks`].
 pub fn router(api: &Arc<Api>) -> Router {
     let checks = Arc::new(Checks::new(api, &ROUTES));
     let mut router = Router::new().fallback_service(Guarded(checks.clone(), None));

@@ -1,8 +1,8 @@
-//! Accepts connections and serves HTTP/1.1 and HTTP/2 on them until the node stops. Requests that run at that moment
-//! are still answered, if they don't take too long.
+//! Accepts connections and serves HTTP/1.1 and HTTP/2 on them until the node stops. Requests that are running when the
+//! node stops are still answered, if they don't take too long.
 //!
-//! A connection starts on the fast path ([`small`]), and moves to hyper when it needs to. From there it may become a
-//! [`websocket`].
+//! A connection starts on the fast path ([`small`]), and is handed to hyper at the first request or response that the
+//! fast path can't handle. hyper may then upgrade the connection to a [`websocket`].
 
 mod small;
 
@@ -51,7 +51,7 @@ const HTTP_2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// How long a shutdown waits for running requests. Without a limit, a client that doesn't read its response could block
-/// it.
+/// the shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Serves `router` on the connections of `listener`, at most `connections_max` at once, until `stop` completes.
@@ -65,7 +65,8 @@ pub fn serve(
     Box::pin(async move {
         let server = server(has_tls);
         let all = Connections::new(connections_max);
-        // Each connection has a receiver until it ends.
+        // Tells the connections that the node stops. Each connection keeps a receiver until it ends, so the shutdown
+        // can wait for all connections by waiting until no receiver is left.
         let (stopping, _) = watch::channel(());
         // Whether the last attempt to accept a connection failed. Only the first failure is logged.
         let mut is_failing = false;
@@ -89,7 +90,8 @@ pub fn serve(
                     continue;
                 }
             };
-            // While this waits, no other connection is accepted: new ones wait in the operating system's queue.
+            // While this waits for a free slot, no other connection is accepted. New connections wait in the operating
+            // system's listen backlog.
             let connection = tokio::select! {
                 biased;
                 () = &mut stop => break,
@@ -118,7 +120,7 @@ pub fn serve(
     })
 }
 
-/// Returns what answers the requests that other nodes forward.
+/// Returns the function that answers the requests which other nodes forward to this node.
 pub fn for_nodes(router: Router) -> forward::Api {
     Arc::new(move |request| {
         let answering = route(router.clone(), request.map(pace::limit));
@@ -128,7 +130,8 @@ pub fn for_nodes(router: Router) -> forward::Api {
     })
 }
 
-/// Passes a request to its endpoint. Quirk: as in rqlite, any character of the path may be escaped.
+/// Passes a request to its endpoint. Quirk: as in rqlite, any character of the path may be percent-encoded, so the path
+/// is normalised before routing.
 fn route(mut router: Router, mut request: Request) -> impl Future<Output = Response> {
     const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'.');
     let uri = request.uri();
@@ -144,8 +147,8 @@ fn route(mut router: Router, mut request: Request) -> impl Future<Output = Respo
 /// Returns hyper's options.
 fn server(has_tls: bool) -> Builder<StreamExecutor> {
     let mut server = Builder::new(StreamExecutor);
-    // As in rqlite. Header names are in title case, since some clients compare them with case. There is no timeout for
-    // headers, since hyper's would also close idle connections.
+    // These options follow rqlite. Header names are in title case, since some clients compare them case-sensitively.
+    // There is no timeout for reading headers, since hyper's timeout would also close idle connections.
     server.http1().max_buf_size(HEADERS_MAX).title_case_headers(true).header_read_timeout(None);
     server.http2().max_header_list_size(HEADERS_MAX as u32).max_concurrent_streams(STREAMS_MAX);
     // As in rqlite, HTTP/2 needs TLS.
@@ -162,13 +165,14 @@ async fn serve_connection<F: Future<Output = Response> + Send + 'static>(
 ) {
     match small::serve(&mut stream, &connection, &answer, &mut stopping).await {
         Next::Close => drop(stream.shutdown().await),
-        // Most connections never need the memory for this.
+        // Boxed, because this future is large, and most connections never leave the fast path.
         Next::Hyper(response) => Box::pin(with_hyper(stream, connection, server, answer, stopping, response)).await,
     }
 }
 
-/// Serves a connection with hyper, and then as a WebSocket if it becomes one. If there is a `response` already, it is the
-/// one to the first request.
+/// Serves a connection with hyper, and then as a WebSocket if the connection is upgraded. `response` is set if the fast
+/// path has already run the first request, but couldn't send the response. hyper then parses that request again, and
+/// sends `response` without running the handler.
 async fn with_hyper<F: Future<Output = Response> + Send + 'static>(
     mut stream: MonitoredStream,
     connection: Connection,
@@ -177,7 +181,7 @@ async fn with_hyper<F: Future<Output = Response> + Send + 'static>(
     mut stopping: watch::Receiver<()>,
     response: Option<hyper::Response<ResponseBody>>,
 ) {
-    // With upgrades, hyper-util ignores `http1_only`.
+    // hyper-util ignores `http1_only` on connections that allow upgrades, so HTTP/2 is refused here.
     if !server.is_http2_available() {
         tokio::select! {
             biased;
@@ -193,7 +197,7 @@ async fn with_hyper<F: Future<Output = Response> + Send + 'static>(
         let response = Mutex::new(response);
         move |mut request: hyper::Request<Incoming>| {
             if let Some(response) = response.lock().take() {
-                // hyper closes the connection if nobody reads the request's body.
+                // The body is read and discarded, because hyper closes the connection if a request's body stays unread.
                 return Either::Left(async {
                     let _ = request.into_body().collect().await;
                     Ok(response)

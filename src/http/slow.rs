@@ -24,12 +24,12 @@ pub(crate) struct SlowLog {
     /// See [`super::trace`].
     request_id: String,
     threshold: Duration,
-    /// The numbers of the slow statements, and how long they took.
+    /// The positions of the slow statements in the request, and how long each took.
     found: Vec<(usize, Duration)>,
 }
 
 impl SlowLog {
-    /// `None`: slow statements aren't logged.
+    /// Returns `None` if slow statements aren't logged.
     pub(crate) fn new(call: &Call, statements: &Statements) -> Option<Self> {
         let threshold = call.api.config.log.slow?;
         let store = call.api.store()?.clone();

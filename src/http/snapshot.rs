@@ -21,8 +21,8 @@ pub(crate) async fn handle(call: Call, Params(params): Params<Snapshot>) -> Resu
     Ok(response::empty(if is_made { StatusCode::OK } else { StatusCode::NO_CONTENT }))
 }
 
-/// Answers that no snapshots were merged. rqlite keeps several and merges them here; in this server the main database
-/// file is the only snapshot.
+/// Answers that no snapshots were merged. rqlite keeps several snapshots, and merges them at this endpoint. In this
+/// server the main database file is the only snapshot, so there is nothing to merge.
 pub(crate) async fn reap(call: Call, _: Params<NoParameters>) -> Result<Response, Failure> {
     call.store()?;
     Ok(response::ok(response::JSON, "{\"snapshots_reaped\":0,\"wals_checkpointed\":0}\n"))

@@ -1,7 +1,7 @@
-//! GET and POST /db/sql: shows how statements are rewritten before they go into the log.
+//! GET and POST /db/sql: checks statements for errors, without running them.
 //!
-//! Unlike rqlite, this server never rewrites SQL. So `rewritten` is the original text, and errors are those that SQLite
-//! reports for the current schema.
+//! In rqlite, this endpoint shows how statements are rewritten before they go into the log. This server never rewrites
+//! SQL, so `rewritten` is the original SQL, and the errors are those that SQLite reports for the current schema.
 
 use super::api::{Body, Call, Failure, Params, Response};
 use super::memory::HeldBody;
@@ -13,7 +13,7 @@ use hyper::Method;
 use rqlite_base::go::json_writer::Json;
 use rqlite_storage::command::Statements;
 
-/// The longest escape of a byte in JSON.
+/// Length of the longest JSON escape of one byte, such as `\u003c`.
 const ESCAPE_BYTES: usize = 6;
 
 /// Memory for the result of one statement, beside its text.
@@ -41,7 +41,8 @@ pub(crate) async fn handle(call: Call, Params(params): Params<Sql>, body: Body) 
     Ok(response::ok(response::JSON, Bytes::from_owner(body)))
 }
 
-/// Returns the most memory that the response takes. It has each text twice, and a buffer that grows takes twice its content.
+/// Returns an upper bound on the memory of the response. The factor is 4, because the response contains each statement
+/// twice, and a growing buffer takes up to twice the size of its content.
 fn response_bytes(statements: &Statements) -> usize {
     let escaped =
         |byte: u8| if !(b' '..=b'~').contains(&byte) || b"\"\\<>&".contains(&byte) { ESCAPE_BYTES } else { 1 };

@@ -32,7 +32,7 @@ pub struct Api {
     pub started: Duration,
     /// The address on which HTTP listens.
     pub bound: String,
-    /// The advertised address, as a header.
+    /// The advertised HTTP address, as the value of the header `x-rqlite-served-by`.
     pub served_by: Option<HeaderValue>,
     pub auth: Auth,
     pub metrics: Arc<Metrics>,
@@ -41,7 +41,7 @@ pub struct Api {
     pub streams: Streams,
     /// One permit for each backup or load that may run at the same time.
     pub transfers: Arc<Semaphore>,
-    /// Number of requests that got an id here.
+    /// Number of requests to which this node has assigned an id.
     pub requests: AtomicU64,
     /// The samples for `/metrics/hour`, oldest first.
     pub hour: Mutex<VecDeque<Vec<f64>>>,
@@ -58,7 +58,7 @@ pub struct Api {
     pub open: SetOnce<Open>,
 }
 
-/// What a node has only once its store is open.
+/// The parts of a node that exist only once its store is open.
 pub struct Open {
     pub store: Store,
     /// Queued writes.

@@ -1,4 +1,5 @@
-//! GET /status: the state of this node, in the same structure as rqlite's. What this server doesn't have is left out.
+//! GET /status: the state of this node, in the same structure as rqlite's. Keys that don't apply to this server are
+//! left out.
 //!
 //! Source: `docs/reference/server.md`.
 
@@ -35,7 +36,8 @@ parameters! {
 }
 
 pub(crate) async fn handle(call: Call, Params(params): Params<Status>) -> Result<Response, Failure> {
-    // The health is needed most when the readers are busy, which the rest waits for.
+    // A request for `health` alone skips the rest of the tree. Building the rest waits for a reader, and the health is
+    // needed most when all readers are busy.
     let is_health = params.key.as_deref().is_some_and(|key| key.split('.').next() == Some("health"));
     let tree = if is_health {
         without_passwords(json!({"health": health::judge(&call.api).status()}))
@@ -124,7 +126,8 @@ async fn tree(api: &Api) -> Value {
         tree["cluster"] = json!({"addr": config.raft_adv, "api_addr": config.http_adv, "https": config.http_tls.is_some().to_string()});
         tree["extensions"] =
             json!({"dir": config.data_dir.join("extensions").display().to_string(), "names": extensions::names()});
-        // The first byte of a connection between nodes says what it is for; these are the possible values.
+        // `handlers` lists the possible values of the first byte of a connection between nodes. That byte says what the
+        // connection is for.
         let tls = if config.node_tls.is_some() { "enabled" } else { "disabled" };
         tree["mux"] = json!({"addr": config.raft_adv, "handlers": "\u{1}\u{2}", "timeout": "30s", "tls": tls});
         tree["network"] = json!({"interfaces": interfaces(&facts.interfaces)});
@@ -133,7 +136,7 @@ async fn tree(api: &Api) -> Value {
     sorted(without_passwords(tree), ORDERED)
 }
 
-/// Hides passwords in URLs. Errors of other servers may contain some.
+/// Hides the passwords in all URLs in the tree. Error messages about other servers may contain such URLs.
 fn without_passwords(tree: Value) -> Value {
     match tree {
         Value::Object(fields) => {
@@ -220,8 +223,8 @@ fn duration(duration: std::time::Duration) -> String {
     go::Duration::from_std(duration).to_string()
 }
 
-/// Returns the part of the tree at a path such as `a.b.c`. A missing key gives an empty object. At a value that isn't
-/// an object the path ends, and the rest of it is ignored.
+/// Returns the part of the tree at a path such as `a.b.c`. A missing key gives an empty object. If the path reaches a
+/// value that isn't an object, that value is returned, and the rest of the path is ignored.
 fn part(tree: Value, key: &str) -> Value {
     key.split('.').fold(tree, |tree, key| match tree {
         Value::Object(mut fields) => fields.remove(key).unwrap_or_else(|| json!({})),

@@ -1,6 +1,6 @@
 //! Ends HTTP/2 requests whose client doesn't read the response. Such a request may hold a database reader, or a copy of
-//! the database. With HTTP/1.1 its connection is closed (`connections`), but with HTTP/2 other requests may use the
-//! same connection.
+//! the database. With HTTP/1.1, the whole connection is closed in this case (`src/http/connections.rs`). With HTTP/2,
+//! only the request is ended, because other requests may be using the same connection.
 
 use std::cell::Cell;
 use std::future::Future;
@@ -13,8 +13,8 @@ use tokio::time::{Sleep, sleep};
 use rqlite_base::world::spawn;
 
 thread_local! {
-    /// Whether the task that is being polled has called code of this server. While it waits for the client, it runs
-    /// only code of hyper.
+    /// Whether the current poll of a request's task has run code of this server. A task that waits for its client runs
+    /// only code of hyper, so the flag stays false.
     static IS_ACTIVE: Cell<bool> = const { Cell::new(false) };
 }
 
@@ -51,7 +51,8 @@ impl<F: Future> Future for StallGuard<F> {
         if self.request.as_mut().poll(cx).is_ready() {
             return Poll::Ready(());
         }
-        // The timeout restarts at each poll while the request waits for the server, not for its client.
+        // A poll that has run code of this server means that the request isn't waiting for its client, so the timeout
+        // restarts.
         if IS_ACTIVE.get() {
             self.stalled = None;
         }
@@ -86,13 +87,13 @@ mod tests {
     async fn time_out() {
         let (ours, theirs) = tokio::io::duplex(1 << 16);
         let connection = Connections::new(1).admit().await;
-        // Each response holds this value, until it is sent or given up.
+        // Each response holds a clone of this value until the response is sent or aborted.
         let held = Arc::new(());
         let holds = held.clone();
         let service = service_fn(move |_: Request<hyper::body::Incoming>| {
             let holds = holds.clone();
             connection.respond(async move {
-                // Waiting for the server is no reason to give up.
+                // Time that is spent waiting for the server must not count towards the timeout.
                 sleep(2 * STALL_TIMEOUT).await;
                 let pieces = stream::iter(0..4).map(move |_| {
                     let _ = &holds;

@@ -16,7 +16,7 @@ pub(crate) const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id"
 /// Longest id that a client may choose, in bytes.
 const LENGTH_MAX: usize = 128;
 
-/// Gives a request an id, unless it has one or none would be logged.
+/// Assigns an id to a request, unless the request already has an id, or no log line would show the id.
 pub(crate) fn begin(api: &Api, headers: &mut HeaderMap) {
     let is_seen = api.config.log.slow.is_some() || tracing::enabled!(tracing::Level::DEBUG);
     if !is_seen || id(headers).is_some() {

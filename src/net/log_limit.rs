@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Maximum number of different messages in one window. Some servers put another text into each response.
+/// Maximum number of different messages in one window. Some servers put a different text into each response, so
+/// deduplication alone wouldn't limit the messages.
 const MESSAGES_MAX: usize = 8;
 
 /// Lets each message through once per window, by default an hour.
@@ -36,7 +37,7 @@ impl LogLimiter {
         self.logged.len() < MESSAGES_MAX && self.logged.insert(message.into())
     }
 
-    /// Notes a success. Returns whether it ends an outage.
+    /// Records a success. Returns whether this success ends a series of failures.
     pub fn reset(&mut self) -> bool {
         self.window_start.take().is_some()
     }

@@ -34,7 +34,7 @@ const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Some servers refuse requests without a `User-Agent`.
 pub const USER_AGENT: &str = concat!("rqlited/", env!("CARGO_PKG_VERSION"));
 
-/// This machine, which a proxy can't reach.
+/// The names and addresses of this machine. Connections to them bypass the proxy, which can't reach them.
 const LOOPBACK: &str = "localhost,127.0.0.0/8,::1";
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -68,7 +68,8 @@ pub struct Connector {
 /// Adapts a connection to hyper's traits.
 pub struct HyperStream(TokioIo<Box<dyn Stream>>);
 
-/// Returns a client. The certificates of servers must have the name `server_name`, or else the name in the address.
+/// Returns a client. A server's certificate must be valid for `server_name`, or, if that is `None`, for the host in the
+/// URL.
 pub fn client<B: Body<Data: Send> + Send>(world: &World, tls: ClientConfig, server_name: Option<String>) -> Client<B> {
     let tls = TlsConnector::from(Arc::new(tls));
     builder().build(Connector { net: world.net.clone(), tls, server_name, proxies: None })
@@ -80,8 +81,8 @@ pub(crate) fn proxied_client<B: Body<Data: Send> + Send>(world: &World, tls: Cli
     builder().build(Connector { net: world.net.clone(), tls, server_name: None, proxies: Some(proxies(world, "")) })
 }
 
-/// Returns the proxies that the environment names for servers with TLS: `HTTPS_PROXY` or `ALL_PROXY`, but not for the
-/// servers in `NO_PROXY` and `others`.
+/// Returns the proxy rules for servers with TLS, from the environment variables `HTTPS_PROXY` and `ALL_PROXY`. The
+/// servers that are listed in `NO_PROXY` or in `others` are reached directly.
 fn proxies(world: &World, others: &str) -> Arc<Matcher> {
     let env = |name: &str| {
         let value = world.host.env(name).or_else(|| world.host.env(&name.to_lowercase()));
@@ -110,7 +111,7 @@ where
     builder().http2_only(true).build(Connector { net: world.net.clone(), tls, server_name: None, proxies })
 }
 
-/// Returns the text of the root cause, which says more than the errors that wrap it.
+/// Returns the message of the root cause, which is more informative than the messages of the errors that wrap it.
 pub(crate) fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
     error.source().map_or_else(|| error.to_string(), root_cause)
 }

@@ -5,9 +5,9 @@ use rqlite_base::go;
 /// Unescaped names and values, in the order of the URL.
 #[derive(Clone, Debug)]
 pub struct QueryString {
-    /// All of them, one after the other.
+    /// All names and values, concatenated without separators.
     text: String,
-    /// For each pair: where its name begins, where its value begins, and where that ends.
+    /// Three offsets in `text` for each pair: the start of the name, the start of the value, and the end of the value.
     pairs: Vec<[usize; 3]>,
 }
 
@@ -79,8 +79,8 @@ impl QueryString {
     }
 }
 
-/// Moves a name or a value from `rest` to `output`, and resolves percent escapes and `+`. Bytes that aren't valid UTF-8
-/// become U+FFFD. The part ends at `&` or `end`; returns whether it was `end`.
+/// Moves a name or a value from `rest` to `output`, and decodes percent escapes and `+`. Bytes that aren't valid UTF-8
+/// become U+FFFD. The name or value ends at the next `&` or at the byte `end`. Returns whether it ended at `end`.
 fn unescape(rest: &mut &[u8], end: u8, output: &mut Vec<u8>) -> Result<bool, Error> {
     let digit = |digit: &u8| char::from(*digit).to_digit(16).map(|value| value as u8);
     let length = memchr::memchr2(b'&', end, rest).unwrap_or(rest.len());

@@ -1,25 +1,26 @@
-//! Decides which parameters an endpoint refuses. One that is ignored would give the client something else than it has
-//! asked for, with status 200.
+//! Decides which parameters an endpoint refuses. If an endpoint silently ignored a parameter, the client would get
+//! status 200 for something other than what it has asked for.
 
 use strsim::normalized_damerau_levenshtein as similarity;
 
 use super::{Description, Kind, QueryString};
 use rqlite_base::go;
 
-/// rqlite's parameters. As there, an endpoint that has no use for one of them ignores it.
+/// rqlite's parameters. As in rqlite, an endpoint ignores those that don't apply to it.
 const RQLITE: &str = "associative blob_array compress db_timeout fmt freshness freshness_strict key level \
                       linearizable_timeout noleader nonvoters pretty q qualify_columns queue raft_index redirect seconds \
                       sync tables timeout timings trailing_logs transaction vacuum ver wait";
 
-/// A parameter of ours that other endpoints ignore nevertheless. Clients may have used so common a word to mark their requests, since
-/// before it had a meaning here.
+/// A parameter that rqlite doesn't have, but that the endpoints which don't take it ignore nevertheless. The word is so
+/// common that existing clients may use it to label their requests.
 const COMMON_WORD: &str = "name";
 
 /// How similar a name must be to be suggested, from 0 to 1.
 const SIMILARITY_MIN: f64 = 0.5;
 
-/// Refuses a parameter that isn't `known` here, but that rqlite lacks and another endpoint takes (`is_taken`). The refusal lists
-/// what `offered` returns.
+/// Refuses a parameter that isn't `known` to this endpoint, if another endpoint takes it (`is_taken`) and rqlite
+/// doesn't have it. All other unknown parameters are ignored, as in rqlite. The error message lists the parameters that
+/// `offered` returns.
 pub(crate) fn check_honoured(
     query: &QueryString,
     known: &[Description],
@@ -61,10 +62,10 @@ fn find<'a>(known: &'a [Description], name: &str) -> Option<&'a Description> {
     known.iter().find(|parameter| parameter.name == name)
 }
 
-/// Lists the `offered` parameters, and names the `known` one that was probably meant.
+/// Returns a hint that lists the `offered` parameters, and suggests the `known` parameter that was probably meant.
 fn advice(name: &str, known: &[Description], offered: &[Description]) -> String {
     let names: Vec<_> = offered.iter().map(|parameter| parameter.name).collect();
-    // The comparison takes longer with each character.
+    // The name is truncated, because the cost of the comparison grows with its length.
     let name = name.chars().take(64).collect::<String>().to_lowercase();
     match known.iter().map(|known| (similarity(&name, known.name), known.name)).max_by(|a, b| a.0.total_cmp(&b.0)) {
         Some((SIMILARITY_MIN.., nearest)) => format!("did you mean {nearest}? This endpoint has {}", names.join(", ")),

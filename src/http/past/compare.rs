@@ -53,7 +53,8 @@ pub(crate) async fn handle(call: Call, Params(params): Params<Undo>, body: Body)
     let report = call.store()?.undo().compare(&step, permit).await??;
     let point = &step.before.point;
     let mut json = json!({"at": point.name(), "time": point.time.map(|time| rfc3339(Some(time)))});
-    // A restore does all this again, and then writes what the trial has.
+    // An estimate of how long the restore will take. A restore repeats the whole comparison, and then also writes the
+    // changes.
     json["seconds"] = ((began.elapsed() * 3 / 2).as_secs_f64().ceil() as u64).into();
     json["complete"] = report.is_complete().into();
     if let Some(why) = &report.refusal {
@@ -68,7 +69,8 @@ pub(crate) async fn handle(call: Call, Params(params): Params<Undo>, body: Body)
     Ok(time_travel::with_time(response::json(params.layout, &json), understood))
 }
 
-/// Restores the databases that the client names by `at` or `write`. Also returns how a time was understood. Only the leader may call this.
+/// Opens the earlier states of the database that the client names by `at` or `write`. If `at` is a time, also returns
+/// how that time was interpreted. Only the leader may call this.
 pub(crate) async fn requested_step(call: &Call, params: &Undo) -> Result<(UndoStep, Option<String>), Failure> {
     let refuse = |why: &str| Err(Failure::invalid(why));
     let (tables, beside, timeout) = (params.table.clone(), params.beside.clone(), params.forwarding.timeout);
@@ -98,11 +100,15 @@ pub(crate) async fn requested_step(call: &Call, params: &Undo) -> Result<(UndoSt
     Ok((UndoStep { before, after, tables, beside, description }, understood))
 }
 
-/// A recovery point, which may lie between two requests of its entry.
+/// A recovery point. If several queued requests share the point's log entry, the second value can select a position
+/// between two of these requests.
 type Moment = (time_travel::At, Option<PartOfEntry>);
 
-/// Returns the writes that the parameter `write` names, in their one spelling, with the moments before and after them. A write that
-/// queued requests share must say which of them is meant, unless it is in a range, or `is_only_before` counts.
+/// Resolves the parameter `write`. Returns the writes that it names, in canonical form, and the recovery points just
+/// before and just after these writes.
+///
+/// If several queued requests share an entry, the client has to say which request it means. That isn't required for the
+/// bounds of a range, or if only the state before the write is needed (`is_only_before`).
 async fn find_writes(call: &Call, text: &str, is_only_before: bool) -> Result<(Writes, Moment, Moment), Failure> {
     let refuse = |why: &str| Err(Failure::invalid(why));
     let Some(mut writes) = Writes::parse(text) else {
@@ -114,7 +120,7 @@ async fn find_writes(call: &Call, text: &str, is_only_before: bool) -> Result<(W
     if first > last {
         return refuse("write: a range begins with its earliest write");
     }
-    // A node that has begun with a snapshot doesn't know which of its entries was the last write.
+    // A node that has started from a snapshot doesn't know which of its entries was the last write.
     let next = if end.next == 0 { call.store()?.consistency().acknowledged_index() + 1 } else { end.next };
     let is_missing = |index: &u64| *index == 0 || writes.timeline.is_none() && *index >= next;
     if let Some(index) = [first.0, last.0].into_iter().find(is_missing) {
@@ -148,7 +154,7 @@ async fn find_writes(call: &Call, text: &str, is_only_before: bool) -> Result<(W
     Ok((writes, moments.0, moments.1))
 }
 
-/// Adds the way out to the reason for a refusal.
+/// Appends an alternative to the reason for a refusal: restoring a table under another name.
 pub(super) fn explain(refusal: &str) -> String {
     format!("{refusal}. Any table can still be restored beside the present one, with table=NAME&beside=OTHER_NAME")
 }
@@ -188,7 +194,7 @@ pub(super) fn schema(changes: &[SchemaChange]) -> Value {
     changes.iter().map(describe).collect()
 }
 
-/// Adds to an answer which changes of the schema don't go back, if there are any.
+/// Adds the schema changes that can't be reverted to a response, if there are any.
 pub(super) fn add_kept_schema(json: &mut Value, report: &Report) {
     if let Some(kept) = &report.kept_schema {
         json["kept_schema"] = json!({"reason": kept.reason, "changes": schema(&kept.changes)});
@@ -231,7 +237,7 @@ fn to_json(value: &value::Value) -> Value {
     }
 }
 
-/// Returns a `table` parameter for each table.
+/// Returns a part of a query string, with `&table=NAME` for each table.
 pub(super) fn table_parameters(tables: &[String]) -> String {
     tables.iter().map(|table| format!("&table={}", utf8_percent_encode(table, NON_ALPHANUMERIC))).collect()
 }

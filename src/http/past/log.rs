@@ -33,7 +33,7 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// Memory for a request: chunks of the log or of a log segment, and the response.
 const MEMORY_BYTES: usize = 8 << 20;
 
-/// Bytes of a command that are kept to be shown.
+/// Maximum bytes of a command from the log archive that are kept in memory for the response.
 const COMMAND_BYTES_MAX: usize = 64 << 10;
 
 parameters! {
@@ -50,7 +50,8 @@ pub(crate) async fn handle(call: Call, Params(params): Params<Log>) -> Result<Re
     }
     let filter = Filter::parse(&params.filter, call.api.world.clock.unix_now())?;
     let _held = call.api.memory.reserve(MEMORY_BYTES)?;
-    // The values may have been deleted from the database since, and their authors are just as private.
+    // The values in old statements need the permission `history`, because they may have been deleted from the database
+    // since. The authors of the writes are just as private.
     let sees_values = call.has_permission(Permission::History).await?;
     Ok(response::json(params.layout, &find(&call, filter, sees_values).await?.finish()))
 }
@@ -98,7 +99,8 @@ async fn find(call: &Call, filter: Filter, sees_values: bool) -> Result<Page, Fa
     if let Some(archiver) = backups.as_ref().and_then(|backups| backups.archiver()).filter(|_| has_archive) {
         match find_in_archive(archiver, &cluster_id, &mut page, deadline).await {
             Ok(()) => {}
-            // The request for the next page starts here, and gets the error.
+            // Return the writes that were found so far. The request for the next page continues here, and gets the
+            // error.
             Err(_) if !page.is_empty() => page.pause(),
             Err(failure) => return Err(failure),
         }
@@ -121,7 +123,8 @@ async fn find_in_archive(
         && let Some(mut segment) = archive.older().await.map_err(|error| Failure::Archive(cause(error)))?
     {
         page.timeline = archive.timeline().into();
-        // The newest writes come last.
+        // A segment can only be read from oldest to newest, but the page needs the newest writes. The queue therefore
+        // keeps only the last matches that fit.
         let mut found = VecDeque::new();
         let mut bytes = 0;
         let mut is_truncated = false;
@@ -131,7 +134,7 @@ async fn find_in_archive(
             if !page.matches(&entry, segment.outcome()) {
                 continue;
             }
-            // What isn't shown anyway doesn't stay in memory.
+            // Keep only the start of a long command in memory, because the response truncates the command anyway.
             let command =
                 entry.command.map(|command| Bytes::copy_from_slice(&command[..command.len().min(COMMAND_BYTES_MAX)]));
             bytes += command.as_ref().map_or(0, Bytes::len);

@@ -1,5 +1,5 @@
-//! POST /db/open: opens a file or an automatic backup next to the database. `at` can then name it like a recovery
-//! point.
+//! POST /db/open: opens an uploaded file or an automatic backup alongside the live database. The response has a name
+//! for the opened copy, which the client can pass as `at`, like a recovery point.
 
 use std::sync::Arc;
 

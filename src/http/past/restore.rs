@@ -14,7 +14,7 @@ use rqlite_storage::db::undo::{self, Report};
 use rqlite_store::time_travel::RECENT;
 use rqlite_store::time_travel::undo::{ENTRY_BYTES_MAX, Rule, UndoResult};
 
-/// Memory that a plan takes until it is applied, as a multiple of its size.
+/// Memory that an undo plan takes until it is applied, as a multiple of the plan's size.
 const MEMORY_FACTOR: usize = 3;
 
 parameters! {
@@ -37,11 +37,13 @@ pub(crate) async fn handle(call: Call, Params(params): Params<Restore>, body: Bo
     let store = call.writer()?;
     let permit = call.transfer_permit()?;
     let has_archive = time_travel::has_log_archive(&call) && has_begun(&store.log().applied_end().timeline);
-    // The recent past may have no room for a whole database. Without it, only a copy leads back.
+    // The restore can be undone only if the present state stays available. The log archive keeps that state, and so
+    // does the node's recent past, unless the whole database is replaced, for which the recent past may have no room.
+    // In the remaining cases, a copy of the present state is opened.
     let is_remembered = has_archive || !step.is_whole() && store.time_travel().has_recent_past();
     let mut present = if is_remembered { None } else { Some(store.time_travel().open_present().await?) };
     let (index, report, mut undo) = if step.is_whole() {
-        // The numbers are only for information, so nothing may depend on them.
+        // The report only informs the client, so the restore goes ahead even if the comparison can't produce one.
         let report = store.undo().compare(&step, ()).await?.unwrap_or_default();
         let index = store.undo().replace_with(step.clone(), permit).await?;
         let timeline = if has_archive { store.log().applied_end().timeline } else { RECENT.into() };
@@ -80,7 +82,7 @@ pub(crate) async fn handle(call: Call, Params(params): Params<Restore>, body: Bo
     Ok(time_travel::with_time(response::json(target.layout, &json), understood))
 }
 
-/// Says how many rows would stay, and why the first one would.
+/// Returns a message that says how many rows can't be reverted, with the reason for the first of these rows.
 fn kept_rows(report: &Report) -> String {
     if let Some(kept) = &report.kept_schema {
         return format!("the schema would stay as it is, because {}; /db/compare shows what can go back", kept.reason);

@@ -20,10 +20,11 @@ use rqlite_store::query::ConsistencyLevel;
 use rqlite_store::replay::PartOfEntry;
 use rqlite_store::time_travel::{DatabaseCopy, FILE, RECENT};
 
-/// Says how a time in `at` was understood.
+/// The response header that says how the node has interpreted a time in `at`.
 const AT_HEADER: &str = "x-rqlite-at-time";
 
-/// How long a refusal waits for other nodes to say how far back they reach.
+/// How long to wait for other nodes to report how far back their recent past reaches. Their answers only improve an
+/// error message.
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 const BEHIND: &str = "this node doesn't have the latest writes yet; retry later";
@@ -65,7 +66,8 @@ pub(crate) async fn request(mut call: Call, Params(params): Params<Past>, body: 
     }
     if needs_leader(&call, &point) {
         proxy::remote_leader(&call, params.execution.forwarding)?;
-        // At `/db/request`, a leader of an older version would ignore `at`.
+        // The request is forwarded as `/db/query`, because at `/db/request` a leader of an older version would ignore
+        // `at`.
         let target = format!("/db/query?{}", call.uri.query().unwrap_or_default());
         call.uri = target.parse::<hyper::Uri>().map_err(Failure::invalid)?;
         call.headers.insert(CONTENT_TYPE, HeaderValue::from_static(response::JSON));
@@ -87,7 +89,9 @@ async fn read(call: &Call, params: &Execution, point: At, received: Received) ->
         .map(|response| with_time(response, time))
 }
 
-/// Some nodes, such as read replicas, have no access to the log archive, and some wait for a database. Only the leader has opened files.
+/// Whether a request for this recovery point has to be answered by the leader. That is the case if this node has no
+/// access to the log archive (a read replica may have none), if it is still waiting for a database, or if `at` names a
+/// file from `/db/open`. Only the leader has such files.
 pub(crate) fn needs_leader(call: &Call, at: &At) -> bool {
     !has_log_archive(call)
         || matches!(at, At::Point(point) if is_file(point))
@@ -117,12 +121,12 @@ pub(crate) fn parse_point(call: &Call, at: &str) -> Result<At, Failure> {
     }
 }
 
-/// Returns the time of a recovery point as the node has understood it, if it is one.
+/// If the recovery point was given as a time, returns that time as the node has interpreted it, in RFC 3339.
 pub(crate) fn understood(at: &At) -> Option<String> {
     if let At::Point(RecoveryPoint::Time { time, .. }) = at { Some(rfc3339(Some(*time))) } else { None }
 }
 
-/// Adds that time to a response, unless the leader has done so.
+/// Adds the interpreted `time` to a response as a header, unless the leader has already set that header.
 pub(crate) fn with_time(mut response: Response, time: Option<String>) -> Response {
     if let Some(time) = time.and_then(|time| HeaderValue::try_from(time).ok()) {
         response.headers_mut().entry(AT_HEADER).or_insert(time);
@@ -137,7 +141,7 @@ pub(crate) async fn database_at(call: &Call, point: At, timeout: Timeout) -> Res
     database_within(call, point, None, timeout).await
 }
 
-/// Does the same as [`database_at`], but may end with a `part` of the last entry.
+/// Like [`database_at`], but if `part` is set, only the first requests of the last log entry are applied.
 pub(super) async fn database_within(
     call: &Call,
     at: At,
@@ -178,7 +182,8 @@ pub(super) async fn database_within(
     };
     match (copy, time) {
         (Err(Error::Unknown(why)), Some(time)) => Err(Failure::invalid(format!("{why}\nThe time was read as {time}"))),
-        // An age would mean a later time in the next request.
+        // The message includes the absolute time for the retry. A relative time, such as `10m`, would mean a later
+        // recovery point in the next request.
         (Err(Error::Preparing(progress)), Some(time)) => {
             Err(Error::Preparing(format!("as of {time}: {progress}")).into())
         }
@@ -186,7 +191,8 @@ pub(super) async fn database_within(
     }
 }
 
-/// Returns the recovery point with this `name`. The store is asked each time, because the name may have been removed and given again.
+/// Returns the recovery point with this `name`. The object store is asked each time, because the name may have been
+/// removed and then given to another recovery point.
 async fn find_name(call: &Call, name: &str) -> Result<RecoveryPoint, Failure> {
     let found = match call.api.backups().filter(|backups| backups.archiver().is_some()) {
         Some(backups) => backups.find_name(name).await?,
@@ -195,8 +201,8 @@ async fn find_name(call: &Call, name: &str) -> Result<RecoveryPoint, Failure> {
     found.map(|point| point.entry()).ok_or_else(|| Failure::invalid(format!("at: {}", names::unknown(name))))
 }
 
-/// Says how to reach a recovery point that is older than this node's recent past. That begins anew with a snapshot, so other nodes may
-/// have more of it.
+/// Returns advice on how to reach a recovery point that is older than this node's recent past. A node's recent past
+/// starts over when the node installs a snapshot, so another node's recent past may reach further back.
 async fn way_further_back(call: &Call, point: &RecoveryPoint) -> Result<String, Failure> {
     let (cluster, members) = (&call.open()?.cluster, call.store()?.members().list());
     let voters = members.iter().filter(|member| member.is_voter && member.id != call.api.config.node_id);
@@ -217,8 +223,9 @@ async fn way_further_back(call: &Call, point: &RecoveryPoint) -> Result<String, 
     })
 }
 
-/// Waits until this node has applied the entry at `index`, which is after its last write. Refuses an entry that the cluster doesn't
-/// have yet, because its state is still open. The log archive decides about entries of other timelines.
+/// Waits until this node has applied the entry at `index`, which is later than the node's last applied write. Refuses
+/// an index that the cluster hasn't reached yet, because the state at that index isn't determined yet. Entries of other
+/// timelines aren't checked here, but looked up in the log archive later.
 async fn ensure_applied(call: &Call, timeline: &str, index: u64, timeout: Duration) -> Result<(), Failure> {
     catch_up(call, timeout).await?;
     let store = call.store()?;

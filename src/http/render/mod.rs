@@ -7,8 +7,8 @@
 //! ```
 //!
 //! If a statement fails after some of its rows were rendered, the client gets only the error, as in rqlite: the rows
-//! are removed again. Once a part of them was taken this is impossible, and the connection has to be closed instead;
-//! see [`Render::broken`].
+//! are removed from the buffer. This is impossible once [`Render::take`] has taken some of these rows for sending. The
+//! connection then has to be closed instead; see [`Render::broken`].
 
 mod rows;
 
@@ -25,7 +25,7 @@ use rqlite_base::panics::{Panicked, contain};
 use rqlite_storage::db::read_memory::{self, Held, Refusal, Share};
 use rqlite_storage::db::value::{Columns, RowSink, StatementResult, ValueRef};
 
-/// Upper bound on what is rendered after a row before the buffer is taken.
+/// Upper bound on the bytes that may be rendered after a row before the buffer is taken for sending.
 const TRAILER_BYTES_MAX: usize = 4096;
 
 /// The fields after the results. Those that are empty or zero are left out.
@@ -33,11 +33,11 @@ const TRAILER_BYTES_MAX: usize = 4096;
 pub(crate) struct Trailer<'a> {
     /// Why the request failed as a whole. The results rendered before are removed.
     pub error: Option<&'a str>,
-    /// The results stay in spite of an `error`.
+    /// Whether the results are kept even if there is an `error`.
     pub keeps_results: bool,
     /// Warnings about a loaded file. rqlite has no such field.
     pub warnings: &'a [String],
-    /// Shown if the client asked for timings.
+    /// The duration of the request. It is shown only if the client asked for timings.
     pub elapsed: Duration,
     pub sequence_number: i64,
     pub raft_index: u64,
@@ -46,19 +46,20 @@ pub(crate) struct Trailer<'a> {
 /// What to do with a response that can't be completed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Broken {
-    /// Nothing was taken yet: send a plain 500 with this text.
+    /// Nothing has been sent yet: respond with a plain 500 and this message.
     Unsent(String),
-    /// A part was taken already: close the connection, so that the client doesn't take that part for the whole
-    /// response.
+    /// A part of the response has already been sent: close the connection, so that the client doesn't mistake that part
+    /// for the whole response.
     Sent,
-    /// Rendering panicked, before or after a part was taken.
+    /// Rendering panicked. A part of the response may or may not have been sent.
     Panicked,
 }
 
 /// Renders the body of one response.
 ///
-/// Results of reads come through [`RowSink`], results of log entries through [`Render::result`], in any order. Its
-/// state is boxed, because it moves through several futures and to a reader's lane.
+/// Results of reads come through [`RowSink`], results of log entries through [`Render::result`], in any order. The
+/// renderer's state is boxed to make it cheap to move, because it is passed through several futures and to a reader's
+/// lane.
 pub(crate) struct Render(Box<Writer>);
 
 /// The state of a [`Render`], and the steps that may panic.
@@ -75,7 +76,7 @@ struct Writer {
     slow: Option<SlowLog>,
     /// The read's share of the memory for reads; `None` if its rows are already in memory.
     memory: Option<Arc<Share>>,
-    /// Memory for the large rows that weren't taken yet.
+    /// The memory reserved for the large rows that are still in the buffer.
     held: Vec<Held>,
     /// Why a statement didn't get the memory that it needs.
     refusal: Option<Refusal>,
@@ -229,7 +230,8 @@ impl Writer {
             self.json.unsigned(trailer.raft_index);
         }
         if self.options.stored {
-            // An older node ignores the parameter. This is how the client notices, also if the leader has answered.
+            // Confirm that the parameter `stored` was honoured. An older node ignores the parameter, and the client can
+            // detect that by the missing key, even if the request was forwarded to an older leader.
             self.json.key("stored");
             self.json.literal("true");
         }
@@ -364,7 +366,8 @@ impl RowSink for Render {
         self.open(columns, true);
     }
 
-    /// After an error, the caller has to end the statement by [`RowSink::error`] with the same text.
+    /// If this returns an error, the caller has to end the statement by calling [`RowSink::error`] with the same
+    /// message.
     fn row(&mut self, row: &[ValueRef<'_>]) -> Result<(), String> {
         self.step(|writer| writer.add_row(row)).unwrap_or_else(|_| Err("internal error".into()))
     }

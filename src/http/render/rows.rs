@@ -47,21 +47,21 @@ impl From<date::Error> for RowError {
 }
 
 impl Rows {
-    /// Only columns of reads can be qualified.
+    /// The option `qualify_columns` applies only to reads, not to the rows of a RETURNING clause.
     pub(crate) fn new(options: Options, columns: &Columns, is_read: bool) -> Self {
         let qualify = is_read && options.qualify_columns;
         let columns: Vec<Column> = (0..columns.names.len()).map(|at| Column::new(columns, at, qualify)).collect();
         let mut sorted: Vec<usize> = (0..columns.len()).collect();
         if options.associative {
-            // Of columns with equal names, only the last one is shown.
+            // If several columns have the same name, only the last of them is shown.
             sorted.sort_by_key(|at| (&columns[*at].name, Reverse(*at)));
             sorted.dedup_by_key(|at| &columns[*at].name);
         }
         Self { options, columns, sorted, count: 0 }
     }
 
-    /// Counts a row before it is written. The first row also triggers the header, because it decides the undeclared
-    /// types.
+    /// Counts a row before it is written. For the first row, this also writes the names and types of the columns. They
+    /// can't be written earlier, because the first row decides the type of each column that has no declared type.
     pub(crate) fn count(&mut self, json: &mut Json, row: &[ValueRef]) {
         assert_eq!(row.len(), self.columns.len(), "a row has one value per column");
         self.count += 1;
@@ -75,10 +75,12 @@ impl Rows {
 
     /// Returns how many bytes a row takes at most.
     pub(crate) fn size(&self, row: &[ValueRef]) -> usize {
-        // A byte as a number has three digits and a comma. With `pretty`, it has a line of its own.
+        // With `blob_array`, each byte takes up to three digits and a comma. With `pretty`, each byte also has an
+        // indented line of its own.
         let number = if self.options.pretty { 32 } else { 4 };
         let rendered = |(column, value): (&Column, &ValueRef)| {
-            // The name is there in objects, and other values take less than this.
+            // Room for the column's name, which rows as objects repeat, and for any value that isn't a string or a
+            // blob.
             let rest = 64 + 2 * column.name.len();
             rest + match value {
                 ValueRef::Text(text) => string_length(text),
@@ -151,12 +153,13 @@ impl Rows {
         match value {
             ValueRef::Null => json.literal("null"),
             ValueRef::Integer(integer) => json.integer(integer),
-            // SQLite's `quote` writes them like this. JSON has no infinity, but parsers read such a number as one.
+            // SQLite's `quote` writes infinities like this. JSON has no infinity, but parsers read such a number as
+            // infinity.
             ValueRef::Real(f64::INFINITY) => json.literal("9.0e+999"),
             ValueRef::Real(f64::NEG_INFINITY) => json.literal("-9.0e+999"),
             ValueRef::Real(real) => {
                 json.real(real);
-                // Larger numbers have an exponent.
+                // Numbers from 1e21 on are written with an exponent, which already marks them as REAL.
                 if real.fract() == 0.0 && real.abs() < 1e21 {
                     json.literal(".0");
                 }

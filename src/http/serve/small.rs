@@ -1,7 +1,8 @@
-//! The fast path for small HTTP/1.1 requests: most take one read, and each response takes one write.
+//! The fast path for small HTTP/1.1 requests. Most requests take one `read` from the socket, and each response takes
+//! one `write`.
 //!
-//! Any other request goes to hyper, with the bytes already read and the rest of its connection. Both paths call the
-//! same handler and write the same bytes, which `tests` checks.
+//! At any other request, the connection is handed to hyper for good, together with the bytes that were already read.
+//! Both paths call the same handler and write the same bytes, which `src/http/serve/tests.rs` checks.
 
 use std::future::{Future, pending};
 use std::pin::pin;
@@ -28,13 +29,15 @@ const REQUEST_MAX: usize = 8 << 10;
 /// Maximum number of header fields.
 const FIELDS_MAX: usize = 32;
 
-/// How long a request may take to arrive. Slower ones go to hyper, where `pace` limits them.
+/// How long a request may take to arrive. Slower requests go to hyper, where `src/http/pace.rs` enforces a minimum
+/// rate.
 const RECEIVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What happens to a connection after the fast path.
 pub(crate) enum Next {
     Close,
-    /// hyper takes over. If there is a response, it belongs to the next request.
+    /// hyper takes over. If a response is given, the first request that hyper reads has already been handled, and hyper
+    /// only sends this response.
     Hyper(Option<hyper::Response<ResponseBody>>),
 }
 
@@ -109,7 +112,7 @@ pub(crate) async fn serve<F: Future<Output = Response>>(
     }
 }
 
-/// Reads until `input` begins with a whole request. `None`: hyper has to read it.
+/// Reads until `input` begins with a whole request. Returns `None` if the request has to go to hyper.
 async fn receive(stream: &mut MonitoredStream, input: &mut BytesMut) -> Option<Head> {
     let head = loop {
         match parse_head(input) {
@@ -128,9 +131,10 @@ async fn read(stream: &mut MonitoredStream, input: &mut BytesMut) -> Option<()> 
     matches!(stream.read_buf(input).await, Ok(1..)).then_some(())
 }
 
-/// Waits until the client closes the connection. If it sends another request, this never ends.
+/// Waits until the client closes the connection. If the client sends another request instead, this future never
+/// completes.
 async fn closed(stream: &mut MonitoredStream, input: &mut BytesMut) {
-    // Some clients send an empty line after a body.
+    // Some clients send an empty line after a body. That line doesn't count as another request.
     while input.len() < REQUEST_MAX && input.iter().all(|byte| matches!(byte, b'\r' | b'\n')) {
         if !matches!(stream.read_buf(input).await, Ok(1..)) {
             return;
@@ -139,7 +143,8 @@ async fn closed(stream: &mut MonitoredStream, input: &mut BytesMut) {
     pending().await
 }
 
-/// Returns the head at the beginning of `input`, once it is complete. `None`: hyper has to read it.
+/// Returns the head at the beginning of `input`, once the head is complete. Returns `None` if the request has to go to
+/// hyper.
 fn parse_head(input: &[u8]) -> Poll<Option<Head>> {
     let mut fields = [httparse::EMPTY_HEADER; FIELDS_MAX];
     let mut request = httparse::Request::new(&mut fields);
@@ -150,7 +155,7 @@ fn parse_head(input: &[u8]) -> Poll<Option<Head>> {
     }
 }
 
-/// Returns the head of a small request. `None`: hyper has to decide what the request means.
+/// Returns the head of a small, simple request. Returns `None` for any other request, which hyper has to interpret.
 fn head(parsed: &httparse::Request<'_, '_>, size: usize) -> Option<Head> {
     let mut request = Request::default();
     *request.method_mut() = match parsed.method? {
@@ -182,7 +187,8 @@ fn number(digits: &[u8]) -> Option<usize> {
     is_number.then(|| digits.iter().fold(0, |number, digit| 10 * number + usize::from(digit - b'0')))
 }
 
-/// Writes the head of a response as hyper would. `None`: its body comes in pieces, or hyper would change the head.
+/// Writes the head of a response exactly as hyper would. Returns `None` if hyper has to send the response, because the
+/// body is streamed or because hyper would change the head.
 fn encode_head(response: &hyper::Response<ResponseBody>, output: &mut Vec<u8>) -> Option<()> {
     let status = response.status();
     let length = response.body().size_hint().exact()?;
@@ -197,13 +203,13 @@ fn encode_head(response: &hyper::Response<ResponseBody>, output: &mut Vec<u8>) -
     let mut has_length = false;
     for (name, value) in response.headers() {
         match *name {
-            // hyper writes this length last.
+            // hyper writes a Content-Length of zero as the last header, so this function adds it at the end too.
             CONTENT_LENGTH if length == 0 => continue,
             CONTENT_LENGTH => has_length = true,
             TRAILER | TRANSFER_ENCODING => return None,
             _ => {}
         }
-        // Some clients compare names with case.
+        // Header names are written in title case, because some clients compare them case-sensitively.
         let start = output.len();
         output.extend_from_slice(name.as_str().as_bytes());
         for word in output[start..].split_mut(|byte| *byte == b'-') {

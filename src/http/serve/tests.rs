@@ -18,7 +18,7 @@ use crate::api::Body;
 use crate::response;
 use rqlite_base::world::runtime::scope;
 
-/// Longer than a client may take for anything.
+/// A time that is longer than every timeout of the server.
 const LONG: Duration = Duration::from_secs(3600);
 
 #[derive(Clone, Copy, Debug)]
@@ -27,7 +27,7 @@ enum Mode {
     HyperOnly,
 }
 
-/// A client's connection, and what stops the server.
+/// A client's connection, and the sender that tells the server to stop.
 struct Client {
     stream: DuplexStream,
     stopping: watch::Sender<()>,
@@ -49,7 +49,7 @@ impl Client {
         Self { stream, stopping }
     }
 
-    /// Sends `pieces` one after the other. The server has time for each.
+    /// Sends `pieces` one after the other, with a pause after each, so that the server reads each piece separately.
     async fn send(&mut self, pieces: &[&[u8]]) {
         for piece in pieces {
             // The server may have closed the connection.
@@ -143,7 +143,7 @@ proptest! {
     }
 }
 
-/// Each path gets another kind of response.
+/// A handler that returns a different kind of response for each path.
 async fn answer_by_path(request: Request, _: Idle) -> Response {
     let path = request.uri().path().to_string();
     let seen = Bytes::from(show(request).await);
@@ -210,7 +210,7 @@ fn request() -> impl Strategy<Value = Vec<u8>> {
     ]);
     let body = select(vec!["", "abc", "3\r\nabc\r\n0\r\n\r\n"]).prop_map(String::from);
     let body = prop_oneof![4 => body, 1 => (8000..8300_usize).prop_map(|length| "x".repeat(length))];
-    // The length that the head announces differs from the real one by this.
+    // The difference between the announced Content-Length and the real length. With `None`, no length is announced.
     let wrong = prop_oneof![9 => Just(Some(0)), 1 => Just(None), 1 => (-2..3_isize).prop_map(Some)];
     (line, vec(field, 0..4), body, wrong).prop_map(|((method, path, version), fields, body, wrong)| {
         let length = wrong.map(|wrong| format!("Content-Length: {}\r\n", body.len() as isize + wrong));

@@ -1,5 +1,5 @@
-//! Caches the results of password checks, so that few hashes are computed. The cache outlives a reload of the `-auth`
-//! file, for each user whose name and password stay the same.
+//! Caches the results of password checks, because computing a password hash is expensive. A user's cache entry survives
+//! a reload of the `-auth` file if the user's name and password haven't changed.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
@@ -38,7 +38,7 @@ pub struct PasswordCache {
 pub(crate) struct CacheEntry {
     right: OnceLock<Digest>,
     wrong: Mutex<VecDeque<Digest>>,
-    /// From where this user has logged in.
+    /// The addresses from which this user has logged in.
     addresses: Mutex<VecDeque<IpAddr>>,
 }
 
@@ -52,7 +52,8 @@ impl PasswordCache {
         Sha256::new().chain_update(self.key).chain_update(password).finalize().into()
     }
 
-    /// Returns a cache entry for each pair of name and password or hash, and evicts all other entries.
+    /// Returns a cache entry for each pair of a user name and a secret (the password or its hash). Existing entries of
+    /// these pairs are reused, and all other entries are evicted.
     pub(crate) fn entries_for<'a>(&self, entries: impl Iterator<Item = (&'a str, &'a str)>) -> Vec<Arc<CacheEntry>> {
         let mut by_entry = self.by_entry.lock();
         let before = std::mem::take(&mut *by_entry);
@@ -78,7 +79,7 @@ impl CacheEntry {
 
     pub(crate) fn record(&self, digest: Digest, is_right: bool) {
         if is_right {
-            // There is only one right password.
+            // `set` fails if the digest is already known. That is harmless, because a user has only one right password.
             let _ = self.right.set(digest);
         } else {
             remember(&mut self.wrong.lock(), digest, WRONG_MAX);
@@ -94,7 +95,7 @@ impl CacheEntry {
     }
 }
 
-/// Adds `item` unless it is present, and evicts the oldest one beyond `most`.
+/// Adds `item` unless it is present. If there are already `most` items, the oldest is evicted.
 pub(crate) fn remember<T: PartialEq>(items: &mut VecDeque<T>, item: T, most: usize) {
     if !items.contains(&item) {
         items.truncate(most - 1);

@@ -18,7 +18,8 @@ pub enum Error {
 }
 
 impl Hash {
-    /// Parses an argon2 or bcrypt hash. Returns `None` if `text` looks like neither: then it is the password itself.
+    /// Parses an argon2 or bcrypt hash. Returns `None` if `text` looks like neither, which means that `text` is a plain
+    /// password.
     pub(crate) fn parse(text: &str) -> Option<Result<Self, Error>> {
         let hash = Self(text.into());
         if text.starts_with("$argon2") {
@@ -37,7 +38,7 @@ impl Hash {
     }
 }
 
-/// Returns the argon2 hash of a password, as the `-auth` file has it.
+/// Returns the argon2 hash of a password, in the format for the `-auth` file.
 pub fn hash(password: &str, entropy: &dyn Entropy) -> String {
     let mut salt = [0; 16];
     entropy.fill(&mut salt);

@@ -1,7 +1,7 @@
-//! Computes the hashes of passwords, one at a time. By design, each takes much time and memory.
+//! Computes the hashes of passwords, one at a time, because by design each hash takes a lot of time and memory.
 //!
-//! Nobody can keep others waiting for long: only a few passwords wait for each user and for each address. Requests with the
-//! same password share one hash.
+//! No client can delay the others for long, because only a few passwords may be queued for each user and for each
+//! address. Concurrent requests with the same password share one computation.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -15,19 +15,19 @@ use super::users::Users;
 use super::{Credentials, Denied};
 use rqlite_base::world::{Lane, World};
 
-/// Number of different passwords that may wait: for one user from one address, for one user, and in all.
+/// Maximum number of different passwords in the queue: for one user from one address, for one user, and in total.
 const PER_ADDRESS_MAX: usize = 4;
 const PER_USER_MAX: usize = 16;
 const WAITING_MAX: usize = 256;
 
-/// The passwords that wait for their hash. Cloning is cheap.
+/// The queue of passwords that wait for their hash to be computed. Cloning is cheap.
 #[derive(Clone)]
 pub(crate) struct HashQueue {
     lane: Lane<()>,
     waiting: Arc<Mutex<Waiting>>,
 }
 
-/// By user and password.
+/// The pending hashes, by user name and digest of the password.
 type Waiting = BTreeMap<(String, Digest), PendingHash>;
 
 struct PendingHash {
@@ -71,7 +71,8 @@ impl HashQueue {
         }
         let is_right = Arc::<SetOnce<bool>>::default();
         waiting.insert(key.clone(), PendingHash { from, is_right: is_right.clone() });
-        // The hash is computed even if the client disconnects before that. Otherwise it could let more of them wait.
+        // The job keeps its place in the queue, and runs, even if the client disconnects. Otherwise a client could get
+        // around the limits by disconnecting and sending further passwords.
         let (all, users, given, found) = (self.waiting.clone(), users.clone(), given.clone(), is_right.clone());
         self.lane.submit(move |()| {
             let is_right = users.verify(&given);

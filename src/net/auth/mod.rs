@@ -71,18 +71,19 @@ impl std::fmt::Debug for Credentials {
     }
 }
 
-/// Why somebody may not do something.
+/// Why access is denied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Denied {
     /// The credentials are missing or wrong, or the user lacks a permission.
     Unauthorized,
-    /// The password is wrong, like many before it. The response must be delayed for this long.
+    /// The password is wrong, and the client has sent many wrong passwords before. The response must be delayed by this
+    /// duration.
     Throttled(Duration),
     /// Too many passwords wait to be checked, or too many were wrong.
     Busy,
 }
 
-/// Why the password of a user isn't known.
+/// Why the plain password of a user isn't available for `-join-as`.
 #[derive(Debug, thiserror::Error)]
 pub enum NoPassword {
     #[error("there is no -auth file")]
@@ -121,7 +122,8 @@ impl Auth {
         Ok(Self { authenticator: Some(authenticator), metrics })
     }
 
-    /// Returns what says whether the file can be used, if there is one.
+    /// Returns a handle that reports why the current content of the `-auth` file was rejected, if it was. Returns
+    /// `None` if there is no `-auth` file.
     pub fn rejection(&self) -> Option<Rejection> {
         self.authenticator.as_ref().map(|authenticator| authenticator.users.rejection())
     }
@@ -131,13 +133,13 @@ impl Auth {
         self.authenticator.is_some()
     }
 
-    /// Checks that the credentials have all `permissions`, without throttling. For requests that another node has
-    /// checked already.
+    /// Checks that the credentials have all `permissions`, without throttling. This is for requests that another node
+    /// has already checked.
     pub async fn check(&self, given: Option<&Credentials>, permissions: &[Permission]) -> Result<(), Denied> {
         self.check_from(None, given, permissions).await
     }
 
-    /// Does the same for a client at the address `from`, and throttles its wrong passwords.
+    /// Like [`Auth::check`], but also throttles wrong passwords from the client's address `from`.
     pub async fn check_from(
         &self,
         from: Option<IpAddr>,
@@ -187,7 +189,8 @@ impl Authenticator {
         if is_user && !users.may(&given.username, permission) {
             return Err(Denied::Unauthorized);
         }
-        // All unknown names count as one, so that they can't fill the memory.
+        // All unknown user names are throttled under the empty name, so that made-up names can't fill the throttle's
+        // table.
         let username = if is_user { &given.username } else { "" };
         let is_known = from.is_none_or(|from| users.has_logged_in_from(username, from));
         if let Some(from) = from.filter(|from| !is_known && !self.throttle.may_try(*from, username)) {

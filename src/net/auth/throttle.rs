@@ -1,9 +1,11 @@
 //! Throttles and logs password guessing.
 //!
-//! A client with an outdated password repeats it, and only gets delayed responses. A client that sends many different
-//! passwords is rate-limited across all its connections: the next password isn't checked before it is due. Failures
-//! count per user and client address, so nobody else is delayed. From an address where the user has logged in before,
-//! such as a shared proxy, the right password always works.
+//! A client with an outdated password sends the same wrong password again and again. Its responses are only delayed. A
+//! client that sends many different passwords is also rate-limited across all its connections: the delays of its
+//! guesses add up, and while too much delay is outstanding, further passwords aren't checked at all.
+//!
+//! Failures are counted per user and client address, so no other client is delayed. From an address where the user has
+//! logged in before, such as a shared proxy, the right password always works.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
@@ -14,10 +16,11 @@ use tokio::time::Instant;
 
 use super::cache::{Digest, remember};
 
-/// Each wrong password beyond this number is delayed.
+/// Number of wrong passwords that are answered at once. The response to each further wrong password is delayed by
+/// `DELAY`.
 const FREE_FAILURES: u32 = 20;
 const DELAY: Duration = Duration::from_millis(100);
-/// Beyond this number, the delay is longer.
+/// After this many wrong passwords, the delay is `LONG_DELAY`.
 const MANY_FAILURES: u32 = 100;
 const LONG_DELAY: Duration = Duration::from_secs(1);
 
@@ -27,13 +30,14 @@ const WAIT_MAX: Duration = Duration::from_secs(2);
 /// The count starts again after this time without a wrong password.
 const RESET_AFTER: Duration = Duration::from_secs(600);
 
-/// Maximum number of pairs of user and address. The one whose last failure is oldest is evicted.
+/// Maximum number of tracked pairs of user and address. At the limit, the pair whose last failure is oldest is evicted.
 const ENTRIES_MAX: usize = 4096;
 
-/// Number of recent passwords that are kept, to tell repeating from guessing.
+/// Number of recent wrong passwords whose digests are kept, to distinguish a repeated password from a new guess.
 const RECENT_MAX: usize = 16;
 
-/// In each window, a pair of user and address is logged once, and the number of lines is limited.
+/// Within one `LOG_WINDOW`, each pair of user and address is logged at most once, and at most `LOG_LINES_MAX` lines are
+/// logged in total.
 const LOG_WINDOW: Duration = Duration::from_secs(60);
 const LOG_LINES_MAX: u32 = 10;
 
@@ -53,10 +57,10 @@ struct Table {
 struct Failures {
     count: u32,
     last: Instant,
-    /// When the delays of all guesses so far are over.
+    /// When the accumulated delays of all guesses so far end.
     delayed_until: Instant,
     recent: VecDeque<Digest>,
-    /// Number of wrong passwords since the last line about them, and when that was.
+    /// Number of wrong passwords since the last log line about this user and address, and the time of that line.
     unlogged: u64,
     logged_at: Option<Instant>,
 }

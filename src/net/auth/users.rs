@@ -33,7 +33,8 @@ enum Secret {
     Hashed(Hash),
 }
 
-/// A user in the file. A missing field is empty. In rqlite, it has the value of the previous user in the file.
+/// A user in the file. A missing field is empty here, whereas in rqlite it inherits the value of the previous user in
+/// the file.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Record {
@@ -79,7 +80,7 @@ impl Users {
                 }
             };
             let permissions = perms.iter().filter_map(|name| permission(&username, name)).collect();
-            // As in rqlite, the last one of several records with the same name counts.
+            // As in rqlite, if several records have the same name, the last record wins.
             by_name.insert(username, User { secret, permissions, cached });
         }
         Ok(Self { by_name, cache: cache.clone() })
@@ -106,8 +107,8 @@ impl Users {
         self.cache.digest(password)
     }
 
-    /// Checks the password with this digest without computing its hash. This works as soon as the right password was given
-    /// once, so few hashes are ever computed.
+    /// Checks the password with this digest against the cache, without computing a hash. Once the user's right password
+    /// has been given, the cache can decide every check, so few hashes are ever computed.
     pub(crate) fn check(&self, username: &str, digest: &Digest) -> Verdict {
         self.user(username).map_or(Verdict::Wrong, |user| user.cached.check(digest))
     }
@@ -116,7 +117,8 @@ impl Users {
     pub(crate) fn verify(&self, given: &Credentials) -> bool {
         let digest = self.digest(&given.password);
         match (self.check(&given.username, &digest), self.user(&given.username)) {
-            // While this request waited, another one may have given the same password.
+            // The cache is checked again, because another request may have given the same password while this request
+            // was queued.
             (Verdict::Unknown, Some(User { secret: Secret::Hashed(hash), cached, .. })) => {
                 let is_right = hash.matches(&given.password);
                 cached.record(digest, is_right);
@@ -159,7 +161,7 @@ fn permission(username: &str, name: &str) -> Option<Permission> {
     permission.ok()
 }
 
-/// Gives an error in the file the text that it has in rqlite.
+/// Converts a syntax error in the file into an error with rqlite's message.
 fn syntax_error(text: &str, source: serde_json::Error) -> ConfigError {
     let message = match () {
         () if text.trim().is_empty() => "EOF".into(),
@@ -191,7 +193,7 @@ mod tests {
     fn users_have_the_permissions_in_the_file() {
         check("admin", &[Permission::All, Permission::Execute, Permission::JoinReadOnly, Permission::Ui], &[]);
         check("app", &[Permission::Execute, Permission::Query], &[Permission::Load, Permission::All]);
-        // rqlite would give this user the password and the permissions of the one before.
+        // rqlite would give this user the password and the permissions of the previous user.
         check("none", &[], &[Permission::All, Permission::Execute, Permission::Query]);
         check("replica", &[Permission::JoinReadOnly], &[Permission::Join, Permission::All]);
         check("*", &[Permission::Ready, Permission::Status], &[Permission::Query]);
@@ -253,7 +255,7 @@ mod tests {
         }
         assert_eq!(known(&users), [Verdict::Right; 2]);
         assert_eq!(known(&parse([&hashes[0], &hashes[1]])), [Verdict::Right, Verdict::Unknown]);
-        // The users have changed their hashes.
+        // The two users have swapped their hashes.
         assert_eq!(known(&parse([&hashes[1], &hashes[0]])), [Verdict::Unknown; 2]);
     }
 

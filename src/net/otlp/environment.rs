@@ -1,5 +1,5 @@
-//! The settings of OpenTelemetry that come from the environment. What can't be used is logged and ignored, as the
-//! specification has it, because other programs share these variables.
+//! The settings of OpenTelemetry that come from environment variables. An unusable value is logged and ignored, as the
+//! specification requires, because other programs share these variables.
 //!
 //! Source: <https://opentelemetry.io/docs/languages/sdk-configuration/otlp-exporter/>,
 //! <https://opentelemetry.io/docs/languages/sdk-configuration/general/>.
@@ -79,7 +79,8 @@ impl Environment {
     }
 }
 
-/// Returns the names and values in a list such as `a=1,b=two%20words`. `variable` is where it comes from.
+/// Returns the names and values in a list such as `a=1,b=two%20words`. `variable` is the name of the environment
+/// variable that holds the list, for warnings.
 fn pairs(variable: &str, list: &str) -> impl Iterator<Item = (String, String)> {
     let decoded = |text: &str| percent_decode_str(text.trim()).decode_utf8_lossy().into_owned();
     let items = list.split(',').enumerate().filter(|(_, item)| !item.trim().is_empty());

@@ -61,7 +61,7 @@ const RESPONSE_BYTES_MAX: usize = 64 << 10;
 /// The `-otlp` flags.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// `host:port`
+    /// The collector's address, as `host:port`.
     pub endpoint: String,
     pub interval: Duration,
     pub insecure: bool,
@@ -83,7 +83,7 @@ pub struct Reporter {
 }
 
 impl Reporter {
-    /// Reads the certificates.
+    /// Creates a reporter, and reads the certificates that it needs.
     pub fn new(world: &World, options: &Options, node_id: &str, metrics: &Arc<Metrics>) -> Result<Self, tls::Error> {
         let environment = Environment::read(world);
         let trusted = match &options.authorities {
@@ -142,7 +142,8 @@ impl Reporter {
                     if log_limiter.should_log(&error.to_string()) {
                         tracing::warn!("error exporting metrics: {error}");
                     }
-                    // The next report has newer values of the same counters, so it takes the place of the failed one.
+                    // The failed report isn't sent again. The next report replaces it, because it has newer values of
+                    // the same counters.
                     next = match error.retry() {
                         Retry::Never => next,
                         Retry::Soon => next.min(backoff),
@@ -181,7 +182,7 @@ impl Reporter {
             message = compressed.expect("writing to memory can't fail");
         }
         let mut body = BytesMut::with_capacity(message.len() + 5);
-        // gRPC's frame: whether the message is compressed, and its length.
+        // gRPC's message prefix: whether the message is compressed, and the message's length.
         body.put_u8(self.environment.compresses.into());
         body.put_u32(message.len() as u32);
         body.put_slice(&message);
@@ -214,7 +215,7 @@ impl Reporter {
         let ours =
             [("service.name", "rqlite"), ("service.version", RQLITE_VERSION), ("service.instance.id", &self.node_id)];
         let given = self.environment.attributes.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-        // The last value of a name counts.
+        // The last value of a name wins, so attributes from the environment override the defaults.
         let attributes: BTreeMap<_, _> = ours.into_iter().chain(given).collect();
         let attribute = |(key, value): (&str, &str)| KeyValue {
             key: key.into(),
@@ -229,7 +230,8 @@ impl Reporter {
     }
 }
 
-/// Other programs share the environment, so an unusable certificate there is only a warning.
+/// Logs and ignores an unusable certificate that an environment variable names. This isn't an error, because the
+/// variable may be meant for another program.
 fn ok_or_warn<T>(given: Result<T, tls::Error>) -> Option<T> {
     given.map_err(|error| tracing::warn!("a certificate for OpenTelemetry has no effect: {error}")).ok()
 }
@@ -245,7 +247,8 @@ fn metric(map: &str, key: &str, value: i64, start: u64, now: u64) -> Metric {
     Metric { name: format!("rqlite.{map}.{key}"), unit: unit(key).into(), data: Some(data) }
 }
 
-/// Returns the unit of a counter, as UCUM writes it.
+/// Returns the unit of a counter in the notation of UCUM (the Unified Code for Units of Measure), which OpenTelemetry
+/// uses.
 fn unit(key: &str) -> &'static str {
     match key {
         _ if key.contains("duration") && key.ends_with("_us") => "us",

@@ -14,7 +14,7 @@ use prost::Message;
 use super::proto::{ExportMetricsServiceResponse, RetryInfo, Status};
 use crate::web::{self, response::retry_after};
 
-/// The names of gRPC's status codes, from 0 on.
+/// The names of gRPC's status codes, indexed by code.
 const STATUS_NAMES: [&str; 17] = [
     "OK",
     "CANCELLED",
@@ -35,11 +35,12 @@ const STATUS_NAMES: [&str; 17] = [
     "UNAUTHENTICATED",
 ];
 
-/// Statuses after which a retry may succeed. `EXHAUSTED` counts only if the collector names a delay.
+/// gRPC statuses after which a retry may succeed. After `EXHAUSTED`, a report is retried only if the collector
+/// specifies a delay.
 const EXHAUSTED: &str = "RESOURCE_EXHAUSTED";
 const RETRYABLE: [&str; 6] = ["CANCELLED", "DEADLINE_EXCEEDED", "ABORTED", "OUT_OF_RANGE", "UNAVAILABLE", "DATA_LOSS"];
 
-/// The same for HTTP statuses, which come from a proxy in front of the collector.
+/// HTTP statuses after which a retry may succeed. They come from a proxy in front of the collector.
 const RETRYABLE_HTTP: [u16; 4] = [429, 502, 503, 504];
 
 /// Decodes binary values in gRPC's headers, which may lack their padding.
@@ -60,7 +61,7 @@ pub(crate) enum Error {
     Grpc { status: String, retry: Retry },
 }
 
-/// Whether it helps to report again soon.
+/// Whether a failed report should be retried before the next regular report.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Retry {
     Never,
@@ -73,7 +74,7 @@ pub(crate) enum Retry {
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Rejected {
     pub(crate) points: usize,
-    /// A message without rejected points is a warning.
+    /// The collector's explanation. If no points were rejected, a message is just a warning.
     pub message: String,
 }
 
@@ -87,7 +88,7 @@ impl Error {
     }
 }
 
-/// Reads a response: its HTTP status, its headers and trailers, and its body. `now` is the time since 1970.
+/// Reads a response: its HTTP status, its headers and trailers, and its body. `now` is the Unix time.
 pub(crate) fn read(
     status: u16,
     headers: &HeaderMap,
@@ -95,7 +96,8 @@ pub(crate) fn read(
     body: &[u8],
     now: Duration,
 ) -> Result<Rejected, Error> {
-    // An error without a message has no body, and its status is among the headers.
+    // The gRPC status is usually in the trailers. But an error response may have no body, and then has its status in
+    // the headers.
     let text = |name: &str| {
         let value = trailers.get(name).or_else(|| headers.get(name));
         value.map(|value| {
@@ -125,7 +127,8 @@ pub(crate) fn read(
     Err(Error::Grpc { status: format!("{code} {name}").trim_end().to_string() + &message, retry })
 }
 
-/// Reads the message of a success. The first five bytes are gRPC's frame.
+/// Returns the rejected data points from the body of a successful response. The first five bytes are gRPC's message
+/// prefix.
 fn rejected(body: &[u8]) -> Rejected {
     let message = body.get(5..).map(ExportMetricsServiceResponse::decode).and_then(Result::ok);
     let partial = message.and_then(|message| message.partial_success).unwrap_or_default();

@@ -9,7 +9,8 @@ use tokio_rustls::rustls::{DigitallySignedStruct, DistinguishedName, Error, Sign
 
 use rqlite_base::trust::{as_version_3, common_names, is_valid_at, refusal};
 
-/// Accepts certificates that one of `trusted` has signed, and those in `trusted` themselves.
+/// Accepts certificates that one of the `trusted` certificates has signed, and also the `trusted` certificates
+/// themselves.
 #[derive(Debug)]
 pub(crate) struct ClientVerifier {
     /// Checks certificates that an authority has signed.

@@ -31,13 +31,14 @@ pub const PROTOCOLS: [&str; 2] = ["h2", "http/1.1"];
 pub struct Options {
     pub certificate: PathBuf,
     pub key: PathBuf,
-    /// File with the authorities that this node trusts. Without it, the node trusts those that the machine trusts.
+    /// File with the certificate authorities that this node trusts. Without this file, the node uses the system's
+    /// trusted authorities.
     pub authorities: Option<PathBuf>,
     /// Whether clients must present a certificate (mutual TLS).
     pub verify_client: bool,
     /// The common name that a client's certificate must have.
     pub common_name: Option<String>,
-    /// Whether this node accepts any certificate when it calls another one.
+    /// Whether this node accepts any certificate when it connects to another node.
     pub no_verify: bool,
     /// The name in the certificates of other nodes, if it isn't their host name.
     pub server_name: Option<String>,
@@ -47,7 +48,8 @@ pub struct Options {
 pub struct Configs {
     server: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
-    /// Why a node with the same settings would refuse this one, if it would.
+    /// The reason why another node with the same TLS settings would refuse this node's certificate. `None` if it would
+    /// accept the certificate.
     pub own_refusal: Option<String>,
 }
 
@@ -93,7 +95,8 @@ pub fn read_identity(world: &World, certificate: &Path, key: &Path) -> Result<Id
     Ok(Identity::parse_from(&read(certificate)?, certificate.display(), &read(key)?, key.display())?)
 }
 
-/// `contents` holds the certificate, the key and, optionally, the authorities that replace those of the `system`.
+/// Builds the TLS configurations. `contents` holds the contents of the certificate file, the key file and, optionally,
+/// the file of authorities. If that third file is given, it replaces the `system` authorities.
 fn configs(
     options: &Options,
     contents: &[Vec<u8>],

@@ -1,4 +1,5 @@
-//! Encrypted ports and connections. They look like unencrypted ones to the code above.
+//! Listeners and connections with TLS. They implement the same traits as unencrypted ones, so their callers needn't
+//! know about TLS.
 
 use std::future::Future;
 use std::io;
@@ -28,10 +29,10 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Anybody can make handshakes fail, so each error is logged only once in this time.
 const LOG_WINDOW: Duration = Duration::from_secs(60);
 
-/// Maximum number of bytes to read after a handshake has failed.
+/// Maximum number of bytes that [`linger`] reads and discards after a handshake has failed.
 const LINGER_MAX: u64 = 1 << 20;
 
-/// The first byte of every TLS connection: it begins a record of the handshake.
+/// The first byte of every TLS connection: the content type of a handshake record.
 const TLS_HANDSHAKE_RECORD: u8 = 22;
 
 /// An open port with TLS.
@@ -64,7 +65,8 @@ impl Listener for Port {
             let config = self.configs.get().server.clone();
             let answer = self.plain_answer.clone();
             let (count, log_limiter) = (self.count.clone(), self.log_limiter.clone());
-            // The handshake begins when the connection is used, so that it doesn't delay other connections.
+            // The handshake is deferred until the connection is first used, so that a slow handshake doesn't delay
+            // accepting other connections.
             let pending = async move {
                 count();
                 let timed_out = |_| io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake takes too long");
@@ -107,8 +109,8 @@ async fn handshake(stream: Box<dyn Stream>, config: Arc<ServerConfig>, answer: &
     }
 }
 
-/// Reads what the other side still sends, so that it gets the last answer. If a connection is closed while there is
-/// unread data, the other side may lose the answer.
+/// Reads and discards what the other side still sends, so that the other side receives this node's last message.
+/// Closing a connection that has unread data resets the connection, and the other side may then lose that message.
 async fn linger(mut stream: BufReader<Box<dyn Stream>>) {
     if stream.shutdown().await.is_ok() {
         let _ = tokio::io::copy(&mut stream.take(LINGER_MAX), &mut tokio::io::sink()).await;
@@ -173,7 +175,7 @@ impl AsyncWrite for LazyTlsStream {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut *self {
-            // Nobody has used the connection yet, so the other side expects nothing.
+            // No data has been exchanged over TLS, so there is nothing to shut down.
             Self::Handshaking(_) | Self::Failed => Poll::Ready(Ok(())),
             Self::Established(stream) => Pin::new(stream).poll_shutdown(cx),
         }

@@ -16,7 +16,7 @@ pub struct Address {
     pub credentials: Option<HeaderValue>,
 }
 
-/// Why a URL can't be used. The text never contains the URL's password.
+/// Why a URL can't be used. The message never contains the URL's password.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error(transparent)]

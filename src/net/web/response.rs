@@ -36,7 +36,7 @@ impl StatusError {
     }
 }
 
-/// Returns how long a server asks to wait before the next request. `now` is the time since 1970.
+/// Returns how long the server asks the client to wait before the next request (`Retry-After`). `now` is the Unix time.
 pub fn retry_after(headers: &HeaderMap, now: Duration) -> Option<Duration> {
     let value = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
     let wait = match value.parse() {
@@ -49,7 +49,8 @@ pub fn retry_after(headers: &HeaderMap, now: Duration) -> Option<Duration> {
     Some(wait.min(RETRY_AFTER_MAX))
 }
 
-/// Reads a body that only matters for the log, so that its connection can be reused.
+/// Reads the body of an error response, within limits on size and time. The body matters only for the log, but reading
+/// it lets the connection be reused.
 pub async fn drain<B: Body<Data: Send, Error: Into<super::BoxError>>>(body: B) -> Vec<u8> {
     let reading = timeout(DRAIN_TIMEOUT, Limited::new(body, DRAIN_BYTES_MAX).collect());
     reading.await.ok().and_then(Result::ok).map_or_else(Vec::new, |body| body.to_bytes().to_vec())

@@ -58,7 +58,7 @@ parameters! {
 pub(crate) struct Filter {
     from: Option<Duration>,
     pub until: Option<Duration>,
-    /// In lower case.
+    /// The string to search for in the SQL, in lower case.
     text: Option<String>,
     table: Option<String>,
     /// Only writes that have changed, or deleted, more rows than this.
@@ -87,7 +87,7 @@ impl Filter {
         };
         let next = params.next.as_deref().map(|next| {
             let (timeline, index) = next.split_once('/').unwrap_or(("", next));
-            // The timeline becomes part of object names.
+            // The timeline becomes part of object names in the object store, so only safe characters are accepted.
             let is_name = timeline.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
             let index = index.parse::<u64>().ok().filter(|_| is_name);
             index
@@ -111,7 +111,8 @@ impl Filter {
         Self { limit: 1, next: Some((timeline.into(), index + 1)), ..Self::default() }
     }
 
-    /// Whether an undo or a load may be meant. Of these, only the outline is known.
+    /// Whether an undo or a load matches the filters for text and table. The log doesn't have the full SQL of these
+    /// writes, so the filters are applied to their outline.
     fn matches_outline(&self, write: Write<'_>, outline: &Outline, sees_values: bool) -> bool {
         let is_named = |table: &String| outline.tables.iter().any(|name| name.to_lowercase() == *table);
         let texts = write.statements().map(|one| if sees_values { one.sql.to_string() } else { redact(&one.sql) });
@@ -120,13 +121,14 @@ impl Filter {
         has_text && self.table.as_ref().is_none_or(is_named)
     }
 
-    /// Whether a write exceeds the row thresholds, or may do so.
+    /// Whether a write exceeds the filter's thresholds for changed and deleted rows. A write whose counts aren't known
+    /// matches if it may have exceeded them.
     fn matches_rows(&self, write: Write<'_>, outcome: Outcome) -> bool {
         let exceeds = |rows, threshold: Option<u32>| threshold.is_none_or(|threshold| rows > threshold);
         let may_delete = |one: Written<'_>| has_word(&one.sql.to_lowercase(), "delete");
         let fits = match outcome {
             Outcome::Rows { changed, deleted } => exceeds(changed, self.changed) && exceeds(deleted, self.deleted),
-            // If one statement of a request fails, the others still take effect.
+            // A failed request may have changed rows too: if one of its statements fails, the others still take effect.
             Outcome::Unknown | Outcome::Failed => {
                 self.deleted.is_none() || !write.is_whole || write.statements().any(may_delete)
             }
@@ -141,7 +143,8 @@ impl Filter {
     }
 }
 
-/// Whether a statement drops a table or a column. SQLite doesn't count the rows that lose their values in this way.
+/// Whether a statement drops a table or a column. Such a statement destroys data, but SQLite doesn't count the affected
+/// rows as changed or deleted.
 fn drops_rows(statement: &str) -> bool {
     match classify(statement) {
         Class::Write(Verb::Drop, Some(_)) => true,
@@ -237,12 +240,13 @@ impl Page {
                 || outline.tables.is_empty();
         }
         match write.origin {
-            // These concern all tables.
+            // A load or a boot affects all tables, so it matches any filter for tables, text or rows.
             Origin::Load(_) | Origin::Boot => true,
             _ if !self.filter.matches_rows(write, outcome) => false,
             _ if text.is_none() && table.is_none() => true,
             _ if self.sees_values => write.statements().any(|one| self.filter.matches_sql(&one.sql)),
-            // Searching the original SQL would reveal its values.
+            // Only the redacted SQL is searched. Otherwise a client could discover the hidden values by searching for
+            // them.
             _ => write.statements().any(|one| self.filter.matches_sql(&redact(&one.sql))),
         }
     }
@@ -275,7 +279,7 @@ impl Page {
     /// Returns the page as JSON.
     pub(crate) fn finish(self) -> Value {
         let mut page = json!({"writes": self.writes});
-        // The client learns how its times were understood.
+        // Return the times of the filter, so that the client sees how they were interpreted.
         for (name, time) in [("from", self.filter.from), ("until", self.filter.until)] {
             time.into_iter().for_each(|time| page[name] = rfc3339(Some(time)).into());
         }
@@ -416,11 +420,11 @@ impl Budget {
         self.bytes = self.bytes.saturating_sub(bytes);
     }
 
-    /// Takes a text from the budget, truncated to fit.
+    /// Truncates `text` to the remaining budget, charges it to the budget, and returns it.
     fn text(&mut self, text: &str) -> String {
         let fitting = &text[..text.floor_char_boundary(self.bytes)];
         self.is_exceeded |= fitting.len() < text.len();
-        // The quotes, and the name of the field.
+        // The 8 bytes are for the quotes and the name of the JSON field.
         self.take(fitting.len() + 8);
         fitting.into()
     }

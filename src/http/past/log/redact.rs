@@ -2,7 +2,8 @@
 
 use rqlite_base::sql::{TokenKind, tokens};
 
-/// The words before a name. Elsewhere, SQLite may take a text in double quotes for a value.
+/// Tokens after which a string in double quotes is a name. Anywhere else, SQLite may treat such a string as a literal,
+/// so it has to be redacted.
 const BEFORE_NAMES: [&str; 9] = [".", "EXISTS", "FROM", "INDEX", "INTO", "JOIN", "REFERENCES", "TABLE", "UPDATE"];
 
 /// Replaces each literal in `sql` by `?`, and drops comments. A token that may be a literal is treated as one.
@@ -21,7 +22,7 @@ pub(crate) fn redact(sql: &str) -> String {
             _ => token.text,
         };
         if !token.is_blank() {
-            // `a IS DISTINCT FROM "b"` compares values.
+            // The `FROM` in `a IS DISTINCT FROM "b"` is followed by a value, not by a name.
             expects_name = BEFORE_NAMES.iter().any(|word| token.is(word)) && !follows_distinct;
             follows_distinct = token.is("DISTINCT");
         }

@@ -7,7 +7,8 @@ use chrono::{DateTime, FixedOffset};
 use crate::error::Failure;
 use rqlite_base::typed_time;
 
-/// Parses a time in the `zone` that it has unless it names one. `now` and the result are Unix times.
+/// Parses the time in the parameter `name`. A time that doesn't specify its own time zone is in `zone`. `now` and the
+/// result are Unix times.
 pub(crate) fn parse(name: &str, text: &str, now: Duration, zone: FixedOffset) -> Result<Duration, Failure> {
     let time = typed_time::parse(text, &(DateTime::UNIX_EPOCH + now).with_timezone(&zone));
     let time =
