@@ -1,7 +1,8 @@
 //! Runs libSQL's `ALTER TABLE t ALTER COLUMN a TO a <definition>`, which SQLite doesn't have.
 //!
-//! As in libSQL, the column's text in `sqlite_schema` is replaced, and no value is converted. libSQL doesn't look at the rows. Here
-//! they must read the same afterwards, and pass `PRAGMA integrity_check`, because otherwise a backup couldn't be loaded.
+//! As in libSQL, the column's definition is replaced in the table's SQL in `sqlite_schema`, and no stored value is
+//! converted. libSQL doesn't look at the existing rows. This module does: the rows must return the same values after
+//! the change, and must pass `PRAGMA integrity_check`. Otherwise a backup of the database couldn't be loaded.
 //!
 //! Source: <https://sqlite.org/lang_altertable.html#otheralter>, the procedure with `writable_schema`.
 
@@ -20,14 +21,16 @@ use super::{SqlError, budget};
 use crate::command::Limits;
 use rqlite_base::sql::{AlterColumn, ColumnDefinition, TableDefinition, identifier, literal};
 
-/// What the statement counts as, in bits of [`seen`].
+/// The bits of [`seen`] that describe an ALTER COLUMN. They are set by hand, because SQLite never prepares this
+/// statement.
 pub(super) const SEEN: u32 = seen::WRITE | seen::SCHEMA | seen::ALTER | seen::UNUSUAL_SCHEMA;
 
-/// A client's savepoint may have the same name: SQLite takes the latest one.
+/// A client may have a savepoint with the same name. That is harmless, because SQLite uses the latest savepoint of a
+/// name.
 const SAVEPOINT: &str = "alter_column";
 
 impl Writer {
-    /// Changes the column, or nothing. No shared transaction may be open.
+    /// Changes the column atomically: after an error, nothing has changed. No shared transaction may be open.
     pub(super) fn alter_column(
         &mut self,
         statement: &AlterColumn<'_>,
@@ -46,7 +49,8 @@ impl Writer {
         let altered = Alteration::plan(self, statement, definition, limits)
             .and_then(|alteration| alteration.apply())
             .and_then(|()| connection.run(&format!("RELEASE {SAVEPOINT}")));
-        // After some errors, SQLite has rolled back the whole transaction, or can't do less.
+        // After some errors, SQLite has already rolled back the whole transaction, or can't roll back to the savepoint.
+        // The whole transaction is rolled back then.
         let undo = format!("ROLLBACK TO {SAVEPOINT}; RELEASE {SAVEPOINT}");
         if altered.is_err() && (is_alone || connection.run(&undo).is_err()) {
             self.roll_back()?;
@@ -57,13 +61,14 @@ impl Writer {
     }
 }
 
-/// A change that the schema allows. Whether the rows do is still open.
+/// A change that is valid as far as the schema is concerned. [`Alteration::apply`] checks whether the existing rows
+/// allow it too.
 struct Alteration<'a> {
     writer: &'a Writer,
     limits: &'a Limits,
     table: Table,
     column: Column,
-    /// The new text of the table.
+    /// The table's new `CREATE TABLE` statement.
     sql: String,
 }
 
@@ -91,7 +96,8 @@ impl<'a> Alteration<'a> {
         limits: &'a Limits,
     ) -> Result<Self, SqlError> {
         let connection = &writer.connection;
-        // This takes the write lock. It comes first, so that an overlay that may not write yet hasn't read anything either.
+        // This no-op write takes the write lock. It comes first, so that an overlay that isn't allowed to write yet
+        // stops here, before it has read anything.
         write_schema(connection, "DELETE FROM main.sqlite_schema WHERE 0")?;
         connection.authorizer.see(SEEN);
         let table = Table::find(connection, statement)?;
@@ -99,8 +105,9 @@ impl<'a> Alteration<'a> {
         let replaced = TableDefinition(&table.sql).replace(column.number as usize, new);
         let (old, sql) = replaced.ok_or("the definition of the table cannot be read")?;
 
-        // SQLite is lenient with a schema that it reads from the file, and doesn't ask the authorizer then. So the new text is
-        // prepared as a client's statement, which never runs.
+        // When SQLite reads a schema from the file, it is lenient about errors, and doesn't call the authorizer. To get
+        // the full checks, the new `CREATE TABLE` is prepared like a client's statement, under another table name. It
+        // is never run.
         let other = format!("{} (altered)", table.name);
         connection
             .prepare(&TableDefinition(&sql).renamed(&table.name, &other), 0)
@@ -118,7 +125,9 @@ impl<'a> Alteration<'a> {
         let before = self.digest_values()?;
         self.replace_definition(&self.sql)?;
         if self.digest_values()? != before {
-            // A row from before an ADD COLUMN doesn't contain the column, and shows whatever the DEFAULT is now.
+            // A row that was written before an ADD COLUMN doesn't store that column, and returns the column's current
+            // DEFAULT. A new DEFAULT would change such rows, so their values are stored explicitly under the old
+            // definition first.
             self.replace_definition(&self.table.sql)?;
             self.complete_rows()?;
             self.replace_definition(&self.sql)?;
@@ -137,7 +146,8 @@ impl<'a> Alteration<'a> {
         }
     }
 
-    /// Returns a digest of the column's values. 1 and 1.0 count as the same: SQLite stores them alike, and the type decides.
+    /// Returns a digest of the column's values. 1 and 1.0 count as the same value: SQLite stores both alike, and the
+    /// column's type decides which of them a query returns.
     fn digest_values(&self) -> Result<[u8; 32], SqlError> {
         let mut digest = Sha256::new();
         if self.column.is_generated {
@@ -165,7 +175,7 @@ impl<'a> Alteration<'a> {
         Ok(digest.finalize().into())
     }
 
-    /// Stores the table's text, and lets the connection read it.
+    /// Stores `sql` as the table's definition in `sqlite_schema`, and makes the connection reload the schema.
     fn replace_definition(&self, sql: &str) -> Result<(), SqlError> {
         let connection = &self.writer.connection;
         let version = connection.value::<i32>("PRAGMA main.schema_version")?.wrapping_add(1);
@@ -176,12 +186,13 @@ impl<'a> Alteration<'a> {
             literal(&self.table.name)
         );
         write_schema(connection, &update)?;
-        // The query notices the new version. After `writable_schema=RESET`, a rollback wouldn't drop the schema in memory.
+        // This query detects the new schema version, and reloads the schema. `writable_schema=RESET` would reload it
+        // too, but a later rollback would then leave the changed schema in memory.
         connection.run("SELECT 1 FROM main.sqlite_schema LIMIT 1")
     }
 
-    /// Writes each row again with the values that it shows. None changes, so triggers, foreign keys and the recording of changes
-    /// don't take part.
+    /// Rewrites each row with the values that it returns at present, so that they are all stored in the row. No value
+    /// changes, so triggers, foreign keys and change data capture are switched off meanwhile.
     fn complete_rows(&self) -> Result<(), SqlError> {
         let Writer { connection, capture, .. } = self.writer;
         let (table, column) = (identifier(&self.table.name), identifier(&self.column.name));
@@ -196,7 +207,7 @@ impl<'a> Alteration<'a> {
         updated
     }
 
-    /// Returns the first thing that `integrity_check` finds in the table and its indexes.
+    /// Returns the first problem that `integrity_check` finds in the table and its indexes.
     fn first_complaint(&self) -> Result<Option<String>, SqlError> {
         let mut first = None;
         self.run_charged(&format!("PRAGMA main.integrity_check({})", identifier(&self.table.name)), |row| {
@@ -207,7 +218,8 @@ impl<'a> Alteration<'a> {
         Ok(first.filter(|answer| answer != "ok"))
     }
 
-    /// Runs a statement that goes through the whole table, within the limits of a client's statement.
+    /// Runs an internal statement that scans the whole table. It gets the same limits on steps and memory as a client's
+    /// statement.
     fn run_charged(&self, sql: &str, mut receive: impl FnMut(&Statement)) -> Result<(), SqlError> {
         let connection = &self.writer.connection;
         let (steps, held) = (budget::statement_steps(self.limits), budget::statement_bytes(self.limits));
@@ -266,7 +278,7 @@ impl Column {
         Ok(Self { number, name, is_key, is_indexed, is_generated })
     }
 
-    /// Returns why the table or its indexes would have to be stored in another way.
+    /// Returns why the change must be refused, if it would require the table or its indexes to be stored differently.
     fn refusal(&self, old: ColumnDefinition<'_>, new: ColumnDefinition<'_>) -> Option<&'static str> {
         if !new.name().eq_ignore_ascii_case(&self.name) {
             return Some("the new definition has another name; use ALTER TABLE RENAME COLUMN");

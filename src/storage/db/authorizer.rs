@@ -1,13 +1,18 @@
-//! Decides what a client's SQL may do, by allow lists, and finds out what kind of statement it is. SQLite reports both
-//! while it prepares a statement.
+//! Decides what a client's SQL may do, and finds out what kind of statement it is. While SQLite prepares a statement,
+//! it reports each action of the statement to an *authorizer* callback. This module checks the actions against allow
+//! lists, and records them as bits of [`seen`].
 //!
-//! Functions and built-in tables are refused with `not authorized` if their value differs from node to node, and
-//! pragmas if their effect would last longer than the request (`docs/design/hazards.md#h3` and `#h11`). Tools send
-//! pragmas that tune their connection. Here no connection belongs to a client, so these have no effect. [`super::pragmas`] has the lists.
+//! Functions and built-in tables are refused with `not authorized` if their value differs from node to node. Pragmas
+//! are refused if their effect would last longer than the request (`docs/design/hazards.md#h3` and `#h11`). Many tools
+//! send pragmas that only tune their connection. No connection belongs to a single client here, so these pragmas are
+//! accepted and ignored. [`super::pragmas`] has the lists.
 //!
-//! While a statement runs, SQLite itself prepares others: VACUUM attaches a database, and FTS5 reads its shadow tables.
-//! Of these, only what a client can choose is checked: pragmas, because a pragma's table function prepares the pragma
-//! itself; the file of a VACUUM; and the table from which an FTS5 table takes its content.
+//! While a statement runs, SQLite may prepare further statements internally: VACUUM attaches a database, and FTS5 reads
+//! its shadow tables. In these internal statements, only the parts that a client can influence are checked:
+//!
+//! - pragmas, because the table-valued function of a pragma prepares that pragma internally;
+//! - the file that a VACUUM writes to;
+//! - the table from which an FTS5 table takes its content.
 
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::sync::Arc;
@@ -30,7 +35,8 @@ use rqlite_base::sql::Pragma;
 pub enum Role {
     /// Applies entries.
     Writer,
-    /// Runs statements in an overlay. Later, they may become an entry.
+    /// Runs the statements of an interactive transaction in an [overlay](super::overlay). They may become a log entry
+    /// later.
     Overlay,
     /// Serves reads.
     Reader,
@@ -39,23 +45,24 @@ pub enum Role {
 }
 
 impl Role {
-    /// Whether the connection runs what is in log entries, or may get there.
+    /// Whether the connection runs SQL that is in a log entry, or may end up in one. Such SQL must be deterministic.
     pub(super) fn runs_entries(self) -> bool {
         matches!(self, Role::Writer | Role::Overlay)
     }
 }
 
-/// What SQLite reported while it prepared a statement, as bits.
+/// Bit flags for the kinds of actions that SQLite reported to the authorizer while it prepared a statement.
 pub(crate) mod seen {
     pub(crate) const PRAGMA: u32 = 1;
-    /// `PRAGMA optimize`, which is replaced by our own form.
+    /// `PRAGMA optimize`. The writer runs a deterministic variant of it instead.
     pub(crate) const OPTIMIZE: u32 = 1 << 2;
     pub(crate) const INSERT: u32 = 1 << 3;
     /// The statement may change the schema, so statements that were prepared before are stale.
     pub(crate) const SCHEMA: u32 = 1 << 4;
-    /// The statement writes to the planner's statistics directly. A table that is dropped with its own doesn't count.
+    /// The statement writes directly to a table with the planner's statistics. A `DROP TABLE` doesn't count, although
+    /// it deletes the statistics of the dropped table.
     pub(crate) const STATISTICS: u32 = 1 << 5;
-    /// The statement is an INSERT, UPDATE or DELETE, or DDL, which writes to the schema's table.
+    /// The statement is an INSERT, UPDATE or DELETE. DDL has this bit too, because it writes to `sqlite_schema`.
     pub(crate) const WRITE: u32 = 1 << 6;
     pub(crate) const ALTER: u32 = 1 << 7;
     pub(crate) const BEGIN: u32 = 1 << 8;
@@ -70,7 +77,8 @@ pub(crate) mod seen {
     /// The statement may change the schema in another way than by CREATE, ALTER, or the DROP of an ordinary table, an index,
     /// a view or a trigger.
     pub(crate) const UNUSUAL_SCHEMA: u32 = 1 << 14;
-    /// The statement itself is a DELETE or a DROP, and not only one of its triggers. Only the listing of the log uses it.
+    /// The statement itself is a DELETE or a DROP. A DELETE in one of its triggers doesn't count. This bit is only used
+    /// to count deleted rows for the list of writes (`/db/log`).
     pub(crate) const DELETE: u32 = 1 << 15;
     /// The statement drops an ordinary table or a view.
     pub(crate) const DROP_TABLE: u32 = 1 << 16;
@@ -79,7 +87,7 @@ pub(crate) mod seen {
     pub(crate) const CREATE_VIRTUAL: u32 = 1 << 18;
     /// The statement changes the connection's temporary database.
     pub(crate) const TEMPORARY: u32 = 1 << 19;
-    /// A pragma that only asks, and whose answer may differ between nodes.
+    /// A pragma that only returns information, and whose answer may differ between nodes.
     pub(crate) const LOCAL_QUESTION: u32 = 1 << 20;
     /// `PRAGMA incremental_vacuum`, which frees only one page with each step.
     pub(crate) const INCREMENTAL_VACUUM: u32 = 1 << 21;
@@ -94,14 +102,14 @@ const NO_TEMPORARY: &str =
 pub(super) struct Authorizer {
     pub role: Role,
     db: AtomicPtr<ffi::sqlite3>,
-    /// Our own statements are running; they aren't checked.
+    /// Whether internal statements are running, which aren't checked.
     internal: AtomicBool,
     stepping: AtomicBool,
     /// SQL text is being loaded.
     loading: AtomicBool,
     /// The running statement is an ALTER TABLE.
     altering: AtomicBool,
-    /// A pragma that would be refused does nothing instead.
+    /// Whether a pragma that would be refused is turned into a no-op instead.
     ignoring: AtomicBool,
     rules: Mutex<Rules>,
     seen: AtomicU32,
@@ -111,13 +119,14 @@ pub(super) struct Authorizer {
     deleted_from: AtomicU64,
     /// Why something was refused while the last statement was prepared.
     refusal: Mutex<Option<String>>,
-    /// The pragma that was refused then, unless the rules are older than [`Rules::allows_harmless_pragmas`].
+    /// The pragma that was refused while the last statement was prepared. It is recorded only under
+    /// [`Rules::allows_harmless_pragmas`].
     refused_pragma: Mutex<Option<Pragma>>,
     /// What the last statement with [`seen::SAVEPOINT`] does.
     savepoint: Mutex<Option<Savepoint>>,
     /// The value that the last `PRAGMA foreign_keys` sets.
     foreign_keys: Mutex<Option<String>>,
-    /// Table and name of each CREATE INDEX that a writer has prepared.
+    /// Table name and index name of each CREATE INDEX that a writer has prepared.
     indexes: Mutex<Vec<(String, String)>>,
 }
 
@@ -175,7 +184,7 @@ impl Authorizer {
         unsafe { ffi::sqlite3_set_authorizer(connection.handle(), None, std::ptr::null_mut()) };
     }
 
-    /// Runs `work`, whose statements are our own and aren't checked.
+    /// Runs `work` with the checks switched off. This is for the server's own statements.
     pub(crate) fn internally<R>(&self, work: impl FnOnce() -> R) -> R {
         let before = self.internal.swap(true, Ordering::Relaxed);
         let result = work();
@@ -199,7 +208,7 @@ impl Authorizer {
         self.loading.store(loading, Ordering::Relaxed);
     }
 
-    /// Runs `work`, in which a pragma that would be refused does nothing.
+    /// Runs `work`. Meanwhile, a pragma that would be refused is turned into a no-op.
     pub(crate) fn ignoring_pragmas<R>(&self, work: impl FnOnce() -> R) -> R {
         self.ignoring.store(true, Ordering::Relaxed);
         let result = work();
@@ -221,8 +230,8 @@ impl Authorizer {
         self.seen.swap(0, Ordering::Relaxed)
     }
 
-    /// Returns and clears the tables from which the statements that were prepared since the last call can delete rows, also by triggers and
-    /// foreign keys.
+    /// Returns and clears the set of tables from which the statements prepared since the last call can delete rows.
+    /// This includes deletions by triggers and by foreign key actions.
     pub(crate) fn take_deleted_from(&self) -> TableSet {
         TableSet(self.deleted_from.swap(0, Ordering::Relaxed))
     }
@@ -247,7 +256,8 @@ impl Authorizer {
         self.foreign_keys.lock().take()
     }
 
-    /// Returns table and name of each CREATE INDEX that was prepared since the last call, if this is a writer.
+    /// Returns the table name and index name of each CREATE INDEX that was prepared since the last call. Only a writer
+    /// records them.
     pub(crate) fn take_indexes(&self) -> Vec<(String, String)> {
         std::mem::take(&mut self.indexes.lock())
     }
@@ -280,7 +290,8 @@ impl Authorizer {
         if is_statement { self.decide_pragma(action.first, action.second) } else { Verdict::Deny }
     }
 
-    /// Decides about a pragma whose value must not get into the data, but which may be a statement of its own.
+    /// Decides about a pragma that isn't on the allow lists, but that the client has sent as a statement of its own.
+    /// Its value can't get into the data that way, so some such pragmas are allowed or ignored instead of refused.
     fn decide_pragma(&self, name: &str, value: Option<&str>) -> Verdict {
         let (is_reader, has_value) = (self.role == Role::Reader, value.is_some());
         let allows_harmless = self.rules().allows_harmless_pragmas;
@@ -313,15 +324,17 @@ impl Authorizer {
         if self.internal.load(Ordering::Relaxed) || self.role == Role::Internal {
             return true;
         }
-        // A virtual table prepares statements of its own at its first use on a connection. They must not count as a part of the
-        // client's statement, which would then run differently on a node that has just started.
+        // A virtual table prepares internal statements when a connection first uses it. They must not count as a part
+        // of the client's statement. Otherwise that statement would run differently on a node that has just started
+        // than on a node that has used the table before.
+        //
         // SAFETY: SQLite calls the authorizer on the thread that uses the open connection.
         let is_connecting = unsafe { rusqlite::is_connecting(self.db.load(Ordering::Relaxed)) };
         let stepping = is_connecting || self.stepping.load(Ordering::Relaxed);
         let Action { code, first, second, database, is_in_trigger } = *action;
         match code {
             ffi::SQLITE_DELETE => _ = self.deleted_from.fetch_or(TableSet::of(first).0, Ordering::Relaxed),
-            // Another table may get the name.
+            // A rename can give a table's name to another table, so any table may seem to have lost rows.
             ffi::SQLITE_ALTER_TABLE => self.deleted_from.store(TableSet::ALL.0, Ordering::Relaxed),
             _ => {}
         }
@@ -333,8 +346,9 @@ impl Authorizer {
                 self.allows_pragma(first, second.is_some())
             }
             ffi::SQLITE_READ => self.allows_table(first),
-            // VACUUM attaches a temporary file; this is the only sign of a VACUUM. VACUUM INTO attaches a file that the
-            // client has chosen. It is refused, because whether it succeeds depends on the node.
+            // VACUUM attaches a temporary file while it runs, and the authorizer sees nothing else of a VACUUM. VACUUM
+            // INTO attaches a file that the client has named. That is refused, because it could succeed on one node and
+            // fail on another.
             ffi::SQLITE_ATTACH if stepping => {
                 self.see(seen::SCHEMA | seen::UNUSUAL_SCHEMA);
                 first.is_empty()
@@ -358,21 +372,24 @@ impl Authorizer {
                 true
             }
             ffi::SQLITE_SELECT | ffi::SQLITE_RECURSIVE => true,
-            // ALTER TABLE also updates the temporary schema's table. Clients can't do that: SQLite refuses their writes
-            // to the tables of a schema.
+            // ALTER TABLE also updates `sqlite_temp_schema`. Allowing this gives clients nothing, because SQLite itself
+            // refuses their writes to the schema tables.
             ffi::SQLITE_UPDATE if first.starts_with("sqlite_temp_") => true,
-            // This only sorts out what is refused. What is allowed goes on to the arm for its action.
+            // This arm only catches the actions on the temporary database that are refused. An allowed action falls
+            // through to its own arm below.
             _ if database == Some("temp") && !self.allows_temporary() => self.refuse(NO_TEMPORARY),
             ffi::SQLITE_INSERT => {
                 self.see(seen::INSERT | seen::WRITE | written(first));
                 true
             }
-            // SQLite reports a statement before its triggers.
+            // SQLite reports a statement before its triggers. If no write was seen yet, this DELETE is the statement
+            // itself.
             ffi::SQLITE_DELETE if self.seen.load(Ordering::Relaxed) & seen::WRITE == 0 => {
                 self.see(seen::DELETE | seen::WRITE | written(first));
                 true
             }
-            // SQLite deletes what belongs to the table, such as its statistics.
+            // DROP TABLE also deletes the rows that describe the table, such as its statistics. That isn't a direct
+            // write to the statistics.
             ffi::SQLITE_DELETE if !is_in_trigger && self.seen.load(Ordering::Relaxed) & seen::DROP_TABLE != 0 => true,
             ffi::SQLITE_UPDATE | ffi::SQLITE_DELETE => {
                 self.see(seen::WRITE | written(first));
@@ -405,12 +422,13 @@ impl Authorizer {
             | ffi::SQLITE_CREATE_TRIGGER
             | ffi::SQLITE_DROP_INDEX
             | ffi::SQLITE_DROP_TRIGGER
-            // Part of a CREATE INDEX, too.
+            // SQLite also reports a REINDEX as a part of each CREATE INDEX.
             | ffi::SQLITE_REINDEX => {
                 self.see(seen::SCHEMA);
                 true
             }
-            // ANALYZE, temporary objects, the end of a virtual table, and anything that a later SQLite adds.
+            // ANALYZE, temporary objects, the DROP of a virtual table, and any action that a later version of SQLite
+            // adds.
             _ => {
                 self.see(seen::SCHEMA | seen::UNUSUAL_SCHEMA);
                 true
@@ -418,14 +436,16 @@ impl Authorizer {
         }
     }
 
-    /// SQLite also asks about the functions in a column's DEFAULT whenever the column is used, even if they don't exist. A database of
-    /// another program can have such defaults. SQLite itself fails any statement that would really call such a function.
+    /// Whether a statement may name this function. Unknown functions are allowed under the current rules, because
+    /// SQLite asks about the functions in a column's DEFAULT whenever the column is used, even if they don't exist. A
+    /// database that another program has created can have such defaults. If a statement would really call an unknown
+    /// function, SQLite itself fails it.
     fn allows_function(&self, name: &str) -> bool {
         let is_refused = || REFUSED_FUNCTIONS.iter().any(|refused| refused.eq_ignore_ascii_case(name));
         is_function_allowed(name) || (self.rules().allows_unknown_functions && !is_refused())
     }
 
-    /// Whether a statement may change the temporary database. If so, notes that it does.
+    /// Whether a statement may change the temporary database. If it may, this records [`seen::TEMPORARY`].
     fn allows_temporary(&self) -> bool {
         let is_allowed = self.role.runs_entries() && self.rules().allows_temporary_tables;
         self.see(if is_allowed { seen::TEMPORARY } else { 0 });
@@ -453,10 +473,10 @@ impl Authorizer {
 
     fn allows_pragma(&self, name: &str, has_value: bool) -> bool {
         let rule = |list| lists(list, name, has_value);
-        // ALTER TABLE ADD COLUMN runs a quick_check of the existing rows. No statement of a client is prepared while it
-        // runs.
+        // ALTER TABLE ADD COLUMN runs a `quick_check` of the existing rows. No client's statement is prepared while the
+        // ALTER TABLE runs, so this `quick_check` can only be SQLite's own.
         let is_sqlites_own = self.altering.load(Ordering::Relaxed) && name.eq_ignore_ascii_case("quick_check");
-        // Dumps of virtual tables write to the schema's table. The database is checked after such a load.
+        // The dump of a virtual table writes directly to `sqlite_schema`. The database is checked after such a load.
         let is_loaders = self.loading.load(Ordering::Relaxed) && name.eq_ignore_ascii_case("writable_schema");
         rule(PRAGMAS)
             || is_loaders
@@ -474,8 +494,9 @@ impl Authorizer {
         match name.get(..7) {
             Some(prefix) if prefix.eq_ignore_ascii_case("pragma_") => {
                 let pragma = &name[7..];
-                // FTS5 itself uses data_version while it runs. As a table, it would let a client store a counter that
-                // differs from node to node. `pragma_optimize` would choose its tables by what the connection has
+                // These two pragmas are refused as table-valued functions. `data_version` is on the allow list because
+                // FTS5 uses it internally, but as a table it would let a client store a counter that differs from node
+                // to node. `pragma_optimize` would choose the tables to analyse by the queries that this connection has
                 // planned before.
                 let is_pragma_only = ["data_version", "optimize"].iter().any(|name| name.eq_ignore_ascii_case(pragma));
                 let is_sqlites_own =
@@ -489,7 +510,8 @@ impl Authorizer {
 
 /// An action that SQLite asks the authorizer about.
 ///
-/// Source: <https://sqlite.org/c3ref/c_alter_table.html>, which lists the meaning of the texts for each code.
+/// Source: <https://sqlite.org/c3ref/c_alter_table.html>, which lists the meaning of the string arguments for each
+/// code.
 struct Action<'a> {
     code: c_int,
     first: &'a str,
@@ -498,7 +520,8 @@ struct Action<'a> {
     is_in_trigger: bool,
 }
 
-/// The callback for SQLite. rusqlite's own one panics if a name isn't UTF-8, and a loaded file can contain such names.
+/// The authorizer callback that SQLite calls. rusqlite's callback isn't used, because it panics if a name isn't UTF-8,
+/// and a loaded file can contain such names.
 unsafe extern "C" fn authorize(
     context: *mut c_void,
     code: c_int,

@@ -1,11 +1,11 @@
-//! Checks the parts of an auto-vacuum database that `PRAGMA integrity_check` may leave out.
+//! Checks the parts of an auto-vacuum database that `PRAGMA integrity_check` may skip.
 //!
-//! Such a file has pointer maps: pages that say of each other page what refers to it. SQLite needs them to move pages
-//! when it commits. It also stores the last root page of all tables and indexes in the header. If these are wrong, the
-//! file can be read, but not written.
+//! Such a file has *pointer maps*: pages that record, for every other page, which page refers to it. SQLite needs them
+//! to move pages when it commits. SQLite also stores the highest root page of all tables and indexes in the file's
+//! header. If the maps or this number are wrong, the file can be read, but not written.
 //!
-//! SQLite 3.54 doesn't check them if a view or a virtual table happens to come first in its list of tables: it takes
-//! the missing root page for a sign that it shall check a single table.
+//! SQLite 3.54 skips these checks if a view or a virtual table happens to come first in its list of tables. Such an
+//! object has no root page, and SQLite mistakes that for a request to check only a single table.
 //!
 //! Source: <https://sqlite.org/fileformat2.html#pointer_map_or_ptrmap_pages>.
 
@@ -19,10 +19,10 @@ use rqlite_base::world::File;
 /// An entry of a pointer map for a page that is the root of a table or an index, so that nothing refers to it.
 const ROOT: [u8; 5] = [1, 0, 0, 0, 0];
 
-/// Where the pointer maps are.
+/// The positions of the pointer maps in a file.
 struct Maps {
     page_size: u64,
-    /// Number of pages that a map describes. They follow it.
+    /// Number of pages that one map describes. These are the pages directly after the map.
     described: u64,
     /// The page with the bytes that SQLite locks. It is never used.
     lock_page: u64,
@@ -66,7 +66,8 @@ impl Maps {
         Self { page_size, described: usable / 5, lock_page: (1 << 30) / page_size + 1 }
     }
 
-    /// Returns where in the file the entry of `page` is, or `None` if `page` can't have one. The first map is page 2.
+    /// Returns the file offset of the pointer map entry for `page`, or `None` if `page` can't have an entry. The first
+    /// map is page 2.
     fn entry_of(&self, page: u32) -> Option<u64> {
         let page = u64::from(page);
         let mut map = (page - 2) / (self.described + 1) * (self.described + 1) + 2;

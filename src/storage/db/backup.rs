@@ -1,9 +1,10 @@
-//! Produces the bytes of a backup, piece by piece, from a pinned file. `store/backup` uses it for `/db/backup` and for
-//! automatic backups.
+//! Produces the bytes of a backup, piece by piece, from a [pinned](super::pin) main file. `src/store/backup.rs` uses
+//! this module for `/db/backup` and for automatic backups.
 //!
-//! A binary backup is read directly from the pin, and so is a SQL dump, with SQLite in between (`db/image/pinned`). For a
-//! VACUUM, SQLite works on a copy in `tmp/`, which is made at the disk's speed. So neither a dump nor a slow client keeps a
-//! checkpoint waiting (`docs/design/hazards.md#h15`).
+//! A binary backup is read directly from the pin. For a SQL dump, SQLite opens the pin as a database
+//! (`src/storage/db/image/pinned.rs`). For a vacuumed backup, SQLite works on a copy in `tmp/`, which is made as fast
+//! as the disk allows. In none of these cases does a slow dump or a slow client block a checkpoint
+//! (`docs/design/hazards.md#h15`).
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -39,7 +40,7 @@ pub enum Format {
     Sql { tables: Vec<String> },
 }
 
-/// A backup in progress, before compression. It has its own lane.
+/// A backup in progress, before compression. Each producer runs on a lane of its own.
 pub struct Producer(Input);
 
 enum Input {
@@ -108,14 +109,15 @@ impl Producer {
         Ok(BackupDigest { sha256: format!("{:x}", sha256.finalize()), size })
     }
 
-    /// Announces a call of [`Producer::rewind`]. To be called before the first piece.
+    /// Declares that the backup will be read again after a [`Producer::rewind`], so that the pin keeps the parts that
+    /// were already read. Must be called before the first piece is read.
     pub fn read_twice(&self) {
         if let Input::Pinned { pin, .. } = &self.0 {
             pin.read_in_any_order();
         }
     }
 
-    /// Goes back to the beginning. The same pieces come again.
+    /// Restarts the backup from the beginning. The second pass returns the same pieces as the first.
     pub fn rewind(&mut self) -> io::Result<()> {
         match &mut self.0 {
             Input::Pinned { pin, sent, .. } => {
@@ -150,7 +152,7 @@ impl Producer {
             Input::Dump { dump, pin, .. } => {
                 let mut bytes = Vec::with_capacity(PIECE);
                 let advanced = dump.advance(&mut bytes, PIECE);
-                // SQLite only knows that a page can't be read.
+                // If the pin was ended, SQLite only reports that a page can't be read. The pin knows the real reason.
                 let progress = advanced.map_err(|error| pin.end_reason().unwrap_or_else(|| io::Error::other(error)))?;
                 Ok(Piece { bytes, is_last: progress == Progress::Finished })
             }
@@ -172,7 +174,8 @@ impl Spool {
         Ok(Self { file, size: 0, disk: disk.clone(), temporary })
     }
 
-    /// Appends `bytes`. Fails before writes to the database would run out of disk space.
+    /// Appends `bytes`. Fails early if the disk is nearly full, so that the remaining space is left for writes to the
+    /// database.
     pub fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         if self.disk.free_space(self.temporary.path())? < COPY_FREE_MIN {
             return Err(io::ErrorKind::StorageFull.into());
@@ -189,7 +192,8 @@ fn dump(pin: &Arc<FilePin>, tables: &[String]) -> io::Result<Box<Dump>> {
     Ok(Box::new(Dump::new(connection, tables).map_err(io::Error::other)?))
 }
 
-/// Copies the pinned file to `path`, and vacuums the copy. Once it is copied, the pin doesn't keep checkpoints waiting.
+/// Copies the pinned file to `path`, and vacuums the copy. Once the file is copied, the pin no longer blocks
+/// checkpoints.
 fn vacuumed(pin: &FilePin, disk: &Arc<dyn Disk>, path: PathBuf) -> io::Result<Spool> {
     let mut copy = Spool::create(disk, path)?;
     while copy.size < pin.size {
@@ -210,9 +214,10 @@ fn vacuum(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     connection.raw.execute_batch("VACUUM").map_err(|error| io::Error::other(SqlError::from(error)))
 }
 
-/// Switches the copy to a rollback journal. Otherwise VACUUM would write to a WAL, which isn't part of the backup. If
-/// SQLite can't leave WAL mode, the row that the pragma returns says so. If the change can't be committed, there is an
-/// error after that row, so all rows are read.
+/// Switches the copy to a rollback journal. Otherwise VACUUM would write to a WAL, which isn't part of the backup.
+///
+/// The pragma can fail in two ways. If SQLite can't leave WAL mode, the returned row names the old mode. If the change
+/// can't be committed, the error comes only after that row, which is why all rows are read.
 fn leave_wal_mode(connection: &Connection) -> io::Result<()> {
     let left = || -> rusqlite::Result<String> {
         let mut statement = connection.raw.prepare("PRAGMA journal_mode=delete")?;

@@ -1,22 +1,28 @@
 //! Limits how long a statement may run.
 //!
-//! On the writer the limit is a number of VM steps that comes with the log entry, so every node ends a statement at the
-//! same point. On a reader it is a deadline. SQLite calls the progress handler every [`STEPS_PER_CALL`] steps. The handler also ends
-//! the statements of a job that was cancelled, which those of the writer never are.
+//! On the writer, the limit is a *budget*: a number of steps of SQLite's virtual machine (VM), which comes with the log
+//! entry. Every node therefore stops a statement at the same point. On a reader, the limit is a deadline. Both are
+//! checked in the progress handler, which SQLite calls every [`STEPS_PER_CALL`] steps. The handler also stops the
+//! statements of a cancelled job. The writer's jobs are never cancelled.
 //!
-//! The count must not depend on what a node did before (`docs/design/hazards.md#h9`). Two things would make it so:
+//! The step count must not depend on what a node did before (`docs/design/hazards.md#h9`). There are two ways in which
+//! it could:
 //!
-//! - SQLite also calls the handler while it prepares a statement. So steps count only while a statement runs, and
-//!   `sqlite/changes.rs` leaves out the calls for what FTS5 prepares meanwhile.
-//! - The step counter of a prepared statement survives a reset. So it is set to 0 before each run of a client's
-//!   statement. SQLite also prepares statements of its own, for FTS5, which run inside a client's statement. Their
-//!   steps count for that statement, so that a loop in them ends, and their counters are set to 0 at the start of each
-//!   request.
+//! - SQLite also calls the handler while it prepares a statement, which a node skips if the statement is in its cache.
+//!   Steps therefore count only while a statement runs, and `src/sqlite/changes.rs` suppresses the calls for the
+//!   statements that FTS5 prepares meanwhile.
+//! - The step counter of a prepared statement survives a reset. It is therefore set to 0 before each run of a client's
+//!   statement. SQLite also prepares internal statements for FTS5, which run inside a client's statement. Their steps
+//!   are charged to the client's statement, so that an endless loop in them is stopped. Their counters are set to 0 at
+//!   the start of each request.
 //!
-//! A single step can work on a value of a gigabyte. So large allocations are charged too: each value that is built or
-//! read needs one. Small ones aren't, because whether SQLite makes them depends on what is in the connection's cache.
-//! For a log entry, there is also a limit on the large allocations that a statement holds at the same time. Otherwise a
-//! node with too little memory for a statement would end at each start.
+//! A single step can process a value of a gigabyte, so steps alone don't bound the time. Large allocations are charged
+//! too, because each large value that is built or read needs one. Small allocations aren't charged, because whether
+//! SQLite makes them depends on what is in the connection's cache.
+//!
+//! For a log entry, there is also a limit on the large allocations that a statement holds at the same time. Without it,
+//! a node that has too little memory for a statement would crash, and crash again each time it restarts and applies the
+//! entry.
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
@@ -42,8 +48,8 @@ pub const STATEMENT_STEPS: u64 = 4_000_000_000;
 /// Bytes of large allocations that cost as much as [`STEPS_PER_CALL`] steps.
 const BYTES_PER_CALL: i64 = 1 << 20;
 
-/// Size in bytes from which an allocation is charged. SQLite's page cache begins with an allocation of 1.3 MiB if pages
-/// have 64 KiB, which must not count.
+/// Allocations of this many bytes or more are charged. With a page size of 64 KiB, SQLite's page cache begins with an
+/// allocation of 1.3 MiB, which must stay below this threshold.
 const LARGE: i32 = 2 << 20;
 
 /// Bytes of large allocations that a statement of a log entry may hold at the same time, if the entry sets no lower limit.
@@ -53,8 +59,8 @@ thread_local! {
     /// What the statement on this thread may still spend, in bytes (see [`BYTES_PER_CALL`]).
     static LEFT: Cell<i64> = const { Cell::new(i64::MAX) };
 
-    /// The large allocations that the statement on this thread has made and still holds. Earlier ones don't count,
-    /// because they differ from node to node.
+    /// The large allocations that the statement on this thread has made and still holds. Allocations from before the
+    /// statement don't count, because they differ from node to node.
     static HELD: RefCell<Held> = const { RefCell::new(Held { blocks: Vec::new(), max: i64::MAX, is_refused: false }) };
 }
 
@@ -80,8 +86,8 @@ pub(super) fn statement_bytes(limits: &Limits) -> i64 {
     }
 }
 
-/// Names the limit in the error of a statement that could hold at most `held` bytes. `is_refused` says whether it tried
-/// to allocate more.
+/// Adds the memory limit to the message of an out-of-memory `error`, if the limit has caused it. `held` is the limit in
+/// bytes, and `is_refused` says whether the statement tried to exceed it.
 pub(super) fn explain(error: SqlError, is_refused: bool, held: i64) -> SqlError {
     if !is_refused || error.primary() != ffi::SQLITE_NOMEM {
         return error;
@@ -116,7 +122,7 @@ pub(super) fn took(address: usize, bytes: i32) {
 
 /// Records that memory was freed.
 pub(super) fn record_free(address: usize) {
-    // A thread that ends can free memory after its thread-local variables are gone.
+    // A thread that is exiting can free memory after its thread-local variables were destroyed.
     let _ = HELD.try_with(|held| {
         let blocks = &mut held.borrow_mut().blocks;
         if let Some(at) = blocks.iter().position(|(block, _)| *block == address) {
@@ -169,12 +175,14 @@ impl Budget {
         self.request_left.load(Ordering::Relaxed)
     }
 
-    /// Returns about how many milliseconds the request has taken so far, if it has no limit. The number is the same at each run.
+    /// Returns the approximate run time of the request so far, in milliseconds. It is only meaningful if the request
+    /// has no limit. The number is derived from the budget and not from a clock, so it is the same at each run.
     pub(crate) fn request_ms(&self) -> u64 {
         ((i64::MAX - self.request_left()) / BYTES_PER_CALL) as u64
     }
 
-    /// Sets the request's budget back to `left`, after what was charged since then was undone.
+    /// Resets the request's budget to `left`, an earlier value of [`Budget::request_left`]. Called when the work that
+    /// was charged since then has been rolled back.
     pub(crate) fn restore(&self, left: i64) {
         self.request_left.store(left, Ordering::Relaxed);
         self.expired.store(false, Ordering::Relaxed);
@@ -193,7 +201,8 @@ impl Budget {
             || self.deadline.lock().is_some_and(|deadline| Instant::now() >= deadline)
     }
 
-    /// Runs `work`, and charges its steps to the budget. `steps` is the limit for this statement alone. 0: it has none.
+    /// Runs `work`, and charges its steps to the request's budget. `steps` is an additional limit for this statement
+    /// alone, or 0 for none.
     pub(crate) fn charge<R>(&self, steps: u64, work: impl FnOnce() -> R) -> R {
         let max = bytes(steps).min(self.request_left.load(Ordering::Relaxed));
         LEFT.set(max);

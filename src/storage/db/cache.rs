@@ -7,8 +7,8 @@ use super::authorizer::seen;
 use super::statement::Statement;
 use super::table_set::TableSet;
 
-/// Length in bytes of the longest SQL text that is cached. Longer texts usually contain their values, so the same text
-/// rarely comes again.
+/// Length in bytes of the longest SQL string that is cached. Longer strings usually contain their values as literals,
+/// so they are rarely sent twice.
 pub(super) const TEXT_MAX: usize = 4 << 10;
 
 /// Number of statements that a connection keeps. That is enough for most applications.
@@ -30,20 +30,21 @@ impl Cached {
         Self { statement, seen, pragmas: Pragmas::default(), deletes_from: TableSet::default() }
     }
 
-    /// Whether /db/request treats the statement as a read. SQLite takes the question `PRAGMA journal_mode` for a write.
+    /// Whether `/db/request` treats the statement as a read. SQLite reports `PRAGMA journal_mode` as a write even if it
+    /// only queries the mode, so such pragmas are added here.
     pub(super) fn is_read(&self) -> bool {
         self.statement.is_read() || self.seen & seen::LOCAL_QUESTION != 0
     }
 }
 
-/// The cached statements of one connection. Those that are running are not in it. The least recently used statement is
-/// dropped first.
+/// The cached statements of one connection. A statement is taken out of the cache while it runs. The least recently
+/// used statement is evicted first.
 pub(super) struct StatementCache {
-    /// The last statement used, which is most often also the next one: finding it needs no hash and no allocation.
-    /// `None`: it is running.
+    /// The key and the statement that were used last. That statement is most often also the next one, and finding it
+    /// here needs no hash and no allocation. The statement is `None` while it runs.
     recent: (Vec<u8>, Option<Cached>),
     others: LruCache<Vec<u8>, Cached>,
-    /// The memory of the `others`, and its limit.
+    /// Bytes of memory that the statements in `others` take, and the limit on these bytes.
     bytes: usize,
     bytes_max: usize,
     /// A buffer for the key that is looked up.
@@ -51,7 +52,8 @@ pub(super) struct StatementCache {
 }
 
 impl StatementCache {
-    /// Creates a cache for the last statement used, and for others that take up to `bytes_max` together.
+    /// Creates an empty cache. It holds the last statement used, and further statements that take up to `bytes_max`
+    /// bytes together.
     pub(crate) fn new(bytes_max: usize) -> Self {
         Self { recent: Default::default(), others: LruCache::new_unbounded(), bytes: 0, bytes_max, key: Vec::new() }
     }

@@ -1,8 +1,9 @@
-//! Records which rows an entry changes. SQLite reports each change before it makes it, also those of triggers and of
-//! foreign keys.
+//! Records which rows an entry changes, for change data capture. SQLite's preupdate hook reports each change before
+//! SQLite makes it, including the changes by triggers and foreign key actions.
 //!
-//! Whether changes are recorded is replicated state. It must be the same on all nodes: a DELETE of all rows takes more
-//! steps if SQLite has to report each of them, and these steps count for the statement's budget.
+//! Whether changes are recorded is replicated state, because it must be the same on all nodes. A DELETE of all rows
+//! takes more steps if SQLite has to report each row, and these steps are charged to the statement's budget. If only
+//! some nodes recorded changes, the statement could time out on those nodes alone.
 
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use super::connection::Connection;
 use super::{fault, growth};
 use crate::changes::{Change, Kind, Mark, Operation, Queue, Value};
 
-/// Records changes in a queue. Clones record in the same one.
+/// Records changes in a queue. All clones share the same queue.
 #[derive(Clone)]
 pub struct Capture(Arc<Mutex<Recorder>>);
 
@@ -26,11 +27,13 @@ struct Recorder {
     entry: (u64, u64),
     /// Number of the entry's transactions so far that have changed rows.
     transaction: u32,
-    /// Where the open transaction begins, and `transaction` at that point.
+    /// The position in the queue at which the open transaction begins, and the value of `transaction` at that point. A
+    /// rollback restores both.
     begins: (Mark, u32),
-    /// Where the running statement begins.
+    /// The position in the queue at which the running statement begins.
     statement: Mark,
-    /// Number of the next change when `transaction` was raised last.
+    /// The queue's next change number at the time when `transaction` was last incremented. If the queue has moved on
+    /// since, the current transaction has changed rows.
     counted: u64,
     savepoints: Vec<(String, Mark)>,
 }
@@ -92,15 +95,17 @@ impl Capture {
         state.statement = state.queue.mark();
     }
 
-    /// Called after a statement has run on `connection`. `seen` is what the authorizer saw in it. `is_transaction`: to its client, the statement
-    /// is a transaction, although it is a part of the shared one.
+    /// Called after a statement has run on `connection`. `seen` is what the authorizer saw in the statement.
+    /// `is_transaction` is true if the client sees the statement as a transaction of its own, although it ran in the
+    /// [shared transaction](super::shared).
     pub(super) fn end_statement(&self, connection: &Connection, seen: u32, has_failed: bool, is_transaction: bool) {
         let is_over = connection.is_autocommit();
         // SAFETY: the connection is open.
         let has_effect = unsafe { ffi::sqlite3_changes64(connection.handle()) } != 0;
         let mut state = self.state();
         if has_failed && !is_over && !has_effect {
-            // SQLite has undone the statement, but not the transaction. A statement with `OR FAIL` isn't undone.
+            // SQLite has rolled back the statement, but not the transaction, so only the statement's changes are
+            // discarded. A statement with `OR FAIL` isn't rolled back, and keeps the changes that it has made.
             let statement = state.statement;
             state.queue.cut(statement);
         }
@@ -112,14 +117,16 @@ impl Capture {
         }
     }
 
-    /// Called at the end of a request's transaction. It isn't committed yet if it is a part of the shared one.
+    /// Called at the end of a request's transaction. `is_committed` is false if the request is a part of the shared
+    /// transaction, which is committed later.
     pub(super) fn end_transaction(&self, is_committed: bool) {
         self.state().end_transaction(is_committed);
     }
 }
 
 impl Recorder {
-    /// Called at the end of a transaction, or of a statement that should have had one of its own.
+    /// Called at the end of what a client sees as one transaction. That can be a single statement in the shared
+    /// transaction.
     fn end_transaction(&mut self, is_committed: bool) {
         let now = self.queue.mark();
         if now.next() != self.counted {
@@ -132,7 +139,8 @@ impl Recorder {
         }
     }
 
-    /// Does what a SAVEPOINT, RELEASE or ROLLBACK TO has done in the database.
+    /// Mirrors a SAVEPOINT, RELEASE or ROLLBACK TO in the queue, so that changes which were rolled back aren't
+    /// delivered.
     fn follow(&mut self, savepoint: Option<Savepoint>) {
         let Some(Savepoint { operation, name }) = savepoint else { return };
         let at = self.savepoints.iter().rposition(|(known, _)| known.eq_ignore_ascii_case(&name));
@@ -148,7 +156,8 @@ impl Recorder {
 
     /// Records a change. Returns false if the statement must end.
     fn record(&mut self, change: Change) -> bool {
-        // The nodes need the space until the change is delivered.
+        // Every node stores the change on disk until it is delivered, so it counts towards the entry's limit on disk
+        // space.
         if !growth::take(change.encoded_len() as u64) {
             return false;
         }
@@ -182,7 +191,7 @@ unsafe extern "C" fn before_change(
     let reported = columns.enumerate().filter(|(_, (_, is_virtual))| !is_virtual);
     let (numbers, columns): (Vec<usize>, Vec<String>) = reported.map(|(n, (name, _))| (n, name)).unzip();
     if columns.is_empty() {
-        // A virtual table keeps its data there, which is of no use to consumers.
+        // This is a shadow table, in which a virtual table keeps its data. Its rows are of no use to consumers.
         return;
     }
     let mut state = state.lock();
@@ -246,8 +255,8 @@ unsafe fn value(
     Value { kind }
 }
 
-/// SQLite calls this before it commits. Returns 1 if the transaction has taken too much space, which rolls it back. SQLite
-/// itself notices that only if it writes a page.
+/// SQLite calls this before it commits. Returns 1 if the transaction has exceeded its limit on disk space, which makes
+/// SQLite roll it back. Without this hook, SQLite would notice the exceeded limit only if it wrote another page.
 unsafe extern "C" fn may_not_commit(_: *mut c_void) -> c_int {
     growth::is_over().into()
 }

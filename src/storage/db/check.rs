@@ -1,10 +1,11 @@
 //! Checks whether a file is a database that this node can load. This happens before the load is proposed to the
 //! cluster.
 //!
-//! The check finds what SQLite's `integrity_check` finds. It distinguishes damage from what another version of SQLite computes
-//! differently, which [`rebuild`] repairs.
+//! The check finds the same problems as SQLite's `integrity_check`, but divides them into two kinds. Real damage makes
+//! the file invalid. An index or a generated column is merely *stale* if the SQLite that wrote the file computed other
+//! values for it than this SQLite does. [`rebuild`] repairs what is stale.
 //!
-//! The file may be malicious: the check only reads it, with `trusted_schema=OFF` and in defensive mode.
+//! The file may be malicious, so the check only reads it, with `trusted_schema=OFF` and in defensive mode.
 
 mod derived;
 mod missing;
@@ -33,7 +34,7 @@ use rqlite_base::world::{Disk, File};
 /// The beginning of every SQLite file. rqlite checks only these 13 bytes.
 pub const MAGIC: &[u8; 13] = b"SQLite format";
 
-/// SQLite begins its complaints about pages with this line.
+/// `integrity_check` puts this line before its messages about damaged pages.
 const ABOUT_PAGES: &str = "*** in database main ***\n";
 
 /// Why a file was refused.
@@ -74,42 +75,47 @@ impl From<Defect> for SqlError {
 /// What a check has found in a file that isn't damaged.
 #[derive(Debug, Default)]
 pub struct Findings {
-    /// Sentences about constraints that don't hold in this SQLite, and about what the schema needs, but this program doesn't have.
+    /// Warnings for the client. They name constraints that don't hold in this SQLite, and things that the schema needs
+    /// but this program doesn't have.
     pub warnings: Vec<String>,
     /// Indexes and columns for which this SQLite computes other values.
     stale: Vec<Item>,
 }
 
-/// Checks the whole file at `path`, on this thread. The file is never changed, so it passes if a load would have to [`rebuild`]
-/// something.
+/// Checks the whole file at `path`, on this thread. The file is never changed. It also passes if a load would have to
+/// [`rebuild`] a part of it.
 pub fn check(disk: &dyn Disk, path: &Path) -> Result<(), CheckError> {
     parts::check_here(disk, path).map(drop)
 }
 
-/// Returns SQLite's first complaint about the pages of the pinned file. This takes much less time than [`check`].
+/// Returns SQLite's first message about damaged pages in the pinned file, if there is one. This takes much less time
+/// than [`check`].
 pub fn destroyed_in_pin(pin: &Arc<FilePin>) -> Option<String> {
     destroyed(pinned::open(pin))
 }
 
-/// Does the same for the file at `path`.
+/// Like [`destroyed_in_pin`], for the file at `path`.
 pub fn destroyed_in_file(disk: &dyn Disk, path: &Path) -> Option<String> {
     destroyed(Connection::open(path, disk.sqlite_vfs(), Role::Internal))
 }
 
 fn destroyed(connection: Result<Connection, SqlError>) -> Option<String> {
     let first = connection.and_then(|connection| {
-        // The complaints about pages come first.
+        // SQLite reports damaged pages before any other problem, so the first message is enough.
         Ok(connection.raw.query_row("PRAGMA quick_check(1)", [], |row| row.get::<_, String>(0))?)
     });
     match first {
         Ok(complaint) => complaint.strip_prefix(ABOUT_PAGES).map(one_line),
-        // Whoever reads the file next meets other errors itself.
+        // Other errors are ignored here. The code that reads the file next will get them too.
         Err(error) => error.is_about_pages().then_some(error.message),
     }
 }
 
-/// Checks the temporary file at `path` on this thread, and does the [`rebuild`] that it needs. Returns the warnings. `is_intact`: a
-/// checksum has shown that the file is as its SQLite wrote it, so only what that one has computed is checked.
+/// Checks the temporary file at `path` on this thread, and runs a [`rebuild`] if the file needs one. Returns the
+/// warnings.
+///
+/// `is_intact` means that a checksum has already shown the file to be exactly as another SQLite wrote it. Only the
+/// values that this other SQLite has computed are checked then.
 pub fn adapt(disk: &dyn Disk, path: &Path, is_intact: bool) -> Result<Vec<String>, CheckError> {
     let find = || if is_intact { parts::check_computed(disk, path) } else { parts::check_here(disk, path) };
     let mut findings = find()?;
@@ -146,8 +152,8 @@ impl Findings {
     }
 }
 
-/// Prepares a checked file to become the next generation of the database: it is in WAL mode, complete without its WAL,
-/// and synced.
+/// Prepares a checked file to become the next generation of the database. Afterwards the file is in WAL mode, is
+/// complete without its WAL, and is synced.
 pub fn prepare(disk: &dyn Disk, path: &Path) -> Result<(), SqlError> {
     let connection = Connection::open(path, disk.sqlite_vfs(), Role::Writer)?;
     connection.raw.query_row("SELECT count(*) FROM sqlite_schema", [], |_| Ok(()))?;
@@ -178,7 +184,7 @@ fn failed(error: impl ToString) -> SqlError {
     SqlError::new(ffi::SQLITE_IOERR, error.to_string())
 }
 
-/// Checks the header and the size of the file. SQLite would notice errors there only late, or would repair them
+/// Checks the header and the size of the file. SQLite would detect errors in these only later, or would repair them
 /// silently.
 fn check_header(file: &dyn File) -> Result<(), CheckError> {
     let invalid = |why: String| Err(CheckError::Invalid(why));
@@ -212,7 +218,8 @@ fn check_header(file: &dyn File) -> Result<(), CheckError> {
     Ok(())
 }
 
-/// Runs `work`, and distinguishes a defect from a failed read, which SQLite also reports as damage.
+/// Runs `work`, and distinguishes a defect of the file from an I/O error on this node. SQLite reports both as damage,
+/// but the VFS records only the I/O error as a fault.
 fn watch_faults<T>(work: impl FnOnce() -> Result<T, Defect>) -> Result<T, CheckError> {
     fault::clear();
     let result = work();
@@ -234,7 +241,7 @@ fn open_untrusted(path: &Path, vfs: &str) -> Result<Raw, SqlError> {
     Ok(connection)
 }
 
-/// Whether an expression of the schema has failed, as opposed to reading the file.
+/// Whether `error` comes from evaluating an expression in the schema, and not from reading the file.
 fn is_expression_error(error: &rusqlite::Error) -> bool {
     error.sqlite_error().is_some_and(|error| error.extended_code & 0xff == ffi::SQLITE_ERROR)
 }
@@ -243,7 +250,7 @@ fn describe(error: rusqlite::Error) -> String {
     Defect::from(error).to_string()
 }
 
-/// Returns a name for a message.
+/// Formats a name from the schema for use in a one-line message.
 fn display_name(name: &CStr) -> String {
     one_line(&name.to_string_lossy())
 }

@@ -1,27 +1,31 @@
-//! Checkpoints: they copy the WAL into the main file, which moves it from one applied state to the next.
+//! Checkpoints. A checkpoint copies the WAL into the main file, and thereby moves the main file from one applied state
+//! to the next.
 //!
-//! Between checkpoints the main file doesn't change. Every write goes to the WAL, which is not synced: after a crash its
-//! content is discarded, and the log is replayed from the last checkpoint. A checkpoint to the applied state T runs in
-//! these steps (`docs/design/hazards.md#h1` and `#h2` say what goes wrong without them):
+//! Between checkpoints the main file doesn't change. Every write goes to the WAL, which is not synced: after a crash
+//! its content is discarded, and the log is replayed from the last checkpoint. A checkpoint to the applied state T runs
+//! in these steps (`docs/design/hazards.md#h1` and `#h2` say what goes wrong without them):
 //!
 //! ```text
-//! F = frames of the WAL; verify their pages      a damaged WAL is found while the log can still replace it
-//! sync WAL; sync db/ the first time              everything up to T is durable, in the WAL
-//! db.state = checkpointing(T, F)                 from here on, a start after a crash completes the checkpoint
-//! wal_checkpoint(TRUNCATE), synchronous=FULL     copies frames into the main file, and syncs it with its checksums
-//! db.state = clean(T)                            only if every frame was copied; otherwise it is tried again
+//! F = frames of the WAL; verify their pages     finds a damaged WAL while the log can still replace it
+//! sync WAL; sync db/ the first time             everything up to T is durable, in the WAL
+//! db.state = checkpointing(T, F)                from here on, startup after a crash completes the checkpoint
+//! wal_checkpoint(TRUNCATE), synchronous=FULL    copies frames into the main file, and syncs it with its checksums
+//! db.state = clean(T)                           only if every frame was copied; otherwise it is tried again
 //! ```
 //!
 //! If there is much to copy, most of it is copied in the background while the writer goes on. After the first three
-//! steps, a second connection runs `wal_checkpoint(PASSIVE)`, and an open read transaction keeps it from copying
-//! anything beyond frame F. The main file then contains no consistent state, because SQLite skips each page that was
-//! written again after F. So the steps above run once more for the rest, in a short pause. If a long statement was applied
-//! meanwhile, the rest is large, and is copied in the background too (`raft/machine/steps`).
+//! steps, a second connection runs `wal_checkpoint(PASSIVE)`. An open read transaction keeps that connection from
+//! copying anything beyond frame F. The main file then contains no consistent state, because SQLite skips each page
+//! that was written again after F. All steps therefore run once more for the remaining pages, while the writer pauses
+//! briefly. If a long statement was applied meanwhile, many pages remain, and these are copied in the background too
+//! (`src/raft/machine/steps.rs`).
 //!
-//! Some file systems take a second to free 1 GB. So a long WAL is first used again from its beginning
-//! ([`Database::checkpoint_keeping_wal`]), and then shortened in steps ([`Database::truncate_wal`]).
+//! Some file systems take a second to free 1 GB, which would block the writer. A long WAL is therefore not truncated at
+//! once. It is first reused from its beginning ([`Database::checkpoint_keeping_wal`]), and then shortened in steps
+//! ([`Database::truncate_wal`]).
 //!
-//! Assertions guard this order. They look only at memory, so no disk and no damaged file can make them fail.
+//! Assertions guard the order of the steps. They look only at values in memory, so neither a failing disk nor a damaged
+//! file can make them fail.
 
 use std::io;
 use std::sync::Arc;
@@ -46,17 +50,18 @@ use rqlite_base::world::{File, Open};
 pub enum Outcome {
     /// The main file contains the applied state.
     Clean,
-    /// A connection that isn't a [snapshot](super::read_snapshot) reads an older state. Nothing is lost; try again.
+    /// Another connection, which isn't a [read snapshot](super::read_snapshot), still reads an older state, so not all
+    /// frames could be copied. Nothing is lost; try again.
     Busy,
-    /// A pin still reads the main file. Copy the rest to a spool file first ([`super::pin::Leases::spool`]).
+    /// A pin still reads the main file. Copy its unread part to `tmp/` first ([`super::pin::Pins::spool`]).
     Pinned,
     /// A background checkpoint is running, or has failed.
     Running,
 }
 
 impl Database {
-    /// Brings the main file to the applied state, and empties the WAL. `applied` is the replicated state that belongs to
-    /// it.
+    /// Brings the main file to the applied state, and empties the WAL. `applied` is the encoded replicated state that
+    /// belongs to the database's current content.
     pub fn checkpoint(&mut self, applied: &[u8]) -> Result<Outcome, Fault> {
         self.copy_rest(applied, ffi::SQLITE_CHECKPOINT_TRUNCATE)
     }
@@ -79,12 +84,13 @@ impl Database {
         if frames.all_checkpointed() && self.state.checkpointing.is_none() {
             let empties = mode == ffi::SQLITE_CHECKPOINT_TRUNCATE;
             if empties && frames.log == 0 && !self.open_wal()?.is_empty().map_err(Fault::io("checkpoint"))? {
-                // A transaction that was rolled back has left its pages in the WAL. They are worthless, but take up
-                // space.
+                // The WAL has no committed frames, but its file isn't empty: a transaction that was rolled back has
+                // left its pages there. They only take up space.
                 checkpoint(&self.writer.connection, ffi::SQLITE_CHECKPOINT_TRUNCATE)?;
             }
             if self.state.applied != applied {
-                // Nothing is overwritten, but the entries in between would lose the point that they follow.
+                // No page is overwritten, but a run is saved all the same. Otherwise the recent past would lose the
+                // previous checkpoint, from which the entries since then are replayed.
                 let overwrite = self.plan_overwrite(frames);
                 self.save(&overwrite);
             }
@@ -109,10 +115,12 @@ impl Database {
         Ok(Outcome::Clean)
     }
 
-    /// Starts the WAL again from its beginning, after a checkpoint has copied everything but hasn't done that: because of `mode`, or of
-    /// a reader. This must not happen before `db.state` says that the WAL's old content isn't needed any more.
+    /// Restarts the WAL from its beginning, after a checkpoint that has copied all frames but has not restarted the
+    /// WAL, because of `mode` or because of a reader. This must not happen before `db.state` says that the WAL's old
+    /// content isn't needed any more.
     fn restart_wal(&self, mode: i32) -> Result<(), Fault> {
-        // A transaction that begins now reads only the main file, so it doesn't need the WAL to stay as it is.
+        // This gives the read snapshots new transactions. A transaction that begins now reads only the main file, so it
+        // doesn't keep SQLite from restarting the WAL.
         self.keeper().advance();
         if mode == ffi::SQLITE_CHECKPOINT_TRUNCATE && checkpoint(&self.writer.connection, mode)?.log == 0 {
             return Ok(());
@@ -120,9 +128,11 @@ impl Database {
         self.draw_wal_salt()
     }
 
-    /// Begins a background checkpoint; the writer pauses for this call. `None`: there is nothing to copy, a background
-    /// checkpoint is running, or a pin reads the main file. `db.state` stays `checkpointing` until
-    /// [`Database::end_background`] or, if the returned value is dropped instead, until the next checkpoint.
+    /// Begins a background checkpoint; the writer pauses for this call. Returns `None` if there is nothing to copy, if
+    /// a background checkpoint is already running, or if a pin reads the main file.
+    ///
+    /// `db.state` stays `checkpointing` until [`Database::end_background`]. If the returned value is dropped instead,
+    /// the state stays until the next checkpoint.
     pub fn begin_background(&mut self, applied: &[u8]) -> Result<Option<Background>, Fault> {
         let frames = self.checked_frames()?;
         if self.is_copying() || frames.all_checkpointed() || self.pins.any_reads_main_file() {
@@ -131,7 +141,7 @@ impl Database {
         self.check_main_file()?;
         let overwrite = self.plan_overwrite(frames);
         self.write_checkpointing(applied.to_vec(), frames.log)?;
-        // From now on, the snapshots rest on the newest state, so they don't hold up the copy.
+        // This moves the transactions of the read snapshots to the end of the WAL, so that they don't block the copy.
         self.keeper().advance();
         let open = |role| Connection::open(&self.main_path(), self.vfs(), role).map_err(Fault::of);
         let reader = open(Role::Reader)?;
@@ -147,7 +157,8 @@ impl Database {
         Ok(Some(Background { _reader: reader, copier, wal, frames: frames.log, failed, past, overwrite, checksums }))
     }
 
-    /// Chooses the run for what copying `frames` overwrites. The next `db.state` names it.
+    /// Chooses the id of the next [run](super::past), in which the recent past saves the pages that copying `frames`
+    /// will overwrite. The next `db.state` that is written records this id.
     fn plan_overwrite(&mut self, frames: Frames) -> Overwrite {
         let id = self.past.as_ref().map_or(0, |past| past.draw_id());
         self.state.newest_run = id;
@@ -162,7 +173,7 @@ impl Database {
         }
     }
 
-    /// Returns what keeps the snapshots of this database readable across a checkpoint.
+    /// Returns the [`Keeper`], which keeps the read snapshots of this database readable across a checkpoint.
     pub fn keeper(&self) -> Keeper {
         Keeper {
             snapshots: self.snapshots.clone(),
@@ -172,8 +183,8 @@ impl Database {
         }
     }
 
-    /// Whether a background checkpoint is running, or has failed. After a failed sync, a later one that succeeds
-    /// doesn't prove that the data is on the disk.
+    /// Whether a background checkpoint is running, or has failed. A failure blocks further checkpoints: after a failed
+    /// fsync, a later fsync that succeeds doesn't prove that the data is on the disk.
     pub(super) fn is_copying(&self) -> bool {
         Arc::strong_count(&self.copy_failed) > 1 || self.copy_failed.load(Ordering::Acquire)
     }
@@ -185,8 +196,8 @@ impl Database {
         self.checkpoint(applied)
     }
 
-    /// Frees up to `max` bytes at the end of the WAL, if SQLite doesn't use them any more. Returns whether there are
-    /// more of them.
+    /// Frees up to `max` bytes at the end of the WAL's file, as far as SQLite doesn't use them any more. Returns
+    /// whether more unused bytes remain.
     pub fn truncate_wal(&mut self, max: u64) -> Result<bool, Fault> {
         let fault = Fault::io("shortening the WAL");
         let wal = self.open_wal()?;
@@ -209,8 +220,8 @@ impl Database {
         checkpoint(&self.writer.connection, NOOP)
     }
 
-    /// Like [`Database::frames`], for a step that changes files. Must not be called after a fault, which may have kept
-    /// `db.state` from being updated.
+    /// Like [`Database::frames`], but also asserts that the WAL agrees with `db.state`. Used before each step that
+    /// changes files. Must not be called after a fault, because the fault may have kept `db.state` from being updated.
     fn checked_frames(&self) -> Result<Frames, Fault> {
         assert!(self.writer.connection.is_autocommit(), "a checkpoint runs in the middle of a transaction");
         let frames = self.frames()?;
@@ -219,8 +230,8 @@ impl Database {
         Ok(frames)
     }
 
-    /// Returns the WAL as it is now, so that another lane can verify and sync it before a checkpoint pauses the writer. Little of both is
-    /// left for the pause then.
+    /// Returns a handle to the WAL's current frames, with which another lane can verify and sync them while the writer
+    /// goes on. The checkpoint that follows then has little left to verify and sync, which shortens the writer's pause.
     pub fn unsynced_wal(&self) -> Result<UnsyncedWal, Fault> {
         Ok(UnsyncedWal { file: self.open_wal()?, frames: self.frames()?.log, checksums: self.checksums.clone() })
     }
@@ -229,7 +240,8 @@ impl Database {
         self.disk().open(&self.wal_path(), Open::Write).map_err(Fault::io("checkpoint"))
     }
 
-    /// Converts an error of the module [`wal`], which may have found the header of the WAL damaged.
+    /// Converts an error of the module [`wal`] into a fault. If the error means that the WAL's header is damaged, this
+    /// also reports the damage.
     fn wal_fault(&self, error: io::Error) -> Fault {
         if let Some(checksums) = self.checksums.as_ref().filter(|_| error.kind() == io::ErrorKind::InvalidData) {
             checksums.fail_in_wal(&error.to_string());
@@ -237,10 +249,12 @@ impl Database {
         Fault::io("checkpoint")(error)
     }
 
-    /// Makes SQLite choose the salt of the next WAL now, while no entry is applied, by writing `user_version` with its
-    /// old value. If a checkpoint couldn't start the WAL again from the beginning, SQLite does so at the next write,
-    /// and draws the salt from its random generator. During an entry, that would change the random numbers that the
-    /// entry's statements get.
+    /// Makes SQLite choose the salt of the next WAL now, while no entry is being applied. It does so by a write that
+    /// changes nothing: it sets `user_version` to its current value.
+    ///
+    /// If a checkpoint couldn't restart the WAL from the beginning, SQLite restarts it at the next write, and draws a
+    /// new salt from its random generator. If that write belonged to an entry, the draw would shift the random numbers
+    /// that the entry's statements get, on this node only.
     pub(super) fn draw_wal_salt(&self) -> Result<(), Fault> {
         let resets_wal = self.checked_frames()?.all_checkpointed();
         assert!(!resets_wal || self.is_clean(), "the WAL would be reset before db.state is clean");
@@ -282,7 +296,7 @@ impl Database {
         self.write_state(state)
     }
 
-    /// Records that the main file alone contains `applied`. From then on, a start discards the WAL.
+    /// Records that the main file alone contains `applied`. From then on, startup discards the WAL.
     pub(super) fn write_clean(&mut self, applied: Vec<u8>) -> Result<(), Fault> {
         if !self.is_clean() {
             assert!(self.frames()?.all_checkpointed(), "a checkpoint ends before all frames were copied");
@@ -299,7 +313,7 @@ impl Database {
         self.write_state_with(self.checksums.as_deref().map(Checksums::stored), state)
     }
 
-    /// Does the same for a state that other `checksums` belong to.
+    /// Replaces `db.state` by `state`, with the given `checksums` instead of those of the current generation.
     pub(super) fn write_state_with(
         &mut self,
         checksums: Option<state::proto::Checksums>,
@@ -318,8 +332,9 @@ impl Database {
         MainFile::of(&self.writer.connection).identity(self.disk(), &self.main_path())
     }
 
-    /// Fails if another program has written to the main file. A new time alone is only noted, as it is at a start: the checksums
-    /// show whether the content is still the same.
+    /// Fails if another program has written to the main file. If only the modification time has changed, the new time
+    /// is recorded and the check passes, as it does at startup. The page checksums will show whether the content is
+    /// still the same.
     pub(super) fn check_main_file(&mut self) -> Result<(), Fault> {
         let (Some(recorded), None) = (&self.state.main_file, &self.state.checkpointing) else {
             return Ok(());
@@ -356,23 +371,23 @@ impl UnsyncedWal {
     /// Verifies and syncs the WAL.
     pub fn sync(&self) -> io::Result<()> {
         if let Some(checksums) = &self.checksums {
-            // The checkpoint meets any damage again, on the writer's lane.
+            // Damage isn't an error here. The checkpoint verifies the WAL again on the writer's lane, and fails there.
             checksums.verify_wal(&*self.file, self.frames)?;
         }
         self.file.sync()
     }
 }
 
-/// A background checkpoint: it copies while the writer goes on. Dropping it ends it.
+/// A background checkpoint, which copies frames while the writer goes on. Dropping this value ends the checkpoint.
 pub struct Background {
-    /// An open read transaction. SQLite copies no frame that is newer than it.
+    /// A connection with an open read transaction. SQLite copies no frame that is newer than this transaction.
     _reader: Connection,
     copier: Connection,
     wal: Box<dyn File>,
     /// Number of frames that were in the WAL at the beginning.
     frames: u64,
-    /// Whether the copy has failed. The database has a second reference, and knows by their count whether this
-    /// checkpoint still exists.
+    /// Whether the copy has failed. [`Database`] holds the other reference to this flag, and uses the reference count
+    /// to tell whether the background checkpoint still exists.
     failed: Arc<AtomicBool>,
     past: Option<Arc<RecentPast>>,
     overwrite: Overwrite,
@@ -390,7 +405,8 @@ impl Background {
         checksums::forget_met_damage();
         let frames = checkpoint(&self.copier, ffi::SQLITE_CHECKPOINT_PASSIVE);
         if frames.is_err() && self.checksums.as_ref().is_some_and(|checksums| checksums.has_met_damage()) {
-            // The next step of the checkpoint meets it again, on the writer's lane.
+            // The error was caused by a damaged page. The next step of the checkpoint detects the damage again on the
+            // writer's lane, where it is handled.
             return Ok(());
         }
         let copied = frames.and_then(|frames| {

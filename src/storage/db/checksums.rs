@@ -1,14 +1,18 @@
-//! Page checksums: each page that is read from the main file or from the WAL is verified before anybody sees it
+//! Page checksums: each page that is read from the main file or from the WAL is verified before SQLite sees it
 //! (`docs/design/attestation.md`).
 //!
-//! The checksums are kept apart from the pages, so that the database stays an ordinary SQLite file. That also reveals a write which the
-//! disk has lost or has put in the wrong place, whose page would pass a checksum inside itself.
+//! The checksums are stored apart from the pages, so that the database stays an ordinary SQLite file. Separate storage
+//! also detects a write that the disk has lost or has put in the wrong place. A checksum inside the page couldn't,
+//! because the outdated or misplaced page would match its own checksum.
 //!
-//! - [`vfs`] passes all of SQLite's reads and writes of the two files through this module, whichever connection makes them.
-//! - [`table`] keeps the checksums of the main file in `db/N.sqlite-sums`. That file is synced whenever the main file is, so a checkpoint
-//!   that is complete has both, and one that a crash interrupts writes both again.
-//! - [`frames`] keeps those of the WAL in memory. A start discards the WAL, or verifies it in another way.
-//! - [`scrub`] reads the whole main file.
+//! - [`vfs`] passes all of SQLite's reads and writes of the two files through this module, whichever connection makes
+//!   them.
+//! - [`table`] keeps the checksums of the main file in `db/N.sqlite-sums`. That file is synced whenever the main file
+//!   is. After a complete checkpoint both files are therefore durable, and a checkpoint that a crash interrupts writes
+//!   both again.
+//! - [`frames`] keeps the checksums of the WAL in memory only. Startup either discards the WAL, or verifies it by
+//!   SQLite's own frame checksums.
+//! - [`scrub`] reads and verifies the whole main file.
 
 mod frames;
 mod scrub;
@@ -42,7 +46,7 @@ pub(super) const ALL_PAGES: u32 = u32::MAX;
 const HEADER_BYTES: u64 = 100;
 
 thread_local! {
-    /// The generation of the database in which this thread has met damage.
+    /// The generation of the database in which this thread has detected damage, if it has.
     static MET: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
@@ -55,15 +59,16 @@ pub(super) struct Checksums {
     frames: Mutex<Frames>,
     /// Held while a page of the main file and its checksum disagree, because one of them is being written.
     changing: Mutex<()>,
-    /// The pages up to this one have checksums. Data of an earlier release begins with none, and gets them as it is read in order.
+    /// The pages up to this page number have checksums. A database from an earlier release starts without any, and gets
+    /// them as its pages are read in order.
     covered: AtomicU32,
-    /// The same for the checksums that would survive a power failure.
+    /// Like `covered`, but counts only the checksums that are synced, and would survive a power failure.
     durable: AtomicU32,
     report: DamageReport,
 }
 
-/// CRC32C, shifted so that a page of zeros has the checksum 0. A hole in the main file, such as the page that SQLite reserves for its
-/// locks, then matches a hole in the file of checksums.
+/// CRC32C, XORed with a constant so that a page of zeros has the checksum 0. A hole in the main file, such as the page
+/// that SQLite reserves for its locks, then matches a hole in the file of checksums.
 #[derive(Clone, Copy)]
 struct Algorithm {
     crc_of_zeros: u32,
@@ -78,16 +83,18 @@ impl Algorithm {
         crc32c::crc32c(page) ^ self.crc_of_zeros
     }
 
-    /// If the checksums differ in a single bit, it is the stored one that has changed: a CRC32C can't change so little unless three or
-    /// more bits of the page do, and then only by a chance of 1 in 134 million. A sound page must not be given up for that.
+    /// Whether `page` matches the `stored` checksum. A difference of a single bit is tolerated, because it means that
+    /// the stored checksum was damaged and not the page. A CRC32C can't change by only one bit unless three or more
+    /// bits of the page change, and even then the chance is 1 in 134 million. An intact page must not be declared
+    /// damaged because of a flipped bit in its checksum.
     fn matches(self, page: &[u8], stored: u32) -> bool {
         (self.checksum(page) ^ stored).count_ones() <= 1
     }
 }
 
 impl Checksums {
-    /// Opens the checksums that `stored` describes, and creates their file if it is missing. From now on, they verify every connection
-    /// that opens the database of this `generation`.
+    /// Opens the checksums that `stored` describes, and creates their file if it is missing. From now on, the reads of
+    /// every connection that opens the database of this `generation` are verified.
     pub(super) fn open(
         disk: &dyn Disk,
         paths: &Paths,
@@ -113,7 +120,7 @@ impl Checksums {
         Ok(checksums)
     }
 
-    /// Returns what `db.state` may say about the checksums now.
+    /// Returns the description of the checksums for `db.state`. It covers only the checksums that are durable.
     pub(super) fn stored(&self) -> proto::Checksums {
         proto::Checksums {
             page_size: self.page_size as u32,
@@ -127,13 +134,14 @@ impl Checksums {
         self.covered.load(Ordering::Acquire) == ALL_PAGES
     }
 
-    /// Whether their file has them all too.
+    /// Whether every page has a checksum that is synced to disk.
     pub(super) fn is_durable(&self) -> bool {
         self.durable.load(Ordering::Acquire) == ALL_PAGES
     }
 
-    /// Makes the checksums of the main file durable. Only one thread at a time may call this, because the operating system reports a
-    /// failed write only to one of them.
+    /// Makes the checksums of the main file durable. Only one thread at a time may call this. The operating system
+    /// reports a failed write to only one caller of fsync, so a second caller would wrongly take the checksums for
+    /// durable.
     pub(super) fn sync(&self) -> io::Result<()> {
         let covered = self.covered.load(Ordering::Acquire);
         self.table.sync()?;
@@ -141,14 +149,14 @@ impl Checksums {
         Ok(())
     }
 
-    /// Whether a read of this thread has met damage in these files since [`forget_met_damage`].
+    /// Whether a read on this thread has detected damage in this generation's files since [`forget_met_damage`].
     pub(super) fn has_met_damage(&self) -> bool {
         MET.get() == Some(self.generation)
     }
 
-    /// Reports `damage` to the node, and returns the code with which the read fails that has met it.
+    /// Reports `damage` to the node. Returns the SQLite error code for the read that has detected it.
     fn fail(&self, damage: Damage) -> c_int {
-        // The text begins as SQLite's own one for a damaged file, which clients may look for.
+        // The message begins like SQLite's own message for a damaged file, because clients may search for that.
         let text = format!("database disk image is malformed: {}", damage.text);
         fault::record(|| text.clone());
         explain_read_error(text);
@@ -157,13 +165,15 @@ impl Checksums {
         ffi::SQLITE_IOERR_DATA
     }
 
-    // The following methods stand between SQLite and the VFS of the disk, whose methods they get as closures. They return SQLite's codes.
+    // The following methods sit between SQLite and the disk's VFS. Each gets the underlying VFS method as a closure,
+    // and returns an SQLite result code.
 
     fn read_main(&self, out: &mut [u8], offset: u64, read: impl Fn(&mut [u8], u64) -> c_int) -> c_int {
         let (page_size, end) = (self.page_size as u64, offset + out.len() as u64);
         if end <= HEADER_BYTES {
-            // SQLite guesses the page size from the header before it opens the WAL, when the first page may still be half written by a
-            // checkpoint that has crashed. It reads the whole page before it uses anything else.
+            // This read isn't verified. SQLite reads the header to guess the page size before it opens the WAL, and at
+            // that time the first page may still be half written by a checkpoint that has crashed. SQLite reads the
+            // whole page before it uses anything else from the header.
             return read(out, offset);
         }
         let (before, first) = ((offset % page_size) as usize, (offset / page_size) as u32 + 1);
@@ -184,7 +194,8 @@ impl Checksums {
     fn read_pages(&self, out: &mut [u8], first: u32, read: &impl Fn(&mut [u8], u64) -> c_int) -> c_int {
         let count = (out.len() / self.page_size) as u32;
         let extends = |covered: u32| covered != ALL_PAGES && (first..first + count).contains(&(covered + 1));
-        // Mostly no lock is needed. But a mismatch only counts if no checkpoint can have been writing the page at that moment.
+        // Most reads need no lock. But a checkpoint may be writing the page at this moment, so that the page and its
+        // checksum briefly disagree. A mismatch therefore counts only if it occurs again under the lock.
         let mut lock = extends(self.covered.load(Ordering::Acquire)).then(|| self.changing.lock());
         loop {
             let covered = self.covered.load(Ordering::Acquire);
@@ -216,7 +227,8 @@ impl Checksums {
         Ok(None)
     }
 
-    /// Computes the first checksums of the `pages` after the page `covered`. `is_end`: the file has no further ones.
+    /// Computes and stores checksums for `pages`, which have none yet, and which directly follow the page `covered`.
+    /// `is_end` says that the file has no further pages.
     fn cover(&self, pages: &[u8], covered: u32, is_end: bool) {
         let mut numbered = (covered + 1..).zip(pages.chunks_exact(self.page_size));
         // A full disk must not fail the read. The next scrub tries again.
@@ -257,13 +269,14 @@ impl Checksums {
     }
 }
 
-/// Begins a piece of work, after which [`Checksums::has_met_damage`] tells whether damage may be the reason why it has failed.
+/// Clears this thread's record of detected damage. Call this before an operation. If the operation then fails,
+/// [`Checksums::has_met_damage`] tells whether damage may be the reason.
 pub fn forget_met_damage() {
     MET.set(None);
 }
 
-/// Verifies `pages`, from the page `first` on, of a main file that was replaced. `path` is where its checksums have been moved. Returns
-/// true if there are none.
+/// Verifies `pages` of an old main file that was replaced. `first` is the number of the first of these pages, and
+/// `path` is the place to which the file's checksums were moved. Also returns true if the file has no checksums.
 pub(super) fn matches_file(
     disk: &dyn Disk,
     path: &Path,

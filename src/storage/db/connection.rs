@@ -24,14 +24,17 @@ use rqlite_import::own_dump::TextEncoding;
 /// Size in bytes of a connection's page cache.
 pub(super) const CACHE_BYTES: i64 = 8 << 20;
 
-/// Bytes of prepared statements that are cached on the writer, and on each reader and overlay, of which there are many.
+/// Limits in bytes on the statement cache. Each reader and each overlay gets a smaller cache than the writer, because
+/// there are many of them.
 const WRITER_STATEMENT_BYTES: usize = 16 << 20;
 const READER_STATEMENT_BYTES: usize = 1 << 20;
 
 /// All of SQLite's limits. They are set explicitly, so that the defaults of a build can't decide whether a statement
-/// succeeds. ATTACHED isn't 0 because VACUUM attaches a database. LIKE compares the whole pattern at each character of
-/// the text, and nothing can interrupt it, so long patterns are refused. Statements within these limits must fit into a
-/// thread's stack: see `world::stack`.
+/// succeeds.
+///
+/// ATTACHED isn't 0 because VACUUM attaches a database. LIKE patterns must be short, because LIKE compares the whole
+/// pattern at each character of the string, and nothing can interrupt it. A statement within these limits must fit into
+/// a thread's stack: see `src/base/world/stack.rs`.
 const LIMITS: &[(i32, i32)] = &[
     (ffi::SQLITE_LIMIT_LENGTH, determinism::LENGTH_MAX as i32),
     (ffi::SQLITE_LIMIT_SQL_LENGTH, 1_000_000_000),
@@ -58,7 +61,7 @@ pub struct Connection {
     pub(super) budget: Arc<Budget>,
     /// The part of `sqlite3_total_changes64` that `total_changes()` leaves out, such as earlier requests.
     pub(super) total_before: Arc<AtomicI64>,
-    /// The part of `total_changes()` that a stream has brought along.
+    /// The part of `total_changes()` that a Hrana stream has carried over from its earlier requests.
     pub(super) total_carried: AtomicI64,
     /// Number of transactions that a writer has committed.
     pub(super) commits: Arc<AtomicU64>,
@@ -69,7 +72,8 @@ pub(super) fn open_page_reader(path: &Path, vfs: &str) -> Result<PageReader, Sql
     Ok(PageReader::new(open_unread(path, vfs)?)?)
 }
 
-/// Opens the file at `path` only for its descriptor. This reads no page, so it works in a damaged file too.
+/// Opens the file at `path` only to get SQLite's file descriptor for it. This reads no page, so it also works if the
+/// file is damaged.
 pub(super) fn open_unread(path: &Path, vfs: &str) -> Result<rusqlite::Connection, SqlError> {
     open_raw(path, vfs, OpenFlags::SQLITE_OPEN_READ_ONLY)
 }
@@ -79,7 +83,8 @@ fn open_raw(path: &Path, vfs: &str, flags: OpenFlags) -> Result<rusqlite::Connec
     let raw = entry::without_chance(|| rusqlite::Connection::open_with_flags_and_vfs(path, flags, vfs))?;
     // Only `checkpoint` may write to the main file, so closing a connection must not (`docs/design/hazards.md#h3`).
     raw.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
-    // SQLite never waits for a lock: other processes are locked out, and the simulation must not block.
+    // SQLite never waits for a lock. Other processes are locked out anyway, and a thread of the simulation must not
+    // block.
     raw.busy_timeout(std::time::Duration::ZERO)?;
     Ok(raw)
 }
@@ -94,7 +99,8 @@ impl Connection {
             Role::Reader => OpenFlags::SQLITE_OPEN_READ_ONLY,
         };
         let mut raw = open_raw(path, vfs, flags)?;
-        // The bundled SQLite enforces foreign keys by default. Here the replicated state decides.
+        // The bundled SQLite enforces foreign keys by default. They start switched off here, because the replicated
+        // state decides whether they are enforced.
         raw.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, false)?;
         raw.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, role != Role::Internal)?;
         for &(limit, value) in LIMITS {
@@ -116,19 +122,21 @@ impl Connection {
         set(&format!("cache_size={}", -CACHE_BYTES / 1024))?;
         set("wal_autocheckpoint=0")?;
         if role == Role::Writer {
-            // This comes first: a file that isn't in WAL mode yet would otherwise be synced several times. The caller
-            // syncs it when it is complete.
+            // This must come before the switch to WAL mode, which would otherwise sync the file several times. The
+            // caller syncs the file once it is complete.
             set("synchronous=OFF")?;
             let mode = set("journal_mode=wal")?;
             if mode.as_deref() != Some("wal") {
                 let message = format!("cannot switch the database to WAL mode: its journal mode is {mode:?}");
                 return Err(SqlError::generic(message));
             }
-            // This clears the unused parts of pages. The files of two nodes are then equal to the byte, except for the change counters.
+            // This fills the unused parts of pages with zeros. The files of two nodes are then identical byte for byte,
+            // except for the change counters.
             set("secure_delete=ON")?;
         }
         if role == Role::Overlay {
-            // The journal only undoes statements that fail. If it grows large, the overlay's VFS moves it to a temporary file.
+            // An overlay needs its journal only to roll back statements that fail. If the journal grows large, the
+            // overlay's VFS moves it to a temporary file.
             set("journal_mode=memory")?;
             set("synchronous=OFF")?;
         }
@@ -179,9 +187,9 @@ impl Connection {
         })
     }
 
-    /// Returns the encoding in which the database stores its texts.
+    /// Returns the database's text encoding.
     pub(super) fn encoding(&self) -> Result<TextEncoding, SqlError> {
-        // SQLite knows it only after it has read the schema.
+        // SQLite knows the encoding only after it has read the schema.
         self.run("SELECT 1 FROM sqlite_schema WHERE 0")?;
         Ok(TextEncoding::named(&self.value::<String>("PRAGMA encoding")?).expect("SQLite has three encodings"))
     }
@@ -191,7 +199,8 @@ impl Connection {
         statements::pragmas(&self.raw)
     }
 
-    /// Sets these pragmas. The cached statements stay valid, each for the pragmas under which it was prepared.
+    /// Sets the pragmas that decide how SQLite compiles a write. The statement cache needn't be cleared, because each
+    /// cached statement is only used under the pragmas for which it was prepared.
     pub(super) fn set_pragmas(&self, pragmas: Pragmas) {
         statements::set_pragmas(&self.raw, pragmas);
     }
@@ -206,13 +215,14 @@ impl Connection {
         self.set_pragmas(Pragmas { foreign_keys, ..self.pragmas() });
     }
 
-    /// Whether SQLite refuses statements that could damage the database. A client could otherwise write to the tables in which
-    /// a virtual table keeps its data, such as the index of a full-text search.
+    /// Whether SQLite is in defensive mode, in which it refuses statements that could damage the database. Without this
+    /// mode, a client could write to the shadow tables in which a virtual table keeps its data, such as the index of a
+    /// full-text search.
     pub(crate) fn is_defensive(&self) -> Result<bool, SqlError> {
         Ok(self.raw.db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE)?)
     }
 
-    /// Sets whether SQLite refuses such statements.
+    /// Switches defensive mode on or off.
     pub(crate) fn set_defensive(&self, on: bool) -> Result<(), SqlError> {
         self.raw.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, on)?;
         Ok(())
@@ -254,14 +264,15 @@ impl Connection {
         Ok((prepared?, self.authorizer.take_seen()))
     }
 
-    /// Whether a pragma sets the value that it has anyway. Applications and migrations do that to be sure, so it must not be refused.
+    /// Whether a pragma only sets the value that is already in force. Applications and migrations send such pragmas as
+    /// a precaution, so they must not be refused.
     fn holds_already(&self, Pragma { name, value }: &Pragma) -> Result<bool, SqlError> {
         let Some(value) = value else { return Ok(false) };
         Ok(match name.as_str() {
             "auto_vacuum" => self.pragma(name)? == Some(pragmas::auto_vacuum_mode(value)),
             "encoding" => TextEncoding::named(value) == Some(self.encoding()?),
             "page_size" => {
-                // SQLite knows it only after it has read the file.
+                // SQLite knows the page size only after it has read the file.
                 self.run("SELECT 1 FROM sqlite_schema WHERE 0")?;
                 self.pragma(name)? == value.parse().ok()
             }
@@ -283,7 +294,9 @@ impl Connection {
 
     /// Sets what `last_insert_rowid()`, `changes()` and `total_changes()` return.
     pub(super) fn set_row_counts(&self, counts: RowCounts) {
-        // A reader has SQLite's own functions. On a writer, the simulation needs a total that only rises.
+        // A reader uses SQLite's own `total_changes()`, so SQLite's counter is set directly. On a writer, the
+        // simulation needs that counter to only increase. It is left alone there, and our `total_changes()` subtracts
+        // `total_before` from it.
         let total =
             if self.authorizer.role.runs_entries() { self.raw.total_changes() as i64 } else { counts.total_changes };
         rusqlite::set_changes(&self.raw, counts.changes, total);
@@ -293,7 +306,7 @@ impl Connection {
         self.total_carried.store(counts.total_changes, Ordering::Relaxed);
     }
 
-    /// Returns what these functions return now.
+    /// Returns the current values of `last_insert_rowid()`, `changes()` and `total_changes()`.
     pub(super) fn row_counts(&self) -> RowCounts {
         let rowid = self.raw.last_insert_rowid();
         RowCounts {
@@ -309,12 +322,14 @@ impl Connection {
         [total_changes - self.total_carried.load(Ordering::Relaxed), last_insert_rowid]
     }
 
-    /// Returns what [`Connection::deleted_since`] needs after a statement in which the authorizer has `seen` this.
+    /// Called before a statement runs, with the bits that the authorizer has `seen` in it. If the statement is a
+    /// DELETE, returns the number of rows changed so far, for [`Connection::deleted_since`].
     pub(super) fn begin_deletion(&self, seen: u32) -> Option<i64> {
         (seen & seen::DELETE != 0).then(|| self.counts()[0])
     }
 
-    /// Returns how many rows a statement has changed, if it is a DELETE.
+    /// Returns how many rows a DELETE has changed, and 0 for any other statement. `deletion` is the result of
+    /// [`Connection::begin_deletion`].
     pub(super) fn deleted_since(&self, deletion: Option<i64>) -> u64 {
         deletion.map_or(0, |before| (self.counts()[0] - before).max(0) as u64)
     }
@@ -335,8 +350,8 @@ impl Connection {
         self.raw.is_autocommit()
     }
 
-    /// Runs `work` without the authorizer. The simulation inspects the content with it: see
-    /// [`rqlite_base::world::Chaos::applied`].
+    /// Runs `work` on the raw connection, with the authorizer's checks switched off. The simulation uses this to
+    /// inspect the database's content: see [`rqlite_base::world::Chaos::applied`].
     pub fn inspect<R>(&self, work: impl FnOnce(&rusqlite::Connection) -> R) -> R {
         self.authorizer.internally(|| work(&self.raw))
     }

@@ -1,4 +1,5 @@
-//! Tests that the writer avoids work. They count what it does, because times would depend on the machine.
+//! Tests that the writer avoids unnecessary work. The tests count operations instead of measuring time, which would
+//! depend on the machine.
 
 use rusqlite::ffi;
 use tempfile::TempDir;
@@ -12,7 +13,7 @@ use crate::command::{Execute, Limits, Parameter, Statement, StreamState, Value};
 
 const ROWS: &str = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 1000)";
 
-/// The rules of the entries that were written before these savings.
+/// Returns the last version of the rules without these optimisations, for comparison.
 fn old_rules() -> Rules {
     Rules::of(" rules 11")
 }
@@ -53,7 +54,8 @@ fn runs_and_plans(writer: &Writer) -> Vec<[i32; 2]> {
 fn a_join_keeps_its_plan_for_other_values() {
     const JOIN: &str = "SELECT * FROM t a JOIN t b ON b.id = a.parent JOIN t c ON c.parent = b.id WHERE a.parent = ?";
     for statistics in ["SELECT 1", "ANALYZE"] {
-        // The planner only looks whether the value is 0 or 1.
+        // The planner only distinguishes whether the value is 0 or 1, so only the changes to 1 and away from it need a
+        // new plan.
         for (rules, want) in [(Rules::CURRENT, 2), (old_rules(), 5)] {
             let directory = TempDir::new().unwrap();
             let fill = format!("{ROWS} INSERT INTO t SELECT i, i / 2 FROM n");
@@ -93,7 +95,7 @@ fn streams_with_other_pragmas_share_the_transaction_and_the_cache() {
         run(&mut writer, &[("DELETE FROM p WHERE id = ?", id)], false, stream).unwrap();
         assert!(writer.is_sharing());
     }
-    // The program of a cascade counts as a run, too.
+    // SQLite counts the subprogram of an `ON DELETE CASCADE` as a run, too.
     assert_eq!(runs_and_plans(&writer), [[6, 0], [6, 0], [3, 0]]);
     assert_eq!(writer.connection.value::<String>("SELECT group_concat(p) FROM c").unwrap(), "1,4,7");
 }
@@ -119,7 +121,8 @@ fn a_transaction_joins_the_shared_one_unless_that_could_show() {
         (&[("INSERT INTO words VALUES (?)", 0)], "ends"),
         (&[(parent, 2), (parent, 2)], "undoes"),
         (&[(child, 2)], "undoes"),
-        // The parent of an old orphan would make up for a violation by the next request.
+        // Inserting the parent of an existing orphan makes SQLite's count of deferred violations negative. That would
+        // hide a violation by the next request in the shared transaction.
         (&[(child, 9), (parent, 9)], "undoes"),
     ] {
         let directory = TempDir::new().unwrap();

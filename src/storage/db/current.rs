@@ -12,9 +12,10 @@ use super::rowids::RowidReservations;
 /// Counts the requests after which a connection has to read the schema again.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SchemaChanges {
-    /// Those that may have changed the schema or the statistics.
+    /// Number of requests that may have changed the schema or the statistics.
     pub(super) all: u64,
-    /// Those that may have changed the statistics. SQLite notices a new schema by itself, but not new statistics.
+    /// Number of requests that may have changed the statistics. They are counted separately, because SQLite detects a
+    /// new schema by itself, but not new statistics.
     pub(super) of_statistics: u64,
 }
 
@@ -47,7 +48,7 @@ impl CurrentDatabase {
         &self.snapshots
     }
 
-    /// Returns the same for a database whose damage is noted in `damage`.
+    /// Sets the report in which the database's damage is recorded.
     pub fn with_damage_report(self, damage: DamageReport) -> Self {
         Self { damage, ..self }
     }
@@ -79,7 +80,7 @@ impl CurrentDatabase {
         self.is_faulty.load(Ordering::Acquire)
     }
 
-    /// Lets reads go on, because the database contains no half entry.
+    /// Allows reads again. Called once the database is known to contain no half-applied entry.
     pub fn clear_faulty(&self) {
         self.is_faulty.store(false, Ordering::Release);
     }

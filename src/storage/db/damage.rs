@@ -1,4 +1,5 @@
-//! What a node knows about damage in its database. Whatever thread meets a bad page notes it here, and `store/damage` acts on it.
+//! What a node knows about corruption in its database. Any thread that detects a bad page records it here, and
+//! `src/store/damage.rs` acts on it.
 
 use tokio::sync::watch;
 
@@ -7,7 +8,7 @@ use tokio::sync::watch;
 pub struct Damage {
     /// What was found, for operators and clients. It names files as they are called in the data directory.
     pub text: String,
-    /// The page of the main file. `None`: the damage is elsewhere, for example in the WAL.
+    /// The number of the damaged page in the main file. `None`: the damage is elsewhere, for example in the WAL.
     pub page: Option<u32>,
 }
 
@@ -41,7 +42,7 @@ impl DamageReport {
         self.0.borrow().damage.is_some()
     }
 
-    /// Waits until the damage is another one than `known`, and returns it.
+    /// Waits until the recorded damage differs from `known`, and returns the new value.
     pub async fn other_than(&self, known: Option<&Damage>) -> Option<Damage> {
         let mut state = self.0.subscribe();
         let other = state.wait_for(|state| state.damage.as_ref() != known).await;
@@ -53,7 +54,8 @@ impl DamageReport {
         state.damage.clone().filter(|_| state.generation == generation)
     }
 
-    /// Notes `damage`, unless some is known already. Reads may go on in a file that was replaced, and what they meet doesn't count.
+    /// Records `damage`, unless other damage is already known. Damage in an earlier generation is ignored: reads may
+    /// still be running in a file that was replaced, but that file no longer matters.
     pub(super) fn note(&self, generation: u64, damage: Damage) {
         self.0.send_if_modified(|state| {
             let is_news = state.generation == generation && state.damage.is_none();
@@ -64,7 +66,7 @@ impl DamageReport {
         });
     }
 
-    /// From now on, the report is about this `generation`, in which no damage is known.
+    /// Clears the report, and makes `generation` the current generation.
     pub(super) fn reset(&self, generation: u64) {
         self.0.send_replace(State { generation, damage: None });
     }

@@ -34,11 +34,11 @@ pub use start::OpenError;
 /// Why the database is replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Replacement {
-    /// A load or a boot. The log leads from the old database to the new one.
+    /// A load or a boot. Applying the log to the old database leads to the new one, so the history is unbroken.
     Entry,
-    /// The node was too far behind for the log.
+    /// A Raft snapshot, because the node was too far behind to catch up from the log.
     Snapshot,
-    /// The old database was wrong.
+    /// The old database was damaged, or differed from those of the other nodes.
     Repair,
 }
 
@@ -51,18 +51,20 @@ pub struct Database {
     pub(super) state: DbState,
     pub(super) pins: Pins,
     pub(super) snapshots: ReadSnapshots,
-    /// Whether the last background checkpoint failed to copy or sync. The running checkpoint holds a second reference
-    /// to this value, which shows that it runs.
+    /// Whether the last background checkpoint failed to copy or sync. A running background checkpoint holds a second
+    /// reference to this flag, so the reference count shows whether one is running.
     pub(super) copy_failed: Arc<AtomicBool>,
-    /// Whether this process has synced `db/` since SQLite has opened the WAL, which may have created it. Once is enough, because the WAL
-    /// is never removed.
+    /// Whether this process has synced the directory `db/` since SQLite opened the WAL. Opening may have created the
+    /// WAL, and a new file's name is only durable after its directory is synced. Once is enough, because the WAL is
+    /// never removed.
     pub(super) has_durable_wal_name: bool,
-    /// `None` for a database that isn't a node's own.
+    /// Keeps the pages that checkpoints overwrite. `None` for a database that isn't a node's own, such as the temporary
+    /// database of a replay.
     pub(super) past: Option<Arc<RecentPast>>,
-    /// `None` for such a database too.
+    /// The page checksums. `None` for a database that isn't a node's own.
     pub(super) checksums: Option<Arc<Checksums>>,
-    /// Those of the previous generation, which readers may open until [`Database::remove_replaced`]. They come with whether that
-    /// generation is sound, as far as is known.
+    /// The checksums of the previous generation, which readers may still open until [`Database::remove_replaced`]. The
+    /// flag says whether that generation is free of known damage.
     replaced: Option<(Arc<Checksums>, bool)>,
     damage: DamageReport,
     condition: Condition,
@@ -71,11 +73,12 @@ pub struct Database {
 /// Whether the writer can be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
-    /// It can, although a page that it hasn't needed may be damaged.
+    /// The writer can be used. A page that the writer hasn't needed so far may still be damaged.
     Usable,
-    /// It was given up because of damage. Readers can still use the pages that are sound.
+    /// The writer was abandoned because of damage. Readers can still use the intact pages.
     Abandoned,
-    /// The start has found so much damage that nobody may read the files. The writer has an empty database in memory.
+    /// Startup has found so much damage that the files must not be read at all. The writer is a placeholder with an
+    /// empty in-memory database.
     Unopened,
 }
 
@@ -84,18 +87,18 @@ impl Database {
         self.condition
     }
 
-    /// Returns where damage in this database is noted.
+    /// Returns the report in which damage in this database is recorded.
     pub fn damage(&self) -> &DamageReport {
         &self.damage
     }
 
-    /// Whether this thread has met damage in the current files since [`super::checksums::forget_met_damage`].
+    /// Whether this thread has detected damage in the current files since [`super::checksums::forget_met_damage`].
     pub fn has_met_damage(&self) -> bool {
         self.checksums.as_ref().is_some_and(|checksums| checksums.has_met_damage())
     }
 
-    /// Gives up the writer. The caller must run no SQL and make no checkpoint any more, until it has [adopted](Database::adopt)
-    /// another file.
+    /// Stops using the writer. The caller must neither run SQL nor make a checkpoint until it has
+    /// [adopted](Database::adopt) another file.
     pub fn abandon(&mut self) {
         if self.condition == Condition::Usable {
             self.condition = Condition::Abandoned;
@@ -103,13 +106,15 @@ impl Database {
         }
     }
 
-    /// Begins a pass over the main file. `None`: there is nothing to verify.
+    /// Begins a scrub: a pass that verifies every page of the main file. `None`: there is nothing to verify.
     pub fn scrub(&self) -> Option<Scrub> {
         let checksums = self.checksums.as_ref().filter(|_| self.condition != Condition::Unopened)?;
         Scrub::begin(checksums, &self.main_path(), self.vfs()).ok()
     }
 
-    /// Forgets the damage, after a scrub has found all pages sound. Returns false if that doesn't prove it to be gone.
+    /// Clears the damage report, after a scrub has found all pages of the main file intact. Returns false, and keeps
+    /// the report, if the scrub doesn't prove that the damage is gone. That is the case if the damage isn't in a page
+    /// of the main file, or if the writer isn't usable.
     pub fn forget_damage(&mut self) -> bool {
         let is_gone =
             self.condition == Condition::Usable && self.damage.get().is_some_and(|damage| damage.page.is_some());
@@ -119,7 +124,8 @@ impl Database {
         is_gone
     }
 
-    /// Lets the next start know which pages have checksums, and which one is damaged. Otherwise the next checkpoint does that.
+    /// Records in `db.state` which pages have checksums, and which page is damaged, so that the next startup knows
+    /// both. Without this call, they are recorded at the next checkpoint.
     pub fn store_checksums(&mut self) -> Result<(), Fault> {
         let Some(checksums) = self.checksums.clone() else { return Ok(()) };
         if self.condition == Condition::Usable && !self.is_copying() {
@@ -128,7 +134,8 @@ impl Database {
         if self.state.checksums == Some(checksums.stored()) { Ok(()) } else { self.write_state(self.state.clone()) }
     }
 
-    /// From now on, keeps what checkpoints overwrite, for the time `keep`. To be called before the first checkpoint.
+    /// Enables the recent past: from now on, the pages that checkpoints overwrite are kept for the duration `keep`.
+    /// Must be called before the first checkpoint.
     pub fn keep_past(&mut self, keep: Duration, describe: Describe) -> Arc<RecentPast> {
         let past = Arc::new(RecentPast::open(&self.world, self.paths.past(), keep, describe, self.state.newest_run));
         self.past = Some(past.clone());
@@ -144,8 +151,8 @@ impl Database {
         }
     }
 
-    /// Returns the replicated state that belongs to the last checkpoint, as its owner encoded it. It is empty for a new
-    /// database.
+    /// Returns the replicated state that belongs to the last checkpoint, in the encoding in which the caller has passed
+    /// it. It is empty for a new database.
     pub fn applied(&self) -> &[u8] {
         &self.state.applied
     }
@@ -192,7 +199,8 @@ impl Database {
         &self.snapshots
     }
 
-    /// Returns the state that was committed last. `checkpointed` is the newest one in the recent past.
+    /// Returns an image of the last committed state. `checkpointed` is the image of the newest checkpoint in the recent
+    /// past.
     pub fn present(&self, checkpointed: Option<Arc<dyn Image>>) -> Result<Arc<dyn Image>, SqlError> {
         let source = self.snapshots.open(&self.paths.main(self.generation()), self.world.disk.sqlite_vfs())?;
         Ok(Arc::new(PresentImage::new(source.take()?, checkpointed)?))
@@ -249,8 +257,8 @@ impl Database {
         Ok(())
     }
 
-    /// Gives the main file of a new generation durable checksums. It was written or checked just now, so its pages mostly come from the
-    /// operating system's cache.
+    /// Computes and syncs the checksums for the main file of a new generation. The file was written or checked just
+    /// before, so its pages mostly come from the operating system's cache.
     fn compute_checksums(&self, generation: u64) -> io::Result<Arc<Checksums>> {
         let main = self.paths.main(generation);
         let stored = without_checksums(self.disk(), &main)?;
@@ -283,8 +291,10 @@ impl Database {
         Ok(())
     }
 
-    /// Removes the files of earlier generations, unless the recent past takes over the last one. To be called once new reads use the current one; reads in progress
-    /// keep their files open. A power failure may bring the files back, and the next start removes them again.
+    /// Removes the files of earlier generations. The recent past may take over the last of them instead.
+    ///
+    /// Call this once new reads use the current generation. Reads in progress aren't affected, because they keep their
+    /// files open. A power failure may bring the removed files back, and the next startup then removes them again.
     pub fn remove_replaced(&mut self, replacement: Replacement) -> Result<(), Fault> {
         let replaced = self.replaced.take();
         if let Some(past) = &self.past {
@@ -318,7 +328,8 @@ impl Database {
     }
 }
 
-/// Describes the checksums of the main file at `path`, which has none yet and isn't open.
+/// Returns the description of an empty set of checksums for the main file at `path`. SQLite must not have that file
+/// open.
 fn without_checksums(disk: &dyn Disk, path: &Path) -> io::Result<proto::Checksums> {
     let mut header = [0; 100];
     disk.open(path, Open::Read)?.read_at(&mut header, 0)?;

@@ -21,9 +21,10 @@ const FLAGS: FunctionFlags = FunctionFlags::SQLITE_UTF8.union(FunctionFlags::SQL
 /// `SQLITE_LIMIT_LENGTH` of every connection, in bytes.
 pub(super) const LENGTH_MAX: i64 = 1_000_000_000;
 
-/// A marker that is set as the last inserted rowid at the start of each request. While `sqlite3_last_insert_rowid`
-/// returns it, the request has inserted no row: SQL then sees 0, and the JSON response shows the value from an earlier
-/// request. A row that is really inserted with this rowid is taken for the marker.
+/// A sentinel that is set as the last inserted rowid at the start of each request. As long as
+/// `sqlite3_last_insert_rowid` returns it, the request has inserted no row. SQL's `last_insert_rowid()` then returns 0,
+/// and the JSON response shows the value from an earlier request. A row that is really inserted with this rowid is
+/// mistaken for the sentinel.
 pub(super) const NO_ROWID: i64 = i64::MIN + 0x7271_6c69_7465;
 
 /// Installs the functions. `total_before` is the part of `sqlite3_total_changes64` that doesn't count.
@@ -54,8 +55,9 @@ pub(super) fn install(connection: &Connection, total_before: &Arc<AtomicI64>) ->
     })
 }
 
-/// Writes the blob straight into SQLite's memory, whose allocator enforces the statement's limit. rusqlite's interface would need a buffer
-/// of ours first, and a node that lacks the memory for that buffer would end each time it applies the entry.
+/// Implements `randomblob()`. It writes the blob straight into memory from SQLite's allocator, which enforces the
+/// statement's memory limit. rusqlite's interface would need a buffer from Rust's allocator first. A node that lacks
+/// the memory for that buffer would crash each time it applies the entry.
 unsafe extern "C" fn randomblob(context: *mut ffi::sqlite3_context, _: c_int, arguments: *mut *mut ffi::sqlite3_value) {
     // SAFETY: SQLite passes the context of the call and one value, which are valid during the call. The length is within the limit.
     unsafe {
@@ -64,7 +66,8 @@ unsafe extern "C" fn randomblob(context: *mut ffi::sqlite3_context, _: c_int, ar
             return ffi::sqlite3_result_error(context, c"string or blob too big".as_ptr(), -1);
         }
         if !rusqlite::result_blob_with(context, length as c_int, fill) {
-            // Earlier releases drew the bytes before they failed. Later statements of the entry must get the same numbers as there.
+            // The allocation has failed, but the random stream must advance anyway. Earlier releases draw the bytes
+            // before they fail, and the later statements of the entry must get the same numbers in all releases.
             entry::skip_sql(length as usize);
         }
     }
@@ -75,8 +78,8 @@ fn total_changes(context: &Context<'_>) -> Result<i64> {
     Ok(unsafe { ffi::sqlite3_total_changes64(context.get_connection()?.handle()) })
 }
 
-/// Fills `bytes` from the seed of the entry that is being applied. Only writers have these functions, because reads may
-/// return different random numbers on each node. A writer that applies no entry draws from SQLite's generator.
+/// Fills `bytes` from the seed of the entry that is being applied. Outside of an entry, the bytes come from SQLite's
+/// generator. Readers keep SQLite's own functions, because a read may return different random numbers on each node.
 fn fill(bytes: &mut [u8]) {
     if !entry::fill_sql(bytes) {
         for chunk in bytes.chunks_mut(1 << 20) {

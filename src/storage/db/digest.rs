@@ -1,12 +1,14 @@
 //! Computes a digest of everything that a database contains, to compare databases.
 //!
 //! Two databases have the same digest if they have the same schema, the same rows in the same order, and the same
-//! entries in their indexes. How these are spread over the pages of the file makes no difference, so a VACUUM doesn't
-//! either. Indexes count by themselves, because a damaged one gives wrong answers although its table is sound.
+//! entries in their indexes. The digest doesn't depend on how this content is spread over the pages of the file, so a
+//! VACUUM doesn't change it. Indexes are hashed separately from their tables, because a damaged index gives wrong
+//! answers even if its table is intact.
 //!
-//! SQL can't read everything in an index without the table. So these parts don't count: the entries of a partial index,
-//! the values of expressions and generated columns, and the primary key in a UNIQUE constraint of a table WITHOUT
-//! ROWID. The order of the entries counts, which depends on most of these values.
+//! SQL can't read every part of an index without going to the table. The following parts are therefore not hashed: the
+//! entries of a partial index, the values of expressions and generated columns, and the primary key in a UNIQUE
+//! constraint of a table WITHOUT ROWID. Most of these values still influence the digest, because they determine the
+//! order of the entries.
 
 use rusqlite::limits::Limit;
 use rusqlite::{Connection, ffi};
@@ -38,8 +40,8 @@ struct Reader<'a> {
     sha256: Sha256,
 }
 
-/// What comes next in the hashed bytes. Together with the lengths of texts and blobs, it makes sure that different
-/// content never gives the same bytes.
+/// A tag that says what comes next in the hashed bytes. Together with the length prefixes of strings and blobs, the
+/// tags make sure that different content never results in the same bytes.
 #[repr(u8)]
 enum Mark {
     Query,
@@ -68,11 +70,11 @@ struct Index {
     parts: Vec<Part>,
 }
 
-/// A value in the entries of an index.
+/// One column of an index.
 struct Part {
     /// The number of a column. An expression has the number -2.
     number: i64,
-    /// Whether the index is ordered by it. The others only say which row the entry belongs to.
+    /// Whether the index is sorted by this column. The other columns only identify the row to which an entry belongs.
     is_key: bool,
 }
 
@@ -95,7 +97,8 @@ impl Reader<'_> {
         let columns = self.columns(table)?;
         let mut indexes = self.indexes(table)?;
         let is_hidden = |name: &&str| columns.iter().any(|column| column.name.eq_ignore_ascii_case(name.as_bytes()));
-        // VACUUM gives a table new rowids if it has no index. An INTEGER PRIMARY KEY stays, and is a column.
+        // The rowids of a table without any index aren't hashed, because VACUUM renumbers them. An INTEGER PRIMARY KEY
+        // keeps its values, and is hashed as an ordinary column.
         let rowid = ROWID_NAMES.into_iter().find(|name| !is_hidden(name)).filter(|_| !indexes.is_empty());
         let rowid = rowid.map(|name| name.as_bytes().to_vec());
         let stored = columns.iter().filter(|column| !column.is_virtual).map(|column| identifier_bytes(&column.name));
@@ -107,15 +110,16 @@ impl Reader<'_> {
             let name = indexes.remove(own).name;
             self.hash(&select(stored.collect(), table, &indexed_by(&name)))?;
         } else {
-            // A table may have as many columns as a result.
+            // A table may have as many columns as SQLite allows in a result. There is no room for the rowid then.
             let max = self.connection.limit(Limit::SQLITE_LIMIT_COLUMN)? as usize;
             let rowid = rowid.clone().filter(|_| columns.len() < max);
             self.hash(&select(rowid.into_iter().chain(stored).collect(), table, b"NOT INDEXED"))?;
         }
 
         for index in indexes.iter().filter(|index| !index.is_partial) {
-            // SQLite would read all other values from the table: generated columns, and in a table WITHOUT ROWID also
-            // the primary key, if the index belongs to a UNIQUE constraint.
+            // Only the values that SQLite reads from the index itself are selected. It would fetch generated columns
+            // from the table. In a table WITHOUT ROWID it would also fetch the primary key from there, if the index
+            // belongs to a UNIQUE constraint.
             let is_whole = own.is_none() || index.origin != b"u";
             let parts = index.parts.iter().filter(|part| part.is_key || is_whole);
             let found = parts.filter_map(|part| match usize::try_from(part.number) {
@@ -132,8 +136,8 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// Returns all columns of a table. The pragmas are used as statements here, because a table may have the name of
-    /// their table-valued functions.
+    /// Returns all columns of a table. The pragmas are run as statements and not as table-valued functions, because a
+    /// client's table may have the same name as such a function, and would hide it.
     fn columns(&self, table: &[u8]) -> Result<Vec<Column>, SqlError> {
         self.list(&pragma("table_xinfo", table), |row| {
             let kind = integer(row.value(6));
@@ -162,7 +166,8 @@ impl Reader<'_> {
         self.add(Mark::Query, &[]);
         let mut statement = match self.prepare(sql) {
             Ok(statement) => statement,
-            // The program lacks a collation, for example. All nodes lack it, so this is no difference.
+            // For example, the schema uses a collation that this program lacks. All nodes lack it, so they still
+            // compute the same digest.
             Err(error) if error.primary() == ffi::SQLITE_ERROR => {
                 self.add(Mark::Unreadable, &[]);
                 return Ok(());
@@ -194,7 +199,7 @@ impl Reader<'_> {
         self.sha256.update(bytes);
     }
 
-    /// Returns what `item` makes of each row.
+    /// Runs the query `sql`, and converts each row with `item`.
     fn list<T>(&self, sql: &[u8], item: impl Fn(&Statement) -> T) -> Result<Vec<T>, SqlError> {
         let mut statement = self.prepare(sql)?;
         let mut items = Vec::new();
@@ -204,7 +209,7 @@ impl Reader<'_> {
         Ok(items)
     }
 
-    /// Prepares a statement. It is a text of bytes, because names in a loaded file may not be UTF-8.
+    /// Prepares a statement. The SQL is passed as bytes, because names in a loaded file may not be UTF-8.
     fn prepare(&self, sql: &[u8]) -> Result<Statement, SqlError> {
         // SAFETY: the connection is open for as long as `self` exists, and the functions above drop their statements
         // before they return.
@@ -221,7 +226,7 @@ fn select(columns: Vec<Vec<u8>>, table: &[u8], how: &[u8]) -> Vec<u8> {
     [b"SELECT ", &columns.join(&b',')[..], b" FROM main.", table, b" ", how].concat()
 }
 
-/// Makes SQLite read the whole index in its order.
+/// Returns the clause that makes SQLite scan the whole index, in the index's order.
 fn indexed_by(index: &[u8]) -> Vec<u8> {
     [b"INDEXED BY ", &identifier_bytes(index)[..]].concat()
 }
@@ -328,7 +333,8 @@ mod tests {
         }
     }
 
-    /// SQLite computes such a column when it is read, which fails here.
+    /// SQLite computes a virtual column when it is read. Here that would fail, because `abs()` of the smallest integer
+    /// overflows.
     #[test]
     fn virtual_columns_are_not_read() {
         let with = |value| {
@@ -346,10 +352,11 @@ mod tests {
         assert_ne!(with(1), with(2));
     }
 
-    /// Bytes of a page of the file that [`changed`] makes. Its pages are those of the schema, a table and an index.
+    /// Page size of the file that [`changed`] creates. The file has three pages: the schema, a table and an index.
     const PAGE: usize = 4096;
 
-    /// Makes a file with the word `needle` in a table and in its index. `change` damages it. Returns its digest.
+    /// Creates a file with the word `needle` in a table and in its index, lets `change` damage the file, and returns
+    /// its digest.
     fn changed(change: impl FnOnce(&mut [u8])) -> Result<[u8; 32], SqlError> {
         testing::initialize();
         let directory = tempfile::tempdir().unwrap();

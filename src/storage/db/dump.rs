@@ -1,11 +1,11 @@
-//! Writes a SQL dump: SQL text that creates the database again.
+//! Writes a SQL dump: SQL text that recreates the database.
 //!
-//! The text is the same as rqlite's, to the byte, wherever rqlite's dump restores the same database. Elsewhere it differs as
-//! little as it can. Each row is written as soon as it is read, from a file that doesn't change, and the same file always
-//! gives the same text.
+//! The dump is identical to rqlite's, byte for byte, wherever rqlite's dump would restore the database correctly.
+//! Elsewhere it differs as little as possible. Each row is written as soon as it is read, from a file that doesn't
+//! change. The same file always results in the same dump.
 //!
-//! Source: rqlite `db/db.go` `Dump`; v10, df4edc42; `docs/reference/backup-and-restore.md`. Virtual tables: `.dump` of the
-//! sqlite3 shell.
+//! Source: rqlite `db/db.go` `Dump`; v10, df4edc42; `docs/reference/backup-and-restore.md`. Virtual tables: `.dump` of
+//! the sqlite3 shell.
 
 mod counters;
 mod literal;
@@ -27,7 +27,7 @@ use rqlite_import::own_dump::{HEADER, TextEncoding};
 
 /// A dump in progress.
 pub(crate) struct Dump {
-    /// Dropped before the connection.
+    /// Declared first, so that its statement is dropped before the connection.
     rows: Option<Rows>,
     steps: VecDeque<Step>,
     encoding: TextEncoding,
@@ -80,10 +80,12 @@ impl Step {
 fn plan(connection: &Connection, named: &[String], encoding: TextEncoding) -> Result<Vec<Step>, SqlError> {
     let mut objects = schema::objects(connection)?;
     let counters = Counters::read(connection, &objects)?;
-    // Other tables, views and search indexes may refer to rowids. A lone table gets rqlite's text, which numbers its rows anew.
+    // Other tables, views and search indexes may refer to a table's rowids, so the dump preserves them. If the schema
+    // has only one object, the dump stays identical to rqlite's, which renumbers the rows.
     let keeps_rowids = objects.len() > 1;
     let mut steps = vec![Step::text(HEADER)];
-    // The pragma also tells a load that bytes which aren't UTF-8 are meant as they are.
+    // The encoding pragma has a second purpose: it tells a load that bytes which aren't valid UTF-8 are intended, and
+    // must not be converted.
     if encoding != TextEncoding::Utf8 || objects.iter().any(|object| str::from_utf8(&object.sql).is_err()) {
         steps.push(Step::text(encoding.pragma()));
     }
@@ -109,7 +111,7 @@ fn plan(connection: &Connection, named: &[String], encoding: TextEncoding) -> Re
     plan_tables(connection, before, encoding, keeps_rowids, &mut steps)?;
     steps.extend(counters);
     plan_tables(connection, after, encoding, keeps_rowids, &mut steps)?;
-    // The order of creation decides in which order triggers fire.
+    // These objects keep their original order, because the order of creation decides in which order triggers fire.
     steps.extend(others.iter().map(|object| Step::Text(object.statement())));
     if writes_schema {
         steps.push(Step::text("PRAGMA writable_schema=OFF;\n"));
@@ -130,11 +132,13 @@ fn plan_tables(
             Kind::Table | Kind::Reserved => {
                 let table = Table::read(connection, &object.name)?;
                 let table = if keeps_rowids { table } else { table.without_rowids() };
-                // If the table can't be read, the dump fails before its first byte, when the client still gets the reason.
+                // This is a trial run. If the table can't be read, the dump fails before its first byte is sent, when
+                // the response can still carry the error.
                 table.rows(connection, encoding)?;
                 steps.extend([Step::Text(object.statement()), Step::Rows(table)]);
             }
-            // CREATE VIRTUAL TABLE would create and fill the shadow tables, which are dumped like any other.
+            // The virtual table is inserted directly into the schema. CREATE VIRTUAL TABLE would also create and fill
+            // its shadow tables, but the dump already contains these as ordinary tables.
             Kind::Virtual => {
                 let mut text = b"INSERT INTO sqlite_schema(type,name,tbl_name,rootpage,sql)VALUES('table',".to_vec();
                 for (value, end) in [(&object.name, ","), (&object.name, ",0,"), (&object.sql, ");\n")] {

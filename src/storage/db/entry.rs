@@ -13,7 +13,7 @@ struct Entry {
     /// Whether `'localtime'` is that of the machine, and not UTC.
     has_machine_zone: bool,
     key: [u8; 32],
-    /// `None` until the streams are first used, which few entries do.
+    /// `None` until the first random number is drawn. Few entries draw any, so the generators are created lazily.
     streams: Option<Box<Streams>>,
 }
 
@@ -22,8 +22,8 @@ struct Streams {
     /// Random numbers for the SQL functions. ChaCha8 has a specified output, so nodes with different versions of this
     /// program draw the same numbers.
     sql: ChaCha8Rng,
-    /// Random numbers for SQLite's own generator. It has its own stream, so that neither kind of use changes the
-    /// numbers that the other one gets.
+    /// Random numbers for SQLite's internal generator. They are a separate stream, so that SQLite's internal draws
+    /// don't shift the numbers that the SQL functions get, and vice versa.
     hidden: ChaCha8Rng,
 }
 
@@ -55,9 +55,11 @@ pub fn scope<R>(now_ms: u64, seed: &[u8], work: impl FnOnce() -> R) -> R {
     result
 }
 
-/// Runs `work` with random numbers that are always the same. If this thread applies an entry, that doesn't notice.
+/// Runs `work` with a fixed sequence of random numbers, derived from `seed`. If this thread is applying an entry, the
+/// entry's own streams aren't advanced.
 ///
-/// This is for work that draws random numbers, but that one node does during an entry and another doesn't, such as filling a cache.
+/// This is for work that draws random numbers, and that one node does during an entry while another node doesn't, such
+/// as filling a cache.
 pub(super) fn apart<R>(seed: &[u8], work: impl FnOnce() -> R) -> R {
     let outer = CURRENT.take();
     let result = scope(0, seed, work);
@@ -65,30 +67,33 @@ pub(super) fn apart<R>(seed: &[u8], work: impl FnOnce() -> R) -> R {
     result
 }
 
-/// Opens an empty database in memory, to ask SQLite about itself.
+/// Opens an empty in-memory database, for queries about SQLite itself, such as the list of its functions.
 pub(super) fn open_scratch() -> rusqlite::Result<rusqlite::Connection> {
     without_chance(rusqlite::Connection::open_in_memory)
 }
 
-/// Every connection has to be opened through this function, because that draws random numbers (`docs/design/hazards.md#h8`):
+/// Runs `open` with fixed random numbers. Every connection has to be opened through this function, because opening a
+/// connection draws random numbers (`docs/design/hazards.md#h8`). That matters for two reasons:
 ///
-/// - FTS5 draws a header for its locale blobs. They can be stored in tables, so the header must be the same on every node.
-/// - If a node opened a connection during an entry, for example at the first use of something, the entry's own numbers would shift.
+/// - FTS5 draws a random header for its locale blobs. Such blobs can be stored in tables, so the header must be the
+///   same on every node.
+/// - A node may open a connection during an entry, for example to fill a cache on first use. That would shift the
+///   entry's own random numbers on this node only.
 pub(super) fn without_chance<R>(open: impl FnOnce() -> R) -> R {
     apart(b"connection", open)
 }
 
-/// Sets both streams back to the beginning of the entry, after everything that was done for the entry was undone.
+/// Rewinds both streams to the beginning of the entry. Called when the entry was rolled back and is about to run again.
 pub(crate) fn restart() {
     with(|entry| entry.streams = None);
 }
 
-/// Lets statement number `number` of a transaction draw random numbers of its own. So they don't depend on which other statements
-/// of the transaction run.
+/// Switches to separate random streams for statement number `number` of a transaction. The statement's random numbers
+/// then don't depend on which other statements of the transaction run before it.
 pub(crate) fn begin_statement(number: u64) {
     with(|entry| {
         let Streams { sql, hidden } = entry.streams();
-        // Both streams of the entry itself have the numbers 0 and 1.
+        // The stream numbers 0 and 1 belong to the entry itself.
         sql.set_stream(2 * number + 2);
         sql.set_word_pos(0);
         hidden.set_stream(2 * number + 3);
@@ -101,7 +106,8 @@ pub(crate) fn set_now_ms(now_ms: u64) {
     with(|entry| entry.now_ms = now_ms as i64);
 }
 
-/// Lets the following statements see the time zone of this machine. Only rqlite's entries do, because that is how rqlite ran them.
+/// Makes `'localtime'` in the following statements use this machine's time zone instead of UTC. This is only for
+/// entries from rqlite's log, because rqlite ran them that way.
 pub(super) fn use_machine_zone() {
     with(|entry| entry.has_machine_zone = true);
 }
@@ -118,7 +124,7 @@ pub(crate) fn position() -> Option<Position> {
     with(|entry| Position(entry.streams.clone()))
 }
 
-/// Sets the streams back to `position`, after what was done since then was undone.
+/// Rewinds the streams to `position`. Called when the work since that position was rolled back.
 pub(crate) fn go_back(position: Position) {
     with(|entry| entry.streams = position.0);
 }
@@ -139,7 +145,7 @@ pub(crate) fn fill_sql(bytes: &mut [u8]) -> bool {
     with(|entry| entry.streams().sql.fill_bytes(bytes)).is_some()
 }
 
-/// Moves the stream of [`fill_sql`] on as far as filling `bytes` bytes would.
+/// Advances the stream of [`fill_sql`] as if `bytes` bytes had been drawn.
 pub(crate) fn skip_sql(bytes: usize) {
     with(|entry| {
         let sql = &mut entry.streams().sql;

@@ -1,8 +1,11 @@
 //! Runs the statements of a request on the writer.
 //!
-//! Each request runs exactly as its client asked: in one transaction, or statement by statement. SQLite tells whether a
-//! statement reads, writes or returns rows; the SQL text is examined only for [`super::alter_column`].
-//! [`super::shared`] decides which writes share a transaction.
+//! A request is a list of SQL strings, each with its parameters. This module calls such a string a *text*. One text may
+//! contain several statements, and has one result.
+//!
+//! Each request behaves exactly as its client asked: as one transaction, or statement by statement. [`super::shared`]
+//! decides which writes share a transaction behind the scenes. SQLite tells whether a statement reads, writes or
+//! returns rows; the SQL itself is parsed here only for [`super::alter_column`].
 
 pub mod step;
 
@@ -30,8 +33,8 @@ const ROWS_BYTES_MAX: usize = 64 << 20;
 /// Bytes that a value takes in memory, without its text or blob.
 const VALUE_BYTES: usize = size_of::<Value>();
 
-/// What the answer to a pragma counts for the limit on rows, if it may differ between nodes. The longest usual one is that of
-/// `function_list`.
+/// The fixed size with which a pragma's answer counts towards the limit on rows, if its real size may differ between
+/// nodes. The longest usual answer is that of `function_list`.
 const LOCAL_ANSWER_BYTES: usize = 64 << 10;
 
 /// Result of a request.
@@ -46,9 +49,11 @@ pub struct Executed {
     pub rows_bytes: usize,
     /// How many rows the request has changed, and what SQL's `last_insert_rowid()` returns at its end.
     pub counts: [i64; 2],
-    /// For a stream: the counts after each of the `results`, and at the end of the request.
+    /// Only for a request of a Hrana stream: the counts after each of the `results`, followed by those at the end of
+    /// the request.
     pub row_counts: Vec<RowCounts>,
-    /// The part of `total_changes()` that DELETE statements have caused, also by triggers and foreign keys.
+    /// The part of `total_changes()` that DELETE statements have caused, including the changes by their triggers and
+    /// foreign key actions.
     pub rows_deleted: u64,
 }
 
@@ -75,8 +80,8 @@ pub struct Options<'a> {
     pub stream: Option<StreamState>,
 }
 
-/// Runs a request once. A shared transaction is still open afterwards. Fails only with a fault, or with
-/// [`Failure::Undo`].
+/// Makes one attempt to run a request. If the request has used the shared transaction, that is still open afterwards.
+/// SQL errors become a part of the result, so this fails only with a fault or with [`Failure::Undo`].
 pub(super) fn run(
     writer: &mut Writer,
     request: &Execute,
@@ -98,12 +103,13 @@ struct Run<'a> {
     writer: &'a mut Writer,
     request: &'a Execute,
     options: &'a Options<'a>,
-    /// How the open transaction is counted.
+    /// How exactly the disk space of the open transaction is counted ([`super::growth`]).
     count: Count,
     executed: Executed,
-    /// Disk space in bytes that the request's earlier transactions took. Without the shared one, which takes little.
+    /// Disk space in bytes that the request's earlier transactions took. The shared transaction isn't included, because
+    /// it is only allowed to take little.
     grown: u64,
-    /// Whether the current text returns its result as a read, because its first statement is one.
+    /// Whether the result of the current text has the form of a read, because the text's first statement is a read.
     is_read: bool,
     /// Whether the current statement is the last of its text, and whether it is the only one.
     is_last: bool,
@@ -113,7 +119,8 @@ struct Run<'a> {
     began: Instant,
     /// Whether the last statement that failed while it ran has violated a constraint.
     violated_constraint: bool,
-    /// Whether it has done so before it changed anything, so that the shared transaction can go on.
+    /// Whether that statement has violated the constraint before it changed anything. The shared transaction can go on
+    /// then.
     has_failed_cleanly: bool,
     /// Whether SQLite couldn't prepare the last statement.
     is_unprepared: bool,
@@ -158,7 +165,9 @@ impl<'a> Run<'a> {
             let may_go_on = std::mem::take(&mut self.has_failed_cleanly) && !is_transaction;
             match result {
                 Ok(result) => self.executed.results.push(result),
-                // By itself, the statement would undo nothing else, and might even succeed.
+                // The error may be an effect of sharing. In a transaction of its own, the statement would have rolled
+                // back no other write, and might even have succeeded. The shared transaction is therefore undone, and
+                // the statement runs again.
                 Err(Failure::Result(_)) if self.writer.is_sharing() && !may_go_on => return Err(Failure::Undo),
                 Err(Failure::Result(error)) => {
                     let result = if self.is_read { StatementResult::ReadError } else { StatementResult::Error };
@@ -171,7 +180,8 @@ impl<'a> Run<'a> {
             }
         }
         if let Some(error) = self.writer.temporary_leftover()? {
-            // A transaction fails as if by its first statement, because some clients look for errors only in the results.
+            // In a transaction, the error is reported as the result of the first statement, because some clients look
+            // for errors only in the results.
             if is_transaction {
                 self.executed.results = vec![StatementResult::Error(error)];
             } else {
@@ -230,7 +240,8 @@ impl<'a> Run<'a> {
             if self.writer.connection.budget.is_expired() {
                 return Err(self.timeout());
             }
-            // In an entry without a stream, the statement has always been a syntax error, and must remain one.
+            // ALTER COLUMN is only recognised for Hrana streams. In an entry without a stream it is a syntax error, and
+            // must remain one, so that existing entries keep their results.
             if let Some(statement) = self.writer.stream.and_then(|_| AlterColumn::of(rest)) {
                 let result = self.alter_column(&statement, parameters)?;
                 rest = rest[statement.tail..].trim_start();
@@ -316,7 +327,8 @@ impl<'a> Run<'a> {
     fn statement(&mut self, text: &str, mut cached: Cached) -> Result<StatementResult, Failure> {
         self.writer.join_or_stop_sharing(&cached)?;
         if self.writer.rules.keeps_plans {
-            // Whether the statement needs a new plan depends on its last run on this node. So planning must not count for its budget.
+            // Whether the statement needs a new plan depends on the values of its last run, which differ between nodes.
+            // It is therefore planned here, before its steps are charged to the budget.
             self.writer.connection.authorizer.stepping(cached.seen, || cached.statement.plan())?;
         }
         let pages_before = page_changes(&self.writer.connection.raw);
@@ -324,13 +336,14 @@ impl<'a> Run<'a> {
         let is_autocommit = self.writer.connection.is_autocommit();
         let result = if is_autocommit { self.run_by_itself(&mut cached)? } else { self.run_within(&mut cached) };
         self.executed.rows_deleted += self.writer.connection.deleted_since(deletion);
-        // This includes what the authorizer saw while the statement ran; a VACUUM shows only then.
+        // This includes what the authorizer saw while the statement ran. A VACUUM can only be recognised then.
         let seen = cached.seen | self.writer.connection.authorizer.take_seen();
         let makes_cache_stale = seen & MAKES_CACHE_STALE != 0;
         if makes_cache_stale {
-            // SQLite prepares a stale statement again while it runs, and these steps would count for the statement's
-            // budget. If the statement isn't in the cache, it is prepared before it runs, and the steps don't count. So
-            // the cache is emptied, and the count is the same on all nodes (`docs/design/hazards.md#h9`).
+            // SQLite prepares a stale cached statement again while it runs, and the steps for that would be charged to
+            // the statement's budget. A statement that isn't in the cache is prepared before it runs, free of charge.
+            // Emptying the cache makes the count the same on all nodes, whatever they had cached
+            // (`docs/design/hazards.md#h9`).
             self.writer.connection.statements.clear();
         }
         let result = result.map_err(|error| {
@@ -343,14 +356,15 @@ impl<'a> Run<'a> {
             self.failure(error)
         })?;
         self.writer.check_sharing()?;
-        // The authorizer tells the name of a savepoint only while its statement is prepared.
+        // Savepoint statements aren't cached, because the authorizer reports the savepoint's name only while the
+        // statement is prepared.
         if self.is_only && text.len() <= TEXT_MAX && !makes_cache_stale && seen & seen::SAVEPOINT == 0 {
             self.writer.connection.statements.put(text, cached);
         }
         Ok(result)
     }
 
-    /// Runs a statement outside of a transaction. It has a transaction of its own, or begins one.
+    /// Runs a statement while no transaction is open. The statement either commits by itself, or begins a transaction.
     fn run_by_itself(&mut self, cached: &mut Cached) -> Result<Result<StatementResult, SqlError>, Fault> {
         // This statement commits by itself, so the request can't be undone as a whole any more.
         self.count = Count::Exact;
@@ -363,20 +377,23 @@ impl<'a> Run<'a> {
             let db = self.writer.connection.handle();
             (ffi::sqlite3_last_insert_rowid(db), ffi::sqlite3_total_changes64(db))
         };
-        // A VACUUM commits before its last write, so it can't be undone and run again after that write was refused.
+        // A VACUUM commits before its last write. If that write is refused for lack of space, the VACUUM can't be
+        // rolled back and run again, so it is counted exactly from the start.
         let is_vacuum = cached.seen == 0 && !cached.statement.is_readonly();
-        // Nor can the growth of a temporary database be undone: a second run would count less than on a node that needs only one.
+        // The same holds for the temporary database, whose file doesn't shrink in a rollback. A second run would count
+        // less growth than the only run on another node.
         let runs_once = is_vacuum || self.writer.has_used_temporary_database();
         self.writer.count_growth(max, if runs_once { Count::Exact } else { Count::Loose })?;
         let is_whole_request = self.request.statements.len() == 1 && self.is_only;
         if !(runs_once || is_whole_request) {
-            // The request has other statements, and all are counted together, so each count must be exact.
+            // The request has other statements, and their disk space is added up. An inexact count for this statement
+            // would change how much is left for the others.
             growth::require_exact();
         }
         let mut result = self.run(cached);
         if growth::is_over() && !runs_once {
-            // The statement was stopped, and SQLite has rolled it back. Undo its other effects, and run it again with
-            // an exact count.
+            // The statement was stopped because its loose count came close to the limit, and SQLite has rolled it back.
+            // Undo its other effects, and run it again with an exact count.
             if let Some(position) = position {
                 entry::go_back(position);
             }
@@ -388,7 +405,8 @@ impl<'a> Run<'a> {
                 ffi::sqlite3_set_last_insert_rowid(db, rowid);
                 ffi::sqlite3_total_changes64(db) - changes
             };
-            // SQLite still counts the rows that its triggers changed, although they were rolled back.
+            // `sqlite3_total_changes64` still includes the rows that the statement's triggers changed, although they
+            // were rolled back. They are subtracted here.
             self.writer.connection.total_before.fetch_add(undone, Ordering::Relaxed);
             self.writer.count_growth(max, Count::Exact)?;
             result = self.run(cached);
@@ -404,8 +422,8 @@ impl<'a> Run<'a> {
     /// Runs a statement inside an open transaction.
     fn run_within(&mut self, cached: &mut Cached) -> Result<StatementResult, SqlError> {
         if self.count == Count::Loose && cached.seen & seen::COMMIT != 0 {
-            // The client ends the request's transaction. Its space doesn't count for the statements that follow, so it
-            // must be little.
+            // The client's own COMMIT ends the request's transaction, which can't be undone and counted again
+            // afterwards. The transaction must therefore be small enough for its loose count to be exact.
             growth::require_exact();
         }
         let result = self.run(cached);
@@ -438,7 +456,8 @@ impl<'a> Run<'a> {
         let is_local_question = cached.seen & seen::LOCAL_QUESTION != 0;
         let mut local_bytes = 0;
         if is_local_question {
-            // The request must reach its limit on all nodes or on none, so the real size of this answer doesn't count for it.
+            // The size of this answer may differ between nodes, but the request must reach its limit on rows on all
+            // nodes or on none. A fixed size is counted instead of the real one.
             *bytes += LOCAL_ANSWER_BYTES;
             bytes_max = if *bytes > bytes_max { 0 } else { bytes_max };
             bytes = &mut local_bytes;
@@ -482,7 +501,8 @@ impl<'a> Run<'a> {
     fn failure(&self, error: SqlError) -> Failure {
         let is_expired = self.writer.connection.budget.is_expired();
         let is_interrupt = error.primary() == ffi::SQLITE_INTERRUPT;
-        // If the budget is used up, SQLite also gets no more memory, and reports that.
+        // Once the budget is used up, the allocator refuses large allocations. A timeout can therefore also appear as
+        // `SQLITE_NOMEM`.
         let is_out_of_memory = error.primary() == ffi::SQLITE_NOMEM;
         match Failure::from(error) {
             full @ Failure::Result(_) if growth::is_over() => full,
@@ -504,8 +524,8 @@ fn rows_bytes_max(limits: &Limits) -> usize {
     }
 }
 
-/// Runs a statement and returns its rows. Rows count for the limit even if they aren't built, so that a statement
-/// exceeds it on every node or on none.
+/// Runs a statement to its end, and returns its rows if `build` is true. The rows count towards the limit even if they
+/// aren't built, so that a statement exceeds the limit on every node or on none.
 fn collect(
     statement: &mut Statement,
     build: bool,

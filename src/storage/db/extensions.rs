@@ -1,8 +1,8 @@
 //! SQLite extensions, which are loaded on every connection of the process.
 //!
-//! SQLite has one list of them for each process, so what belongs to it is static here too. The extensions are a part of
-//! the SQLite fingerprint: voters must have the same files. Whether their functions give the same result on every
-//! node is the operator's responsibility.
+//! SQLite has one list of automatic extensions for the whole process, so this module keeps its state in a static too.
+//! The extensions are a part of the SQLite fingerprint, which means that all voters must have the same files. The
+//! operator is responsible for making sure that their functions return the same result on every node.
 
 use std::collections::BTreeSet;
 use std::ffi::{CString, c_char, c_int};

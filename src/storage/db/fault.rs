@@ -1,9 +1,12 @@
-//! Distinguishes errors that every node gets from faults of this node (`docs/design/hazards.md#h5`).
+//! Distinguishes errors that every node gets from *faults*, which only this node has (`docs/design/hazards.md#h5`). An
+//! error of the first kind is the entry's result, and goes to the client. After a fault, the node can't go on applying
+//! entries.
 //!
-//! SQLite's error codes don't say whether a statement failed because of its content or because of this node. FULL also
-//! means that an AUTOINCREMENT has reached the largest rowid, and CORRUPT can also be a damaged FTS5 shadow table. So
-//! the VFS and the allocator record each call that failed on this thread, and an error while applying an entry counts
-//! as a fault only if one was recorded.
+//! SQLite's error codes don't say whether a statement failed because of its content or because of this node.
+//! `SQLITE_FULL` can mean a full disk, but also that an AUTOINCREMENT has reached the largest rowid. `SQLITE_CORRUPT`
+//! can mean a damaged file, but also an inconsistent FTS5 shadow table. The VFS and the allocator therefore record each
+//! call that fails on this thread. An error while applying an entry counts as a fault if such a call was recorded, or
+//! if its code shows that the database is locked or read-only.
 
 use std::cell::RefCell;
 use std::io;
@@ -39,7 +42,8 @@ pub fn take() -> Option<String> {
 pub struct Fault(pub String);
 
 impl Fault {
-    /// Creates a fault from an error that other nodes don't have, such as that of a statement of our own.
+    /// Creates a fault from an error that other nodes don't have, such as the failure of an internal statement. If a
+    /// failed call was recorded, its description is used instead of the error's message.
     pub(super) fn of(error: impl Into<SqlError>) -> Self {
         Fault(take().unwrap_or_else(|| error.into().message))
     }
@@ -55,7 +59,8 @@ pub(super) enum Failure {
     /// An error that is the same on every node.
     Result(SqlError),
     Fault(Fault),
-    /// The open transaction must be undone, and what was in it must run again in another way: see [`super::shared`].
+    /// The open transaction must be rolled back, and its statements must run again, either without sharing a
+    /// transaction or with an exact count of disk space. See [`super::shared`].
     Undo,
 }
 
@@ -71,10 +76,11 @@ impl From<SqlError> for Failure {
             return Failure::Fault(Fault(recorded));
         }
         match error.primary() {
-            // LOCKED isn't in this list. The connection shares its cache with nobody, so LOCKED means that a virtual
-            // table blocks itself, which happens on every node.
+            // `SQLITE_LOCKED` isn't in this list. No other connection shares the writer's cache, so that code can only
+            // mean that a virtual table blocks itself, which happens on every node.
             ffi::SQLITE_BUSY | ffi::SQLITE_READONLY | ffi::SQLITE_PROTOCOL => Failure::Fault(Fault(error.message)),
-            // A statement that takes too much space may also be interrupted, or fail at its commit.
+            // A statement that exceeds its limit on disk space may also fail with an interrupt, or at its commit. The
+            // client gets the same error in all these cases.
             _ if growth::is_over() => Failure::Result(SqlError::full()),
             _ => Failure::Result(error),
         }

@@ -1,8 +1,8 @@
-//! The SQLite fingerprint: SQLite's version, its options, and our own rules. Nodes with equal fingerprints compute
-//! the same.
+//! The SQLite fingerprint: a string that names SQLite's version, its compile-time options, and the version of [our own
+//! rules](super::rules) for SQL. Nodes with equal fingerprints get the same results from the same SQL.
 //!
-//! It names neither the machine nor the C library nor the compiler, because none of them changes results
-//! (`sqlite/sqlite.c`). So a data directory, a log archive and a backup work on any machine.
+//! The fingerprint names neither the machine nor the C library nor the compiler, because none of them changes results
+//! (`src/sqlite/sqlite.c`). A data directory, a log archive and a backup therefore work on any machine.
 
 use std::ffi::CStr;
 
@@ -42,8 +42,9 @@ mod tests {
     use super::*;
     use crate::db::rules::Rules;
 
-    /// If this fails after a change of SQLite or its options, the test needs the new fingerprint. After any other change,
-    /// the nodes of two builds would take each other for different versions.
+    /// If this test fails after a change of SQLite or its options, update the expected fingerprint. A failure after any
+    /// other change is a bug: the nodes of two builds would wrongly treat each other as having different versions of
+    /// SQLite.
     #[test]
     fn every_build_on_every_machine_has_this_fingerprint() {
         let source = "2026-10-16 14:45:20 555e07ef33f69a0957d24d8e555b702464a131d6f1607f4c3c1e4551e8e6ca76";

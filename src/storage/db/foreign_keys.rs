@@ -1,17 +1,21 @@
 //! Decides how the writer treats foreign keys in each request.
 //!
-//! A request of a stream brings its own setting. All others have the cluster's, which is replicated state, and which their
-//! `PRAGMA foreign_keys` changes. Switching SQLite's flag between two requests costs nothing: they can still share a transaction, and the
-//! cache keeps the statements for each value.
+//! A request of a Hrana stream carries the stream's own setting. All other requests use the cluster's setting, which is
+//! replicated state, and which a `PRAGMA foreign_keys` in such a request changes. Switching SQLite's flag between two
+//! requests costs nothing: the requests can still share a transaction, and the statement cache keeps separate
+//! statements for each value of the flag.
 //!
-//! Migration tools rebuild a table like this: switch off foreign keys, fill a new table, drop the old one, and rename the new one. If the
-//! pragma is lost, `DROP TABLE` deletes the rows that refer to the old table, and nobody is told. It can be lost in two ways:
+//! Migration tools rebuild a table like this: switch off foreign keys, fill a new table, drop the old table, and rename
+//! the new one. If the pragma has no effect, `DROP TABLE` silently deletes the rows of other tables that refer to the
+//! old table. To prevent this, `DROP TABLE` can be made to *spare children*, that is, to leave the referring rows
+//! alone. The pragma can fail to have an effect in two ways:
 //!
-//! - The client sends it on another stream. So `DROP TABLE` spares other tables unless its own stream has switched foreign keys on.
-//! - The client sends it inside a transaction, where SQLite ignores it. So `DROP TABLE` spares other tables for the rest of that
-//!   transaction. For a stream nothing else changes, because it is to behave like a connection to SQLite. Other clients can't send a
-//!   pragma before the transaction of their request begins, so for them foreign keys are off until the transaction ends, or until they
-//!   switch them on again.
+//! - The client sends the pragma on another stream than the `DROP TABLE`. For a stream, `DROP TABLE` therefore spares
+//!   children unless that same stream has switched foreign keys on.
+//! - The client sends the pragma inside a transaction, where SQLite ignores it. `DROP TABLE` therefore spares children
+//!   for the rest of that transaction. For a stream nothing else changes, because a stream should behave like a
+//!   connection to SQLite. Other clients have no way to send a pragma before the transaction of their request begins.
+//!   For them, foreign keys are really off until the transaction ends, or until they switch them on again.
 
 use rusqlite::Switch;
 
@@ -20,12 +24,12 @@ use super::writer::Writer;
 use rqlite_import::foreign_keys::is_on;
 
 impl Writer {
-    /// Whether foreign keys are enforced in requests that come from no stream.
+    /// Whether foreign keys are enforced in requests that don't belong to a Hrana stream.
     pub fn foreign_keys(&self) -> bool {
         self.foreign_keys.are_on_in_cluster
     }
 
-    /// Sets whether foreign keys are enforced in requests that come from no stream.
+    /// Sets whether foreign keys are enforced in requests that don't belong to a Hrana stream.
     pub fn set_foreign_keys(&mut self, on: bool) {
         self.foreign_keys.are_on_in_cluster = on;
         self.connection.set_foreign_keys(on);
@@ -39,7 +43,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Called before each statement. It ends the effect of a pragma in a transaction that is over.
+    /// Called before each statement. If a transaction has switched foreign keys off and has ended since, this restores
+    /// the request's setting.
     pub(super) fn reset_foreign_keys_after_transaction(&mut self) -> Result<(), Fault> {
         if self.foreign_keys.are_off_in_transaction && self.connection.is_autocommit() {
             self.reset_foreign_keys()?;
@@ -56,7 +61,8 @@ impl Writer {
             }
             return Ok(());
         }
-        // The client knows nothing of a shared transaction. The pragma is prepared again after its end.
+        // The client doesn't know about the shared transaction, so this pragma doesn't count as one inside a
+        // transaction. The caller ends the shared transaction, and prepares the pragma again.
         if self.is_sharing() || !self.rules.obeys_late_foreign_keys_off {
             return Ok(());
         }
@@ -75,7 +81,8 @@ impl Writer {
         self.stream.map_or(self.foreign_keys.are_on_in_cluster, |stream| stream.foreign_keys)
     }
 
-    /// This needn't empty the cache of statements, because that never has a DROP.
+    /// Sets whether `DROP TABLE` spares children. The statement cache needn't be cleared, because a DROP is never
+    /// cached.
     fn spare_children(&mut self, spares: bool) -> Result<(), Fault> {
         if std::mem::replace(&mut self.foreign_keys.drop_spares_children, spares) != spares {
             rusqlite::set_switch(&self.connection.raw, Switch::DropSparesChildren, spares).map_err(Fault::of)?;

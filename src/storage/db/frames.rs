@@ -1,4 +1,5 @@
-//! SQLite's call that copies the frames of the WAL into the main file. [`super::checkpoint`] says when that is safe.
+//! Wraps `sqlite3_wal_checkpoint_v2`, which copies the frames of the WAL into the main file. [`super::checkpoint`]
+//! decides when that is safe.
 
 use rusqlite::ffi;
 
@@ -40,7 +41,8 @@ pub(super) fn checkpoint(connection: &Connection, mode: i32) -> Result<Frames, F
         connection.pragma("synchronous=OFF").map_err(Fault::of)?;
     }
     match error.primary() {
-        // SQLite hasn't looked at the WAL. The caller would take it for empty, and the main file for complete.
+        // SQLite didn't get the checkpoint lock, and hasn't looked at the WAL. If this returned 0 frames, the caller
+        // would conclude that the WAL is empty and the main file complete.
         ffi::SQLITE_BUSY if log < 0 && mode >= ffi::SQLITE_CHECKPOINT_RESTART => {
             Err(Fault(format!("a checkpoint could not start: {error}")))
         }

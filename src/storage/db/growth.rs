@@ -1,15 +1,18 @@
-//! Counts how much disk space a transaction takes until its checkpoint: each page in the WAL, new pages a second time
-//! because the database grows by them, and temporary files while they are open.
+//! Counts how much disk space a transaction takes until its checkpoint. Each page in the WAL counts. A new page counts
+//! a second time, because the main file will grow by it. Temporary files count while they are open.
 //!
-//! A statement can rewrite every page, and a VACUUM writes each of them twice. Each log entry limits this, so that
-//! there is always space for the checkpoint. Every node then ends a statement at the same point, with SQLite's own
-//! `database or disk is full`.
+//! A statement can rewrite every page of the database, and a VACUUM writes each page twice. Each log entry therefore
+//! carries a limit on this count, which leaves enough space for the checkpoint. Every node stops a statement that
+//! exceeds the limit at the same point, with SQLite's own error `database or disk is full`.
 //!
-//! The count is exact as long as SQLite writes a transaction's pages at its commit. If a transaction changes many
-//! pages, SQLite writes some of them earlier, and which ones depends on what was in its cache before. So a transaction
-//! that comes close to its limit is undone, and runs again with an empty cache ([`Count`]).
+//! The count is the same on all nodes as long as SQLite writes a transaction's pages only at the commit. If a
+//! transaction changes many pages, SQLite spills some of them to the WAL earlier, and which pages it spills depends on
+//! what was in its cache before. Such a count is called *loose*. A loose count is good enough far from the limit. A
+//! transaction that comes close to the limit is rolled back, and runs again with an empty cache, which makes the count
+//! *exact* ([`Count`]).
 //!
-//! The VFS reports each write. SQLite calls it on the thread that runs the statement, so the counters are thread-local.
+//! The VFS reports each write to this module. SQLite calls the VFS on the thread that runs the statement, so the
+//! counters are thread-local.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -25,8 +28,8 @@ pub(super) const FRAME_HEADER: usize = 24;
 /// more.
 const ERROR_MAX: u64 = 2 * CACHE_BYTES as u64 + (1 << 20);
 
-/// Number of bytes up to which each count is exact, because SQLite writes no page before the commit while much of the
-/// cache is free.
+/// Up to this many bytes, even a loose count is exact, because SQLite spills no page before the commit while much of
+/// its cache is free.
 const EXACT_MAX: u64 = CACHE_BYTES as u64 / 2;
 
 /// How exactly a transaction is counted.
@@ -34,7 +37,7 @@ const EXACT_MAX: u64 = CACHE_BYTES as u64 / 2;
 pub(super) enum Count {
     /// The transaction is stopped when it comes close to the limit. It must then run again as [`Count::Exact`].
     Loose,
-    /// The transaction begins with an empty cache.
+    /// The transaction begins with an empty page cache, so its count is the same on all nodes.
     Exact,
 }
 
@@ -55,8 +58,8 @@ struct Growth {
     committed: Option<u32>,
     /// Offset of the last new frame in the WAL.
     wal_end: i64,
-    /// About the frame that is being written: whether its page is new, and the number of pages of the database if the
-    /// frame ends a transaction (else 0).
+    /// Two values from the header of the frame that is being written. `is_new`: its page lies beyond the old end of the
+    /// database. `commits`: the number of pages of the database if the frame ends a transaction, and otherwise 0.
     is_new: bool,
     commits: u32,
     /// The open temporary files and their sizes.
@@ -90,12 +93,13 @@ pub(super) fn begin(max: u64, pages: u32, count: Count) {
     });
 }
 
-/// Goes on counting for another request in the same transaction, which may take `max` bytes.
+/// Continues the count for another request that joins the open transaction. The limit is lowered if that request's
+/// limit of `max` bytes is stricter.
 pub(super) fn join(max: u64) {
     lower_limit(max.saturating_sub(ERROR_MAX));
 }
 
-/// Stops the transaction if it takes so much that a loose count may be wrong.
+/// Lowers the limit to [`EXACT_MAX`], so that the transaction is stopped before its loose count can become inexact.
 pub(super) fn require_exact() {
     lower_limit(EXACT_MAX);
 }
@@ -104,8 +108,8 @@ fn lower_limit(limit: u64) {
     with(|growth| growth.limit = growth.limit.min(limit));
 }
 
-/// Counts `bytes` that the transaction takes outside of SQLite's files. Returns false if that is too much. Then the
-/// transaction can't be committed.
+/// Counts `bytes` that the transaction takes outside of SQLite's files. Returns false if that exceeds the limit, in
+/// which case the transaction can't be committed.
 pub(super) fn take(bytes: u64) -> bool {
     with(|growth| growth.take(bytes))
 }
@@ -133,7 +137,8 @@ pub fn end() -> u64 {
     })
 }
 
-/// Runs `work` of an overlay. That isn't an entry, so its temporary files aren't counted, and may grow as long as `scratch` has room.
+/// Runs `work` for an overlay. That work isn't a log entry, so its temporary files aren't counted against a limit. They
+/// may grow as long as `scratch` has room.
 pub(super) fn within<R>(scratch: &Arc<Scratch>, work: impl FnOnce() -> R) -> R {
     with(|growth| growth.scratch = Some(scratch.clone()));
     let result = work();
@@ -141,8 +146,9 @@ pub(super) fn within<R>(scratch: &Arc<Scratch>, work: impl FnOnce() -> R) -> R {
     result
 }
 
-/// Decides whether SQLite may write `bytes` at `offset`. `file` is the address of SQLite's file handle. After a refused
-/// write all others are refused too until the next [`begin`], so that a transaction over its limit can't be committed.
+/// Decides whether SQLite may write `bytes` at `offset`. `file` is the address of SQLite's file handle. Once a write
+/// has been refused, all further writes are refused until the next [`begin`], so that a transaction over its limit
+/// can't be committed.
 pub fn admit(kind: Kind, file: usize, bytes: &[u8], offset: i64) -> bool {
     with(|growth| match (kind, &growth.scratch) {
         (Kind::Wal, _) => growth.admit_frame(bytes, offset),
@@ -181,7 +187,7 @@ impl Growth {
             return true;
         }
         let length = bytes.len() as u64;
-        // SQLite overwrites the frame of a page that changes again in the same transaction.
+        // If a page changes again in the same transaction, SQLite overwrites its frame. That takes no more space.
         let is_appended = offset > self.wal_end;
         let copies = if self.is_new { 2 } else { 1 };
         let more = if is_appended { copies * length } else { 0 };

@@ -4,13 +4,14 @@ use std::sync::Arc;
 
 use super::read_memory::{Held, Refusal, Share};
 
-/// Bytes that aren't reserved. Most ledgers never get that far.
+/// The first bytes of a ledger need no reservation. Most ledgers never exceed this amount.
 const FREE: usize = 8 << 10;
 
 /// Memory is reserved in blocks of at least this many bytes.
 const BLOCK: usize = 64 << 10;
 
-/// A number of bytes, and their reservation. Dropping it frees them.
+/// A count of bytes in use, and the [reservation](super::read_memory) that covers them. Dropping the ledger releases
+/// the reservation.
 pub struct Ledger {
     held: Held,
     used: usize,
@@ -26,14 +27,15 @@ impl Ledger {
         self.raise_to(self.used + bytes)
     }
 
-    /// Adds `bytes` that are in memory already. If they can't be reserved, the next [`Ledger::add`] fails too.
+    /// Adds `bytes` that are already allocated, and so can't be refused. If they can't be reserved, the next
+    /// [`Ledger::add`] fails instead.
     pub fn add_allocated(&mut self, bytes: usize) {
         if self.add(bytes).is_err() {
             self.used += bytes;
         }
     }
 
-    /// Counts `bytes` in all, unless there are more already.
+    /// Raises the total to `bytes`. Does nothing if the total is already higher.
     pub(super) fn raise_to(&mut self, bytes: usize) -> Result<(), Refusal> {
         let missing = bytes.saturating_sub(FREE + self.held.bytes());
         if missing > 0 {

@@ -1,15 +1,18 @@
-//! Runs SQL text from a load: all of it or nothing.
+//! Runs the SQL text of a load atomically: either all of its statements take effect, or none.
 //!
-//! The text runs in one transaction of our own, from its first statement to its last. The text's own outermost BEGIN and
-//! COMMIT are ignored, an outermost ROLLBACK makes the load fail, and savepoints work. `writable_schema` is allowed only
-//! here, because dumps of virtual tables need it; the database is then checked before the commit.
+//! This module wraps the whole text in one transaction. The text's own outermost BEGIN and COMMIT are ignored, an
+//! outermost ROLLBACK makes the load fail, and savepoints work as usual. `PRAGMA writable_schema` is allowed only here,
+//! because dumps of virtual tables need it. If the text uses that pragma, the database is checked before the commit.
 //!
-//! Most dumps begin with `PRAGMA foreign_keys=OFF`, which SQLite ignores inside a transaction. So this module sets the
-//! flag itself, for the rest of the load. The other pragmas of a text belong to the transaction. Outside of it, a load that
-//! fails would leave `user_version` behind, and `defer_foreign_keys` would end whenever SQLite reads the schema, which
-//! depends on what the node did before.
+//! The pragmas at the beginning of a text run inside the transaction too. If they ran outside, a failed load would
+//! leave its `user_version` behind. `defer_foreign_keys` would also be reset whenever SQLite reads the schema, and when
+//! that happens depends on what the node did before.
 //!
-//! Source: `docs/reference/backup-and-restore.md`. Unlike here, rqlite keeps what ran before an error.
+//! Most dumps begin with `PRAGMA foreign_keys=OFF`, which SQLite ignores inside a transaction. This module therefore
+//! sets SQLite's flag itself, for the rest of the load.
+//!
+//! Source: `docs/reference/backup-and-restore.md`. Unlike this server, rqlite keeps the effects of the statements
+//! before an error.
 
 use std::io;
 use std::path::Path;
@@ -47,7 +50,7 @@ struct Script<'a> {
     steps: u64,
     /// Bytes of large allocations that one statement may hold at the same time.
     held: i64,
-    /// Bytes that the text of one statement may have. A node needs about four times as much memory to run it.
+    /// Maximum length of one statement in bytes. A node needs about four times as much memory to run such a statement.
     length: usize,
     /// Whether the text has begun a transaction.
     has_begun: bool,
@@ -64,18 +67,20 @@ impl Writer {
         self.connection.encoding().map_err(Fault::of)
     }
 
-    /// Runs the first `size` bytes of `text`. Returns the result of the last statement, or the error because of which
-    /// everything was undone.
+    /// Runs the first `size` bytes of `text`. Returns the result of the last statement, or the error that has caused
+    /// the whole load to be rolled back.
     pub fn load_text(&mut self, text: &dyn File, size: u64, limits: &Limits) -> Result<Executed, Fault> {
         let began = Instant::now();
         self.begin(limits, Count::Exact)?;
         let foreign_keys = self.foreign_keys();
         let is_defensive = self.connection.is_defensive().map_err(Fault::of)?;
         self.connection.authorizer.set_loading(true);
-        // A value from an earlier request is gone after a restart, so it must not count here.
+        // This discards the value that an earlier request's `PRAGMA foreign_keys` may have left. A restarted node
+        // wouldn't have that value, so it must not affect this load.
         self.connection.authorizer.take_foreign_keys();
         let steps = budget::statement_steps(limits);
-        // Version 0.1.0 had no such limit for texts, and what it has loaded must load again.
+        // The entries of release 0.1.0 set no memory limit, and that release applied none to loads. They must still
+        // succeed when they are applied again.
         let held = if limits.statement_bytes == 0 { i64::MAX } else { budget::statement_bytes(limits) };
         let length = LENGTH_MAX.min(held / 2) as usize;
         let mut executed = Executed::default();
@@ -126,8 +131,8 @@ pub fn create(disk: &dyn Disk, target: &Path, encoding: TextEncoding) -> Result<
 pub fn build(disk: &dyn Disk, path: &Path, size: u64, target: &Path, context: &Context) -> Result<Executed, Fault> {
     let text = disk.open(path, Open::Read).map_err(Fault::io("cannot read the SQL text"))?;
     let connection = Connection::open(target, disk.sqlite_vfs(), Role::Writer).map_err(Fault::of)?;
-    // Nobody else uses the file, and after a crash it is removed, so a WAL would only write everything twice. For a new
-    // file the journal stays empty, but savepoints need one.
+    // No other connection uses the file, and after a crash the file is removed, so a WAL would only write everything
+    // twice. The journal can't be switched off, because savepoints need it, but it stays empty for a new file.
     connection.pragma("journal_mode=memory").map_err(Fault::of)?;
     let mut writer = Writer::new(connection);
     writer.set_foreign_keys(context.foreign_keys);
@@ -151,8 +156,8 @@ impl Script<'_> {
         let mut splitter = Splitter::default();
         let mut offset = 0;
         while offset < size {
-            // The more of a statement is waiting for its end, the more is read. So a long statement is parsed in some
-            // dozen pieces instead of thousands.
+            // The read size grows with the length of the incomplete statement in the splitter. A very long statement is
+            // then parsed in a few dozen pieces instead of thousands.
             let length = PIECE.max(splitter.pending() / 4).min((size - offset) as usize);
             let mut piece = vec![0; length];
             read(text, &mut piece, offset)?;
@@ -194,7 +199,8 @@ impl Script<'_> {
         let (mut prepared, seen) = self.writer.connection.prepare_bytes(sql, 0)?;
         if seen & seen::WRITABLE_SCHEMA != 0 {
             drop(prepared);
-            // Otherwise SQLite ignores the pragma. From here on, the text may damage the database, so it is checked at the end.
+            // SQLite ignores this pragma in defensive mode, so the mode is switched off and the pragma is prepared
+            // again. From here on the text can damage the database, which is why the database is checked at the end.
             self.writer.set_defensive(false)?;
             prepared = self.writer.connection.prepare_bytes(sql, 0)?.0;
         }
@@ -243,7 +249,8 @@ impl Script<'_> {
     fn commit(&mut self) -> Result<(), Failure> {
         let connection = &self.writer.connection;
         if connection.authorizer.seen_in_request() & seen::WRITABLE_SCHEMA != 0 {
-            // This makes all connections read the schema again, which must be free of errors.
+            // A new schema version makes all connections reload the schema. The check below fails the load if that
+            // schema has errors.
             let version = connection.pragma("schema_version")?.unwrap_or_default().wrapping_add(1);
             self.writer.internal(&format!("PRAGMA writable_schema=RESET; PRAGMA schema_version={version}"))?;
             let checked = connection.authorizer.internally(|| run_check(&connection.raw, "integrity_check"));

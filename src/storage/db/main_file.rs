@@ -47,7 +47,7 @@ impl<'a> MainFile<'a> {
         Self::named(&connection.raw, name)
     }
 
-    /// Returns the main file of a connection that has only opened it.
+    /// Like [`MainFile::of`], for a raw connection that has only opened the file, and hasn't read it.
     pub(super) fn of_raw(connection: &'a rusqlite::Connection) -> Self {
         Self::named(connection, "main")
     }
@@ -83,7 +83,8 @@ impl<'a> MainFile<'a> {
         check(self.read(buffer, offset)?, "read")
     }
 
-    /// Does the same for any range, and fills up with zeros. Returns whether the file has all of the bytes.
+    /// Like [`MainFile::read_at`], but the range may extend beyond the end of the file, where `buffer` is filled with
+    /// zeros. Returns whether the whole range lies within the file.
     pub(super) fn read_padded(&self, buffer: &mut [u8], offset: u64) -> io::Result<bool> {
         match self.read(buffer, offset)? {
             ffi::SQLITE_IOERR_SHORT_READ => Ok(false),
@@ -91,7 +92,7 @@ impl<'a> MainFile<'a> {
         }
     }
 
-    /// Returns SQLite's code.
+    /// Calls the VFS's `xRead`, and returns its result code.
     fn read(&self, buffer: &mut [u8], offset: u64) -> io::Result<i32> {
         let length = i32::try_from(buffer.len()).map_err(io::Error::other)?;
         let read = self.methods().xRead.expect("every VFS has it");

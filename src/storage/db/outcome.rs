@@ -1,14 +1,16 @@
-//! What a statement of a transaction has returned, as a digest. If the statement returns the same when the transaction is
-//! committed, nothing that its client has seen was changed by others (`docs/design/transactions.md`).
+//! The *outcome* of a statement in an interactive transaction: a digest of what the statement has returned to its
+//! client. At the commit, each statement runs again. If all outcomes are the same, no other write has changed anything
+//! that the client has seen (`docs/design/transactions.md`).
 //!
-//! The order of the rows has digests of its own, because entries from before format version 4 have none.
+//! The order of the rows is hashed separately from their content, because entries from before format version 4 have no
+//! digests of the order.
 
 use sha2::{Digest, Sha256};
 
 use super::value::{StatementResult, Value};
 use rqlite_base::sql::words;
 
-/// Lengths of the two digests in bytes.
+/// Lengths in bytes of the exact and the rough digest of a result's content.
 const EXACT: usize = 16;
 const ROUGH: usize = 8;
 
@@ -16,26 +18,27 @@ const ROUGH: usize = 8;
 pub const UNORDERED: usize = EXACT + ROUGH;
 const ORDER: usize = 8;
 
-/// Two digests of a result. The second one leaves out the last digits of real numbers, in which two versions of SQLite may
-/// differ.
+/// An exact and a rough digest of a result. The rough digest ignores the last digits of floating-point numbers, in
+/// which two versions of SQLite may differ.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Outcome {
     bytes: [u8; UNORDERED + 2 * ORDER],
-    /// Whether there are several rows.
+    /// Whether the result has several rows. Only then are the digests of the order stored.
     has_order: bool,
 }
 
-/// Which differences count.
+/// Which of the two digests is compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Precision {
     Exact,
-    /// For an entry that another version of SQLite has applied, and whose outcome may have been acknowledged.
+    /// For an entry that was first applied by another version of SQLite. Its commit may already have been acknowledged,
+    /// so small differences between the versions must not turn it into a conflict.
     Rough,
 }
 
 impl Outcome {
-    /// Returns the digests of a result, with two `counts` that belong to it. The `details` may differ in another version of
-    /// SQLite.
+    /// Returns the digests of a result, together with the two `counts` that the client has learned. The `details` go
+    /// only into the exact digest, because they may differ in another version of SQLite.
     pub(super) fn of(result: &StatementResult, error: Option<&str>, counts: [i64; 2], details: &str) -> Self {
         let mut head = Sha256::new();
         head.update(counts.map(i64::to_le_bytes).as_flattened());
@@ -85,13 +88,15 @@ impl Outcome {
         if self.has_order { &self.bytes } else { &self.bytes[..UNORDERED] }
     }
 
-    /// Whether a log entry has the same outcome for the statement `sql`.
+    /// Whether this outcome matches `in_entry`, which is the outcome that a log entry has recorded for the statement
+    /// `sql`.
     pub(crate) fn is(&self, in_entry: &[u8], sql: &str, precision: Precision) -> bool {
         let agree = |part: std::ops::Range<usize>| in_entry.get(part.clone()) == self.bytes.get(part);
         let is_unordered = in_entry.len() == UNORDERED;
         match precision {
             Precision::Exact => agree(0..UNORDERED) && (is_unordered || agree(UNORDERED..UNORDERED + ORDER)),
-            // Another SQLite may choose another plan, which decides the order unless the statement does.
+            // Another version of SQLite may choose another query plan, and so return the rows in another order. The
+            // order therefore counts only if the statement contains an ORDER BY.
             Precision::Rough => {
                 let sorts = || words(sql).any(|word| word.is("ORDER"));
                 agree(EXACT..UNORDERED) && (is_unordered || agree(UNORDERED + ORDER..self.bytes.len()) || !sorts())

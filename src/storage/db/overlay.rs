@@ -1,7 +1,9 @@
-//! An overlay: a private, writable snapshot of the database. It shows the state as of when it was opened, and what was written in
-//! it. No other connection sees these writes, and they are gone with the overlay.
+//! An *overlay* is a private, writable snapshot of the database, in which an interactive transaction runs. It shows the
+//! database as it was when the overlay was opened, plus the writes that were made in the overlay. No other connection
+//! sees these writes, and they are discarded with the overlay.
 //!
-//! Opening an overlay copies nothing, and blocks neither writers, readers nor checkpoints (`super::read_snapshot`).
+//! Opening an overlay copies nothing, and an open overlay blocks neither writers, readers nor checkpoints
+//! (`src/storage/db/read_snapshot.rs`).
 
 use std::path::Path;
 use std::sync::Arc;
@@ -41,20 +43,23 @@ pub struct Overlay {
     scratch: Arc<Scratch>,
 }
 
-/// What an overlay's statements find on their connection.
+/// The settings with which an overlay's connection starts.
 #[derive(Clone, Copy, Debug)]
 pub struct Start {
     pub foreign_keys: bool,
-    /// `None`: the cluster's format version has no state of streams.
+    /// The pragmas and counts of the Hrana stream. `None`: the cluster's format version is too old to put them into log
+    /// entries.
     pub stream: Option<StreamState>,
 }
 
-/// Why a step has no result that other nodes would have too.
+/// Why a step has ended without a result. Unlike SQL errors, these reasons are specific to the overlay, and wouldn't
+/// occur on other nodes.
 #[derive(Debug, PartialEq)]
 pub enum Stop {
-    /// It has done nothing, because it needs to write.
+    /// The step needs to write, but the overlay doesn't allow writes yet. The step has had no effect.
     WantsToWrite,
-    /// The old pages of the snapshot could not be kept across a checkpoint. This and all following reasons make the overlay useless.
+    /// The old pages of the snapshot could not be kept across a checkpoint. After this reason and all those below, the
+    /// overlay can't be used any more.
     SnapshotLost,
     Memory(Refusal),
     /// The step has exceeded a limit.
@@ -65,7 +70,7 @@ pub enum Stop {
 /// What SQLite says about a statement without running it.
 #[derive(Debug)]
 pub struct Description {
-    /// The name of each parameter, with its sign; `None` if it has none.
+    /// The name of each parameter, including its prefix such as `:`. `None` for a parameter without a name.
     pub parameters: Vec<Option<String>>,
     pub columns: Columns,
     pub is_explain: bool,
@@ -93,8 +98,8 @@ impl Overlay {
             .begin(start, memory)
     }
 
-    /// Opens a [closed](Overlay::close) overlay again. That is much faster than [`Overlay::open`], but right only as long as the
-    /// file, the schema and the statistics are the same.
+    /// Opens a [closed](Overlay::close) overlay again, on a new snapshot. That is much faster than [`Overlay::open`],
+    /// but correct only if the database file, the schema and the statistics are still the same.
     pub(super) fn reopen(self, start: Start, memory: &Arc<Share>) -> Result<Self, SqlError> {
         self.file.lock().take_snapshot(&self.source)?;
         self.begin(start, memory)
@@ -135,7 +140,8 @@ impl Overlay {
         self.file.lock().allow_writes(&self.share, &self.scratch);
     }
 
-    /// Runs step number `number`, within an entry's time and randomness. Also returns the memory of its rows.
+    /// Runs step number `number`. Must be called within [`super::entry::scope`], which provides the time and the
+    /// randomness. Also returns the memory reservation for the step's rows.
     pub fn run(&mut self, number: usize, step: &Step, limits: &Limits) -> Result<(StepResult, Option<Held>), Stop> {
         let raw = &self.writer.connection.raw;
         let (changes, total) = (raw.changes() as i64, raw.total_changes() as i64);
@@ -150,7 +156,8 @@ impl Overlay {
         Ok((ran?.map_err(Stop::Limit)?, rows))
     }
 
-    /// Runs `steps` again, within an entry's time and randomness. Returns whether each returns the same as before.
+    /// Runs `steps` again, and returns whether each of them has the same outcome as before. Must be called within
+    /// [`super::entry::scope`].
     pub(super) fn replay(&mut self, steps: &[Step], limits: &Limits, rowids: &RowidReservations) -> Result<bool, Stop> {
         let replay = Replay { steps, skips_reads: false, precision: Precision::Exact, limits, rowids };
         let replayed = self.charged(|writer| replay.run(writer));
@@ -164,15 +171,15 @@ impl Overlay {
         (state != TransactionState::None, state == TransactionState::Write)
     }
 
-    /// Whether the state under the overlay can still be read.
+    /// Whether the snapshot on which the overlay is based can still be read.
     pub(super) fn has_snapshot(&self) -> bool {
         self.source.has_snapshot()
     }
 
-    /// Describes a statement without running it. `is_read`: it is a query that would run on a reader, which may use tables that an
-    /// overlay must not.
+    /// Describes a statement without running it. `is_read` says that the statement is a query that would run on a
+    /// reader. The authorizer is bypassed then, because a reader may use tables that an overlay must not.
     pub(crate) fn describe(&self, sql: &str, is_read: bool) -> Result<Description, SqlError> {
-        // SQLite can't prepare it.
+        // SQLite can't prepare libSQL's ALTER COLUMN, so it is described here.
         if let Some(AlterColumn { definition, .. }) = AlterColumn::of(sql) {
             definition.map_err(SqlError::generic)?;
             let (parameters, columns) = Default::default();
@@ -205,7 +212,8 @@ impl Overlay {
         self.writer.connection.has_deferred_violations()
     }
 
-    /// Returns the error that a COMMIT would get now. The client can still remove its cause.
+    /// Returns the error that a COMMIT would get now, if any. The transaction stays open, so the client can still
+    /// remove the cause.
     pub(super) fn obstacle_to_commit(&self) -> Result<Option<SqlError>, Stop> {
         if self.has_deferred_violations() {
             return Ok(Some(SqlError::foreign_key()));
@@ -222,7 +230,7 @@ impl Overlay {
         fault::clear();
         let work = || growth::within(&self.scratch, || work(&mut self.writer));
         let (result, refusal) = Account::charge(&mut self.memory, work);
-        // SQLite ignores some failures.
+        // SQLite ignores some failed calls, so a recorded fault counts even if the work has succeeded.
         let result = fault::take().map_or(result, |recorded| Err(Fault(recorded)));
         let mut file = self.file.lock();
         if !self.has_snapshot() {
@@ -240,7 +248,8 @@ impl Overlay {
 
 impl Drop for Overlay {
     fn drop(&mut self) {
-        // SQLite rolls back when its connection closes. For a large transaction that would take long, and nobody reads the result.
+        // SQLite rolls back the open transaction when its connection closes. For a large transaction that would take
+        // long, and it is pointless, because the file is discarded. Forbidding writes cuts the rollback short.
         self.file.lock().forbid_writes();
     }
 }

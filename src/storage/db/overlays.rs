@@ -1,6 +1,12 @@
-//! The overlays in which no step runs. Those of open transactions are *parked*: they wait for their next step, and if they are too many, the
-//! one that has waited longest is dropped. Closed ones are *spare*: they wait for new transactions, so that these needn't read the schema.
-//! Both kinds share one limit, so there are as many spare ones as transactions have overlapped before.
+//! Keeps the [overlays](super::overlay) in which no step is running. There are two kinds:
+//!
+//! - A *parked* overlay belongs to an open transaction, and waits for that transaction's next step. If too many are
+//!   parked, the one that has waited longest is dropped.
+//! - A *spare* overlay is closed, and waits for a new transaction. Reusing it saves that transaction from reading the
+//!   schema.
+//!
+//! Both kinds share one limit. Up to that limit, the number of spare overlays grows to the number of transactions that
+//! were open at the same time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +21,8 @@ use super::read_memory::Share;
 use super::scratch::Scratch;
 use rqlite_base::world::World;
 
-/// So many overlays are kept, however few readers there may be. Only this many spare ones keep their cached pages.
+/// The limit on idle overlays is at least this number, however small the reader pool is. It is also the number of spare
+/// overlays that keep their page cache.
 const KEPT_MIN: usize = 8;
 
 pub(super) struct Overlays {
@@ -28,7 +35,7 @@ pub(super) struct Overlays {
 
 #[derive(Default)]
 struct Idle {
-    /// By their tickets, which rise.
+    /// The parked overlays by their ticket numbers. The numbers increase, so the first overlay has waited longest.
     parked: BTreeMap<u64, Opened>,
     tickets: u64,
     spare: Vec<Opened>,
@@ -69,7 +76,8 @@ impl Overlays {
         }
     }
 
-    /// Keeps an overlay until its next step, if there is room for that long.
+    /// Keeps an overlay for the next step of its transaction. The overlay may be dropped before that step, to make room
+    /// for others.
     pub(super) fn park(&self, opened: Opened) -> Ticket {
         let mut idle = self.idle.lock();
         idle.tickets += 1;
@@ -82,7 +90,8 @@ impl Overlays {
         Ticket(ticket)
     }
 
-    /// Returns a parked overlay, unless it is gone or of no use.
+    /// Takes a parked overlay back. Returns `None` if it was dropped meanwhile, if its database was replaced, or if it
+    /// has lost its snapshot.
     pub(super) fn take(&self, Ticket(ticket): Ticket) -> Option<Opened> {
         let parked = self.idle.lock().parked.remove(&ticket);
         parked.filter(|parked| self.is_current(parked) && parked.overlay.has_snapshot())
@@ -101,7 +110,8 @@ impl Overlays {
         }
     }
 
-    /// Drops the overlays of a generation that was replaced. Its file takes up disk space until then.
+    /// Drops the overlays of a generation that was replaced. As long as they keep its file open, the file takes up disk
+    /// space.
     pub(super) fn close_stale(&self) {
         let mut idle = self.idle.lock();
         idle.parked.retain(|_, parked| self.is_current(parked));

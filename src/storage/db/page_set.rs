@@ -5,7 +5,7 @@
 pub struct PageSet(Vec<u64>);
 
 impl PageSet {
-    /// Returns whether the page is new in the set.
+    /// Adds `page`. Returns true if it wasn't in the set before.
     pub fn insert(&mut self, page: u32) -> bool {
         let word = page as usize / 64;
         if self.0.len() <= word {

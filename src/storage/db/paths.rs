@@ -14,7 +14,7 @@ impl Paths {
         Self { data: data.to_path_buf() }
     }
 
-    /// The recorded changes.
+    /// `cdc/`: the recorded changes for change data capture.
     pub fn changes(&self) -> PathBuf {
         self.data.join("cdc")
     }

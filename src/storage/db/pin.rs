@@ -1,9 +1,10 @@
-//! Pins: a backup or snapshot reads the main file as it was when it was pinned, while writes go on into the WAL.
+//! Pins. A *pin* lets a backup or a Raft snapshot read the main file as it was when the pin was taken, while writes go
+//! on into the WAL.
 //!
-//! No checkpoint may run while a pin reads the main file. When a checkpoint is due, the part that hasn't been read
-//! yet is copied to `tmp/` at the disk's speed, and is read from there. So a slow client takes disk space, but never
-//! keeps writes waiting. Pins on the same state share one copy. If disk space is short, idle pins are
-//! ended first.
+//! A checkpoint would change the main file, so none may run while a pin reads that file. When a checkpoint is due, the
+//! part that the pin hasn't read yet is copied to `tmp/` as fast as the disk allows, and the pin reads the rest from
+//! this copy. A slow client therefore costs disk space, but never blocks writes. Pins on the same state share one copy.
+//! If disk space is short, idle pins are ended first, which makes their backups fail.
 
 use std::io;
 use std::path::Path;
@@ -26,8 +27,8 @@ use rqlite_base::world::{Disk, File, Open};
 /// Number of bytes copied at a time.
 const PIECE: usize = 1 << 20;
 
-/// Free disk space in bytes that copies must leave. With less, idle pins are ended and nothing is copied. Writes need
-/// half of this space.
+/// Free disk space in bytes that copies must leave. With less free space, idle pins are ended and nothing is copied.
+/// Writes are refused only at half of this amount, so backups fail before writes do.
 pub(super) const COPY_FREE_MIN: u64 = 2 * FREE_MIN;
 
 /// If all copies together would take more bytes than this, and more than half of the free space, idle pins are ended.
@@ -36,7 +37,7 @@ const COPIES_BYTES: u64 = 1 << 30;
 /// A pin is idle if nothing was read from it for this long. Only idle pins are ended when disk space is short.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Why backups end when the node does.
+/// The error message for backups that are cancelled because the node is stopping.
 const STOPPING: &str = "the node is stopping";
 
 /// The pins on one generation of the database. Clones share them.
@@ -61,7 +62,7 @@ struct Copies {
     backups: AtomicUsize,
 }
 
-/// Counts as a backup until it is dropped.
+/// A guard that counts as one running backup until it is dropped.
 pub struct RunningBackup(Arc<Copies>);
 
 impl RunningBackup {
@@ -103,7 +104,7 @@ pub struct FilePin {
 struct PinState {
     /// The pin was read up to this offset.
     offset: u64,
-    /// The whole file will be read a second time.
+    /// Whether the parts that were already read must stay available, because they will be read again.
     keeps_all: bool,
     backing: Backing,
 }
@@ -116,7 +117,8 @@ enum Backing {
 }
 
 impl Pins {
-    /// Takes a pin on the file at `path`, which is complete without its WAL and stays so until the next checkpoint.
+    /// Takes a pin on the file at `path`. The file must be complete without its WAL, and stays unchanged until the next
+    /// checkpoint.
     pub fn take(&self, path: &Path, vfs: &str) -> Result<Arc<FilePin>, SqlError> {
         let connection = Connection::open(path, vfs, Role::Reader)?;
         let size = MainFile::of(&connection)
@@ -143,7 +145,7 @@ impl Pins {
         self.copies.are_closed.store(true, Ordering::Release);
     }
 
-    /// Ends all pins. To be called on a lane of its own, because it may have to wait for a piece of a copy.
+    /// Ends all pins. Call this on a separate lane, because it blocks while a piece of a copy is being written.
     pub fn end_all(&self) {
         self.live().iter().for_each(|pin| pin.read_from(Backing::Ended(STOPPING.into())));
     }
@@ -163,8 +165,8 @@ impl Pins {
         self.live().iter().any(|pin| pin.reads_main_file.load(Ordering::Acquire))
     }
 
-    /// Returns how many bytes of the main file are still to be read. To be called on a lane of its own, because it may have to wait
-    /// for a copy.
+    /// Returns the largest number of bytes that any pin still has to read from the main file. Call this on a separate
+    /// lane, because it blocks while a copy is being made.
     pub fn unread(&self) -> u64 {
         let reads = |pin: &Arc<FilePin>| pin.reads_main_file.load(Ordering::Acquire);
         self.live().iter().filter(|pin| reads(pin)).map(|pin| pin.size - pin.offset()).max().unwrap_or(0)
@@ -191,13 +193,14 @@ impl Pins {
                     let copy = Arc::new(copy);
                     waiting.iter().for_each(|pin| pin.read_from(Backing::Copy(copy.clone())));
                 }
-                // The other pins may need a smaller copy, so they are tried again without this one.
+                // Only the pin that needs the largest copy is ended. The other pins may need a smaller copy, so the
+                // loop tries again for them.
                 Err(error) => first.read_from(Backing::Ended(format!("cannot copy the rest of the backup: {error}"))),
             }
         }
     }
 
-    /// Ends idle pins while their copies leave too little disk space for others.
+    /// Ends idle pins for as long as the existing copies leave too little free disk space.
     pub fn free_disk_space(&self, disk: &Arc<dyn Disk>, directory: &Path) {
         let _making = self.copies.making.lock();
         while self.is_space_short(disk, directory, 0) && self.end_longest_idle() {}
@@ -232,7 +235,7 @@ impl Pins {
             if self.copies.are_closed.load(Ordering::Acquire) {
                 return Err(io::Error::other(STOPPING));
             }
-            // Backups are ended before writes run out of space.
+            // The copy fails early, so that the remaining space is left for writes.
             if disk.free_space(path)? < COPY_FREE_MIN {
                 return Err(io::ErrorKind::StorageFull.into());
             }
@@ -246,8 +249,8 @@ impl Pins {
         Ok(copy)
     }
 
-    /// Returns an empty list of pins for the next generation of the database. Pins on the old file don't keep its
-    /// checkpoints waiting.
+    /// Returns an empty list of pins for the next generation of the database. Pins on the old file don't block the
+    /// checkpoints of the new file.
     pub(super) fn of_next_generation(&self) -> Self {
         Self { open: Arc::default(), copies: self.copies.clone() }
     }
@@ -274,7 +277,7 @@ impl FilePin {
         Ok(buffer)
     }
 
-    /// Leaves out the bytes before `offset`, which must not have been read yet.
+    /// Skips the bytes before `offset`. The pin must not have been read beyond `offset` yet.
     pub fn skip_to(&self, offset: u64) {
         let mut state = self.state.lock();
         assert!(state.offset <= offset, "a pin is read backwards");
@@ -293,7 +296,8 @@ impl FilePin {
                 return Ok(());
             }
             file.write_at(&piece, length)?;
-            // Otherwise the disk would have to write the whole file at once when it is synced, and writes would wait for that.
+            // This starts the write-back of each piece. Otherwise the disk would have to write the whole file at once
+            // when it is synced, and the fsyncs of other writes would wait for that.
             file.begin_write(length, piece.len() as u64);
             length += piece.len() as u64;
         }
@@ -323,7 +327,7 @@ impl FilePin {
         }
     }
 
-    /// Goes back to the beginning, for the second pass.
+    /// Restarts at the beginning for the second and last pass. The parts that this pass has read aren't kept.
     pub(crate) fn rewind(&self) {
         let mut state = self.state.lock();
         (state.offset, state.keeps_all) = (0, false);
@@ -340,8 +344,8 @@ impl FilePin {
         self.assert_consistent(&state);
     }
 
-    /// Asserts the invariants between the fields. Otherwise a checkpoint could change the file that the pin reads, or the pin
-    /// would need what its copy doesn't have.
+    /// Asserts the invariants between the fields. If they were violated, a checkpoint could change the file that the
+    /// pin reads, or the pin would need bytes that its copy lacks.
     fn assert_consistent(&self, state: &PinState) {
         assert!(state.offset <= self.size, "more was read from a pin than there is");
         match &state.backing {

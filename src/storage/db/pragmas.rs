@@ -1,4 +1,5 @@
-//! Sorts SQLite's pragmas by what they do. [`super::authorizer`] decides by these lists where each one may run.
+//! Classifies SQLite's pragmas by what they do. [`super::authorizer`] uses these lists to decide on which connections a
+//! pragma may run.
 
 use std::sync::OnceLock;
 
@@ -69,7 +70,7 @@ pub(super) const READER_PRAGMAS: &[(&str, Value)] = &[
     ("wal_autocheckpoint", Value::No),
 ];
 
-/// Pragmas that make a connection faster or smaller, or that guard it. They have no effect here.
+/// Pragmas that tune a connection's speed, memory or safety checks. They are accepted and ignored.
 pub(super) const TUNING_PRAGMAS: &[&str] = &[
     "analysis_limit",
     "automatic_index",
@@ -92,13 +93,16 @@ pub(super) const TUNING_PRAGMAS: &[&str] = &[
     "trusted_schema",
 ];
 
-/// Pragmas that tune a connection too, but that were refused before [`Rules::allows_harmless_pragmas`](super::rules::Rules).
+/// Further tuning pragmas. They are ignored only under [`Rules::allows_harmless_pragmas`](super::rules::Rules), and are
+/// refused under older rules.
 pub(super) const LATER_TUNING_PRAGMAS: &[&str] = &["secure_delete", "synchronous", "wal_autocheckpoint"];
 
-/// Pragmas that a writer runs as statements of their own. They change the file in the same way on each node.
+/// Pragmas that a writer runs, but only as statements and not as table-valued functions. They change the file in the
+/// same way on each node.
 pub(super) const VACUUM_PRAGMAS: &[&str] = &["auto_vacuum", "incremental_vacuum"];
 
-/// Pragmas that change later statements. On a reader they hold for the request: its connection is closed afterwards.
+/// Pragmas that change how later statements run. On a reader they last until the end of the request, because its
+/// connection is closed afterwards.
 pub(super) const READER_SETTINGS: &[&str] = &[
     "case_sensitive_like",
     "count_changes",
@@ -133,13 +137,14 @@ fn pragma_names() -> &'static [String] {
     })
 }
 
-/// Whether `name` is in `list`, in any case.
+/// Whether `name` is in `list`, ignoring case.
 pub(super) fn is_in(list: &[&str], name: &str) -> bool {
     list.iter().any(|known| known.eq_ignore_ascii_case(name))
 }
 
-/// Whether a pragma only asks, and its answer may differ between nodes or connections, as that of `database_list` does. Such an answer may
-/// go to a client, but nothing in the log may depend on it.
+/// Whether a pragma is a *local question*: it only returns information, and its answer may differ between nodes or
+/// connections, as that of `database_list` does. Such an answer may be sent to a client, but the effect of a log entry
+/// must not depend on it.
 pub(super) fn is_local_question(name: &str, has_value: bool) -> bool {
     let asks = if has_value { lists(READER_PRAGMAS, name, true) } else { !is_in(ACTING_PRAGMAS, name) };
     asks && !lists(PRAGMAS, name, has_value)
@@ -147,7 +152,7 @@ pub(super) fn is_local_question(name: &str, has_value: bool) -> bool {
 
 /// Whether a pragma changes neither the database nor its connection.
 pub fn only_asks(pragma: &Pragma) -> bool {
-    /// Their argument says what they ask about.
+    /// Pragmas whose argument names what to report on, and isn't a new value.
     const WITH_ARGUMENT: &[&str] = &[
         "foreign_key_check",
         "foreign_key_list",
@@ -163,10 +168,11 @@ pub fn only_asks(pragma: &Pragma) -> bool {
     if pragma.value.is_some() { is_in(WITH_ARGUMENT, &pragma.name) } else { !is_in(ACTING_PRAGMAS, &pragma.name) }
 }
 
-/// Pragmas that answer with their value also when they set it.
+/// Pragmas that return their value even when they are used to set it.
 pub(super) const ECHOING_PRAGMAS: &[&str] = &["journal_mode", "locking_mode", "max_page_count"];
 
-/// Whether a pragma sets what holds for every database of this program. `name` is in lower case.
+/// Whether a pragma sets a value that every database of this program has anyway, so that it is a no-op. `name` must be
+/// in lower case.
 pub fn sets_what_always_holds(name: &str, value: &str) -> bool {
     match name {
         "journal_mode" => value.eq_ignore_ascii_case("wal"),
@@ -182,7 +188,8 @@ pub fn sets_what_always_holds(name: &str, value: &str) -> bool {
 /// SQLite's largest database, in pages.
 pub(super) const PAGES_MAX: u32 = 4_294_967_294;
 
-/// Returns the number of the mode that `PRAGMA auto_vacuum` sets with this value. SQLite takes any invalid value for NONE.
+/// Returns the number of the mode that `PRAGMA auto_vacuum` sets with this value. SQLite treats any invalid value as
+/// NONE.
 pub(super) fn auto_vacuum_mode(value: &str) -> i64 {
     match value.to_ascii_lowercase().as_str() {
         "1" | "full" => 1,

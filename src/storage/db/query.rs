@@ -2,7 +2,7 @@
 //!
 //! A [`Cursor`] runs the statements of a request and writes their rows to a [`RowSink`]. It pauses when the sink has
 //! enough bytes, so a slow client takes only one chunk of memory. The cursor owns its connection until it is finished,
-//! because the connection has a read transaction open, and a pause can be long.
+//! because the connection has a read transaction open during a pause, and a pause can be long.
 
 use std::sync::Arc;
 
@@ -36,7 +36,8 @@ pub struct QueryOptions {
     pub metrics: Arc<Metrics>,
     /// The read's share of the memory for reads. `None`: it has no limit.
     pub memory: Option<Arc<Share>>,
-    /// Whether all statements see the state in which the read begins, although they aren't a transaction.
+    /// Whether all statements read the snapshot that is taken when the request begins, although they aren't a
+    /// transaction. `docs/design/reads.md` explains why the check of the leader's lease needs this.
     pub keeps_state: bool,
 }
 
@@ -59,7 +60,7 @@ pub enum Progress {
 
 /// The running reads of a request.
 pub struct Cursor {
-    /// Dropped before the connection.
+    /// Declared first, so that its statement is dropped before the connection.
     current: Option<Running>,
     connection: Box<Connection>,
     statements: Statements,
@@ -98,7 +99,8 @@ impl Cursor {
                 }
                 continue;
             }
-            // SQLite doesn't call the progress handler in short statements, however many there are.
+            // Cancellation is also checked between statements. SQLite never calls the progress handler during a short
+            // statement, so a request with many short statements wouldn't notice it otherwise.
             let Some(statement) = self.statements.next_at(&mut self.at).filter(|_| !is_cancelled()) else {
                 return Progress::Finished;
             };
@@ -151,7 +153,9 @@ impl Cursor {
         }
         let had_foreign_keys = self.connection.foreign_keys();
         match take_prepared(&mut self.connection, statement, self.options.stream.is_some()) {
-            // What comes next is probably a change that must not delete rows of other tables.
+            // A read that ends with `PRAGMA foreign_keys=OFF` is refused, because the pragma would have no lasting
+            // effect. The client's next request is probably a migration that relies on it, and would delete rows of
+            // other tables.
             Ok(Some(_)) if had_foreign_keys && !self.connection.foreign_keys() && self.is_at_end() => {
                 db.query_errors.increment();
                 sink.error("a read can't turn foreign keys off; send this pragma to /db/execute");
@@ -203,7 +207,8 @@ fn step(
     }
     match stepped {
         Ok(true) => {
-            // SQLite may allocate here too, for a `zeroblob()` or to convert a text.
+            // Fetching the values is charged too, because SQLite may allocate here: to expand a `zeroblob()`, or to
+            // convert a string's encoding.
             let values = || (0..statement.column_count()).map(|n| statement.value(n)).collect::<Vec<_>>();
             let (row, refusal) = Account::charge(memory, values);
             if let Some(refusal) = refusal {
@@ -230,8 +235,8 @@ fn step(
     false
 }
 
-/// Returns the last statement of the text, with its values bound, and the text under which to cache it. `None`: the
-/// text contains no statement.
+/// Returns the last statement of the SQL string, with its values bound, and the key under which to cache it, if it may
+/// be cached. `None`: the string contains no statement.
 fn take_prepared(
     connection: &mut Connection,
     command::Statement { sql, parameters }: command::Statement,
@@ -254,8 +259,9 @@ fn take_prepared(
         let (mut prepared, mut seen) = connection.prepare(rest, 0)?;
         let is_explain = prepared.statement.as_ref().is_some_and(Statement::is_explain);
         if is_explain || seen & seen::PRAGMA != 0 {
-            // These use the schema as this connection last saw it. Any other statement first checks whether the schema
-            // has changed since.
+            // A pragma or an EXPLAIN uses the schema as this connection last saw it, while any other statement first
+            // checks whether the schema has changed. This query forces that check, and the statement is then prepared
+            // again.
             connection.run("SELECT 1 FROM sqlite_schema LIMIT 1")?;
             (prepared, seen) = connection.prepare(rest, 0)?;
         }
@@ -284,7 +290,7 @@ fn bind(statement: &mut Statement, parameters: &[Parameter], start: usize) -> Re
     Ok(wanted)
 }
 
-/// How /db/request treats a text.
+/// Whether `/db/request` treats a SQL string as a read or as a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Class {
     /// All its statements are reads.
@@ -298,8 +304,9 @@ pub(crate) fn classify(connection: &Connection, sql: &str) -> Result<Class, SqlE
     let mut rest = sql;
     while !rest.is_empty() && !is_cancelled() {
         let (prepared, seen) = connection.prepare(rest, 0)?;
-        // SQLite takes a pragma like `foreign_keys=ON` for a read, and the question `journal_mode` for a write. Even an `auto_vacuum` that
-        // holds already is for the writer, because it cancels an earlier one that waits for a VACUUM.
+        // SQLite's own classification is wrong for some pragmas: it reports `foreign_keys=ON` as a read, and the query
+        // `journal_mode` as a write. Setting `auto_vacuum` must go to the writer even if the database already has that
+        // mode, because it cancels an earlier change of the mode that still waits for a VACUUM.
         let is_setting = seen & (seen::READER_SETTING | seen::AUTO_VACUUM) != 0;
         if is_setting || prepared.statement.is_some_and(|statement| !Cached::of_read(statement, seen).is_read()) {
             return Ok(Class::Write);

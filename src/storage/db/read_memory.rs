@@ -1,21 +1,28 @@
-//! Limits the memory that all reads of a node take together. Without a limit, a few reads that build large values at the same
-//! time could end the node.
+//! Limits the memory that all reads of a node take together. Without a limit, a few reads that build large values at
+//! the same time could make the node run out of memory and crash.
+//!
+//! Each read has a [`Share`] of the node's [`ReadMemory`], and reserves memory through it before the memory is
+//! allocated:
 //!
 //! ```text
-//!  SQLite's allocator ─► allows, took, freed ─┐
-//!                                             ├─► Share (one read) ─► ReadMemory (the node)
-//!  http/render, before it writes a large row ─┘
+//!  SQLite's allocator ─► allows, took, freed ─────┐
+//!                                                 ├─► Share (one read) ─► ReadMemory (the node)
+//!  src/http/render, before it writes a large row ─┘
 //! ```
 //!
-//! The system can have less than that, for example with `ulimit -d`, which also counts what the allocator reserves. Then a read fails
-//! before everything else in the process does.
+//! The system may provide less memory than the limit allows, for example with `ulimit -d`, which also counts the
+//! address space that the allocator has only reserved. In that case too, reads are refused before allocations fail in
+//! the rest of the process.
 //!
-//! Usually only blocks of [`LARGE`] bytes or more count. The others of a read take a few megabytes, and there is a limit on the number
-//! of reads. The exception is a row with hundreds of medium values, so these count once a step has allocated many of them.
+//! Usually only blocks of [`LARGE`] bytes or more are counted. A read's smaller blocks add up to a few megabytes, and
+//! the number of reads is limited. The exception is a row with hundreds of medium-sized values. Medium blocks are
+//! therefore counted too, once a single step has allocated many of them.
 //!
-//! A read waits a second for a block, and then fails: otherwise two reads could wait for each other for ever.
+//! A read waits up to a second for a block, and then fails. If it waited longer, two reads could wait for each other's
+//! memory for ever.
 //!
-//! Log entries have to be applied, so their statements wait for longer if the system has no memory. Reads get none until then.
+//! A log entry has to be applied, so its statements wait for longer if the system has no memory. While such a statement
+//! waits, reads get no memory.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -32,22 +39,24 @@ use rqlite_base::world::Host;
 /// Size in bytes from which a block of memory counts.
 pub const LARGE: usize = 2 << 20;
 
-/// Size in bytes from which a block may count, and how many bytes of such blocks one step gets before they do.
+/// Blocks of at least `MEDIUM` bytes, but below [`LARGE`], are medium blocks. They are counted only after one step has
+/// allocated `MEDIUM_UNCOUNTED` bytes of them.
 const MEDIUM: usize = 16 << 10;
 const MEDIUM_UNCOUNTED: usize = 16 << 20;
 
-/// Rows are counted in steps of this many bytes.
+/// Memory for rows is reserved in increments of at least this many bytes.
 const ROWS_BLOCK: usize = 256 << 10;
 
-/// Bytes that reads leave to the rest of the process, if they aren't alone.
+/// Bytes of the system's memory that a read must leave to the rest of the process, if other reads hold memory too.
 const SPARE: u64 = 64 << 20;
 
-/// SQLite's blocks that count, by their addresses. SQLite has one allocator for the whole process, and may free a block long
-/// after the step that has allocated it, on another thread.
+/// The reservations for SQLite's counted blocks, by the blocks' addresses. This is a static because SQLite has one
+/// allocator for the whole process, and may free a block on another thread, long after the step that allocated it.
 static BLOCKS: Mutex<BTreeMap<usize, Held>> = Mutex::new(BTreeMap::new());
 
-/// Bytes of such blocks that statements of log entries hold now. They can't be refused memory because of reads, so reads leave it to
-/// them, and as much again for what is made of these values.
+/// Bytes of large blocks that the statements of log entries hold now. A log entry can't be refused memory because of
+/// reads, so the limit for reads is lowered by twice this amount: once for the blocks, and once for what is built from
+/// their values.
 pub(super) static WRITTEN: AtomicI64 = AtomicI64::new(0);
 
 /// How many threads wait in [`allocate_with_retries`].
@@ -56,7 +65,8 @@ static WAITING: AtomicUsize = AtomicUsize::new(0);
 /// Wakes these threads when a block is freed.
 static FREED: Condvar = Condvar::new();
 
-/// Such a thread gives up after this many tries with this pause. The node then ends, and starts again with all its memory.
+/// A thread in [`allocate_with_retries`] gives up after `TRIES` attempts, with `RETRY_INTERVAL` between them. The node
+/// then exits, and has all its memory again after the restart.
 const TRIES: usize = 1_000;
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -71,9 +81,9 @@ thread_local! {
 /// How much memory reads may hold, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// All reads at the same time.
+    /// Limit for all reads together.
     pub together: u64,
-    /// A read while no other one holds any.
+    /// Limit for a single read while no other read holds any memory.
     pub alone: u64,
 }
 
@@ -87,7 +97,8 @@ pub struct ReadMemory {
     limits: Limits,
     held: AtomicU64,
     host: Arc<dyn Host>,
-    /// Number of threads that wait for memory and run no read.
+    /// Number of threads that wait for memory for something else than a read, such as a log entry. While any does,
+    /// reads get no memory.
     waiting: &'static AtomicUsize,
 }
 
@@ -97,7 +108,7 @@ pub struct Share {
     held: AtomicU64,
 }
 
-/// Memory that a read holds. It is free again when this value is dropped.
+/// A reservation of memory for a read. Dropping it releases the reservation.
 pub struct Held {
     share: Arc<Share>,
     bytes: u64,
@@ -120,10 +131,10 @@ pub enum Refusal {
 /// The account to which SQLite's allocations are charged while a read runs.
 pub(super) struct Account {
     share: Arc<Share>,
-    /// Memory for a block that SQLite is about to allocate.
+    /// The reservation for a block that SQLite is about to allocate.
     next: Option<Held>,
     refusal: Option<Refusal>,
-    /// Memory for the rows that a step of a transaction has collected.
+    /// The reservation for the rows that a step of a transaction has collected.
     rows: Option<Held>,
     /// Bytes of the medium blocks that the running step has allocated.
     medium: usize,
@@ -170,7 +181,8 @@ impl Share {
     fn take_or_wait(self: &Arc<Self>, bytes: u64) -> Result<Held, Refusal> {
         let mut taken = self.take(bytes);
         for _ in 0..READ_TRIES {
-            // What this read holds may be what a log entry needs.
+            // If a log entry is waiting for memory, this read fails at once, because the entry may need the memory that
+            // the read holds.
             if !matches!(taken, Err(Refusal::Busy)) || self.memory.waiting.load(Ordering::Relaxed) > 0 {
                 break;
             }
@@ -211,10 +223,11 @@ impl Account {
         self.rows.take()
     }
 
-    /// Runs `work`, a step of the read with this account. Also returns why SQLite didn't get memory in it, if that has happened. A read
-    /// without an account has no limit.
+    /// Runs `work`, which is one step of a read, and charges SQLite's allocations in it to `account`. If an allocation
+    /// was refused, this also returns the reason. A read without an account has no limit.
     pub(crate) fn charge<R>(account: &mut Option<Self>, work: impl FnOnce() -> R) -> (R, Option<Refusal>) {
-        // The account is moved there and back, because a step often takes less than a microsecond.
+        // The account is swapped into the thread-local variable and back, instead of being cloned, because a step often
+        // takes less than a microsecond.
         RUNNING.with_borrow_mut(|running| std::mem::swap(running, account));
         let result = work();
         RUNNING.with_borrow_mut(|running| std::mem::swap(running, account));
@@ -238,7 +251,8 @@ impl Held {
 
     pub(super) fn grow(&mut self, bytes: usize) -> Result<(), Refusal> {
         let (own, together) = (self.share.held.load(Ordering::Relaxed), self.share.node_limit());
-        // Some stream or other nearly always holds memory, so waiting until this one is alone wouldn't help.
+        // The higher limit for a read that is alone is out of reach here, because some other stream nearly always holds
+        // memory. A retry wouldn't help, so exceeding the shared limit is reported as too large, and not as busy.
         let explain = |refusal| match refusal {
             Refusal::Busy if own + bytes as u64 > together => Refusal::TooLarge(together),
             refusal => refusal,
@@ -261,7 +275,7 @@ impl Drop for Held {
     }
 }
 
-/// Whether the statement on this thread may hold `bytes` of rows in all. That of a log entry always may.
+/// Whether the statement on this thread may hold `bytes` bytes of rows in total. A statement of a log entry always may.
 pub(super) fn allows_rows(bytes: usize) -> bool {
     RUNNING.with_borrow_mut(|running| {
         let Some(Account { share, refusal, rows, .. }) = running else { return true };
@@ -282,7 +296,7 @@ pub(super) fn allows(bytes: c_int) -> bool {
     }
     RUNNING.with_borrow_mut(|running| {
         let Some(Account { share, next, refusal, medium, .. }) = running else { return true };
-        // The last one may not have been used.
+        // Release the previous reservation, in case SQLite didn't allocate that block.
         *next = None;
         if (bytes as usize) < LARGE {
             *medium = medium.saturating_add(bytes as usize);
@@ -298,8 +312,8 @@ pub(super) fn allows(bytes: c_int) -> bool {
     })
 }
 
-/// Runs `allocate`, which returns null if the system has no memory. Then a thread that runs no read tries again for a while, because reads
-/// hold their memory only for a moment.
+/// Runs `allocate`, which returns null if the system has no memory. A read fails at once in that case. Any other thread
+/// retries for a while, because the memory is probably held by reads, which release it soon.
 pub(super) fn allocate_with_retries(allocate: impl Fn() -> *mut c_void) -> *mut c_void {
     retry_allocation(&WAITING, allocate)
 }
@@ -312,7 +326,8 @@ fn retry_allocation(waiting: &AtomicUsize, allocate: impl Fn() -> *mut c_void) -
     waiting.fetch_add(1, Ordering::Relaxed);
     let mut blocks = BLOCKS.lock();
     for _ in 0..TRIES {
-        // Clients also take memory, for responses, so this doesn't only wait for blocks.
+        // Responses to clients hold memory too, and nothing signals when they free it. That is why this wait has a
+        // timeout.
         FREED.wait_for(&mut blocks, RETRY_INTERVAL);
         memory = allocate();
         if !memory.is_null() {
@@ -340,15 +355,16 @@ pub(super) fn took(address: usize, bytes: c_int) {
     }
 }
 
-/// Notes that the block at `address` belongs to a read, if `held` is a part of its memory.
+/// Attaches the reservation `held`, if there is one, to the block at `address`. The reservation lasts until SQLite
+/// frees the block.
 pub(super) fn keep(address: usize, held: Option<Held>) {
     if let Some(held) = held {
         BLOCKS.lock().insert(address, held);
     }
 }
 
-/// Forgets the block at `address` before SQLite frees it. Returns the memory of the read that has allocated it, if one has. `bytes`
-/// is its size, which may be a little more than what SQLite has asked for.
+/// Called before SQLite frees the block at `address`. Removes and returns the block's reservation, if a read has
+/// allocated it. `bytes` is the size of the block, which may be a little more than SQLite has asked for.
 pub(super) fn freed(address: usize, bytes: c_int) -> Option<Held> {
     if (bytes as usize) < MEDIUM {
         return None;
@@ -395,7 +411,7 @@ mod tests {
         let memory = memory();
         let held = || memory.held.load(Ordering::Relaxed) / MIB;
         let mut account = Some(Account::new(memory.share()));
-        // No block has such an address.
+        // The address is made up, and can't collide with a real block.
         let ((), refusal) = Account::charge(&mut account, || {
             assert!(allows(8 << 20));
             took(1, 8 << 20);
@@ -420,7 +436,7 @@ mod tests {
     fn many_medium_blocks_of_one_step_count() {
         let mut account = Some(Account::new(memory().share()));
         let allocate = |address: &usize| allows(1 << 20).then(|| took(*address, 1 << 20)).is_some();
-        // No block has such an address.
+        // The addresses are made up, and can't collide with real blocks.
         let (count, refusal) = Account::charge(&mut account, || (100..200).take_while(allocate).count());
         assert_eq!((count, refusal), (16 + 15, Some(Refusal::TooLarge(15 * MIB))));
         (100..200).for_each(|address| drop(freed(address, 1 << 20)));
@@ -441,7 +457,7 @@ mod tests {
 
     #[test]
     fn log_entries_wait_for_memory_and_reads_get_none_meanwhile() {
-        // Other tests read at the same time.
+        // This test has a counter of its own, so that it doesn't make the reads of other tests fail.
         static HERE: AtomicUsize = AtomicUsize::new(0);
         let memory = Arc::new(ReadMemory { waiting: &HERE, ..Arc::into_inner(memory()).unwrap() });
         let tries = Cell::new(0);

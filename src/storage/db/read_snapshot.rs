@@ -1,14 +1,15 @@
-//! Read snapshots: states of the database that stay readable across checkpoints. Every query and every overlay rests on one.
+//! Read snapshots: states of the database that stay readable across checkpoints. Every query and every overlay reads
+//! from one.
 //!
-//! A snapshot is a read transaction of SQLite from which single pages are read. By itself, such a transaction would keep a checkpoint
-//! from overwriting the pages that it sees, and reads that overlap would do so for ever (`docs/design/hazards.md#h15`). So before each
-//! checkpoint, [`keeper`] does two things for each snapshot:
+//! A snapshot is an SQLite read transaction from which single pages are read. By itself, such a transaction would keep
+//! a checkpoint from overwriting the pages that it sees. Overlapping reads would then block checkpoints for ever
+//! (`docs/design/hazards.md#h15`). To avoid this, [`keeper`] does two things for each snapshot before each checkpoint:
 //!
 //! 1. It copies the old content of the pages that have changed since the snapshot was taken ([`kept_pages`]).
-//! 2. It replaces the read transaction with one at the end of the WAL, which is in no checkpoint's way.
+//! 2. It replaces the read transaction with a new one at the end of the WAL, which doesn't block the checkpoint.
 //!
-//! The copies and the new transaction together still show the old state. The statement that reads the snapshot goes on meanwhile, and
-//! notices nothing.
+//! The copies and the new transaction together still show the old state. The statement that reads the snapshot goes on
+//! meanwhile, and notices nothing.
 
 mod keeper;
 mod kept_pages;
@@ -34,16 +35,17 @@ pub struct ReadSnapshots(Arc<Mutex<Registry>>);
 
 #[derive(Default)]
 struct Registry {
-    /// Whoever locks several sources locks them in this order.
+    /// Code that locks several sources must lock them in the order of this list, to avoid deadlocks.
     sources: Vec<Weak<SnapshotSource>>,
     limits: KeptLimits,
-    /// The copies for each database file, while any of its snapshots has one. Reads may go on in a file that a load has replaced.
+    /// The kept pages of each database file, for as long as any snapshot of that file has some. There can be several
+    /// files, because reads may go on in a file that a load has replaced.
     kept: BTreeMap<PathBuf, Weak<KeptPages>>,
-    /// How many files for copies there have been. It is a part of their names.
+    /// Counter for the names of the temporary files that hold kept pages.
     files: u64,
 }
 
-/// Takes snapshots of one database file, one at a time.
+/// A connection that takes snapshots of one database file. It has at most one snapshot at a time.
 pub(super) struct SnapshotSource {
     path: PathBuf,
     /// Locked while a page is read, and while the keeper works on the snapshot.
@@ -52,21 +54,23 @@ pub(super) struct SnapshotSource {
 
 struct Source {
     reader: PageReader,
-    /// How many snapshots were taken. It tells the present one from earlier ones.
+    /// Number of snapshots taken so far. The keeper uses it to tell the current snapshot from earlier ones.
     count: u64,
-    /// `None`: there is no snapshot just now, or it is lost.
+    /// `None`: the source has no snapshot at the moment, or the snapshot was lost.
     snapshot: Option<Taken>,
-    /// Why the present snapshot is lost.
+    /// Why the current snapshot was lost, if it was.
     loss: Option<String>,
 }
 
 /// What is known about the present snapshot of a source.
 struct Taken {
     page_count: u32,
-    /// The pages in the WAL with this salt, up to this frame, are either unchanged or kept.
+    /// How far the keeper has got in the WAL. In the WAL with the salt `salt`, each page in the first `compared_frames`
+    /// frames is either already visible to the snapshot, or its old content is kept.
     salt: u32,
     compared_frames: u32,
-    /// All pages after this one are kept, because the database has become shorter.
+    /// The database has shrunk to this number of pages, and all of the snapshot's pages after it are kept. It equals
+    /// `page_count` if the database hasn't shrunk.
     uncut_count: u32,
     old_pages: OldPages,
 }
@@ -75,7 +79,7 @@ struct Taken {
 pub(super) struct ReadSnapshot {
     source: Arc<SnapshotSource>,
     state: State,
-    /// Whether it may differ from the source's last snapshot.
+    /// Whether the content may differ from that of the source's previous snapshot.
     pub has_changed: bool,
 }
 
@@ -130,7 +134,8 @@ impl Source {
 }
 
 impl ReadSnapshot {
-    /// Returns the pages that it takes from the WAL. `None`: a checkpoint has come since it was taken.
+    /// Returns the pages that this snapshot reads from the WAL, and not from the main file. `None`: a checkpoint has
+    /// run since the snapshot was taken.
     pub(super) fn pages_in_wal(&self) -> Option<PageSet> {
         let source = self.source.inner.lock();
         source.snapshot.as_ref().filter(|taken| taken.salt == self.state.salt)?;

@@ -4,8 +4,8 @@
 //! open() ─► permit ─► idle reader (or a new one) ─► Reading ─► next(sink), next(sink), … ─► back to the pool
 //! ```
 //!
-//! A reader doesn't have the database file open. Each of its transactions reads a [snapshot](super::read_snapshot), so it may take as
-//! long as its statement or its client needs, and is in no checkpoint's way.
+//! A reader doesn't open the database file directly. Each of its transactions reads a [snapshot](super::read_snapshot).
+//! A read may therefore take as long as its statement or its client needs, without blocking checkpoints.
 
 mod stalled;
 
@@ -37,9 +37,9 @@ use stalled::{Claim, PausedReads};
 /// Limits of the pool.
 #[derive(Clone, Copy, Debug)]
 pub struct PoolLimits {
-    /// Number of reads at the same time.
+    /// Maximum number of reads that run at the same time.
     pub readers: usize,
-    /// Bytes in `tmp/` for the old pages that reads and transactions still need after a checkpoint.
+    /// Limit in bytes on the old pages in `tmp/` that reads and transactions still need after a checkpoint.
     pub kept_bytes: u64,
     pub memory: Limits,
 }
@@ -94,16 +94,17 @@ struct Reader {
     current: Arc<CurrentDatabase>,
     cache: i64,
     connection: Option<(Version, Box<Connection>)>,
-    /// The file of the connection that was opened last.
+    /// The private file of this reader's latest connection.
     file: Weak<Mutex<PrivateFile>>,
     work: Work,
 }
 
-/// What a connection was opened for. It is replaced when either number changes.
+/// The state of the database for which a connection was opened. The connection is replaced when either number changes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Version {
     generation: u64,
-    /// SQLite reads the statistics for its query plans only together with the schema, and a second `ANALYZE` doesn't change that.
+    /// Number of changes to the statistics. SQLite reads the statistics for its query plans only together with the
+    /// schema. A repeated `ANALYZE` doesn't change the schema, so an open connection would keep the old statistics.
     statistics: u64,
 }
 
@@ -112,7 +113,7 @@ enum Work {
     Idle,
     /// A read transaction is open.
     Reads(Version, Box<Cursor>),
-    /// There are no results, or no more, for this reason.
+    /// The read couldn't start, or was ended early. The string is the error message for the client.
     Failed(String),
 }
 
@@ -142,7 +143,7 @@ impl Readers {
             idle: Arc::default(),
             paused: Arc::default(),
             memory: ReadMemory::new(bounds.memory, &world.host),
-            // All of them take at most half of what reads may hold.
+            // The page caches of all readers together take at most half of the memory for reads.
             cache: i64::try_from(bounds.memory.together / 2 / bounds.readers.max(1) as u64)
                 .map_or(CACHE_BYTES, |bytes| bytes.min(CACHE_BYTES)),
         }
@@ -163,7 +164,8 @@ impl Readers {
         self.memory.share()
     }
 
-    /// Starts to read `statements`. `None`: all readers stayed busy. If the reads can't start for another reason, the first result is that error.
+    /// Starts to read `statements`. Returns `None` if no reader became free in time. If the reads can't start for
+    /// another reason, the first result is that error.
     pub async fn open(&self, statements: Statements, mut options: QueryOptions) -> Option<Reading> {
         let memory = self.memory.share();
         options.memory = Some(memory.clone());
@@ -175,8 +177,8 @@ impl Readers {
         Some(reading)
     }
 
-    /// Asks SQLite for the class of each statement's text under the current schema, and returns the statements too.
-    /// `None`: all readers stayed busy.
+    /// Asks SQLite whether each of the SQL strings is a read or a write under the current schema. The statements are
+    /// handed back together with their classes. Returns `None` if no reader became free in time.
     pub async fn classify(&self, statements: Statements) -> Option<(Statements, Classes)> {
         let reading = self.reading(Some(self.permit().await?), self.memory.share());
         let classified = reading.claim.lane.call_cancellable(move |reader| {
@@ -211,7 +213,8 @@ impl Readers {
         found
     }
 
-    /// Takes a reader from the pool. It goes back when the result is dropped, also if the caller gives up in the middle of a job.
+    /// Takes a reader from the pool. The reader returns to the pool when the result is dropped, even if the caller is
+    /// cancelled in the middle of a job.
     fn reading(&self, permit: Option<OwnedSemaphorePermit>, memory: Arc<Share>) -> Reading {
         Reading {
             interrupt: Arc::default(),
@@ -223,7 +226,8 @@ impl Readers {
         }
     }
 
-    /// Waits a while for a permit, because a reader that has just finished returns its permit a moment later.
+    /// Gets a permit to use a reader. If none is free, this waits for a while, because a reader that has just finished
+    /// returns its permit a moment later.
     pub(super) async fn permit(&self) -> Option<OwnedSemaphorePermit> {
         if let Ok(permit) = self.permits.clone().try_acquire_owned() {
             return Some(permit);
@@ -250,7 +254,8 @@ impl Readers {
         })
     }
 
-    /// Closes idle connections to a generation that was replaced. Its file takes up disk space until then.
+    /// Closes idle connections to a generation that was replaced. As long as they keep its file open, the file takes up
+    /// disk space.
     pub fn close_stale(&self) {
         for lane in self.idle.lock().iter() {
             lane.submit(Reader::close_if_stale);
@@ -286,8 +291,8 @@ impl Drop for Reading {
             idle.lock().push(lane);
             return;
         }
-        // The job that may still be running is cancelled. But some single steps of SQLite are long, such as that of `count(*)`, and only
-        // an interrupt ends these.
+        // A job that is still running has been cancelled, which the progress handler notices between two VM steps. But
+        // a single step can be long, such as that of `count(*)`, and only an interrupt ends such a step.
         if let Some(interrupt) = self.interrupt.get() {
             interrupt.interrupt();
         }
@@ -387,7 +392,8 @@ impl Reader {
         progress
     }
 
-    /// Ends the read with an error, and closes the connection. Another reader takes this one's place in the meantime.
+    /// Ends the read with the error `why`, and closes the connection. This reader stays with its stalled client, and
+    /// the pool uses another reader in its place.
     fn abandon(&mut self, why: &str) {
         self.finish();
         self.connection = None;

@@ -1,11 +1,21 @@
 //! Reserves rowids for transactions that don't take the write lock (`docs/design/transactions.md#reserved-rowids`).
 //!
-//! SQLite gives a new row the largest rowid of its table plus one. Two open transactions would tell their clients the same rowid, and the second
-//! commit would be a conflict. So the leader hands out rowids from a *sequence* for each table, each step records those that it got, and every
-//! node uses them when it applies the entry ([`replay`]).
+//! SQLite gives a new row the largest rowid of its table plus one. Two open transactions would tell their clients the
+//! same rowid, and the second commit would be a conflict. To avoid this, the leader hands out rowids from a *sequence*
+//! for each table. Each step of a transaction records the rowids that it got, and every node uses these when it applies
+//! the entry ([`replay`]).
 //!
-//! The sequences are only in the leader's memory, and correctness doesn't rest on them. If another row has taken a reserved rowid by the time
-//! of the commit, SQLite chooses a new one, and the check of the client's answers decides as usual.
+//! The sequences are only in the leader's memory, and correctness doesn't depend on them. If another row has taken a
+//! reserved rowid by the time of the commit, SQLite chooses a new rowid. The usual comparison of the steps' outcomes
+//! then decides whether that is a conflict.
+//!
+//! Two more terms are used here:
+//!
+//! - The *spacing* is a gap that is left before a reservation. Ordinary writes use SQLite's own rowids, and can fill
+//!   this gap without taking a reserved rowid.
+//! - A rowid is *passed over* if the AUTOINCREMENT counter of its table has jumped over it, because a higher reserved
+//!   rowid was committed first. Such a rowid is below the counter but has never belonged to a row, so it may still be
+//!   used.
 
 pub(super) mod replay;
 
@@ -24,28 +34,32 @@ use crate::command::{Rowids, Step};
 /// Larger rowids aren't reserved, so that no sum overflows. SQLite has special rules near the largest rowid.
 const ROWID_MAX: i64 = 1 << 62;
 
-/// Bounds of the room that is left before a reservation, once other writes have taken a reserved rowid of the table.
+/// Lower and upper bound of the spacing. A table gets a spacing only after another write has taken one of its reserved
+/// rowids.
 const SPACING_MIN: f64 = 4.0;
 const SPACING_MAX: f64 = 16_384.0;
 
-/// The room grows by this factor after each such loss, and shrinks by the other with each reservation. While other writes go on, about one
-/// transaction in ninety therefore loses a rowid.
+/// The spacing is multiplied by `SPACING_GROWTH` each time that another write takes a reserved rowid, and by
+/// `SPACING_DECAY` at each reservation. While other writes go on, the two balance when about one transaction in ninety
+/// loses a rowid.
 const SPACING_GROWTH: f64 = 4.0;
 const SPACING_DECAY: f64 = 63.0 / 64.0;
 
-/// Number of blocks of rowids that one step may reserve. SQLite chooses the rest of its rowids. Only a statement that mixes new rowids with
-/// rising ones of its own has so many.
+/// Maximum number of blocks of rowids that one step may reserve. SQLite chooses any further rowids itself. Only a
+/// statement that alternates between automatic rowids and increasing explicit ones needs that many blocks.
 const BLOCKS_MAX: usize = 1000;
 
-/// Number of ranges of rowids that a sequence remembers as passed over.
+/// Maximum number of passed-over ranges that a sequence remembers.
 const PASSED_OVER_MAX: usize = 4096;
 
 /// What a node knows about the rowids that it has reserved.
 #[derive(Default)]
 pub struct RowidReservations {
-    /// The open transactions own the sequences. While none is open, a new one starts with the rowid that SQLite would choose.
+    /// The open transactions own the sequences, which are dropped with the last of them. The next transaction then
+    /// starts again with the rowid that SQLite would choose.
     sequences: Mutex<Weak<Sequences>>,
-    /// By table. They outlast the sequences, because a client that runs its transaction again may be the only one.
+    /// The spacing of each table. Spacings outlive the sequences, because a client that retries after a conflict may
+    /// have the only open transaction, and still needs the spacing.
     spacings: Mutex<BTreeMap<Bytes, Spacing>>,
     transactions: AtomicU64,
 }
@@ -53,7 +67,8 @@ pub struct RowidReservations {
 /// How many rowids are left free before a reservation, for writes that use SQLite's own rowids.
 struct Spacing {
     rowids: f64,
-    /// Whether it has grown since the last reservation. Transactions that were open together must not each make it grow.
+    /// Whether the spacing has grown since the last reservation. If several transactions were open together and all
+    /// lose their rowids, it must grow only once.
     has_grown: bool,
 }
 
@@ -67,12 +82,12 @@ struct Sequences {
 struct Sequence {
     /// The lowest rowid that is known to be neither reserved nor used.
     next: i64,
-    /// The number of the transaction that has reserved last.
+    /// The number of the transaction that made the latest reservation.
     last_transaction: u64,
     has_autoincrement: bool,
     /// With AUTOINCREMENT: rowids that the table's counter has jumped over, because a higher reserved one was committed first.
     passed_over: VecDeque<RangeInclusive<i64>>,
-    /// With AUTOINCREMENT: the rowids of the entries that are on their way through the log.
+    /// With AUTOINCREMENT: the highest rowid of each entry that is being committed, but isn't applied yet.
     committing: Vec<i64>,
 }
 
@@ -83,14 +98,15 @@ pub(super) struct Reserver {
     transaction: u64,
 }
 
-/// Marks the rowids of an entry as being on their way through the log, until it is dropped.
+/// A guard that marks the rowids of an entry as being committed, until it is dropped.
 pub struct Committing {
     sequences: Arc<Sequences>,
     rowids: Vec<(Bytes, i64)>,
 }
 
 impl RowidReservations {
-    /// Called when a transaction begins, before it reads anything. The sequences then cover all reserved rowids that its snapshot lacks.
+    /// Called when a transaction begins, before it reads anything. From then on the transaction keeps the sequences
+    /// alive, so they still know every reserved rowid that is committed after its snapshot was taken.
     pub(super) fn begin(self: &Arc<Self>) -> Reserver {
         let mut shared = self.sequences.lock();
         let sequences = shared.upgrade().unwrap_or_default();
@@ -102,7 +118,8 @@ impl RowidReservations {
         }
     }
 
-    /// Notes that another write has taken a rowid that was reserved in `table`. A node that hasn't reserved it has no sequence for that table.
+    /// Records that another write has taken a rowid that was reserved in `table`, and increases the table's spacing.
+    /// This does nothing on a node that didn't make the reservation, because such a node has no sequence for the table.
     fn note_taken(&self, table: &[u8]) {
         let Some(sequences) = self.sequences.lock().upgrade() else { return };
         let Some(table) = sequences.by_table.lock().get_key_value(table).map(|(name, _)| name.clone()) else { return };
@@ -113,7 +130,8 @@ impl RowidReservations {
         }
     }
 
-    /// Notes that a committed transaction has moved the counter of `table` past these rowids, and has used none of them but its own.
+    /// Records that a committed transaction has moved the AUTOINCREMENT counter of `table` past `rowids`. Within this
+    /// range, only the rowids reserved for that transaction were used.
     pub(super) fn note_passed_over(&self, table: &[u8], rowids: RangeInclusive<i64>) {
         let Some(sequences) = self.sequences.lock().upgrade() else { return };
         if let Some(Sequence { passed_over, .. }) = sequences.by_table.lock().get_mut(table) {
@@ -138,20 +156,22 @@ impl RowidReservations {
 }
 
 impl Reserver {
-    /// Returns the chooser for one step.
+    /// Returns the [`RowidChooser`] that reserves the rowids for one step.
     pub(super) fn for_step(&self) -> StepReserver<'_> {
         StepReserver { reserver: self, blocks: Vec::new() }
     }
 
-    /// Prepares `steps` to run again in an overlay.
+    /// Marks the passed-over rowids in `steps`, before the steps run again in an overlay.
     pub(super) fn mark_passed_over(&self, steps: &mut [Step]) {
         mark_passed_over(&self.sequences.by_table.lock(), steps);
     }
 
-    /// Prepares `steps` for their log entry. The result must be kept until that entry is applied.
+    /// Prepares `steps` for their log entry. The returned guard must be kept until that entry is applied.
     ///
-    /// With AUTOINCREMENT, a rowid below the counter may have belonged to a row that is deleted by now, and must not be used again. The entry
-    /// may use it only if this node has seen the counter jump over it. So if a higher rowid is on its way through the log, this waits for it.
+    /// With AUTOINCREMENT, a rowid below the counter may have belonged to a row that was deleted since, and must not be
+    /// used again. The entry may use such a rowid only if this node has seen the counter jump over it. If an entry with
+    /// a higher rowid is being committed, that jump isn't known yet, so this function waits until the other entry is
+    /// applied.
     pub(super) async fn begin_commit(&self, steps: &mut [Step]) -> Committing {
         loop {
             let ended = self.sequences.commit_ended.notified();
@@ -183,7 +203,8 @@ impl Reserver {
 /// Marks the rowids of `steps` that are below their table's counter, but were never given to a row.
 fn mark_passed_over(by_table: &BTreeMap<Bytes, Sequence>, steps: &mut [Step]) {
     for run in steps.iter_mut().flat_map(|step| &mut step.rowids) {
-        // The ranges rise, unless somebody has reset the counter.
+        // The ranges are in ascending order, unless a client has reset the counter. The search can therefore stop at
+        // the first range that ends too early.
         let mut later = by_table[&run.table].passed_over.iter().rev().take_while(|range| *range.end() >= run.last());
         run.is_passed_over |= later.any(|range| *range.start() <= run.first);
     }
@@ -205,8 +226,9 @@ impl Drop for Committing {
 
 /// Reserves the rowids of one step while it runs in an overlay.
 ///
-/// It takes them in blocks, each as large as all before it together. A statement that inserts many rows therefore has few runs of rowids,
-/// even if other transactions reserve theirs at the same time.
+/// The rowids are reserved in blocks, and each block is as large as all earlier blocks together. A statement that
+/// inserts many rows therefore gets only a few ranges of consecutive rowids, even if other transactions reserve theirs
+/// at the same time.
 pub(super) struct StepReserver<'a> {
     reserver: &'a Reserver,
     blocks: Vec<Block>,
@@ -214,7 +236,7 @@ pub(super) struct StepReserver<'a> {
 
 /// Rowids that a step has reserved.
 struct Block {
-    /// Those that it has used.
+    /// The rowids of the block that the step has used so far.
     run: Rowids,
     /// The rowid after the block.
     end: i64,
@@ -233,7 +255,7 @@ impl StepReserver<'_> {
 }
 
 impl Sequence {
-    /// Takes back the unused rest of a block, unless others have reserved since.
+    /// Returns the unused rest of a block to the sequence, unless another block was reserved after it.
     fn take_back(&mut self, block: &Block) {
         if self.next == block.end {
             self.next = block.run.last() + 1;

@@ -1,7 +1,9 @@
-//! Runs the requests in a log of rqlite as rqlite ran them, for a takeover.
+//! Runs the requests from rqlite's Raft log exactly as rqlite ran them. A takeover uses this to rebuild rqlite's
+//! database.
 //!
-//! This server's own rules ([`super::execute`]) would give other results: rqlite lets a transaction last from one request to the
-//! next, allows temporary tables, and refuses no function. Statements that failed are in its log too, and have to fail again.
+//! This server's own rules ([`super::execute`]) would give other results: rqlite lets a transaction last from one
+//! request to the next, allows temporary tables, and refuses no function. rqlite's log also contains the statements
+//! that failed, and these have to fail again.
 
 mod contents;
 
@@ -27,7 +29,8 @@ use crate::command::Parameter;
 use rqlite_base::sql::{Class, classify, statements};
 use rqlite_base::world::{Disk, File};
 
-/// Pragmas that change no data, but would change this process, or how safe and how large the replay is.
+/// Pragmas that the replay ignores. They change no data, but would affect this process, or the safety and the resource
+/// use of the replay.
 const IGNORED_PRAGMAS: [&str; 13] = [
     "cache_size",
     "cache_spill",
@@ -44,7 +47,8 @@ const IGNORED_PRAGMAS: [&str; 13] = [
     "wal_autocheckpoint",
 ];
 
-/// Pragmas whose value leaves nothing on the connection that a [`Session`] doesn't have.
+/// Pragmas that may be given a value without keeping the replay from moving to another connection. They leave either no
+/// state on the connection, or only state that a [`Session`] carries.
 const CARRIED_PRAGMAS: [&str; 10] = [
     "application_id",
     "defer_foreign_keys",
@@ -58,15 +62,17 @@ const CARRIED_PRAGMAS: [&str; 10] = [
     "user_version",
 ];
 
-/// rqlite's SQLite lacks these, unless an extension brings them. A write that called one has failed there.
+/// rqlite's SQLite lacks these functions, unless an extension provides them. A write that called one of them has failed
+/// in rqlite.
 const MATH_FUNCTIONS: [&str; 29] = [
     "acos", "acosh", "asin", "asinh", "atan", "atan2", "atanh", "ceil", "ceiling", "cos", "cosh", "degrees", "exp",
     "floor", "ln", "log", "log10", "log2", "mod", "pi", "pow", "power", "radians", "sin", "sinh", "sqrt", "tan",
     "tanh", "trunc",
 ];
 
-/// The log doesn't say whether a timeout struck. A statement is stopped only after far more steps than any machine makes in that time,
-/// and in half a second more.
+/// Converts a request's timeout into VM steps. rqlite's log doesn't say whether a statement timed out. The rate is far
+/// above that of any machine, and half a second is added to the timeout, so the replay stops only a statement that must
+/// have timed out in rqlite too.
 const STEPS_PER_SECOND: f64 = 1e9;
 const STEPS_PER_CALL: i32 = 10_000;
 
@@ -80,9 +86,9 @@ pub struct Request {
     pub is_transaction: bool,
     /// The request is for `/db/request`.
     pub may_read: bool,
-    /// An error ends the request, and the transaction that its SQL has begun.
+    /// Whether an error ends the request, and rolls back any transaction that the request's SQL has begun.
     pub rolls_back: bool,
-    /// For each text; zero: none.
+    /// The timeout for each of the `texts`. Zero means no timeout.
     pub timeout: Duration,
 }
 
@@ -96,7 +102,7 @@ pub struct Text {
 }
 
 impl Request {
-    /// Returns requests that do the same when they run in this order, each with as few texts as possible.
+    /// Splits the request into the smallest requests that have the same effect when they run in order.
     pub fn split(self) -> Vec<Self> {
         if self.is_transaction || self.rolls_back {
             return vec![self];
@@ -105,7 +111,8 @@ impl Request {
         texts.into_iter().map(|text| Self { texts: vec![text], may_read, timeout, ..Self::default() }).collect()
     }
 
-    /// Returns how many transactions the request can have committed at most, in any database, and whatever has failed.
+    /// Returns an upper bound on the number of transactions that the request can have committed. The bound holds for
+    /// any content of the database, and whichever statements have failed.
     pub fn commits_max(&self) -> u64 {
         let (mut count, mut is_one) = (0, self.is_transaction);
         for text in &self.texts {
@@ -138,14 +145,15 @@ pub struct Rules {
     pub is_v10: bool,
 }
 
-/// What requests have left on the connection for later ones, so that another connection can go on.
+/// The state that requests have left on the connection, and that later requests may depend on. With it, the replay can
+/// continue on another connection.
 #[derive(Clone, Copy, Debug)]
 pub struct Session {
     foreign_keys: bool,
     last_insert_rowid: i64,
 }
 
-/// rqlite's one connection for writes.
+/// Plays the part of the single connection on which rqlite runs its writes.
 pub struct Replay {
     connection: Connection,
     rules: Rules,
@@ -158,7 +166,8 @@ pub struct Replay {
 }
 
 impl Replay {
-    /// Opens the temporary database at `path`, which exists. The frames of its WAL, if it has one, are a part of it.
+    /// Opens the temporary database at `path`, which must exist. If it has a WAL, the frames in that WAL count as a
+    /// part of the database.
     pub fn open(disk: &dyn Disk, path: &Path, rules: Rules) -> Result<Self, Error> {
         fault::clear();
         Self::connect(disk, path, rules).map_err(|error| fatal(&error).unwrap_or(Error::Damaged(error.message)))
@@ -213,12 +222,14 @@ impl Replay {
         self.connection.commits.load(Ordering::Relaxed)
     }
 
-    /// Returns how many rows were written since the database was opened, also with the values that they had.
+    /// Returns how many rows were written since the database was opened. This includes rows that were rewritten with
+    /// unchanged values.
     pub fn changes(&self) -> u64 {
         self.connection.raw.total_changes()
     }
 
-    /// Returns `None` if later requests may depend on more than a session: on an open transaction, a temporary table or a pragma.
+    /// Returns the connection's [`Session`]. Returns `None` if later requests may depend on state that a session can't
+    /// carry: an open transaction, a temporary table or a pragma.
     pub fn session(&self) -> Option<Session> {
         let connection = &self.connection;
         let has_temporary: bool = connection.value("SELECT count(*) > 0 FROM temp.sqlite_schema").ok()?;
@@ -227,14 +238,14 @@ impl Replay {
         is_plain.then(|| Session { foreign_keys, last_insert_rowid: connection.raw.last_insert_rowid() })
     }
 
-    /// Goes on with the `session` of another connection.
+    /// Restores the `session` of another connection on this connection.
     pub fn resume(&mut self, session: Session) -> Result<(), Error> {
         // SAFETY: the connection is open.
         unsafe { ffi::sqlite3_set_last_insert_rowid(self.connection.handle(), session.last_insert_rowid) };
         self.own(if session.foreign_keys { "PRAGMA foreign_keys=ON" } else { "PRAGMA foreign_keys=OFF" }).map(drop)
     }
 
-    /// Leaves all changes in the WAL from now on, so that removing that undoes them.
+    /// Stops checkpointing. All further changes stay in the WAL, so that they can be undone by removing the WAL.
     pub fn keep_main_file(&mut self) -> Result<(), Error> {
         Ok(count_commits(&mut self.connection, i32::MAX).map_err(Fault::of)?)
     }
@@ -251,7 +262,7 @@ impl Replay {
         Contents::read(&self.connection).map_err(|error| fatal(&error).unwrap_or(Error::Damaged(error.message)))
     }
 
-    /// Whether an ATTACH of a file has failed here. The log doesn't say whether it did in rqlite.
+    /// Whether the replay has refused to ATTACH a file. The log doesn't say whether that ATTACH succeeded in rqlite.
     pub fn has_refused_attach(&self) -> bool {
         self.has_refused_attach
     }
@@ -310,7 +321,8 @@ impl Replay {
         Ok(errors)
     }
 
-    /// Runs the statements of a text up to the first error. Of a query, all are prepared, but only the last one runs.
+    /// Runs the statements of a SQL string up to the first error. If the string is a query, all statements are
+    /// prepared, but only the last one runs.
     fn text(
         &mut self,
         mut rest: &[u8],
@@ -350,14 +362,16 @@ impl Replay {
         match self.connection.prepare_bytes(sql, 0) {
             Ok((prepared, _)) => Ok(Ok(prepared)),
             Err(error) => {
-                // The file of a VACUUM INTO is refused only while the statement runs. It fails, and changes nothing either way.
+                // Only an ATTACH gets here. The file of a VACUUM INTO is refused later, while the statement runs. That
+                // needn't be recorded, because a VACUUM INTO doesn't change the database, whether it fails or not.
                 self.has_refused_attach |= self.has_refused_file.load(Ordering::Relaxed);
                 fatal(&error).map_or(Ok(Err(error)), Err)
             }
         }
     }
 
-    /// Runs a statement of rqlite's own, and returns its error.
+    /// Runs a statement that rqlite itself issues, such as the BEGIN of a request's transaction. Returns its error, if
+    /// any.
     fn own(&mut self, sql: &str) -> Result<Option<SqlError>, Error> {
         let error = self.connection.run(sql).err();
         error.as_ref().and_then(fatal).map_or(Ok(error), Err)
@@ -370,13 +384,15 @@ fn run(statement: &mut Statement, is_query: bool) -> Result<(), SqlError> {
     statement.reset()
 }
 
-/// Returns why the replay ends, if rqlite can't have had the same `error`.
+/// Returns an error that ends the replay, if `error` is one that rqlite can't have had: a fault of this node, or a
+/// damaged database.
 fn fatal(error: &SqlError) -> Option<Error> {
     if let Some(recorded) = fault::take() {
         return Some(Fault(recorded).into());
     }
     let is_damage = matches!(error.primary(), ffi::SQLITE_CORRUPT | ffi::SQLITE_NOTADB);
-    // A client can make a full-text index disagree with its table.
+    // `SQLITE_CORRUPT_VTAB` doesn't prove damage. A client can cause it by making a full-text index disagree with its
+    // table.
     (is_damage && error.code != ffi::SQLITE_CORRUPT_VTAB).then(|| Error::Damaged(error.message.clone()))
 }
 
@@ -386,7 +402,7 @@ fn count_commits(connection: &mut Connection, frames_max: i32) -> Result<(), Sql
     connection.raw.wal_hook(Some(move |wal: &mut Wal, frames| {
         commits.fetch_add(1, Ordering::Relaxed);
         if frames >= frames_max {
-            // The transaction has committed all the same, and `close` checkpoints whatever is left.
+            // An error is ignored: the transaction has committed anyway, and `close` checkpoints whatever is left.
             let _ = wal.checkpoint();
         }
         Ok(())
@@ -407,7 +423,8 @@ fn leaves_state(action: AuthAction<'_>) -> bool {
     }
 }
 
-/// Takes SQLite's own math functions from the connection. Those that an extension has added stay.
+/// Removes SQLite's built-in math functions from the connection. Functions of the same names that an extension has
+/// added are kept.
 fn remove_math_functions(connection: &Connection) -> Result<(), SqlError> {
     let only_built_in = "SELECT name, narg FROM pragma_function_list WHERE builtin \
                          AND name NOT IN (SELECT lower(name) FROM pragma_function_list WHERE NOT builtin)";
@@ -419,7 +436,7 @@ fn remove_math_functions(connection: &Connection) -> Result<(), SqlError> {
     Ok(())
 }
 
-/// Keeps the replay away from all other files.
+/// The replay's authorizer. It denies access to all files other than the database, and ignores the [`IGNORED_PRAGMAS`].
 fn authorize(action: AuthAction<'_>) -> Authorization {
     match action {
         AuthAction::Attach { filename: "" | ":memory:" } => Authorization::Allow,

@@ -1,11 +1,19 @@
-//! The version of our own rules for SQL, and what has changed between its versions. It is a part of the [fingerprint](super::fingerprint).
+//! The *rules* are everything that this server adds to SQLite and that can affect the result of an entry, such as its
+//! own functions, the authorizer and the limits. This module has the version of the rules, and the differences between
+//! the versions. The version is a part of the [fingerprint](super::fingerprint).
 
-/// Version of our own rules; a part of the SQLite fingerprint. To be raised with every change that lets an entry
-/// compute something else (functions, authorizer, the limits and pragmas in `connection`, and `depth.c` and `changes.rs` in
-/// `sqlite/`, which SQLite's own version doesn't cover, and `vacuum`). The text of an error doesn't count.
+/// Version of our own rules; a part of the SQLite fingerprint. Raise it with every change that can give an entry a
+/// different result. That includes changes to:
 ///
-/// An entry of older rules must still have its result, since a node may have to apply it again with this program: see
-/// [`Rules`].
+/// - our SQL functions and the authorizer;
+/// - the limits and pragmas in `src/storage/db/connection.rs`;
+/// - `src/sqlite/depth.c` and `src/sqlite/changes.rs`, which SQLite's own version doesn't cover;
+/// - `src/storage/db/vacuum.rs`.
+///
+/// A change to the wording of an error doesn't count.
+///
+/// An entry that was written under older rules must keep its result, because a node may have to apply it again with
+/// this program: see [`Rules`].
 pub(crate) const RULES_VERSION: u32 = 12;
 
 /// What comes before the version of our own rules in a fingerprint.
@@ -20,40 +28,48 @@ const UNKNOWN_FUNCTIONS: u32 = 10;
 /// The first rules under which the SQL of ordinary migrations runs, and missing arguments are always an error.
 const MIGRATIONS: u32 = 11;
 
-/// The first rules under which the writer leaves out work that no client has asked for.
+/// The first rules under which the writer skips unnecessary work, such as zeroing freed pages and planning statements
+/// again.
 const LESS_WORK: u32 = 12;
 
-/// What has changed between versions of our own rules. An entry must have the same result whenever it is applied, so the writer follows the
-/// rules that the entry was written under.
+/// The behaviours that differ between versions of our own rules. An entry must have the same result whenever it is
+/// applied, so the writer follows the rules that the entry was written under. Each field is true in the current rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rules {
-    /// Whether SQLite refuses statements that could damage the database. Before, clients could write to the tables behind virtual tables.
+    /// Whether SQLite refuses statements that could damage the database. If false, clients can write to the shadow
+    /// tables of virtual tables.
     pub is_defensive: bool,
-    /// Whether a function that doesn't exist fails only the statements that would call it. Before, a DEFAULT with such a function failed
-    /// every statement that used its column.
+    /// Whether a function that doesn't exist fails only the statements that would call it. If false, a DEFAULT with
+    /// such a function fails every statement that uses its column.
     pub allows_unknown_functions: bool,
-    /// Whether a request may use temporary tables, views and triggers. Before, they were refused.
+    /// Whether a request may use temporary tables, views and triggers. If false, they are refused.
     pub allows_temporary_tables: bool,
-    /// Whether the writer answers pragmas that only ask, accepts those that change nothing, and runs `auto_vacuum` and
-    /// `incremental_vacuum`. Before, it refused most of them.
+    /// Whether the writer answers pragmas that only return information, accepts pragmas that change nothing, and runs
+    /// `auto_vacuum` and `incremental_vacuum`. If false, the writer refuses most of these.
     pub allows_harmless_pragmas: bool,
-    /// Whether `PRAGMA foreign_keys=OFF` has an effect in a transaction (`db/foreign_keys`). Before, it had none, as in SQLite.
+    /// Whether `PRAGMA foreign_keys=OFF` has an effect inside a transaction (`src/storage/db/foreign_keys.rs`). If
+    /// false, it has none, as in SQLite.
     pub obeys_late_foreign_keys_off: bool,
-    /// Whether a write with parameters fails if it has no arguments at all. Before, it ran with NULLs, as in rqlite.
+    /// Whether a write with parameters fails if it has no arguments at all. If false, it runs with NULLs, as in rqlite.
     pub requires_all_arguments: bool,
-    /// Whether each of the queued requests in an entry ends like a request of its own. Before, it could leave a transaction open, and the
-    /// writes of the following ones were rolled back with it.
+    /// Whether the connection is cleaned up after each of the queued requests in an entry, as it is after any other
+    /// request. If false, one queued request can leave a transaction open, and the writes of the following requests are
+    /// rolled back with it.
     pub separates_queued_requests: bool,
-    /// Whether a partial rollback restores the free pages that were used meanwhile. Before, their content depended on the node's cache.
-    /// Restoring them takes temporary space, which an older entry may not have.
+    /// Whether a partial rollback restores the content of the free pages that were used meanwhile. If false, their
+    /// content depends on the node's cache. Restoring them takes temporary disk space, for which the limit of an older
+    /// entry may be too low.
     pub restores_free_pages: bool,
-    /// Whether a page keeps its content when it is freed. Before, it was filled with zeros, which counted for the entry's limit on disk space.
+    /// Whether a page keeps its content when it is freed. If false, it is filled with zeros, and that write counts
+    /// towards the entry's limit on disk space.
     pub keeps_freed_pages: bool,
-    /// Whether a statement keeps its plan for other values of its parameters, if these don't matter to the planner. Before, it was planned
-    /// again at each run, which counted for its budget, and the planner compared the values with the samples in `sqlite_stat4`.
+    /// Whether a statement keeps its plan for other values of its parameters, if the values don't matter to the
+    /// planner. If false, the statement is planned again at each run, which is charged to its budget, and the planner
+    /// compares the values with the samples in `sqlite_stat4`.
     pub keeps_plans: bool,
-    /// Whether the writes of a request go on sharing a transaction after one has violated a constraint without changing anything. Before, each
-    /// got a transaction of its own, which took more space and left a full-text index in more pieces.
+    /// Whether the writes of a request go on sharing a transaction after one of them has violated a constraint without
+    /// changing anything. If false, each write then gets a transaction of its own, which takes more space and leaves a
+    /// full-text index in more segments.
     pub shares_after_violations: bool,
 }
 
@@ -61,7 +77,8 @@ impl Rules {
     /// This program's own rules.
     pub const CURRENT: Self = Self::of_version(RULES_VERSION);
 
-    /// Returns the rules for entries that belong to `fingerprint`. If it names none, they are this program's.
+    /// Returns the rules for entries that were written under `fingerprint`. If the fingerprint names no version of the
+    /// rules, this returns the current rules.
     pub fn of(fingerprint: &str) -> Self {
         let version = fingerprint.split_once(RULES).map(|(_, version)| version.split(' ').next().unwrap_or_default());
         version.and_then(|version| version.parse().ok()).map_or(Self::CURRENT, Self::of_version)

@@ -1,12 +1,12 @@
-//! Keeps what the writer knows about the schema independent of the node's uptime.
+//! Keeps the writer's in-memory schema independent of how long the node has been running.
 //!
-//! SQLite plans queries with the schema and the statistics that it has in memory. After some changes they differ from what
-//! a node reads at its start. Then the plans of the nodes would differ, and so could their data
-//! (`docs/design/hazards.md#h10`). So after each request that may have changed the schema, the writer brings it to the state
-//! in which a start would read it.
+//! SQLite plans queries with the schema and the statistics that it has in memory. After some changes, this copy differs
+//! from what a restarted node would read from the file. The nodes could then choose different plans, and their data
+//! could diverge (`docs/design/hazards.md#h10`). After each request that may have changed the schema, the writer
+//! therefore brings its copy into the state that a restart would produce.
 //!
-//! To read it again is always right, but takes as long as the schema is large. After the usual changes, SQLite's copy only
-//! has to be normalised: see `sqlite/schema.c`.
+//! Reloading the schema is always correct, but takes time in proportion to the schema's size. After the usual changes,
+//! it is enough to *normalise* SQLite's copy in memory: see `src/sqlite/schema.c`.
 
 use rusqlite::statements::page_changes;
 
@@ -17,11 +17,12 @@ use super::writer::Writer;
 /// Kinds of statements (bits of [`seen`]) after which the schema or the statistics may have changed.
 const CHANGES: u32 = seen::SCHEMA | seen::STATISTICS | seen::OPTIMIZE;
 
-/// Kinds of statements that may change the statistics without changing the schema. `ANALYZE` is among the unusual ones.
+/// Kinds of statements that may change the statistics without changing the schema. `ANALYZE` is covered by
+/// `UNUSUAL_SCHEMA`.
 const CHANGES_STATISTICS: u32 = seen::STATISTICS | seen::OPTIMIZE | seen::UNUSUAL_SCHEMA;
 
-/// Kinds of statements that may leave the tables in another order than a start gives them. The module of a virtual table
-/// creates tables that the authorizer doesn't see.
+/// Kinds of statements that may leave SQLite's list of tables in another order than a restart would produce. CREATE
+/// VIRTUAL TABLE is included because its module creates tables that the authorizer doesn't see.
 const DISORDERS: u32 = seen::DROP_TABLE | seen::CREATE_SEQUENCE | seen::CREATE_VIRTUAL;
 
 /// The schema needn't be read again after a request with only these kinds of statements.
@@ -38,12 +39,14 @@ impl Writer {
         if seen & CHANGES == 0 {
             return Ok(());
         }
-        // Applications send `CREATE TABLE IF NOT EXISTS` and `PRAGMA optimize` again and again, and these mostly write nothing.
+        // A change is counted only if a page was written. Applications send `CREATE TABLE IF NOT EXISTS` and `PRAGMA
+        // optimize` again and again, and these mostly write nothing. Counting them would make readers and overlays
+        // reconnect needlessly.
         if page_changes(&self.connection.raw) != self.page_changes_before {
             self.schema_changes.all += 1;
             self.schema_changes.of_statistics += u64::from(seen & CHANGES_STATISTICS != 0);
         }
-        // A table that is renamed leaves its statistics behind.
+        // When a table is renamed, its statistics keep the old name, and then belong to no table.
         self.are_statistics_owned &= seen & seen::ALTER == 0;
         let indexes = self.connection.authorizer.take_indexes();
         if seen & !NORMALISABLE == 0
@@ -52,22 +55,24 @@ impl Writer {
         {
             return Ok(());
         }
-        // `ANALYZE sqlite_schema` isn't enough, because a table keeps its estimates when its rows in `sqlite_stat1` are
-        // deleted.
+        // This discards the whole schema in memory. `ANALYZE sqlite_schema` would reload only the statistics, which
+        // isn't enough: a table keeps its old estimates when its rows in `sqlite_stat1` are deleted.
         self.internal("PRAGMA writable_schema=RESET")?;
-        // Reading the schema also ends a `PRAGMA defer_foreign_keys`. So it is read at once, and not by a later request,
-        // which may need that pragma. If the schema has an error, the statements that need it will fail.
+        // Reading the schema also resets `PRAGMA defer_foreign_keys`. It is therefore read now, and not during a later
+        // request that may rely on that pragma. If the schema has an error, the statements that need the schema will
+        // fail.
         let _ = self.connection.run("SELECT 1 FROM sqlite_schema LIMIT 1");
         let are_owned = self.statistics().all(|table| self.has_only_owned_rows(table));
         self.are_statistics_owned = are_owned;
         Ok(())
     }
 
-    /// Whether the tables and indexes that remain still have the estimates that a start would read, after a request that
-    /// wrote no statistics. It has prepared a CREATE INDEX for each of the `indexes`.
+    /// Whether the remaining tables and indexes still have the row estimates that a restart would read, after a request
+    /// that wrote no statistics. `indexes` lists each CREATE INDEX that the request has prepared.
     fn are_estimates_kept(&self, indexes: &[(String, String)]) -> bool {
-        // An index without statistics raises the estimate for a small table. SQLite does that while it prepares the
-        // statement, and doesn't undo it if the statement fails or never runs.
+        // A new index without statistics raises the row estimate of a small table. SQLite does that while it prepares
+        // the CREATE INDEX, and doesn't undo it if the statement fails or never runs. The estimates are therefore right
+        // only if each of these indexes exists.
         let exists = |(table, index): &(String, String)| {
             let sql = "SELECT 1 FROM pragma_index_list(?) WHERE name = ?";
             self.connection.inspect(|raw| raw.query_row(sql, [table, index], |_| Ok(())).is_ok())
@@ -82,9 +87,10 @@ impl Writer {
         STATISTICS.into_iter().filter(may_exist)
     }
 
-    /// Whether each row of the statistics in `table` names an ordinary table, and at most one of its indexes. Such rows are
-    /// deleted with their table. Any other row would belong to the next table or index with its name, but only when the
-    /// schema is read again.
+    /// Whether each row in the statistics table `table` is *owned*: it names an existing ordinary table, and either no
+    /// index or one of that table's indexes. SQLite deletes owned rows together with their table. Any other row would
+    /// apply to the next table or index that gets its name, but only after the schema is reloaded, so a restart would
+    /// change the plans.
     fn has_only_owned_rows(&self, table: &str) -> bool {
         let sql = format!(
             "SELECT NOT EXISTS(SELECT tbl, coalesce(idx, tbl) FROM main.{table} \
@@ -140,7 +146,8 @@ mod tests {
             Self { writer, plain, steps, _directory: directory }
         }
 
-        /// Runs `sql` and a write. Returns how many more steps of SQLite's virtual machine the writer takes, for each table.
+        /// Runs `sql` and a write on both connections. Returns how many more VM steps the writer takes than the plain
+        /// connection, divided by the number of tables.
         fn extra_steps(&mut self, sql: &str) -> u64 {
             for sql in [sql, "INSERT INTO t0 VALUES (1, 2)"] {
                 execute(&mut self.writer, &[sql], true).unwrap();
@@ -152,7 +159,7 @@ mod tests {
         }
     }
 
-    /// Changes that cost the writer no steps for each table.
+    /// Changes for which the writer's extra steps don't grow with the number of tables.
     const FREE: &[&str] = &[
         "CREATE TABLE u(a UNIQUE)",
         "CREATE TABLE IF NOT EXISTS u(a)",
@@ -170,7 +177,7 @@ mod tests {
     /// Changes after which the writer lists the names of the tables.
     const LISTING: &[&str] = &["DROP TABLE t1", "DROP VIEW v", "CREATE TABLE s(id INTEGER PRIMARY KEY AUTOINCREMENT)"];
 
-    /// Steps for each table to list its name. Reading the schema takes more.
+    /// VM steps per table for listing the names. Reloading the schema takes more.
     const LISTING_STEPS: u64 = 5;
 
     #[track_caller]

@@ -1,6 +1,7 @@
-//! Disk space for what open transactions have changed: their pages, their journals and their temporary tables.
+//! Disk space for what open transactions have changed in their overlays: pages, journals and temporary tables.
 //!
-//! None of it has to survive a crash, and the writer's needs come first. So a transaction ends before the disk is nearly full.
+//! None of this data has to survive a crash. The writer's need for disk space has priority, so a transaction is aborted
+//! before it can fill the disk.
 
 use std::io;
 use std::path::PathBuf;
@@ -18,9 +19,9 @@ const CHECK_BYTES: u64 = 1 << 20;
 pub struct Scratch {
     disk: Arc<dyn Disk>,
     directory: PathBuf,
-    /// How many files were created. It is a part of their names.
+    /// Counter for the names of the files.
     files: AtomicU64,
-    /// Bytes that were written since enough space was last found.
+    /// Bytes that were written since the last measurement that found enough free space.
     unchecked: AtomicU64,
 }
 
@@ -40,7 +41,7 @@ impl Scratch {
         Ok((self.disk.open(temporary.path(), Open::Create)?, temporary))
     }
 
-    /// Whether `bytes` may be written, if `needed_later` bytes are to stay free beside the node's reserve.
+    /// Whether `bytes` may be written. The disk must keep `needed_later` bytes free, in addition to the node's reserve.
     pub(super) fn admits(&self, bytes: usize, needed_later: u64) -> bool {
         if self.unchecked.fetch_add(bytes as u64, Ordering::Relaxed) < CHECK_BYTES {
             return true;

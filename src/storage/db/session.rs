@@ -1,13 +1,14 @@
-//! A transaction that a client builds up step by step, in an overlay of the leader's database.
+//! A *session* is an interactive transaction, which a client builds up step by step in an overlay of the leader's
+//! database. The session records each step, and the recorded steps become the log entry that commits the transaction.
 //!
 //! ```text
 //! run() ─► session's lane ─► overlay ─► answer
 //!                               └──► list of steps ─► log entry
 //! ```
 //!
-//! The first step opens the overlay. Between two steps it may be lost, to make room for others. The next step then opens another
-//! one, and runs all steps before it again. If one of them returns something else than before, the transaction couldn't be committed
-//! either, and ends.
+//! The first step opens the overlay. Between two steps, the overlay may be dropped to make room for other overlays. The
+//! next step then opens a new overlay, and first runs all earlier steps again. If one of them has a different outcome
+//! than before, the commit would fail in the same way, so the transaction is aborted with a conflict.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -37,16 +38,18 @@ use rqlite_base::world::Lane;
 /// Limit on the bytes of a transaction's steps.
 const STEPS_BYTES_MAX: usize = 64 << 20;
 
-/// At the commit, the steps are in memory this many times: here, in the log entry, and as the writer decodes them.
+/// Number of copies of the steps that are in memory at the commit: one in the session, one in the log entry, and one
+/// that the writer has decoded.
 pub const STEP_COPIES: usize = 3;
 
-/// A transaction whose steps take longer than this is checked before its commit, if anything has changed meanwhile.
+/// If a transaction's steps take at least this many milliseconds, and the database has changed meanwhile, the steps are
+/// checked in a new overlay before the commit is proposed.
 const PRECHECK_MS: u64 = 10;
 
 /// Settings that apply to all steps.
 #[derive(Clone, Debug)]
 pub struct SessionOptions {
-    /// The time that SQL sees in steps that have none, in milliseconds since 1970.
+    /// The time that SQL sees in steps that carry no time of their own, in milliseconds since 1970.
     pub time_ms: u64,
     pub seed: [u8; 16],
     pub limits: Limits,
@@ -57,16 +60,16 @@ pub struct SessionOptions {
     pub memory: Arc<Share>,
 }
 
-/// Why a transaction has ended. Nothing of it has happened.
+/// Why a transaction was aborted. None of its changes have taken effect.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum AbortReason {
-    /// What it has read was changed by others.
+    /// Another write has changed data that the transaction has read.
     #[error("conflict")]
     Conflict,
-    /// Others have all readers, or too much memory.
+    /// Other requests use all readers, or too much memory.
     #[error("too busy")]
     Busy,
-    /// It has exceeded a limit, and would do so again.
+    /// The transaction has exceeded a limit, and a retry would exceed it again.
     #[error("{0}")]
     Limit(SqlError),
     #[error("{0}")]
@@ -76,7 +79,7 @@ pub enum AbortReason {
 /// What has become of a step.
 pub enum Stepped {
     Ran(StepResponse),
-    /// It has done nothing, because it wasn't allowed to write.
+    /// The step needs to write, but wasn't allowed to. It has had no effect.
     WantsToWrite(Step),
 }
 
@@ -88,7 +91,7 @@ pub struct StepResponse {
     /// Whether this step or an earlier one has read the database, and whether one has written to it.
     pub has_read: bool,
     pub has_written: bool,
-    /// Memory for the rows.
+    /// The memory reservation for the returned rows.
     pub held: Option<Held>,
 }
 
@@ -112,7 +115,8 @@ struct SessionState {
     overlays: Arc<Overlays>,
     current: Arc<CurrentDatabase>,
     options: SessionOptions,
-    /// It ends with the [`Session`], and not with the last job on this lane.
+    /// A weak reference, so that the reserver is dropped together with the [`Session`], and not only after the last job
+    /// on this lane.
     reserver: Weak<Reserver>,
     steps: Vec<Step>,
     /// Memory for `steps`.
@@ -157,7 +161,7 @@ impl Readers {
 }
 
 impl Session {
-    /// Runs the next step. Once a step `may_write`, all later ones may.
+    /// Runs the next step. Once a step was run with `may_write`, all later steps may write too.
     pub async fn run(&self, step: Step, may_write: bool, last_change: u64) -> Result<Stepped, AbortReason> {
         self.call(move |state| {
             state.may_write |= may_write;
@@ -166,21 +170,23 @@ impl Session {
         .await
     }
 
-    /// Moves the transaction to the current state of the database. Returns false if a step would return something else there. The
-    /// transaction then stays where it is.
+    /// Moves the transaction to the current state of the database, by running its steps again in a new overlay. Returns
+    /// false if a step has a different outcome there. The transaction then keeps its old overlay.
     pub async fn catch_up(&self, last_change: u64) -> Result<bool, AbortReason> {
         self.call(move |state| state.catch_up(last_change)).await
     }
 
-    /// Returns the entry that commits the transaction. `None`: it has only read, so there is nothing to commit. After an error of SQL,
-    /// the transaction is still open.
+    /// Returns the entry that commits the transaction, or `None` if the transaction has only read. The inner error
+    /// means that the commit isn't possible yet, for example because of a deferred foreign key. The transaction stays
+    /// open in that case.
     pub async fn finish(&self, last_change: u64) -> Result<Result<Option<Transaction>, SqlError>, AbortReason> {
         let finished = self.lane.call_quick_cancellable(move |state| state.finish(last_change)).await;
         self.is_closed.store(matches!(finished, Ok(Ok(_))), Ordering::Relaxed);
         finished
     }
 
-    /// Waits until the entry from [`Session::finish`] may be proposed with its reserved rowids. The result must be kept until it is applied.
+    /// Waits until the entry from [`Session::finish`] may be proposed with its reserved rowids. The returned guard must
+    /// be kept until the entry is applied.
     pub async fn begin_commit(&self, transaction: &mut Transaction) -> Option<Committing> {
         Some(self.reserver.as_ref()?.begin_commit(&mut transaction.steps).await)
     }
@@ -201,7 +207,8 @@ impl Session {
         .await
     }
 
-    /// Runs `job` as one of the node's reads. A caller that gives up must drop the session, because the job ends anywhere.
+    /// Runs `job` with a permit of the reader pool, so that it counts as one of the node's reads. A caller that drops
+    /// this future must drop the session too, because the job is then cancelled at an arbitrary point.
     async fn call<R: Send + 'static>(
         &self,
         job: impl FnOnce(&mut SessionState) -> Result<R, AbortReason> + Send + 'static,
@@ -236,7 +243,7 @@ impl SessionState {
     }
 
     fn park(&mut self, opened: Opened) {
-        // Another session may get the connection.
+        // Another session may get this connection later, so this session must no longer be able to interrupt it.
         *self.running.lock() = None;
         self.parked = Some(self.overlays.park(opened));
     }
@@ -258,7 +265,8 @@ impl SessionState {
         Ok(opened)
     }
 
-    /// Opens an overlay of the current state, and runs all steps in it. `None`: one of them returns something else than before.
+    /// Opens an overlay of the current state, and runs all steps in it again. `None`: a step has a different outcome
+    /// than before.
     fn open(&mut self, last_change: u64) -> Result<Option<Opened>, AbortReason> {
         let SessionOptions { time_ms, seed, limits, start, memory, .. } = &self.options;
         self.reserver.upgrade().inspect(|reserver| reserver.mark_passed_over(&mut self.steps));
@@ -272,7 +280,8 @@ impl SessionState {
         *self.running.lock() = None;
         match replayed {
             Ok(true) => {
-                // The overlay may show later changes too. Then the steps run again when the transaction is committed.
+                // The overlay may already show changes after `last_change`. That is safe: the commit then finds that
+                // the database has changed since `unchanged_since`, and runs all steps again.
                 (self.unchanged_since, self.cost_ms) = (last_change, opened.overlay.cost_ms());
                 Ok(Some(opened))
             }
@@ -319,12 +328,13 @@ impl SessionState {
         self.cost_ms = overlay.cost_ms();
         self.obstacle = overlay.obstacle_to_commit()?;
         self.has_read |= has_read;
-        // SQLite writes nothing for a mode of auto-vacuum that waits for the next VACUUM, but only an entry brings it to the nodes.
+        // `PRAGMA auto_vacuum` writes nothing if the new mode has to wait for the next VACUUM. It still counts as a
+        // write, because only a log entry can bring the pending mode to all nodes.
         let has_succeeded = !matches!(ran.result, StatementResult::Error(_));
         self.has_written |= has_written || (has_succeeded && Pragma::assigned(&step.sql, "auto_vacuum").is_some());
         self.park(opened);
         let effect = Effect::of(&step.sql, ran.is_write);
-        // SQLite says of an EXPLAIN what holds for the statement that it explains.
+        // SQLite reports an EXPLAIN as a write if the explained statement is one, although the EXPLAIN writes nothing.
         ran.is_write &= effect == Effect::Acts;
         if effect != Effect::Nothing {
             self.ledger.add(STEP_COPIES * bytes(&step))?;
@@ -343,11 +353,13 @@ impl SessionState {
         if !self.has_written {
             return Ok(Ok(None));
         }
-        // If the database has changed, the reads of the entry run again, and other writes wait meanwhile. So long ones first run in a new
-        // overlay. Other writes then needn't wait if a result differs there, or if nothing changes during this check.
+        // If the database has changed, the writer runs the entry's reads again, and other writes have to wait
+        // meanwhile. Expensive transactions are therefore tried in a new overlay first. That spares the writer in two
+        // cases: a conflict is found here and no entry is proposed, or nothing changes during this check and the writer
+        // can skip the reads.
         if self.cost_ms >= PRECHECK_MS {
             match self.catch_up(last_change) {
-                // Without the check, the entry is still valid.
+                // The check is only an optimisation, so the commit goes ahead if the node is too busy for it.
                 Ok(true) | Err(AbortReason::Busy) => self.close(),
                 Ok(false) => return Err(AbortReason::Conflict),
                 Err(lost) => return Err(lost),
@@ -390,15 +402,16 @@ impl From<Stop> for AbortReason {
 /// What a step means for the log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Effect {
-    /// It changes nothing, and its answer may differ from node to node.
+    /// The step changes nothing, and its answer may differ from node to node. It is left out of the entry.
     Nothing,
     Reads,
-    /// It may change the database, or how later steps run.
+    /// The step may change the database, or how later steps run.
     Acts,
 }
 
 impl Effect {
-    /// `is_write`: SQLite says that the statement can change the database. That isn't known if it couldn't be prepared.
+    /// Classifies a step. `is_write` is true if SQLite says that the statement can change the database. It is false for
+    /// a statement that couldn't be prepared, so the SQL is examined too.
     fn of(sql: &str, is_write: bool) -> Self {
         match classify(sql) {
             Class::Empty | Class::Explain => Effect::Nothing,
@@ -424,7 +437,7 @@ mod tests {
         check("SELECT 1", Effect::Reads);
         check(" /* c */ with n AS (SELECT 1) SELECT * FROM n", Effect::Reads);
         check("EXPLAIN QUERY PLAN SELECT 1", Effect::Nothing);
-        // SQLite says of this one that it writes.
+        // SQLite reports this statement as a write.
         assert_eq!(Effect::of("EXPLAIN DELETE FROM t", true), Effect::Nothing);
         assert_eq!(Effect::of("WITH n AS (SELECT 1) INSERT INTO t SELECT * FROM n", true), Effect::Acts);
         check("-- nothing", Effect::Nothing);

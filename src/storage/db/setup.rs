@@ -1,13 +1,15 @@
-//! Sets up SQLite once per process, before the first connection is opened.
+//! Sets up SQLite once per process, before the first connection is opened. This module installs three hooks:
 //!
-//! - SQLite has one random generator for the whole process. It decides rowids once 2^63-1 is taken, and some column
-//!   names of `CREATE TABLE AS`, so these must come from the log entry. This module wraps SQLite's mutex functions:
-//!   each time a thread takes the generator's mutex, the generator is reset. SQLite then seeds it again with
-//!   `xRandomness` *on that thread*, which returns random numbers of the entry that the thread applies
-//!   (`docs/design/hazards.md#h8`).
-//! - The allocator records failures (`docs/design/hazards.md#h5`). It also refuses memory to a statement that has used
-//!   up its budget, which is a result, or its thread's stack, which is a fault (`world::stack`).
-//! - `'localtime'` is UTC, whatever time zone the machine has (`docs/design/hazards.md#h11`).
+//! - **Randomness.** SQLite has one random generator for the whole process. It chooses new rowids once the rowid 2^63-1
+//!   is taken, and some column names in `CREATE TABLE AS`, so its numbers must come from the log entry. This module
+//!   wraps SQLite's mutex functions, and resets the generator each time a thread takes the generator's mutex. SQLite
+//!   then seeds it again by calling `xRandomness` *on that thread*, which returns random numbers from the entry that
+//!   the thread is applying (`docs/design/hazards.md#h8`).
+//! - **Memory.** The allocator records each failed allocation as a fault (`docs/design/hazards.md#h5`). It also refuses
+//!   memory in order to stop a statement. If the statement has used up its budget, that is a result, which is the same
+//!   on all nodes. If it has nearly used up its thread's stack, that is a fault of this node
+//!   (`src/base/world/stack.rs`).
+//! - **Time zone.** `'localtime'` is UTC, whatever time zone the machine has (`docs/design/hazards.md#h11`).
 
 use std::cell::Cell;
 use std::ffi::{c_int, c_void};
@@ -69,8 +71,8 @@ pub fn initialize(temporary: &Path) {
             wrapped.xRealloc = Some(reallocate);
             wrapped.xFree = Some(free);
             assert_eq!(ffi::sqlite3_config(ffi::SQLITE_CONFIG_MALLOC, &raw const wrapped), ffi::SQLITE_OK);
-            // SQLite would count its memory under one mutex, and hold it during each allocation. No thread could free anything while
-            // another one waits for memory.
+            // Memory statistics are switched off. SQLite keeps them under one mutex, which it holds during each
+            // allocation. While one thread waits for memory, no other thread could free any.
             assert_eq!(ffi::sqlite3_config(ffi::SQLITE_CONFIG_MEMSTATUS, 0 as c_int), ffi::SQLITE_OK);
             assert_eq!(ffi::sqlite3_initialize(), ffi::SQLITE_OK);
             let local_time: unsafe extern "C" fn(*const c_void, *mut c_void) -> c_int = local_time;
@@ -118,21 +120,25 @@ unsafe extern "C" fn leave(mutex: *mut ffi::sqlite3_mutex) {
 /// Decides whether SQLite may allocate `bytes`.
 fn is_allowed(bytes: c_int) -> bool {
     if stack::is_low() {
-        // Another build may need less stack for the same statement, so this isn't a result.
+        // Another build may need less stack for the same statement. Other nodes may therefore succeed, which makes this
+        // a fault and not a result.
         fault::record(|| "SQLite needs more stack than its limits should allow".into());
         return false;
     }
-    // SQLite can prepare a statement for minutes without calling the progress handler, but not without allocating. Elsewhere
-    // a refusal would be unsafe: rusqlite panics if it gets no memory for a value.
+    // Refusing memory is the only way to cancel a long prepare: SQLite can prepare a statement for minutes without
+    // calling the progress handler, but not without allocating. Outside of a prepare, a refusal would be unsafe,
+    // because rusqlite panics if it gets no memory for a value.
     if super::statement::is_preparing() && is_cancelled() {
         return false;
     }
-    // The budget has a limit for entries, which ends a statement on every node or on none.
+    // The first limit applies to log entries, and stops a statement on every node or on none. The second applies to
+    // reads.
     budget::allows(bytes) && read_memory::allows(bytes)
 }
 
 unsafe extern "C" fn allocate(bytes: c_int) -> *mut c_void {
-    // The allocator rounds up anyway. Budgets of log entries count these bytes, so each build has to count the same.
+    // The allocator rounds the size up anyway. It is rounded here because the budgets of log entries count these bytes,
+    // and every build has to count the same number.
     let bytes = (bytes + 7) & !7;
     if !is_allowed(bytes) {
         return std::ptr::null_mut();
@@ -153,7 +159,9 @@ unsafe extern "C" fn reallocate(old: *mut c_void, bytes: c_int) -> *mut c_void {
     if !is_allowed(bytes) {
         return std::ptr::null_mut();
     }
-    // Another thread may get the old block at once, so it has to be forgotten before that.
+    // The old block's reservation is removed first, because another thread may get the same address as soon as the
+    // block is reallocated.
+    //
     // SAFETY: the original method with a block of SQLite's.
     let held = read_memory::freed(old.addr(), unsafe { size(old) });
     // SAFETY: the original method with SQLite's own arguments. If it fails, the old block stays as it is.

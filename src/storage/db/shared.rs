@@ -1,8 +1,9 @@
-//! The shared transaction: several small writes in one, because a commit costs more than a small write.
+//! The *shared transaction*: the writer runs several small writes in one SQLite transaction, because a commit costs
+//! more than a small write.
 //!
-//! Each of these writes should have a transaction of its own, and no client may notice that it has none. So as soon as
-//! something could show it, everything in the shared transaction is undone, and runs again one by one
-//! (`docs/design/hazards.md#h4`).
+//! Each client expects its write to have a transaction of its own, and must not be able to notice the sharing. As soon
+//! as sharing could change a result, the shared transaction is *undone*: it is rolled back, and its writes run again
+//! one by one (`docs/design/hazards.md#h4`).
 //!
 //! ```text
 //!              ┌── plain write ◄──┐
@@ -11,15 +12,18 @@
 //!                                 └─ an error, … ───────────────► ROLLBACK ─► all of them again, one by one
 //! ```
 //!
-//! The first writes of a request share a transaction. If the caller has more requests, they join it: the transaction
-//! stays open until [`Writer::commit_shared`]. If it is undone, that concerns all these requests, and only the caller
-//! can run them again. So no answer may leave before the commit.
+//! A *plain write* is an INSERT, UPDATE or DELETE. The plain writes at the beginning of a request share a transaction.
+//! If the caller has more requests, these join the transaction, which stays open until [`Writer::commit_shared`].
+//! Undoing the transaction affects all these requests, and only the caller can run them again. The caller must
+//! therefore send no response before the commit.
 //!
-//! A request that is a transaction joins as a whole, with its reads. If it fails in any way, the shared transaction is undone.
+//! A request that is itself a transaction joins as a whole, with its reads. If it fails in any way, the shared
+//! transaction is undone.
 //!
-//! A full-text index writes what it has collected when its transaction is committed, so its pages depend on which statements share that
-//! transaction. Nodes group requests differently. So a request that uses a virtual table is the last one in the shared transaction, which then
-//! ends exactly where it would if the request had come alone.
+//! A full-text index buffers its changes, and writes them when the transaction is committed. Its pages therefore depend
+//! on which statements share that transaction, and nodes group requests differently. To keep the files equal, a request
+//! that uses a virtual table is the last one in the shared transaction. The transaction then ends exactly where it
+//! would if the request had come alone.
 
 use std::sync::atomic::Ordering;
 
@@ -57,8 +61,9 @@ impl Writer {
             };
             return attempt(self, scope, Count::Loose);
         }
-        // A request that has to end the shared transaction doesn't begin the next one. If that were undone, the caller would also run
-        // the requests again that are committed by then.
+        // This request can't join, so the shared transaction is committed first. The request must not begin a new
+        // shared transaction for later requests. If that one were undone, the caller would also repeat the earlier
+        // requests, which are already committed.
         if !self.commit_shared()? {
             return Ok(None);
         }
@@ -69,9 +74,9 @@ impl Writer {
                 return Ok(Some(executed));
             }
             (scope, count) = match count {
-                // The request came close to its limit on disk space, and must be counted exactly. Its writes take less
-                // space together than one by one, so they still share: on another node, they may not have come close
-                // to the limit.
+                // The request came close to its limit on disk space, and runs again with an exact count. Its writes
+                // must still share a transaction, because they take less space together than one by one. Another node
+                // may not have come close to the limit, and has then run them together.
                 Count::Loose if growth::is_over() => (scope, Count::Exact),
                 _ => (Scope::Unshared, Count::Loose),
             };
@@ -79,38 +84,41 @@ impl Writer {
         }
     }
 
-    /// Whether the database holds a part of a request, but not all of it.
+    /// Whether a fault has left a request partly committed.
     pub fn is_partly_applied(&self) -> bool {
         self.shared.is_partly_applied
     }
 
-    /// Gives up the open transaction after a fault, as far as that is possible. The writer runs no more SQL.
+    /// Rolls back the open transaction after a fault, if that is still possible. The writer must run no more SQL
+    /// afterwards.
     pub(super) fn abandon(&mut self) {
-        // If this fails, the transaction stays open, and nobody sees what it has written.
+        // An error is ignored. The transaction then stays open and is never committed, so no reader sees its writes.
         let _ = self.roll_back();
         self.shared = Default::default();
         self.passed_over.clear();
     }
 
-    /// Lets each of the next statements have a transaction of its own, or be in one that was begun for it.
+    /// Switches sharing off for the next statements. Each of them commits by itself, or runs in a transaction that was
+    /// begun explicitly.
     pub(super) fn disable_sharing(&mut self) {
         assert!(!self.shared.is_open, "a shared transaction ends before another one begins");
         self.shared.scope = Scope::Unshared;
     }
 
-    /// Whether the transaction is open.
+    /// Whether the shared transaction is open.
     pub fn is_sharing(&self) -> bool {
         self.shared.is_open
     }
 
-    /// Commits the transaction, if it is open. Returns false if it was undone instead: see [`Writer::execute`].
+    /// Commits the shared transaction, if it is open. Returns false if it was undone instead: see [`Writer::execute`].
     pub fn commit_shared(&mut self) -> Result<bool, Fault> {
         let committed = self.close_shared();
         Ok(self.undo_if_failed(committed)?.is_some())
     }
 
-    /// Whether a request with these `limits` may share a transaction with others. None may under auto-vacuum, where a commit moves pages.
-    /// The nodes divide entries into transactions differently, so their files would differ.
+    /// Whether a request with these `limits` may share a transaction with other requests. No request may if the
+    /// database uses auto-vacuum, where each commit moves pages. The nodes group entries into transactions differently,
+    /// so their files would differ.
     pub(super) fn may_share(&mut self, limits: &Limits) -> Result<bool, Fault> {
         const AUTO_VACUUM: &str = "SELECT auto_vacuum != 0 FROM pragma_auto_vacuum";
         const VIRTUAL_TABLES: &str = "SELECT EXISTS(SELECT 1 FROM sqlite_schema WHERE type = 'table' AND rootpage = 0)";
@@ -154,8 +162,9 @@ impl Writer {
         Ok(executed)
     }
 
-    /// Called before each statement. A plain write joins the transaction, or begins it. Anything else ends it, or undoes it if the request is a
-    /// transaction.
+    /// Called before each statement. A plain write joins the shared transaction, and begins it if necessary. Any other
+    /// statement commits the shared transaction first. If the running request is itself a transaction, it can't be
+    /// committed halfway, so the shared transaction is undone instead.
     pub(super) fn join_or_stop_sharing(&mut self, Cached { statement, seen, .. }: &Cached) -> Result<(), Failure> {
         let is_plain = seen & !PLAIN_WRITE == 0;
         let uses_virtual_table = || {
@@ -163,11 +172,13 @@ impl Writer {
         };
         match self.shared.scope {
             Scope::Unshared => return Ok(()),
-            // The commit also releases the savepoints that are left.
+            // A request with a savepoint is the last one in the shared transaction too, because the commit releases any
+            // savepoints that the request has left open.
             Scope::Transaction { .. } if *seen == seen::SAVEPOINT || is_plain && uses_virtual_table() => {
                 self.shared.scope = Scope::Transaction { is_last: true };
             }
-            // A VACUUM shows nothing to the authorizer.
+            // The authorizer sees nothing in a VACUUM while it is prepared. A statement with no bits that isn't
+            // read-only is therefore excluded here.
             Scope::Transaction { .. } if is_plain && (*seen != 0 || statement.is_readonly()) => {}
             _ if !is_plain || seen & seen::WRITE == 0 => return self.stop_sharing(),
             Scope::Requests { has_several: true } if uses_virtual_table() => self.shared.scope = Scope::Statements,
@@ -184,20 +195,23 @@ impl Writer {
         Ok(())
     }
 
-    /// Called after each statement. Fails if a write in the transaction would have ended differently in one of its own.
+    /// Called after each statement. Fails with [`Failure::Undo`] if the statement would have ended differently in a
+    /// transaction of its own: it has rolled back the shared transaction, or its own commit would have checked deferred
+    /// foreign keys.
     pub(super) fn check_sharing(&self) -> Result<(), Failure> {
         let would_commit = !self.is_in_joined_transaction();
         let differs = || self.connection.is_autocommit() || would_commit && has_deferred_counts(&self.connection.raw);
         if self.shared.is_open && differs() { Err(Failure::Undo) } else { Ok(()) }
     }
 
-    /// Whether the running request is a transaction that is a part of the shared one.
+    /// Whether the running request is itself a transaction, and has joined the shared transaction.
     pub(super) fn is_in_joined_transaction(&self) -> bool {
         matches!(self.shared.scope, Scope::Transaction { .. })
     }
 
-    /// Takes the place of the commit of such a request. Fails if that commit might have failed, or if the request has had an effect on the
-    /// connection: a pragma can have one although it couldn't be prepared.
+    /// Called instead of a COMMIT for a request that has joined the shared transaction. Fails if a real commit might
+    /// have failed. Also fails if the request may have changed the connection's state, which a pragma can do even if
+    /// preparing it has failed.
     pub(super) fn end_joined_transaction(&mut self) -> Result<(), Failure> {
         let is_plain = self.connection.authorizer.seen_in_request() & !(PLAIN_WRITE | seen::SAVEPOINT) == 0;
         if !is_plain || has_deferred_counts(&self.connection.raw) {
@@ -213,8 +227,9 @@ impl Writer {
         Ok(())
     }
 
-    /// Commits the transaction in the middle of a request. The statements that follow can't be undone together with it,
-    /// so they don't share. The disk space that it took doesn't count for them, so it must be little.
+    /// Commits the shared transaction in the middle of a request. The statements that follow can't be undone together
+    /// with it, so they don't share. The disk space that the shared transaction took isn't counted against their limit,
+    /// so that transaction is only allowed to take little.
     pub(super) fn stop_sharing(&mut self) -> Result<(), Failure> {
         if self.is_in_joined_transaction() {
             return Err(Failure::Undo);
@@ -305,8 +320,9 @@ mod tests {
         }
     }
 
-    /// Otherwise this node would count how much a later request takes from another number of pages than a node that has
-    /// just restarted, and only one of them might refuse it.
+    /// The writer must learn the new size from such a commit. Otherwise it would count the growth of a later request
+    /// from an outdated number of pages. A node that has just restarted would use the right number, and only one of the
+    /// two nodes might refuse the request.
     #[test]
     fn a_transaction_that_ends_within_a_request_counts_for_the_size() {
         let directory = TempDir::new().unwrap();

@@ -6,16 +6,18 @@ use std::ffi::{CStr, c_int};
 use rusqlite::ffi;
 
 thread_local! {
-    /// Why this thread could not read a page just now. SQLite only passes on a code.
+    /// Why this thread's latest read of a page has failed. It is stored here because a VFS can pass only an error code
+    /// to SQLite.
     static EXPLANATION: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
-/// Lets the error that a failed read is about to cause say `why`, instead of "disk I/O error".
+/// Called when a read of a page is about to fail. The resulting error gets the message `why`, instead of "disk I/O
+/// error".
 pub(super) fn explain_read_error(why: String) {
     EXPLANATION.set(Some(why));
 }
 
-/// Returns what [`explain_read_error`] was told, if that has caused the error `code`.
+/// Removes and returns the message from [`explain_read_error`], if `code` is an I/O error.
 pub(super) fn take_explanation(code: c_int) -> Option<String> {
     if code & 0xff == ffi::SQLITE_IOERR { EXPLANATION.take() } else { None }
 }
@@ -89,7 +91,8 @@ impl SqlError {
         Self::new(ffi::SQLITE_AUTH, "not authorized")
     }
 
-    /// Whether a page could not be used. A virtual table may also call its data malformed, but SQL can cause that in a sound file.
+    /// Whether the error means that a page is damaged. `SQLITE_CORRUPT_VTAB` doesn't count, because SQL can make the
+    /// data of a virtual table inconsistent in an intact file.
     pub(super) fn is_about_pages(&self) -> bool {
         let is_corrupt = [ffi::SQLITE_CORRUPT, ffi::SQLITE_NOTADB].contains(&self.primary());
         is_corrupt && self.code != ffi::SQLITE_CORRUPT_VTAB || self.code == ffi::SQLITE_IOERR_CORRUPTFS
@@ -154,7 +157,8 @@ impl From<rusqlite::Error> for SqlError {
         let code = error.sqlite_error().map_or(ffi::SQLITE_ERROR, |error| error.extended_code);
         let message = match error {
             rusqlite::Error::SqliteFailure(_, Some(message)) => take_explanation(code).unwrap_or(message),
-            // A page that is read without SQL fails without a text. The explanation is left for the statement that needs the page.
+            // A page that is read without SQL fails without a message, and gets here. The explanation isn't taken, so
+            // that it is still there for the statement that needed the page.
             error => error.to_string(),
         };
         Self { code, message }

@@ -1,8 +1,8 @@
-//! Prepared statements, directly on SQLite's C functions.
+//! Prepared statements, built directly on SQLite's C functions.
 //!
-//! A statement of rusqlite borrows its connection, and doesn't tell where the rest of the text begins. Ours can be kept
-//! from one job of a lane to the next, because a result is read in pieces while it is sent. They also split a text with
-//! several statements in the same way as rqlite.
+//! rusqlite's statements don't fit for two reasons. They borrow their connection, but ours must be kept from one job of
+//! a lane to the next, because a result is read in pieces while it is sent. They also don't tell where the rest of the
+//! SQL string begins, which is needed to split a string with several statements in the same way as rqlite.
 
 use std::cell::{Cell, OnceCell};
 use std::collections::BTreeSet;
@@ -28,7 +28,7 @@ pub(super) fn is_preparing() -> bool {
 /// A prepared statement. It must be dropped before its connection.
 pub(super) struct Statement {
     raw: NonNull<ffi::sqlite3_stmt>,
-    /// The columns, and how often SQLite had prepared the statement again when they were read.
+    /// The cached columns, with SQLite's count of re-prepares at the time when they were read.
     columns: Option<Box<(c_int, Columns)>>,
     /// See [`Statement::bytes`].
     bytes: OnceCell<usize>,
@@ -108,7 +108,8 @@ impl Statement {
         unsafe { statements::rqlite_uses_virtual_table(self.raw()) != 0 }
     }
 
-    /// Returns how much memory the statement took at the first call. Measuring that takes longer than a short run.
+    /// Returns how many bytes of memory the statement takes. The value is measured only at the first call, because
+    /// measuring takes longer than a short run of the statement.
     pub(crate) fn bytes(&self) -> usize {
         // SAFETY: live.
         *self
@@ -116,7 +117,8 @@ impl Statement {
             .get_or_init(|| unsafe { ffi::sqlite3_stmt_status(self.raw(), ffi::SQLITE_STMTSTATUS_MEMUSED, 0) } as usize)
     }
 
-    /// Promises that the statement runs only under the pragmas of this moment. It then stays valid while the connection has others.
+    /// Tells SQLite that the statement will only ever run under the pragmas that are set now. SQLite then doesn't
+    /// invalidate the statement when the connection switches to other pragmas in between.
     pub(crate) fn keep_for_its_pragmas(&mut self) {
         // SAFETY: live.
         unsafe { statements::rqlite_keep_statement(self.raw()) }
@@ -128,7 +130,8 @@ impl Statement {
         unsafe { ffi::sqlite3_clear_bindings(self.raw()) };
     }
 
-    /// Plans the statement again now, if the values that were bound call for that. Its first step would do it otherwise.
+    /// Plans the statement again now, if the bound values require a new plan. Otherwise SQLite would do that during the
+    /// first step.
     pub(crate) fn plan(&mut self) -> Result<(), SqlError> {
         // SAFETY: live, and not running.
         self.check(unsafe { statements::rqlite_plan_statement(self.raw()) })
@@ -159,8 +162,8 @@ impl Statement {
         columns
     }
 
-    /// The same as [`Statement::columns`], but keeps them for the next run. They change only when SQLite prepares the statement
-    /// again.
+    /// Like [`Statement::columns`], but caches the result for later runs. The columns change only when SQLite prepares
+    /// the statement again.
     pub(crate) fn cached_columns(&mut self) -> &Columns {
         // SAFETY: live.
         let prepares = unsafe { ffi::sqlite3_stmt_status(self.raw(), ffi::SQLITE_STMTSTATUS_REPREPARE, 0) };
@@ -175,7 +178,7 @@ impl Statement {
         unsafe { ffi::sqlite3_bind_parameter_count(self.raw()) as usize }
     }
 
-    /// Returns the name of each parameter, with its sign; `None` for those without a name.
+    /// Returns the name of each parameter, including its prefix such as `:`. `None` for a parameter without a name.
     pub(crate) fn parameter_names(&self) -> Vec<Option<String>> {
         let name = |n| {
             // SAFETY: live. The name is NULL, or valid as long as the statement, and is copied here.
@@ -215,12 +218,13 @@ impl Statement {
                 }
             }
         }
-        // `sqlite3_clear_bindings` would make SQLite plan a join again at each run.
+        // Parameters without an argument are set to NULL one by one, so that they don't keep the values of the last
+        // run. `sqlite3_clear_bindings` would do that too, but would make SQLite plan a join again at each run.
         missing.into_iter().try_for_each(|index| self.bind_value(index, &Parameter::default()))
     }
 
-    /// Binds the arguments of a stream's statement: first those without a name by their positions, then the others. Each argument
-    /// must have a parameter, and each parameter an argument, except in an EXPLAIN.
+    /// Binds the arguments of a Hrana stream's statement: first the unnamed arguments by position, then the named ones.
+    /// Each argument must match a parameter. Each parameter must get an argument, except in an EXPLAIN.
     ///
     /// Source: the specification of Hrana 3, "Statements".
     pub(crate) fn bind_exactly(&mut self, arguments: &[Parameter]) -> Result<(), SqlError> {
@@ -303,8 +307,9 @@ impl Statement {
         }
     }
 
-    /// Runs a statement whose rows nobody wants. As in rqlite, it makes one step: a SELECT runs to its first row. `seen` is what the
-    /// authorizer saw in it.
+    /// Runs a statement whose rows aren't returned. As in rqlite, this makes a single step, so a SELECT runs only to
+    /// its first row. The exception is `PRAGMA incremental_vacuum`, which needs a step for each page. `seen` is what
+    /// the authorizer saw in the statement.
     pub(crate) fn step_without_rows(&mut self, seen: u32) -> Result<(), SqlError> {
         while self.step()? && seen & seen::INCREMENTAL_VACUUM != 0 {}
         Ok(())

@@ -1,5 +1,6 @@
-//! Lends the writer to a Hrana stream for one request. Its statements find the pragmas and the counts that they would find on a
-//! connection of their own, and leave nothing behind for others.
+//! Lends the writer to a Hrana stream for one request. A stream is a client's connection in the Hrana protocol. Its
+//! statements see the pragmas and the row counts that they would see on an SQLite connection of their own, and leave no
+//! state behind for other requests.
 
 use rusqlite::statements::Pragmas;
 
@@ -30,7 +31,8 @@ impl Writer {
             self.connection.set_row_counts(counts);
         }
         if stream.defer_foreign_keys {
-            // Reading the schema later would end this pragma. If the schema has an error, the statements will fail.
+            // Reading the schema resets this pragma, so the schema is read before the pragma is set. If the schema has
+            // an error, the statements will fail.
             let _ = self.connection.run("SELECT 1 FROM sqlite_schema WHERE 0");
         }
         self.set_pragmas_of(stream);

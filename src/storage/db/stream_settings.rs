@@ -1,4 +1,5 @@
-//! The pragmas that belong to a Hrana stream. SQLite itself reads and answers them, on an empty database in memory.
+//! The pragmas that belong to a Hrana stream. To parse and answer such a pragma exactly as SQLite does, this module
+//! runs it on an empty in-memory database.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,10 +13,10 @@ use crate::command::{RowCounts, StreamState};
 /// Pragmas that change what a write does, so log entries contain them.
 pub const LOGGED: [&str; 4] = ["defer_foreign_keys", "foreign_keys", "legacy_alter_table", "recursive_triggers"];
 
-/// Pragmas that the leader obeys before a statement runs.
+/// Pragmas that the leader enforces itself, before a statement runs.
 const OBEYED: [&str; 2] = ["busy_timeout", "query_only"];
 
-/// Pragmas that tune a connection. They keep their values, but have no effect here.
+/// Pragmas that tune a connection. A stream remembers their values and returns them, but they have no effect.
 const TUNING: [&str; 11] = [
     "analysis_limit",
     "automatic_index",
@@ -30,10 +31,11 @@ const TUNING: [&str; 11] = [
     "wal_autocheckpoint",
 ];
 
-/// The value of `foreign_keys` if the stream has switched them on itself. With 1, they are on because they are by default.
+/// The stored value of `foreign_keys` if the stream has explicitly switched foreign keys on. The value 1 means that
+/// they are on only by default.
 const SWITCHED_ON: i64 = 2;
 
-/// The value of `foreign_keys` if they are on, and behave as in requests that come from no stream.
+/// The stored value of `foreign_keys` if foreign keys are on, and behave as in requests that don't belong to a stream.
 const AS_IN_CLUSTER: i64 = 3;
 
 /// How long a transaction waits for the write lock, unless its stream has set `busy_timeout`.
@@ -74,12 +76,14 @@ impl StreamSettings {
         self.0.remove(name);
     }
 
-    /// Lets a new stream treat foreign keys as other requests do, in which they are `on` or off.
+    /// Makes a new stream treat foreign keys like requests that don't belong to a stream. `on` is the cluster's
+    /// setting.
     pub fn follow_cluster(&mut self, on: bool) {
         self.set("foreign_keys", if on { AS_IN_CLUSTER } else { 0 });
     }
 
-    /// Follows a `PRAGMA foreign_keys` that asks for this value. In a transaction it doesn't change whether they are enforced.
+    /// Applies a `PRAGMA foreign_keys` with the value `on`. Inside a transaction, the pragma doesn't change whether
+    /// foreign keys are enforced. An OFF there only makes `DROP TABLE` spare the rows of other tables again.
     pub fn switch_foreign_keys(&mut self, on: bool, is_in_transaction: bool) {
         match (on, is_in_transaction) {
             (true, false) => self.set("foreign_keys", SWITCHED_ON),
@@ -138,7 +142,7 @@ impl fmt::Display for StreamSettings {
     }
 }
 
-/// Returns SQLite's error for a statement that begins or ends a transaction, if it has one.
+/// Returns SQLite's syntax error for a statement that begins or ends a transaction, if the statement is invalid.
 pub fn check_syntax(sql: &str) -> Result<(), SqlError> {
     let connection = super::entry::open_scratch()?;
     prepare(&connection, sql).map(drop)

@@ -1,8 +1,9 @@
-//! A set of tables in one machine word. It may contain tables that weren't put into it, but never lacks one that was.
+//! An approximate set of tables in one machine word, like a Bloom filter. It may seem to contain a table that was never
+//! added, but it never lacks a table that was.
 
 use std::ops::BitOrAssign;
 
-/// Each table has one of the bits, by a hash of its name.
+/// A set of tables. A hash of a table's name selects its bit, so several tables can share one bit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TableSet(pub(super) u64);
 

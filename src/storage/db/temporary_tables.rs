@@ -1,10 +1,12 @@
 //! Temporary tables, views and triggers, which last for one request or transaction.
 //!
-//! They belong to a connection. The writer's connection serves all clients, and a node that restarts or joins has a new one. So nothing of
-//! them may be left when an entry ends, or later entries would have different results on different nodes.
+//! In SQLite, such objects belong to a connection. The writer's connection serves all clients, and a node that restarts
+//! or joins has a new connection without them. No temporary object may therefore be left when an entry ends. Otherwise
+//! later entries would have different results on different nodes.
 //!
-//! A client that leaves one behind probably expects to find it again, perhaps as the only copy of a table that it has dropped. Removing it
-//! silently could cost these rows, so such a transaction is refused.
+//! A client that leaves a temporary table behind probably expects to find it again. It may even be the only copy of a
+//! table that the client has dropped. Removing it silently could lose these rows, so such a transaction is refused
+//! instead.
 
 use super::SqlError;
 use super::authorizer::seen;
@@ -23,7 +25,7 @@ impl Writer {
         if !self.has_used_temporary_database() {
             return Ok(None);
         }
-        // SQLite's own tables can't be dropped.
+        // SQLite's internal tables are ignored, because a client can't drop them.
         const SQL: &str = "SELECT type, name FROM sqlite_temp_schema WHERE name NOT LIKE 'sqlite!_%' ESCAPE '!'";
         let error = |row: &rusqlite::Row| {
             let text =
@@ -35,7 +37,7 @@ impl Writer {
 
     /// Removes the temporary database with its file. SQLite forgets the schema too. No transaction may be open.
     pub(super) fn close_temporary_database(&self) -> Result<(), Fault> {
-        // SQLite does this whenever the value of the pragma changes.
+        // SQLite closes the temporary database whenever the value of `temp_store` changes.
         self.internal("PRAGMA temp_store=FILE; PRAGMA temp_store=DEFAULT")
     }
 }

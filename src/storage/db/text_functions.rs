@@ -1,8 +1,9 @@
-//! Replacements for SQLite's `instr()`, `replace()` and `trim()`. They return the same results, but the time that they
-//! take grows only with the length of their arguments.
+//! Replacements for SQLite's `instr()`, `replace()` and `trim()`. They return the same results, but take time linear in
+//! the length of their arguments.
 //!
-//! SQLite's own functions compare the whole pattern at each character of the text. With a pattern of a megabyte this
-//! takes minutes, on every node. It happens inside a single VM step, so no limit on steps can end it.
+//! SQLite's own functions take quadratic time, because they compare the whole pattern at each character of the string.
+//! With a pattern of a megabyte this takes minutes, on every node. It happens inside a single VM step, so no limit on
+//! steps can stop it.
 //!
 //! Source: SQLite `func.c`: `instrFunc`, `replaceFunc`, `trimFunc`; 3.54.1.
 
@@ -73,8 +74,8 @@ unsafe extern "C" fn instr(context: *mut ffi::sqlite3_context, _count: c_int, ar
         let types = (ffi::sqlite3_value_type(text_in), ffi::sqlite3_value_type(pattern));
         match types {
             (ffi::SQLITE_NULL, _) | (_, ffi::SQLITE_NULL) => {}
-            // Unlike the other functions, instr() creates no new value whose memory is charged. So its text is charged
-            // here.
+            // The other functions are charged to the budget through the memory of their results. `instr()` allocates
+            // nothing, so the length of the searched string is charged here.
             _ if !budget::allows(ffi::sqlite3_value_bytes(text_in)) => ffi::sqlite3_result_error_nomem(context),
             _ if ffi::sqlite3_value_bytes(pattern) == 0 => ffi::sqlite3_result_int(context, 1),
             (ffi::SQLITE_BLOB, ffi::SQLITE_BLOB) => {
@@ -86,8 +87,8 @@ unsafe extern "C" fn instr(context: *mut ffi::sqlite3_context, _count: c_int, ar
                 ffi::sqlite3_result_int(context, found.map_or(0, |at| at as c_int + 1));
             }
             (ffi::SQLITE_BLOB, _) | (_, ffi::SQLITE_BLOB) => {
-                // Reading a blob as text would turn the value itself into text, also for other users of it. So copies
-                // are converted.
+                // Reading a blob as text would convert the value in place, and other users of the value would see text
+                // too. The conversion is therefore done on copies.
                 let copies = [text_in, pattern].map(|value| ffi::sqlite3_value_dup(value));
                 answer_position(context, copies);
                 copies.into_iter().for_each(|copy| ffi::sqlite3_value_free(copy));
@@ -205,17 +206,19 @@ unsafe fn answer(context: *mut ffi::sqlite3_context, text: &[u8]) {
     unsafe { ffi::sqlite3_result_text(context, text.as_ptr().cast(), text.len() as c_int, ffi::SQLITE_TRANSIENT()) }
 }
 
-/// The characters that trim() removes. If a text isn't UTF-8, one character can be the beginning of another. Then the
-/// one that comes first in the argument is used.
+/// The set of characters that `trim()` removes. If the argument isn't valid UTF-8, one character can be a prefix of
+/// another. If both match, the character that comes first in the argument is used.
 struct Characters<'a> {
     text: &'a [u8],
-    /// Where each character first occurs in `text`, sorted by the character. There may be millions, so they take little memory.
+    /// Where each distinct character first occurs in `text`, sorted by the character. Only offsets are stored, because
+    /// there may be millions of characters.
     places: Vec<Place>,
     /// The lengths of the characters, sorted.
     lengths: Vec<usize>,
 }
 
-/// Start and end of a character. One that isn't UTF-8 can have any length, so its end is found only once.
+/// Start and end offset of a character. The end is stored because a character that isn't valid UTF-8 can have any
+/// length, and finding its end again for each comparison would be slow.
 type Place = (u32, u32);
 
 fn character_at(text: &[u8], (start, end): Place) -> &[u8] {
@@ -230,7 +233,8 @@ impl<'a> Characters<'a> {
             places.dedup_by_key(|place| character_at(text, *place));
         };
         let (mut places, mut lengths) = (Vec::new(), BTreeSet::new());
-        // Characters that are among the first `sorted` ones aren't added again.
+        // The first `sorted` items of `places` are sorted and distinct. A character that is found among them isn't
+        // added again.
         let (mut start, mut sorted) = (0, 0);
         while start < text.len() {
             let end = start + length_of_first(&text[start..]);
@@ -317,7 +321,8 @@ mod tests {
         ]
     }
 
-    /// A failed allocation outside of SQLite ends the process.
+    /// Memory must not grow with repeated characters, because a failed allocation outside of SQLite crashes the
+    /// process.
     #[test]
     fn repeated_characters_take_no_memory() {
         let text = "abé€".repeat(100_000);

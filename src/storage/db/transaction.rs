@@ -1,5 +1,5 @@
-//! Applies a transaction that a client has run step by step in an overlay. Everything is undone if a step returns something else
-//! than it did there (`docs/design/transactions.md`).
+//! Applies the log entry of an interactive transaction, whose steps the client has already run in an overlay. If a step
+//! has a different outcome than it had there, the whole transaction is rolled back (`docs/design/transactions.md`).
 
 use super::SqlError;
 use super::execute::Executed;
@@ -15,13 +15,13 @@ use crate::command::StreamState;
 pub enum TransactionOutcome {
     /// It was committed, or SQLite has refused its COMMIT.
     Done(Executed),
-    /// Nothing was changed, because the step with this number returned something else than before.
+    /// Nothing was changed, because the step with this number had a different outcome than in the overlay.
     Conflict(usize),
 }
 
 impl Writer {
-    /// Runs the steps of `replay` in one transaction. If it `shares`, that is the shared transaction; the result is then `None` if it was undone,
-    /// as in [`Writer::execute`].
+    /// Runs the steps of `replay` in one transaction. If `shares` is true, the steps may join the shared transaction.
+    /// The result is `None` if the shared transaction was undone, as in [`Writer::execute`].
     pub fn transact(
         &mut self,
         replay: Replay<'_>,
@@ -36,7 +36,8 @@ impl Writer {
         })
     }
 
-    /// Tells `reservations` which rowids the committed transactions have passed over since the last call.
+    /// Tells `reservations` which rowids the AUTOINCREMENT counters have jumped over, in the transactions that were
+    /// committed since the last call.
     pub fn report_passed_over(&mut self, reservations: &RowidReservations) {
         assert!(!self.is_sharing(), "the shared transaction may still be undone");
         for passed in self.passed_over.drain(..) {
@@ -44,7 +45,8 @@ impl Writer {
         }
     }
 
-    /// A conflict undoes the shared transaction too. The steps then run by themselves, and find it again.
+    /// Runs the steps as a part of the shared transaction. A conflict undoes the shared transaction. The caller then
+    /// runs the steps again without sharing, and that run reports the conflict.
     fn join_with_steps(&mut self, replay: Replay<'_>) -> Result<Option<Executed>, Fault> {
         self.attempt(replay.limits, Scope::Transaction { is_last: false }, Count::Loose, |writer| {
             let replayed = replay.run(writer)?.map_err(|_| Failure::Undo)?;
@@ -68,7 +70,8 @@ impl Writer {
                 // The transaction came close to its limit on disk space, and must be counted exactly.
                 _ if is_full && count == Count::Loose => Ok(None),
                 Ok(Ok(replayed)) => Ok(Some(TransactionOutcome::Done(self.committed(replayed)))),
-                // Another attempt wouldn't need less space.
+                // The step has failed because of the limit on disk space. That isn't reported as a conflict, because a
+                // retry by the client would need just as much space.
                 Ok(Err(_)) if is_full => Ok(Some(TransactionOutcome::Done(failed(SqlError::full())))),
                 Ok(Err(step)) => Ok(Some(TransactionOutcome::Conflict(step))),
                 Err(Failure::Result(error)) => Ok(Some(TransactionOutcome::Done(failed(error)))),
@@ -86,7 +89,8 @@ impl Writer {
         unreachable!("an exact count is never repeated")
     }
 
-    /// Returns the same as [`Replay::run`]. Without an inner error, the transaction is committed.
+    /// Runs the steps between BEGIN and COMMIT, and returns the result of [`Replay::run`]. The transaction is committed
+    /// only if there is no inner error.
     fn attempt_transaction(&mut self, replay: Replay<'_>) -> Result<Result<Replayed, usize>, Failure> {
         self.internal("BEGIN")?;
         let ran = replay.run(self)?;

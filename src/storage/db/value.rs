@@ -7,7 +7,7 @@ pub use rusqlite::types::ValueRef;
 use super::SqlError;
 use super::read_memory::Refusal;
 
-/// The names of the rowid. A column can hide each of them.
+/// The three names under which SQL can refer to the rowid. A column with one of these names hides that name.
 pub(super) const ROWID_NAMES: [&str; 3] = ["rowid", "_rowid_", "oid"];
 
 /// A value that outlives its row. Text is stored as bytes, because SQLite doesn't check that it is UTF-8.
@@ -59,7 +59,7 @@ pub struct Columns {
 /// Result of one statement of a request.
 #[derive(Clone, Debug, PartialEq)]
 pub enum StatementResult {
-    /// Any other statement that succeeded: a write, or a read in /db/execute, which returns no rows there.
+    /// A statement that succeeded and returns no rows: a write, or a read that was sent to `/db/execute`.
     Write { last_insert_id: i64, rows_affected: i64, elapsed: Duration },
     /// Rows of a RETURNING clause, or of a read in /db/request.
     Rows { columns: Box<Columns>, rows: Vec<Vec<Value>>, elapsed: Duration, is_read: bool },
@@ -89,7 +89,8 @@ pub trait RowSink: Send {
     fn end(&mut self, elapsed: Duration);
     /// Called when the statement failed, before or after its first row.
     fn error(&mut self, text: &str);
-    /// Called instead of [`RowSink::error`] when there is a code. `text` is rqlite's wording of the error.
+    /// Called instead of [`RowSink::error`] when the failure has an SQLite error code. `text` is rqlite's wording of
+    /// the error.
     fn fail(&mut self, _error: &SqlError, text: &str) {
         self.error(text);
     }

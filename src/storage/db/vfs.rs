@@ -1,11 +1,11 @@
 //! The production VFS (SQLite's interface to the operating system): a thin layer over SQLite's own `unix-excl`.
 //!
-//! It takes time and randomness from the log entry that is being applied, keeps temporary files in the data directory,
-//! records every failed call, and lets [`checksums`] verify the pages of the node's database.
+//! This layer takes time and randomness from the log entry that is being applied, keeps temporary files in the data
+//! directory, records every failed call, and lets [`checksums`] verify the pages of the node's database.
 //!
-//! The base VFS is `unix-excl` because it keeps the WAL index in memory instead of a
-//! `-shm` file, which makes reads 2.2 and writes 1.5 times as fast, and because it locks out other processes. SQLite
-//! compares the VFS's name with `unix-excl`, so this layer is registered under the same name, as the default.
+//! There are two reasons for `unix-excl` as the base VFS. It keeps the WAL index in memory instead of in a `-shm` file,
+//! which makes reads 2.2 and writes 1.5 times as fast. It also locks out other processes. SQLite enables this behaviour
+//! by comparing the VFS's name with `unix-excl`, so this layer is registered under the same name, as the default VFS.
 
 use std::cell::Cell;
 use std::ffi::{c_char, c_int, c_void};
@@ -21,12 +21,12 @@ use super::{checksums, entry, fault};
 
 const NAME: &std::ffi::CStr = c"unix-excl";
 
-/// 1970 in ms on SQLite's time scale, which begins at noon on November 24, 4714 BC.
+/// The Unix epoch in milliseconds on SQLite's time scale, which begins at noon on November 24, 4714 BC.
 pub const JULIAN_EPOCH_MS: i64 = 210_866_760_000_000;
 
-/// A long checkpoint, and a transaction that writes much to the WAL, are synced each time they have written this many bytes.
-/// Otherwise gigabytes would be synced at once in the end, and the syncs of the Raft log would wait for that: for a second after
-/// the VACUUM of 2 GB.
+/// A long checkpoint, and a transaction that writes much to the WAL, sync their file each time they have written this
+/// many bytes. Otherwise the final fsync would flush gigabytes at once, and the fsyncs of the Raft log would have to
+/// wait for it. After a VACUUM of 2 GB, that wait would be a second.
 const SYNC_BYTES: usize = 16 << 20;
 
 static BASE: OnceLock<Base> = OnceLock::new();
@@ -131,9 +131,10 @@ unsafe extern "C" fn open(
     out_flags: *mut c_int,
 ) -> c_int {
     let base = base();
-    // SQLite passes no name for a temporary file. It is named here so that it lies in the data directory, and so that
-    // no random numbers are drawn for its name: how often a statement needs temporary files depends on the node's
-    // cache. The file is unlinked as soon as it is open.
+    // SQLite passes no name for a temporary file. Naming the file here puts it into the data directory, and keeps
+    // SQLite from drawing random numbers for the name. Such draws would shift the entry's random numbers differently on
+    // each node, because how often a statement needs temporary files depends on the node's cache. The file is unlinked
+    // as soon as it is open.
     let temporary = name.is_null().then(|| {
         let mut path = base.temporary.clone();
         path.extend_from_slice(format!("/sqlite-{}", base.next_temporary.fetch_add(1, Ordering::Relaxed)).as_bytes());
@@ -221,7 +222,8 @@ unsafe extern "C" fn write(file: *mut ffi::sqlite3_file, buffer: *const c_void, 
         return code;
     }
     let written = WRITTEN.get() + bytes.len();
-    // The header of a frame says whether it ends a transaction. Short transactions are never synced.
+    // The header of a frame says whether the frame ends a transaction. The count restarts there, so short transactions
+    // never cause a sync.
     let ends = kind == Some(Kind::Wal) && bytes.len() == growth::FRAME_HEADER && bytes[4..8] != [0; 4];
     WRITTEN.set(if ends || written >= SYNC_BYTES { 0 } else { written });
     if written < SYNC_BYTES || ends {

@@ -1,8 +1,8 @@
 //! Checks SQLite's write-ahead log (WAL) before SQLite opens it.
 //!
-//! SQLite stops silently at the first bad frame, so a lost or damaged WAL looks to it like an empty one. Where
-//! `db.state` says that the WAL contains F frames, this module counts and verifies them first:
-//! `docs/design/hazards.md#h1` and `#h2`.
+//! SQLite silently stops reading at the first bad frame, so it would treat a lost or damaged WAL as a shorter or empty
+//! one. If `db.state` says that the WAL contains F frames, this module therefore counts and verifies these frames first
+//! (`docs/design/hazards.md#h1` and `#h2`).
 //!
 //! Source: <https://sqlite.org/fileformat2.html#the_write_ahead_log>.
 
@@ -56,8 +56,9 @@ pub(crate) fn commits(wal: &dyn File, frames: u64) -> io::Result<u64> {
     (1..=frames).try_fold(0, |commits, frame| Ok(commits + u64::from(position(wal, frame)?.pages > 0)))
 }
 
-/// Writes the transaction that follows the first `frames` frames of `wal` to the `main` file. Returns the number of frames up to its
-/// end. SQLite must have found it to be valid.
+/// Copies one transaction from `wal` to the `main` file: the transaction that follows the first `frames` frames.
+/// Returns the number of frames up to the end of that transaction. The frames aren't verified, so SQLite must already
+/// have found them to be valid.
 pub fn copy_commit(wal: &dyn File, mut frames: u64, main: &dyn File) -> io::Result<u64> {
     let page_size = read_header(wal)?.map_err(|damage| io::Error::new(io::ErrorKind::InvalidData, damage.0))?.page_size;
     let mut frame = vec![0; (FRAME_HEADER + page_size) as usize];
@@ -83,7 +84,7 @@ pub(crate) fn position(wal: &dyn File, frames: u64) -> io::Result<Position> {
 }
 
 /// Checks that the first `expected.frames` frames are exactly those for which `expected` was recorded. Returns the
-/// length of the file up to their end. `receive` gets each sound frame with its offset.
+/// length of the file up to their end. `receive` is called with each intact frame and its offset.
 pub(crate) fn verify(
     wal: &dyn File,
     expected: &Position,

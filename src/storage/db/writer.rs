@@ -1,6 +1,7 @@
 //! The writer: the connection on which log entries are applied.
 //!
-//! Each request finds the connection in the same state, whatever this node did before, and leaves it so.
+//! An entry must have the same result on every node, whatever the node did before. Each request therefore starts with
+//! the connection in the same state, and the writer restores that state when the request ends.
 
 use std::time::Duration;
 
@@ -25,12 +26,12 @@ use super::value::StatementResult;
 use super::{budget, extensions};
 use crate::command::{Limits, StreamState};
 
-/// Runs instead of a client's `PRAGMA optimize`. In this form, the choice of tables doesn't depend on what the
-/// connection has planned before (`docs/design/hazards.md#h10`).
+/// Runs instead of a client's `PRAGMA optimize`. With these flags, the choice of tables to analyse doesn't depend on
+/// which queries the connection has planned before (`docs/design/hazards.md#h10`).
 pub(super) const OPTIMIZE: &str = "PRAGMA optimize=0x10012";
 
-/// Kinds of statements (bits of [`seen`]) after which cached statements must not be used any more, because another run
-/// of the same text may return something else.
+/// Kinds of statements (bits of [`seen`]) after which the statement cache must be cleared, because the same SQL may now
+/// be compiled differently.
 pub(super) const MAKES_CACHE_STALE: u32 = seen::PRAGMA | seen::OPTIMIZE | seen::SCHEMA | seen::STATISTICS | seen::ALTER;
 
 /// The writer.
@@ -42,14 +43,16 @@ pub struct Writer {
     pub(super) rules: Rules,
     /// `None`: changes of rows aren't recorded.
     pub(super) capture: Option<Capture>,
-    /// Whether each row of the planner's statistics is known to belong to a table or an index (`schema`).
+    /// Whether each row of the planner's statistics is known to belong to an existing table or index
+    /// (`src/storage/db/schema.rs`).
     pub(super) are_statistics_owned: bool,
-    /// The stream whose request is running.
+    /// The Hrana stream whose request is running, if the request belongs to one.
     pub(super) stream: Option<StreamState>,
     pub(super) schema_changes: SchemaChanges,
     /// What [`page_changes`] returned when the running request began.
     pub(super) page_changes_before: u32,
-    /// See [`Writer::report_passed_over`]. It includes those of the shared transaction.
+    /// The rowids that [`Writer::report_passed_over`] will report. The list includes those from the open shared
+    /// transaction.
     pub(super) passed_over: Vec<PassedOver>,
     /// See [`Writer::take_deleted_from`].
     pub(super) deleted_from: TableSet,
@@ -61,23 +64,23 @@ pub struct Writer {
     max_page_count: u32,
 }
 
-/// The values of `sqlite3_last_insert_rowid` and `sqlite3_changes` for rqlite's JSON, which has them even for a statement
-/// that didn't write: it then shows those of an earlier request. In our connection they are reset for each request,
-/// because SQL can read them. So they are kept here.
+/// The values of `last_insert_id` and `rows_affected` for rqlite's JSON. rqlite shows them even for a statement that
+/// didn't write, and they are then left over from an earlier request. Our connection resets SQLite's own counters for
+/// each request, because SQL can read them. The leftover values are therefore kept here.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Counters {
     last_insert_id: i64,
     rows_affected: i64,
 }
 
-/// What the writer knows about foreign keys beside SQLite's own flag ([`super::foreign_keys`]).
+/// The writer's state about foreign keys, in addition to SQLite's own flag ([`super::foreign_keys`]).
 #[derive(Default)]
 pub(super) struct ForeignKeys {
-    /// Whether they are enforced in requests that come from no stream.
+    /// Whether foreign keys are enforced in requests that don't belong to a Hrana stream.
     pub(super) are_on_in_cluster: bool,
-    /// Whether the open transaction has tried to switch them off.
+    /// Whether the open transaction has run `PRAGMA foreign_keys=OFF`.
     pub(super) are_off_in_transaction: bool,
-    /// What SQLite was last told about `DROP TABLE`.
+    /// The current value of the switch in SQLite that makes `DROP TABLE` leave the rows of other tables alone.
     pub(super) drop_spares_children: bool,
 }
 
@@ -86,15 +89,17 @@ pub(super) struct ForeignKeys {
 pub(super) struct Shared {
     pub(super) scope: Scope,
     pub(super) is_open: bool,
-    /// The writer's counters as they were before the transaction, and the length of its list of rowids that were passed over.
+    /// The writer's `counters` and the length of its `passed_over` list, from before the transaction. Both are restored
+    /// if the transaction is undone.
     pub(super) before: (Counters, usize),
-    /// `None`: not checked since the virtual tables or the mode of auto-vacuum may have changed.
+    /// `None`: has to be determined again, because the virtual tables or the auto-vacuum mode may have changed.
     pub(super) database: Option<DatabaseKind>,
     /// Whether a fault has ended a request after some of its statements were committed.
     pub(super) is_partly_applied: bool,
 }
 
-/// What in a database makes a commit do more than save the changes.
+/// The features of a database with which a commit does more than save the changes. They restrict the sharing of
+/// transactions.
 #[derive(Clone, Copy)]
 pub(super) struct DatabaseKind {
     pub(super) has_auto_vacuum: bool,
@@ -107,11 +112,13 @@ pub(super) enum Scope {
     /// Each statement has a transaction of its own, or is in one that the client has begun.
     #[default]
     Unshared,
-    /// The statements of this request.
+    /// Only the statements of the running request share a transaction.
     Statements,
-    /// Also the requests that follow. `has_several`: the running request has several statements, so it would share a transaction by itself too.
+    /// The requests that follow may join too. `has_several` says that the running request has several statements, which
+    /// would share a transaction even if the request came alone.
     Requests { has_several: bool },
-    /// The running request is a transaction, and all of it is a part of the shared one. `is_last`: no other request may follow it there.
+    /// The running request is itself a transaction, and joins the shared transaction as a whole. `is_last` says that no
+    /// other request may join after it.
     Transaction { is_last: bool },
 }
 
@@ -146,8 +153,8 @@ impl Writer {
         self.schema_changes
     }
 
-    /// Returns the mode that a `PRAGMA auto_vacuum` has asked for. SQLite gives it to the database at the next VACUUM, so it is replicated
-    /// state.
+    /// Returns the mode that a `PRAGMA auto_vacuum` has requested. SQLite keeps that mode only in the connection until
+    /// the next VACUUM applies it, so it has to be a part of the replicated state.
     pub fn next_auto_vacuum(&self) -> Option<u32> {
         rusqlite::next_auto_vacuum(&self.connection.raw)
     }
@@ -168,7 +175,8 @@ impl Writer {
             ] {
                 rusqlite::set_switch(&self.connection.raw, switch, is_on).map_err(Fault::of)?;
             }
-            // The authorizer is asked only when a statement is prepared.
+            // The authorizer is called only when a statement is prepared, so cached statements would bypass the new
+            // rules.
             self.connection.statements.clear();
         }
         self.set_defensive(rules.is_defensive).map(drop)
@@ -178,7 +186,8 @@ impl Writer {
     pub(super) fn set_defensive(&mut self, on: bool) -> Result<bool, Fault> {
         let before = self.connection.is_defensive().map_err(Fault::of)?;
         if before != on {
-            // SQLite would prepare the cached statements again while they run.
+            // The change invalidates the cached statements. SQLite would prepare them again while they run, and that
+            // would be charged to their budgets.
             self.connection.statements.clear();
             self.connection.set_defensive(on).map_err(Fault::of)?;
         }
@@ -198,11 +207,13 @@ impl Writer {
         u64::from(self.pages) * self.page_size
     }
 
-    /// Passes about `bytes` bytes of pages to `receive`, from page `first` on, without the counters in the first
-    /// page, which differ from node to node. Returns the number of the next page; `None` after the last one.
+    /// Passes about `bytes` bytes of pages to `receive`, from page `first` on. The change counters in the first page
+    /// are zeroed, because they differ from node to node. Returns the number of the next page, or `None` after the last
+    /// page.
     pub fn read_pages(&self, first: u32, bytes: u32, mut receive: impl FnMut(&[u8])) -> Result<Option<u32>, Fault> {
         if first <= 1 {
-            // A page in the cache would hide damage in the file, which readers see.
+            // This empties the page cache. A cached page would hide damage in the file, although readers would see that
+            // damage.
             self.internal("PRAGMA shrink_memory")?;
         }
         self.internal("BEGIN; SELECT 1 FROM sqlite_schema LIMIT 1")?;
@@ -230,7 +241,8 @@ impl Writer {
 
     /// Prepares the connection for a request.
     pub(super) fn begin(&mut self, limits: &Limits, count: Count) -> Result<(), Fault> {
-        // Without virtual tables, all statements are clients' ones, whose counters are set to 0 before each run, unless an extension has some.
+        // Resetting the step counters of all statements is only needed if virtual tables or extensions may have
+        // internal statements. The counter of a client's statement is reset before each run anyway.
         if self.shared.database.is_none_or(|database| database.has_virtual_tables) || extensions::checksum().is_some() {
             budget::restart_step_counts(&self.connection.raw);
         }
@@ -253,16 +265,16 @@ impl Writer {
     /// Removes what the request has set on the connection. A shared transaction stays open.
     pub(super) fn end(&mut self) -> Result<(), Fault> {
         if let Some(recorded) = fault::take() {
-            // SQLite ignores some failures, or returns them as a row (`integrity_check`). Other nodes would return
-            // something else.
+            // A recorded fault counts even if the request has succeeded. SQLite ignores some failures, or returns them
+            // as a row (`integrity_check`), and other nodes would then have a different result.
             return Err(Fault(recorded));
         }
         self.note_pages();
         self.clean_up()
     }
 
-    /// Ends one of the queued requests that share an entry. They come from different clients, so the next one must find neither its
-    /// open transaction, nor its temporary tables, nor its pragmas.
+    /// Ends one of the queued requests that share an entry. These requests come from different clients, so the next
+    /// request must not inherit this one's open transaction, temporary tables or pragmas.
     pub(super) fn end_queued_request(&mut self) -> Result<(), Fault> {
         // Only plain writes share a transaction, and they leave nothing behind.
         if self.is_sharing() {
@@ -313,7 +325,7 @@ impl Writer {
         self.pages = growth::committed_pages().unwrap_or(self.pages);
     }
 
-    /// Whether the limit on the database's size is already in force.
+    /// Whether SQLite's `max_page_count` already corresponds to a size limit of `max_bytes`.
     pub(super) fn is_limited_to(&mut self, max_bytes: u64) -> Result<bool, Fault> {
         if self.page_size == 0 {
             self.page_size = self.connection.pragma("page_size").map_err(Fault::of)?.unwrap_or(4096) as u64;
@@ -323,8 +335,9 @@ impl Writer {
 
     fn limit_size(&mut self, max_bytes: u64) -> Result<(), Fault> {
         if !self.is_limited_to(max_bytes)? {
-            // If the database is larger than the limit, SQLite sets a higher one. The limit is then set again for the
-            // next request, as it would be after a restart.
+            // If the database is already larger than the limit, SQLite sets the current size as the limit instead. The
+            // stored value then differs from the wanted one, so the next request sets the limit again, just as a
+            // restarted node would.
             let pragma = format!("max_page_count={}", self.page_limit(max_bytes));
             self.max_page_count = self.connection.pragma(&pragma).map_err(Fault::of)?.unwrap_or_default() as u32;
         }
@@ -345,12 +358,14 @@ impl Writer {
             return Ok((Some(cached), sql.len()));
         }
         self.deleted_from |= self.connection.authorizer.take_deleted_from();
-        // A value from an earlier statement must not count for this one.
+        // This discards the value that an earlier `PRAGMA foreign_keys` may have left, so that it isn't attributed to
+        // this statement.
         self.connection.authorizer.take_foreign_keys();
         let prepared = self.connection.prepare(sql, ffi::SQLITE_PREPARE_PERSISTENT);
         self.follow_foreign_keys_pragma()?;
         if prepared.is_err() && self.connection.authorizer.seen_in_request() & MAKES_CACHE_STALE != 0 {
-            // A pragma takes effect even if an error follows in its text. The cached statements don't know that.
+            // A pragma takes effect while it is prepared, even if a syntax error follows in its SQL. The cached
+            // statements may be stale then.
             self.connection.statements.clear();
         }
         let (mut prepared, seen) = prepared?;
@@ -401,11 +416,12 @@ impl Writer {
         StatementResult::Write { last_insert_id, rows_affected, elapsed: Duration::ZERO }
     }
 
-    /// Begins to record changes, or ends it.
+    /// Starts to record the changes of rows in `capture`, or stops recording if `capture` is `None`.
     pub fn record_changes(&mut self, capture: Option<Capture>) {
         // SAFETY: `self.capture` is dropped after the connection, and replaced only after SQLite has forgotten it here.
         unsafe { Capture::attach(capture.as_ref(), &self.connection) };
-        // SQLite decides while it prepares a DELETE of all rows whether it will report each of them.
+        // SQLite decides whether a DELETE of all rows reports each row when it prepares the statement. Cached
+        // statements would keep the old decision.
         self.connection.statements.clear();
         self.capture = capture;
     }
@@ -425,7 +441,7 @@ impl Writer {
         }
     }
 
-    /// Called after a commit of our own, or in its place if the shared transaction stays open.
+    /// Called after the writer's own COMMIT, or instead of it if the request has joined the shared transaction.
     pub(super) fn end_recorded_transaction(&self) {
         if let Some(capture) = &self.capture {
             capture.end_transaction(self.connection.is_autocommit());
@@ -445,7 +461,8 @@ impl Writer {
         if self.connection.is_autocommit() { Ok(()) } else { self.internal("ROLLBACK") }
     }
 
-    /// Runs a statement of our own. It can fail only because of this node.
+    /// Runs an internal statement. Such a statement can only fail because of a problem on this node, so any error is a
+    /// fault.
     pub(super) fn internal(&self, sql: &str) -> Result<(), Fault> {
         self.connection.run(sql).map_err(Fault::of)
     }

@@ -1,4 +1,4 @@
-//! Takes the steps of a checkpoint in a wrong order, which the assertions must notice.
+//! Runs the steps of a checkpoint in wrong orders, and checks that the assertions catch each of them.
 #![allow(clippy::disallowed_methods)]
 
 use std::ffi::{c_int, c_void};
@@ -104,7 +104,7 @@ fn a_background_copy_cannot_pass_the_recorded_end() {
     });
 }
 
-/// SQLite reports no frames then, which must not look like an empty WAL.
+/// If SQLite can't get the checkpoint lock, it reports no frames. That must not be mistaken for an empty WAL.
 #[test]
 fn a_checkpoint_that_cannot_get_its_lock_is_a_fault() {
     type Attempt<'a> = (&'a Connection, Option<Result<Frames, Fault>>);

@@ -1,6 +1,8 @@
-//! Opens the database at a start: finds out what a crash, a disk or another program has left, and completes an interrupted checkpoint.
+//! Opens the database at startup. This module finds out in which state a crash, a failing disk or another program has
+//! left the files, and completes an interrupted checkpoint.
 //!
-//! Damage doesn't keep a node from starting. It has to run in order to be repaired by the other nodes, or to be restored.
+//! Damage doesn't keep a node from starting, because the node has to run in order to be repaired by the other nodes, or
+//! to be restored.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -56,7 +58,8 @@ impl Database {
         Self::start(world, paths, true)
     }
 
-    /// Creates a database that a replay uses for a short time. It has no checksums, because its file may be only a layer over an image.
+    /// Creates a short-lived database into which log entries are replayed. It has no checksums, because its file may be
+    /// only a [layer](super::super::image) over an image.
     pub fn open_temporary(world: &World, paths: &Paths) -> Result<Self, OpenError> {
         Self::start(world, paths, false)
     }
@@ -87,7 +90,7 @@ impl Database {
                 world.chaos.reached("checkpoint resumed");
             }
         }
-        // The database has this writer for as long as its own files can't be opened.
+        // A placeholder writer on an empty in-memory database. It stays in use if the real files can't be opened.
         let stand_in = || {
             let connection = Connection::open(Path::new(":memory:"), disk.sqlite_vfs(), Role::Internal);
             connection.map(Writer::new).map_err(|error| OpenError::Sql { path: main.clone(), error })
@@ -129,7 +132,8 @@ impl Database {
         let suspect = self.state.checksums.map(|stored| stored.damaged_page).filter(|page| *page > 0);
         self.complete(is_new).map_err(|fault| OpenError::Fault { path, fault })?;
         if let Some((page, checksums)) = suspect.zip(self.checksums.as_ref()) {
-            // If the page is still damaged, this reports it. If it can't be read, the scrubber does.
+            // `db.state` records that this page was damaged before the restart. If it still is, reading it reports the
+            // damage again. If the read fails for another reason, the scrubber reports that later.
             let scrub = checksums::Scrub::begin(checksums, &self.main_path(), self.vfs());
             drop(scrub.map(|scrub| scrub.read_page(page)));
         }
@@ -170,7 +174,8 @@ fn open_checksums(
     let (main, file) = (paths.main(state.generation), paths.checksums(state.generation));
     if state.checksums.is_some() && !disk.exists(&file)? {
         tracing::warn!("{} is missing; the database is taken as it is, and gets new checksums", file.display());
-        // This comes first. Otherwise a crash could leave an empty file that counts as complete.
+        // `db.state` must forget the old checksums before the new file is created. Otherwise a crash could leave an
+        // empty file of checksums that `db.state` describes as complete.
         state.checksums = None;
         state::write(disk, &paths.state(), state)?;
     }
@@ -181,13 +186,14 @@ fn open_checksums(
     };
     let checksums = Checksums::open(disk, paths, state.generation, stored, report)?;
     if state.checksums.is_none() && state.main_file.is_some() {
-        // The name of the file has to be durable before `db.state` counts on it.
+        // The new file's directory entry has to be durable before `db.state` refers to the file.
         disk.sync_dir(&paths.directory())?;
     }
     Ok(checksums)
 }
 
-/// Compares the main file with what `db.state` says about it, before SQLite opens it. Returns its damage, if that shows already.
+/// Compares the main file with what `db.state` says about it, before SQLite opens it. Returns the damage that this
+/// comparison reveals, if any.
 fn check_main_file(disk: &dyn Disk, paths: &Paths, state: &DbState) -> Result<Option<Damage>, OpenError> {
     let (generation, main) = (state.generation, paths.main(state.generation));
     let io = OpenError::io(&main);
@@ -196,7 +202,8 @@ fn check_main_file(disk: &dyn Disk, paths: &Paths, state: &DbState) -> Result<Op
         |why: String| Ok(Some(Damage { text: format!("db/{generation}.sqlite is damaged: {why}"), page: None }));
     let Some(checkpointing) = &state.checkpointing else {
         let recorded = state.main_file.as_ref().expect("only a new db.state describes no main file");
-        // A program that writes to a file changes its time. A disk that fails doesn't.
+        // A program that writes to a file changes its modification time, and a failing disk doesn't. That distinguishes
+        // a foreign write from damage.
         let is_touched = (found.inode, found.mtime_ns) != (recorded.inode, recorded.mtime_ns);
         return match (found.size != recorded.size, found.page1_crc32c != recorded.page1_crc32c) {
             (false, false) => Ok(None),
@@ -209,7 +216,9 @@ fn check_main_file(disk: &dyn Disk, paths: &Paths, state: &DbState) -> Result<Op
     if open_wal(disk, &paths.wal(generation))?.is_some() {
         return Ok(None);
     }
-    // Either the checkpoint was complete, and only `db.state` doesn't say so yet, or somebody has removed the WAL.
+    // `db.state` says that a checkpoint was running, but the WAL is empty or missing. Either the checkpoint was
+    // complete and the crash came before `db.state` was updated, or somebody has removed the WAL. The checks below find
+    // out which.
     let pages = found.size / u64::from(without_checksums(disk, &main).map_err(io)?.page_size);
     if pages < u64::from(checkpointing.pages) {
         return damaged(format!("it has {pages} pages instead of {}", checkpointing.pages));

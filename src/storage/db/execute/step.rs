@@ -1,5 +1,9 @@
-//! Runs a transaction that a client has built up step by step: first in the client's private overlay, later as a log entry. Both
-//! times it is the same code, so a step returns the same if nothing has changed that it depends on.
+//! Runs the steps of an interactive transaction. A *step* is one SQL string that the client has sent, with its
+//! parameters.
+//!
+//! Each step runs at least twice: first in the client's private [overlay](crate::db::overlay), and later as a part of
+//! the log entry that commits the transaction. Both runs use this code, so a step returns the same result unless the
+//! data that it depends on has changed.
 
 use rusqlite::ffi;
 use rusqlite::rowids::choosing;
@@ -26,8 +30,9 @@ pub struct StepResult {
     pub(crate) rows_deleted: u64,
 }
 
-/// Runs step number `number` of the transaction that is open on `writer`, within an entry's time and randomness. `None`: the step
-/// can't be a part of the shared transaction, which has to be undone.
+/// Runs step number `number` of the transaction that is open on `writer`. Must be called within [`entry::scope`], which
+/// provides the time and the randomness. Returns `None` if the step can't be a part of the shared transaction, which
+/// then has to be undone.
 pub(in crate::db) fn run(
     writer: &mut Writer,
     number: usize,
@@ -51,8 +56,9 @@ pub(in crate::db) fn run(
     let Run { executed: Executed { changed: is_write, rows_deleted, .. }, violated_constraint, is_unprepared, .. } =
         run;
     let counts = writer.connection.row_counts();
-    // SQLite's own text names the constraint, which a client may depend on. For other errors, only the failure counts:
-    // another version of this program may word them differently.
+    // The message of a constraint violation is a part of the outcome, because it names the constraint, and a client may
+    // depend on that. The messages of other errors are left out, because another version of this program may word them
+    // differently.
     let error = match &result {
         StatementResult::Error(error) if violated_constraint => Some(error.message.as_str()),
         _ => None,
@@ -67,8 +73,9 @@ pub(in crate::db) fn run(
     Ok(Some(StepResult { result, is_write, counts, outcome, rows_deleted }))
 }
 
-/// Returns what else a client learns from a result: the types of the columns, or the code of an error. If SQLite couldn't prepare
-/// the statement, its text says which table or column is missing.
+/// Returns the further details that a client learns from a result: the declared types of the columns, or the code of an
+/// error. If SQLite couldn't prepare the statement, this returns the error message instead, because it says which table
+/// or column is missing.
 fn details(result: &StatementResult, is_unprepared: bool) -> String {
     match result {
         StatementResult::Write { .. } => String::new(),
@@ -82,23 +89,24 @@ fn details(result: &StatementResult, is_unprepared: bool) -> String {
 #[derive(Clone, Copy)]
 pub struct Replay<'a> {
     pub steps: &'a [Step],
-    /// Whether nothing has changed since the transaction began, so that the steps that only read would return the same.
+    /// Whether the steps that only read are skipped. That is safe if the database hasn't changed since the transaction
+    /// began, because they would return the same results.
     pub skips_reads: bool,
     pub precision: Precision,
     pub limits: &'a Limits,
-    /// Learns about reserved rowids that other writes have taken.
+    /// Is notified when another write has taken a rowid that was reserved for these steps.
     pub rowids: &'a RowidReservations,
 }
 
-/// What the steps have done, if each has returned the same as before.
+/// The result of a replay in which every step has returned the same as in the overlay.
 pub(in crate::db) struct Replayed {
     pub rows_deleted: u64,
     pub passed_over: Vec<PassedOver>,
 }
 
 impl Replay<'_> {
-    /// Runs the steps in the transaction that is open on `writer`. The inner error is the number of the first step that returns something else
-    /// than before, or that can't be a part of the shared transaction.
+    /// Runs the steps in the transaction that is open on `writer`. The inner error is the number of the first step
+    /// whose outcome differs from the recorded one, or that can't be a part of the shared transaction.
     pub(in crate::db) fn run(self, writer: &mut Writer) -> Result<Result<Replayed, usize>, Fault> {
         let mut rowids = ReservedRowids::of(self.steps, self.rowids);
         let mut rows_deleted = 0;

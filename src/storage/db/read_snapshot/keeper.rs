@@ -1,7 +1,8 @@
-//! Gets the snapshots out of a checkpoint's way.
+//! Prepares the read snapshots for a checkpoint, so that they don't block it and still show their old state afterwards.
 //!
-//! Copying old pages can take long after a large write, so [`Keeper::keep_changed`] may run on any lane, while writes go on. Only
-//! [`Keeper::advance`] needs the writer to pause. It copies what is left, and replaces the read transactions.
+//! Copying old pages can take long after a large write, so [`Keeper::keep_changed`] may run on any lane, while writes
+//! go on. Only [`Keeper::advance`] needs the writer to pause. It copies the remaining pages, and replaces the read
+//! transactions.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -30,20 +31,21 @@ pub struct Keeper {
 
 /// The snapshots that exist at one moment, and a state of the database that is at least as new as all of them.
 struct Comparison {
-    /// Each source, and the number of its snapshot.
+    /// Each source, with the value of its `count` at that moment, which identifies its snapshot.
     snapshots: Vec<(Arc<SnapshotSource>, u64)>,
     reader: PageReader,
     newest: State,
 }
 
 impl Keeper {
-    /// Returns at most how many pages [`Keeper::keep_changed`] would have to copy for one snapshot.
+    /// Returns an upper bound on the number of pages that [`Keeper::keep_changed`] would have to copy for any one
+    /// snapshot.
     pub fn pages_to_keep(&self) -> u64 {
         let Some(comparison) = self.compare() else { return 0 };
         comparison.greatest(|snapshot| snapshot.pages_behind(comparison.newest)).into()
     }
 
-    /// Copies the old content of all pages that have changed under a snapshot so far.
+    /// Copies the old content of all pages that have changed since any of the snapshots was taken.
     pub fn keep_changed(&self) {
         self.compare().inspect(|comparison| self.keep_all(comparison));
     }
@@ -56,8 +58,9 @@ impl Keeper {
         self.keep_all(&comparison);
         let newest = comparison.newest;
         drop(comparison);
-        // SQLite has only four marks for the positions of its readers. If all are in use, a new transaction shares an older mark, and
-        // holds back checkpoints as if it were that old. So all transactions end before the first one begins again.
+        // SQLite has only four read marks, in which it records the WAL positions of its readers. If all are in use, a
+        // new transaction shares an older mark, and then blocks checkpoints as if it were that old. To free the marks,
+        // all transactions are ended before the first new one begins.
         let sources = self.sources();
         let mut locked: Vec<_> = sources.iter().map(|source| source.inner.lock()).collect();
         let is_ready = |source: &Source| source.snapshot.as_ref().is_some_and(|taken| taken.pages_behind(newest) == 0);
@@ -102,11 +105,13 @@ impl Keeper {
         if Arc::strong_count(&store) > 1 {
             self.world.chaos.reached("reads: old pages kept");
         }
-        // A page that couldn't be read has cost its snapshot. It is no fault of the checkpoint.
+        // If a page couldn't be read, the snapshot that needed it was discarded. The recorded error must not make the
+        // checkpoint fail too.
         fault::clear();
     }
 
-    /// Returns the store for the copies. It exists for as long as a snapshot has a page in it.
+    /// Returns the [`KeptPages`] of this database file, and creates them if necessary. They exist for as long as any
+    /// snapshot has a page in them.
     fn store(&self, page_size: usize) -> Arc<KeptPages> {
         let registry = &mut *self.snapshots.0.lock();
         registry.kept.retain(|_, store| store.strong_count() > 0);
@@ -135,9 +140,11 @@ impl Comparison {
 }
 
 impl Taken {
-    /// Returns up to which frame of the WAL of `newest` all changed pages are kept.
+    /// Returns how many frames of the WAL of `newest` were already processed for this snapshot.
     fn compared(&self, newest: State) -> u32 {
-        // SQLite starts the WAL again only after a checkpoint, before which all its frames were compared.
+        // Another salt means that the WAL was restarted, so none of its frames were processed yet. Nothing of the old
+        // WAL is missed: SQLite restarts the WAL only after a checkpoint, and all old frames were processed before that
+        // checkpoint.
         if self.salt == newest.salt { self.compared_frames } else { 0 }
     }
 
@@ -159,7 +166,7 @@ impl Taken {
     }
 }
 
-/// Keeps the pages that are in the WAL, in frames that a snapshot doesn't see.
+/// Keeps the old content of each page that was written to the WAL after a snapshot was taken.
 fn keep_overwritten(comparison: &Comparison, store: &Arc<KeptPages>) {
     let newest = comparison.newest;
     let first = newest.frames - comparison.greatest(|snapshot| snapshot.frames_behind(newest));
@@ -192,8 +199,8 @@ fn keep_cut_off(comparison: &Comparison, store: &Arc<KeptPages>) {
     }
 }
 
-/// Keeps `page` for those of the `sources` whose snapshot is `concerned`. If that fails, the snapshot that has kept most is given up,
-/// which makes room for the others.
+/// Keeps the old content of `page` for those of the `sources` whose snapshot is `concerned`. If that fails, the
+/// snapshot that has kept the most pages is discarded to make room for the others, and the attempt is repeated.
 fn keep(page: u32, sources: &mut [MutexGuard<'_, Source>], store: &Arc<KeptPages>, concerned: impl Fn(&Taken) -> bool) {
     while let Err(error) = try_keep(page, sources, store, &concerned) {
         let kept = |source: &Source| source.snapshot.as_ref().map(|snapshot| snapshot.old_pages.len());
@@ -209,7 +216,9 @@ fn try_keep(
     store: &Arc<KeptPages>,
     concerned: impl Fn(&Taken) -> bool,
 ) -> io::Result<()> {
-    // All these sources have a transaction open. So two that read the page from the same place see the same content, and share a copy.
+    // All these sources have a read transaction open, so neither their frames nor the main file's page can change. Two
+    // sources that read the page from the same frame, or both from the main file, therefore see the same content, and
+    // share one copy.
     let mut slot_by_frame = BTreeMap::new();
     for source in sources {
         let Source { reader, snapshot: Some(snapshot), .. } = &mut **source else { continue };

@@ -1,8 +1,9 @@
 //! Stores the old content of pages for read snapshots.
 //!
-//! All snapshots of a database share one store, so that many long reads need no more space than one, and only one file. The store is a
-//! row of *slots* with the size of a page. The first slots are in memory, which is enough for the short reads that a checkpoint happens
-//! to meet. The others are in a temporary file. A slot is used again when the last snapshot that refers to it has ended.
+//! All snapshots of a database share one [`KeptPages`], so that many long reads need no more space than one, and only
+//! one file. It is an array of *slots*, each with the size of a page. The first slots are in memory, which is enough
+//! for the short reads that happen to be running during a checkpoint. The other slots are in a temporary file. A slot
+//! is reused once the last snapshot that refers to it has ended.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -21,15 +22,15 @@ const MEMORY_BYTES: usize = 4 << 20;
 /// The free space of the disk is checked each time that the file has grown by this many slots.
 const SPACE_CHECK_SLOTS: usize = 64;
 
-/// About the memory that it takes to note that a snapshot has a page.
+/// Approximate bytes of memory for one entry in a snapshot's map from pages to slots.
 const REFERENCE_BYTES: u64 = 24;
 
 /// How much all snapshots together may keep.
 #[derive(Clone, Copy, Debug)]
 pub struct KeptLimits {
-    /// Bytes of the file.
+    /// Limit in bytes on the temporary file.
     pub disk: u64,
-    /// Bytes of the lists that say which snapshot has which page.
+    /// Limit in bytes on the snapshots' maps from pages to slots.
     pub memory: u64,
 }
 
@@ -39,7 +40,7 @@ impl Default for KeptLimits {
     }
 }
 
-/// The store.
+/// The slots with the kept pages of one database file.
 pub(super) struct KeptPages {
     disk: Arc<dyn Disk>,
     path: PathBuf,
@@ -59,7 +60,7 @@ struct Slots {
     file: Option<(Box<dyn File>, TemporaryFile)>,
 }
 
-/// The pages that one snapshot has in a store. Dropping this frees them.
+/// The kept pages of one snapshot. Dropping this value releases their slots.
 #[derive(Default)]
 pub(super) struct OldPages {
     store: Option<Arc<KeptPages>>,
@@ -67,12 +68,13 @@ pub(super) struct OldPages {
 }
 
 impl KeptPages {
-    /// Creates an empty store. The file at `path` is created when it is needed.
+    /// Starts without any slots. The file at `path` is created when it is first needed.
     pub(super) fn new(disk: Arc<dyn Disk>, path: PathBuf, page_size: usize, limits: KeptLimits) -> Self {
         Self { disk, path, page_size, limits, slots: Mutex::default() }
     }
 
-    /// Gives back the space of the free slots at the end. While reads overlap, the store itself may never end.
+    /// Releases the space of the free slots at the end. This is needed because overlapping reads may keep this value
+    /// alive for ever.
     pub(super) fn shrink(&self) {
         let slots = &mut *self.slots.lock();
         let used = slots.references.iter().rposition(|count| *count > 0).map_or(0, |last| last + 1);
@@ -83,7 +85,7 @@ impl KeptPages {
         slots.free.split_off(&(used as u32));
         slots.in_memory.truncate(used);
         if let Some((file, _)) = &slots.file {
-            // A file that stays longer only takes space.
+            // An error is ignored, because a file that is too long only wastes space.
             let _ = file.set_len(self.offset(used).unwrap_or(0));
         }
     }
@@ -93,7 +95,8 @@ impl KeptPages {
         (slot as u64 * self.page_size as u64).checked_sub(MEMORY_BYTES as u64)
     }
 
-    /// Writes `page` to the first free slot, and returns that. The slot stays free until a snapshot refers to it.
+    /// Writes `page` to the first free slot, and returns the slot's number. The slot still counts as free until a
+    /// snapshot refers to it.
     fn write(&self, slots: &mut Slots, page: Box<[u8]>) -> io::Result<u32> {
         let slot = slots.free.first().map_or(slots.references.len(), |free| *free as usize);
         let is_new = slot == slots.references.len();
@@ -123,7 +126,7 @@ impl KeptPages {
             let limit = self.limits.disk >> 20;
             return Err(io::Error::other(format!("more than {limit} MiB have changed under the reads that still run")));
         }
-        // Reads are ended before writes run out of space.
+        // The read fails early, so that the remaining space is left for writes.
         let directory = self.path.parent().expect("the file is in a directory");
         if slot.is_multiple_of(SPACE_CHECK_SLOTS) && self.disk.free_space(directory)? < COPY_FREE_MIN {
             return Err(io::Error::other("the disk is nearly full"));

@@ -1,7 +1,7 @@
-//! Takes a reader away from a client that has stopped reading, when other requests find none.
+//! Takes a reader away from a client that has stopped reading, when another request finds no free reader.
 //!
-//! A read keeps its reader for as long as its client takes to receive the rows. Without this, one client with many idle cursors could
-//! make the node refuse all reads.
+//! A read keeps its reader for as long as its client takes to receive the rows. Without this module, one client with
+//! many idle cursors could make the node refuse all reads.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -29,7 +29,8 @@ struct ClaimState {
     is_listed: bool,
 }
 
-/// The reads that have ever waited for their clients. Most reads end in their first chunk, and never get here.
+/// The reads that have waited for their client at least once. Most reads finish within their first chunk of rows, and
+/// never enter this list.
 #[derive(Default)]
 pub(super) struct PausedReads(Mutex<Vec<Weak<Claim>>>);
 
@@ -81,7 +82,8 @@ impl PausedReads {
         else {
             return;
         };
-        // The lock keeps the read from resuming before the job is queued. Otherwise the job could hit the reader's next read.
+        // The lock keeps the read from resuming before the job is queued. Otherwise the read could finish first, and
+        // the job would end the next read that uses this reader.
         let mut state = claim.state.lock();
         if state.stalled_since().is_some() {
             tracing::warn!(

@@ -9,21 +9,22 @@ use super::RowidReservations;
 use crate::command::{Rowids, Step};
 use crate::db::connection::Connection;
 
-/// Chooses the rowids of one transaction. What it chooses depends only on the steps and the database, so it is the same on all nodes.
+/// Chooses the rowids of one transaction. The choice depends only on the steps and the database, so it is the same on
+/// all nodes.
 pub(in crate::db) struct ReservedRowids<'a> {
-    /// Learns about rowids that other writes have taken.
+    /// Is notified when another write has taken a reserved rowid.
     reservations: &'a RowidReservations,
-    /// The rowids of the running step, and how many of each run are used.
+    /// The running step's ranges of reserved rowids, each with the number of its rowids that were used so far.
     runs: Vec<(&'a Rowids, i64)>,
     /// The tables with AUTOINCREMENT into which the transaction has inserted.
     counters: BTreeMap<Vec<u8>, Counter>,
 }
 
-/// What a transaction has done with the counter of a table.
+/// What a transaction has done to the AUTOINCREMENT counter of a table.
 struct Counter {
-    /// Its value before the transaction.
+    /// The counter's value before the transaction.
     before: i64,
-    /// Whether a reserved rowid has moved it by more than one.
+    /// Whether a reserved rowid has advanced the counter by more than one.
     has_jumped: bool,
     /// Whether SQLite has chosen a rowid itself, which may be one that is reserved for another transaction.
     has_unreserved: bool,
@@ -47,8 +48,9 @@ impl<'a> ReservedRowids<'a> {
         self.runs.extend(step.rowids.iter().map(|run| (run, 0)));
     }
 
-    /// Returns the ranges in which no row but those of this transaction has ever had a rowid. The counters are read from the database, because
-    /// a step may have been rolled back.
+    /// Returns the ranges of rowids that the counters have jumped over. No row has ever had a rowid in these ranges,
+    /// except for the rows of this transaction. The counters' final values are read from the database, because a step
+    /// may have been rolled back.
     pub(in crate::db) fn passed_over(self, connection: &Connection) -> Vec<PassedOver> {
         let jumped = self.counters.into_iter().filter(|(_, counter)| counter.has_jumped && !counter.has_unreserved);
         let with_range = |(table, counter): (Vec<u8>, Counter)| {
