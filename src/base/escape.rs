@@ -1,22 +1,24 @@
-//! Makes text harmless where it leaves the program: in the log, at a terminal, and in a spreadsheet. Names, values and errors
-//! may contain whatever a client has sent. Nobody else needs to look for control characters.
+//! Escapes untrusted text where it leaves the program: in the log, at a terminal, and in a spreadsheet. Names, values
+//! and errors may contain whatever a client has sent. Because all such output goes through this module, no other code
+//! needs to check for control characters.
 //!
-//! Pages and headers have their own ways: the console never inserts HTML, and `HeaderValue` refuses line breaks.
+//! Web pages and HTTP headers are protected elsewhere: the console never inserts HTML, and `HeaderValue` refuses line
+//! breaks.
 
 use std::borrow::Cow;
 use std::io::{self, Write};
 
 use crate::secret;
 
-/// Whether a character can move the cursor, start a command of the terminal, or make a line look different from what it is,
-/// such as one that changes the direction of writing.
+/// Whether a character can move the cursor, start a terminal's escape sequence, or disguise the content of a line, as
+/// the bidirectional control characters do.
 fn is_harmful(letter: char) -> bool {
     letter.is_control()
         || matches!(letter, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// Escapes any text for a log line. The result has no line break, so nobody can forge another line, and no password in a
-/// URL. A line of JSON stays valid.
+/// Escapes any text for a log line. The result has no line break, so it can't forge a second log line, and passwords in
+/// URLs are redacted. A line of JSON stays valid.
 pub fn line(text: &str) -> Cow<'_, str> {
     let text = secret::hide_passwords(text);
     if !text.chars().any(is_harmful) {
@@ -35,7 +37,8 @@ pub fn line(text: &str) -> Cow<'_, str> {
     line.into()
 }
 
-/// Escapes any text for a terminal. Line breaks stay, and other control characters become their pictures.
+/// Escapes any text for a terminal. Line breaks and tabs stay. Other control characters are replaced with visible
+/// symbols, mostly from Unicode's Control Pictures.
 pub fn screen(text: &str) -> Cow<'_, str> {
     if !text.chars().any(|letter| picture(letter) != letter) {
         return text.into();
@@ -53,8 +56,8 @@ fn picture(letter: char) -> char {
     }
 }
 
-/// Escapes any text for a cell of a spreadsheet. Spreadsheets run a cell that begins like a formula, also one
-/// from a CSV file, and a formula can send other cells elsewhere. The apostrophe makes it a text.
+/// Escapes any text for a cell of a spreadsheet. Spreadsheets evaluate a cell that begins like a formula, even in a CSV
+/// file, and a formula can leak the content of other cells. A leading apostrophe makes the cell plain text.
 ///
 /// Source: <https://owasp.org/www-community/attacks/CSV_Injection>.
 pub fn cell(text: &str) -> Cow<'_, str> {
@@ -67,7 +70,7 @@ pub fn cell(text: &str) -> Cow<'_, str> {
 /// Passes text on to a terminal, escaped by [`screen`].
 pub struct Screen<W: Write> {
     out: W,
-    /// The beginning of a character whose end is still to come.
+    /// The first bytes of an incomplete UTF-8 character, kept until the next write completes it.
     begun: Vec<u8>,
 }
 
@@ -100,7 +103,7 @@ impl<W: Write> Write for Screen<W> {
 mod tests {
     use super::*;
 
-    /// Texts with which somebody could do harm. Each way out of the program is tested with all of them, also in `tests/it/untrusted_input.rs`.
+    /// Hostile strings. Each kind of output is tested with all of them, here and in `tests/it/untrusted_input.rs`.
     const NASTY: &[&str] = &[
         "a\n[rqlited] 2026/01/01 00:00:00 forged",
         "a\r\nforged",
@@ -131,7 +134,7 @@ mod tests {
         for nasty in NASTY {
             let want = screen(nasty);
             assert!(!want.chars().any(|letter| is_harmful(letter) && !"\n\t".contains(letter)), "{want:?}");
-            // However the text is cut into pieces.
+            // The result is the same however the text is split into writes.
             for size in 1..6 {
                 let mut out = Vec::new();
                 let mut screen = Screen::new(&mut out);

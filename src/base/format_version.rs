@@ -1,22 +1,23 @@
-//! The format version: one number for all that one release writes and another may have to read, such as messages between
-//! nodes, log entries and files. `docs/design/format-versions.md` lists the versions, and says how to add one. In
-//! `/status` and in the protocols it is called `level`.
+//! The format version: one number that covers everything that one release writes and another may have to read, such as
+//! messages between nodes, log entries and files. `docs/design/format-versions.md` lists the versions, and says how to
+//! add one. In `/status` and in the protocols, the format version is called `level`.
 
 /// The highest format version that this program knows.
 pub const LATEST: u32 = RELEASES.len() as u32;
 
-/// The format version of data that names none.
+/// The format version that is assumed for data without a version.
 pub const FIRST: u32 = 1;
 
 /// The first release that knows each format version, from [`FIRST`] on.
 const RELEASES: [&str; 8] = ["0.1.0", "0.2.0", "0.2.0", "0.3.0", "0.3.0", "0.3.0", "0.3.0", "0.4.0"];
 
-/// Returns the format version that a message or file names. 0 means that it names none.
+/// Returns the format version for the value in a message or file. The value 0 means that none was written, and becomes
+/// [`FIRST`].
 pub fn named(version: u32) -> u32 {
     version.max(FIRST)
 }
 
-/// Returns the first release that knows `version`, which this program must know.
+/// Returns the first release that supports `version`. `version` must not be above [`LATEST`].
 pub fn release(version: u32) -> &'static str {
     RELEASES[named(version) as usize - 1]
 }

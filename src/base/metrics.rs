@@ -39,11 +39,11 @@ impl Counter {
     }
 }
 
-/// Upper ends of the ranges in which durations are counted, in seconds.
+/// Upper bounds of the buckets of the duration histograms, in seconds.
 const RANGES: [f64; 16] =
     [0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0, 60.0];
 
-/// How long something took each time.
+/// A histogram of the durations of one kind of operation.
 #[derive(Clone, Debug)]
 pub struct Timer {
     name: &'static str,
@@ -55,12 +55,12 @@ impl Timer {
         Self { name, times: Histogram::new(RANGES) }
     }
 
-    /// Notes that something that began then has ended now.
+    /// Records an operation that started at `began` and ends now.
     pub fn end(&self, began: Instant) {
         self.took(began.elapsed());
     }
 
-    /// Notes how long something took that has ended now.
+    /// Records an operation that took `time` and ends now.
     pub fn took(&self, time: Duration) {
         note(self.name, &self.times, time);
     }
@@ -77,7 +77,7 @@ fn note(name: &str, times: &Histogram, took: Duration) {
 /// How long the parts of a node's work take.
 #[derive(Debug)]
 pub struct Times {
-    /// Requests by endpoint, up to the beginning of the response.
+    /// Latency of requests by endpoint, measured until the response begins.
     pub requests: Family<[(&'static str, &'static str); 1], Histogram>,
     /// Handles of the histograms in `requests`. Searching them is faster than hashing an endpoint's name.
     endpoints: RwLock<Vec<(&'static str, Histogram)>>,
@@ -100,7 +100,7 @@ impl Default for Times {
 }
 
 impl Times {
-    /// Notes that the response to a request that came then begins now.
+    /// Records the latency of a request that arrived at `came`, and whose response begins now.
     pub fn end_request(&self, endpoint: &'static str, came: Instant) {
         let took = came.elapsed();
         if let Some((_, times)) = self.endpoints.read().iter().find(|(name, _)| *name == endpoint) {
@@ -115,10 +115,10 @@ impl Times {
 /// The maps with their names, each with the names and values of its counters. Both levels are sorted by name.
 pub type Tree = Vec<(&'static str, Vec<(&'static str, i64)>)>;
 
-/// Parts of the names of counters that hold a last value, not a count.
+/// Substrings that mark a counter's name as that of a gauge.
 const GAUGES: [&str; 6] = ["_duration", "_size", "_ratio", "last_", "compact_frames_", "fsm_apply"];
 
-/// Whether the counter with this name holds a last value.
+/// Whether the counter with this name is a gauge.
 pub fn is_gauge(key: &str) -> bool {
     GAUGES.iter().any(|part| key.contains(part))
 }

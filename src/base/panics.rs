@@ -13,8 +13,8 @@ thread_local! {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Panicked;
 
-/// Runs `work`, and returns an error if it panics. `work` must hold no lock, and after a panic nobody may use what it
-/// has changed.
+/// Runs `work`, and returns an error if it panics. `work` must hold no lock. After a panic, the caller must not use any
+/// state that `work` has changed.
 pub fn contain<T>(work: impl FnOnce() -> T) -> Result<T, Panicked> {
     let outer = IS_CONTAINED.replace(true);
     let done = catch_unwind(AssertUnwindSafe(work));

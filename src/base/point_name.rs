@@ -1,12 +1,12 @@
-//! Decides what can be the name of a recovery point. A name stands wherever a time or `TIMELINE/INDEX` can, so it must not look like those,
-//! and it is a part of the name of an object or a file.
+//! Validates the names of recovery points. A name is accepted wherever a time or `TIMELINE/INDEX` is, so it must not
+//! look like either. It also becomes a part of an object's key or a file's name, which limits its characters.
 
 const LENGTH_MAX: usize = 64;
 
 /// Words that already have a meaning where a recovery point is expected.
 const RESERVED: [&str; 5] = ["backup", "latest", "now", "today", "yesterday"];
 
-/// For the messages about a name that isn't valid.
+/// The rule for names, as shown in error messages.
 pub const RULE: &str = "a name begins with a letter, has up to 64 letters, digits, dots, hyphens and underscores, and is none of \
                         backup, latest, now, today and yesterday";
 

@@ -16,7 +16,7 @@ use crate::world::{Disk, Lane, World};
 /// How often the files are read, to see whether they have changed.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A file can't be read. The texts are Go's.
+/// A file can't be read. The messages are Go's.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     #[error("open {}: no such file or directory", .0.display())]
@@ -42,7 +42,7 @@ struct Shared<T> {
     rejection: Rejection,
 }
 
-/// Why the current content of some files isn't in use. Cloning is cheap.
+/// Holds the reason why the current content of some files was rejected, if it was. Cloning is cheap.
 #[derive(Clone, Default)]
 pub struct Rejection(Arc<Mutex<Option<String>>>);
 
@@ -71,7 +71,7 @@ impl<T: Send + Sync + 'static> Reloaded<T> {
         Ok(Self::new(files, Ok(contents), value, parse))
     }
 
-    /// Does the same with a `value` that was just parsed from `files`.
+    /// Like [`Reloaded::read`], with a `value` that the caller has just parsed from `files`.
     pub fn parsed<E: Into<Box<dyn Error + Send + Sync>>>(
         disk: &dyn Disk,
         files: Vec<PathBuf>,
@@ -104,7 +104,7 @@ impl<T: Send + Sync + 'static> Reloaded<T> {
         self.shared.rejection.clone()
     }
 
-    /// Waits until there is another value than `old`, and returns it.
+    /// Waits until the value is no longer `old`, and returns the new value.
     pub async fn changed(&self, old: &Arc<T>) -> Arc<T> {
         let mut value = self.shared.value.subscribe();
         let changed = value.wait_for(|now| !Arc::ptr_eq(now, old)).await;

@@ -1,5 +1,6 @@
-//! Passwords, keys, and URLs that may contain some. They can't be printed by accident: [`Secret`] has no `Display`, and its
-//! `Debug` shows nothing. What comes in a larger text, such as the command line, is hidden by the functions here.
+//! Passwords, keys, and URLs that may contain them. They can't be printed by accident: [`Secret`] has no `Display`, and
+//! its `Debug` shows nothing. The functions of this module redact secrets inside longer strings, such as the command
+//! line.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -7,13 +8,13 @@ use std::fmt;
 use serde::Deserialize;
 use serde_json::Value;
 
-/// What stands for a secret.
+/// The placeholder that is shown instead of a secret.
 const HIDDEN: &str = "***";
 
-/// Fields of configurations whose values are secret have one of these in their names.
+/// A field of a configuration is treated as secret if its name contains one of these words.
 const FIELDS: [&str; 4] = ["password", "secret", "token", "key"];
 
-/// A value that nobody may see.
+/// A value that must never be shown.
 #[derive(Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(transparent)]
 pub struct Secret<T = String>(T);
@@ -58,7 +59,7 @@ impl From<&str> for Secret {
     }
 }
 
-/// Hides user and password in all URLs of a text.
+/// Redacts the user and the password of all URLs in `text`.
 pub fn hide_passwords(text: &str) -> Cow<'_, str> {
     if !text.contains('@') || !text.contains("://") {
         return text.into();
@@ -71,7 +72,8 @@ pub fn hide_passwords(text: &str) -> Cow<'_, str> {
         safe.push_str(before);
         safe.push_str("://");
         rest = after;
-        // A password may contain any character, also one that should have been encoded.
+        // Search for the last `@`, because a password may contain any character, even one that should have been
+        // percent-encoded.
         if let Some(at) = after[..end].split("://").next().and_then(|url| url.rfind('@')) {
             safe.push_str(HIDDEN);
             rest = &after[at..];
@@ -81,7 +83,7 @@ pub fn hide_passwords(text: &str) -> Cow<'_, str> {
     safe.into()
 }
 
-/// Returns the arguments of a command line as they may be shown. Each has the same meaning, but secrets are hidden.
+/// Returns the arguments of a command line with their secrets redacted, so that they may be shown.
 pub fn command_line(arguments: &[String]) -> Vec<String> {
     let argument = |argument: &String| {
         let (flag, value) = match argument.split_once('=') {
@@ -91,7 +93,7 @@ pub fn command_line(arguments: &[String]) -> Vec<String> {
             _ => ("", argument.as_str()),
         };
         let value = match value.trim_start().starts_with('{') {
-            // What can't be read could be anything.
+            // JSON that can't be parsed is hidden entirely, because any part of it could be a secret.
             true => serde_json::from_str(value).map_or_else(|_| HIDDEN.into(), |json| hide_fields(json).to_string()),
             false if value.contains("://") => shown(value),
             false => value.into(),

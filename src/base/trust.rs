@@ -34,7 +34,7 @@ const UNSUPPORTED_EXTENSIONS: &str = "an extension of the certificate or of its 
                                       a constraint on other names than hosts and addresses. Make a plain one with `openssl x509 -req -in \
                                       its.csr -CA ca.crt -CAkey ca.key -extfile <(echo subjectAltName=DNS:HOST)`";
 
-/// Certificates or keys can't be used. Where Go has the same error, the text is Go's.
+/// Certificates or keys can't be used. Where Go has the same error, the message is Go's.
 #[derive(Debug, thiserror::Error)]
 pub enum CertificatesError {
     #[error("tls: failed to find any PEM data in key input")]
@@ -72,7 +72,7 @@ impl Identity {
         Ok(Self { chain: certificates(certificate)?, key })
     }
 
-    /// Does the same. Errors name the origin of the part at fault.
+    /// Like [`Identity::parse`], but an error names the origin of the certificate or the key, whichever is at fault.
     pub fn parse_from(
         certificate: &[u8],
         certificate_origin: impl Display,
@@ -85,7 +85,8 @@ impl Identity {
         })
     }
 
-    /// Returns what shows this identity in handshakes. Fails if the key can't be used, or isn't that of the certificate.
+    /// Returns the resolver that presents this identity in handshakes. Fails if the key can't be used, or doesn't match
+    /// the certificate.
     pub fn resolver(&self) -> Result<Arc<SingleCertAndKey>, Error> {
         let own = self.chain.iter().take(1).map(|certificate| as_version_3(certificate).into_owned()).collect();
         let checked = CertifiedKey::from_der(own, self.key.clone_key(), &provider())?;
@@ -99,8 +100,9 @@ pub fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, Certific
     if found.is_empty() { Err(CertificatesError::NoCertificate) } else { Ok(found) }
 }
 
-/// Returns the TLS configuration of a client. It accepts servers whose certificate is in `trusted`, or signed by one of
-/// these; with `no_verify` it accepts any. It shows `identity` to servers that ask for a certificate.
+/// Returns the TLS configuration of a client. The client accepts a server whose certificate is in `trusted`, or is
+/// signed by a certificate in `trusted`. With `no_verify` it accepts any server. It presents `identity` to servers that
+/// ask for a client certificate.
 pub fn client(
     trusted: Vec<CertificateDer<'static>>,
     no_verify: bool,
@@ -127,7 +129,7 @@ pub fn check_server(
     let (Ok(servers), Some((own, others))) = (ServerVerifier::new(trusted, false), chain.split_first()) else {
         return Ok(());
     };
-    // The name is checked last.
+    // The name is checked last, so an error about this dummy name means that all other checks have passed.
     let any = ServerName::IpAddress(std::net::Ipv4Addr::UNSPECIFIED.into());
     match servers.verify_server_cert(own, others, &any, &[], now) {
         Err(Error::InvalidCertificate(
@@ -144,7 +146,7 @@ pub fn roots(trusted: &[CertificateDer<'static>]) -> RootCertStore {
     roots
 }
 
-/// Returns the text of an error. If Go has the same error, it is Go's text.
+/// Returns a message for an error. If Go has the same error, the message is Go's.
 pub fn describe(error: &Error) -> String {
     match error {
         Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => "tls: private key does not match public key".into(),
@@ -169,7 +171,7 @@ pub fn describe(error: &Error) -> String {
     }
 }
 
-/// Gives the error of a handshake the text of [`describe`].
+/// Replaces the message of a handshake's error with that of [`describe`].
 pub fn described(error: io::Error) -> io::Error {
     match error.get_ref().and_then(|inner| inner.downcast_ref()) {
         Some(inner) => io::Error::new(error.kind(), describe(inner)),
@@ -177,8 +179,9 @@ pub fn described(error: io::Error) -> io::Error {
     }
 }
 
-/// Corrects the reason why a self-signed certificate is refused. webpki objects that it may sign others before it looks for
-/// the issuer, although such a certificate is accepted here once it is trusted.
+/// Corrects the reason why a self-signed certificate is refused. webpki complains that it is a CA certificate before it
+/// looks for the issuer. That is misleading, because such a certificate is accepted here if it is trusted. The real
+/// reason is the unknown issuer.
 pub fn refusal(certificate: &CertificateDer<'_>, error: Error) -> Error {
     let is_self_signed = || parsed(certificate).is_ok_and(|parsed| parsed.subject() == parsed.issuer());
     match error {
@@ -239,8 +242,8 @@ impl ServerCertVerifier for ServerVerifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        // webpki refuses a server's certificate that may also sign others. But `openssl req -x509` makes such
-        // certificates, and they work with rqlite.
+        // Accept a certificate that is itself trusted without asking webpki, which refuses a server's certificate that
+        // is also a CA certificate. `openssl req -x509` makes such certificates, and they work with rqlite.
         if self.no_verify
             || (self.trusted.iter().any(|one| one == certificate) && is_valid_for(certificate, name, now)?)
         {

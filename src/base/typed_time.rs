@@ -1,15 +1,15 @@
-//! Reads a time as people type it. The API, the shell and the console all use this reader, so they differ only in the time zone that
-//! counts if the text names none.
+//! Parses a time as people type it. The API, the shell and the console all use this parser, so they differ only in
+//! their default time zone.
 
 use chrono::{DateTime, FixedOffset, NaiveDate, NaiveTime, TimeDelta, TimeZone};
 
 use crate::go;
 
-/// For the messages about a text that isn't understood.
+/// Examples for the error message about a time that can't be parsed.
 pub const EXAMPLES: &str = "2026-12-21T14:03:00Z, 14:03, 14:03+01:00, yesterday 14:03, or 10m for ten minutes ago";
 
-/// Reads a date with a time, a time of day, or how long ago it was. A time of day is the last one before `now`. `None`: the text isn't
-/// understood, or the clocks have skipped this time.
+/// Parses a date with a time, a time of day, or an age such as `10m`. A time of day means its last occurrence before
+/// `now`. Returns `None` if the text can't be parsed, or if a change to daylight saving time has skipped this time.
 pub fn parse<Z: TimeZone>(text: &str, now: &DateTime<Z>) -> Option<DateTime<Z>> {
     let text = text.trim().to_ascii_lowercase();
     if let Some(ago) = age(&text) {
@@ -50,7 +50,8 @@ fn time_of_day(text: &str) -> Option<(NaiveTime, Option<FixedOffset>)> {
     Some((time, if rest.is_empty() { None } else { Some(offset(rest)?) }))
 }
 
-/// If the clocks were put back, a time comes twice. Then the earlier one counts.
+/// Combines a date and a time. When daylight saving time ends, a local time can occur twice; the earlier occurrence is
+/// used.
 fn at<Z: TimeZone>(date: NaiveDate, time: NaiveTime, offset: Option<FixedOffset>, zone: &Z) -> Option<DateTime<Z>> {
     match offset {
         Some(offset) => Some(offset.from_local_datetime(&date.and_time(time)).single()?.with_timezone(zone)),

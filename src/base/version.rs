@@ -1,6 +1,7 @@
 //! How this program names its version, operating system and processor, in the form that rqlite uses.
 //!
-//! It has two versions: the one of rqlite that it replaces, which clients and tools look at, and its own release.
+//! The program has two versions: the version of rqlite that it replaces, which clients and tools check, and its own
+//! release.
 
 /// The version of rqlite that this program replaces. It is shown in headers, `/status`, `/nodes`, the shell and
 /// `-version`.
@@ -18,8 +19,8 @@ pub const COMMIT: &str = match option_env!("RQLITE_COMMIT") {
     None => "unknown",
 };
 
-/// Returns the line that `rqlited -version` prints, without a line break. Tools match the words of rqlite, so the release
-/// comes behind them.
+/// Returns the line that `rqlited -version` prints, without a line break. Tools match rqlite's wording, so this
+/// program's release is appended at the end.
 pub fn line() -> String {
     let os = os();
     let arch = arch();

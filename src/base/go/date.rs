@@ -1,8 +1,9 @@
 //! Converts values of date columns to RFC 3339.
 //!
-//! These are the texts and integers in columns that are declared exactly as `date`, `datetime` or `timestamp`. Quirk:
-//! as in rqlite, the client gets `0001-01-01T00:00:00Z` for a text that isn't a valid date, and doesn't see the text
-//! itself.
+//! This applies to strings and integers in columns that are declared exactly as `date`, `datetime` or `timestamp`.
+//!
+//! Quirk: as in rqlite, the client gets `0001-01-01T00:00:00Z` for a string that isn't a valid date, and doesn't see
+//! the string itself.
 
 use std::fmt;
 
@@ -10,7 +11,7 @@ use chrono::{DateTime, Datelike, NaiveDate, NaiveDateTime, NaiveTime};
 
 use super::time::{ZERO_TIME, without_zone};
 
-/// A time that RFC 3339 can't express. The texts are Go's.
+/// A time that RFC 3339 can't express. The messages are Go's.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("Time.MarshalText: year outside of range [0,9999]")]
@@ -19,7 +20,7 @@ pub enum Error {
     Zone,
 }
 
-/// Converts a text of a date column.
+/// Converts a string in a date column.
 ///
 /// Source: go-sqlite3 `SQLiteTimestampFormats`, Go `time.Parse`.
 pub fn of_text(text: &[u8]) -> Result<String, Error> {

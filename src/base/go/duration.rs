@@ -59,7 +59,7 @@ impl Duration {
         Some(self.to_std()).filter(|duration| !duration.is_zero())
     }
 
-    /// Parses a text such as `1h15m30.918s`: a sign if needed, then numbers with units. Only `0` may stand without a
+    /// Parses a string such as `1h15m30.918s`: an optional sign, then numbers with units. Only `0` may stand without a
     /// unit.
     ///
     /// Source: Go `time.ParseDuration`.

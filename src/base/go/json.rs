@@ -12,8 +12,8 @@ use strsim::{jaro, sorensen_dice};
 
 use super::duration;
 
-/// Pairs of texts for the same error: the beginning of `serde_json`'s message, and what Go says about the character at
-/// which it stopped.
+/// Pairs of messages for the same error: the beginning of `serde_json`'s message, and how Go describes the position of
+/// the offending character.
 ///
 /// Source: Go `encoding/json/scanner.go`.
 const PLACES: &[(&str, &str)] = &[
@@ -58,15 +58,16 @@ pub fn parse_ignoring<T: for<'a> Deserialize<'a>>(
     decode_ignoring(value, ignored)
 }
 
-/// Decodes a configuration as Go does: ignores upper and lower case in the names of fields, and `null` values. Go also
-/// ignores unknown fields. Here they are errors, because a misspelled field would have no effect, unless the name begins with
-/// `_`, `#` or `/`. People write comments so.
+/// Decodes a configuration as Go does: the names of fields are case-insensitive, and `null` values are ignored.
+///
+/// Go also ignores unknown fields. Here they are errors, because a misspelled field would silently have no effect. The
+/// exception is a name that begins with `_`, `#` or `/`, because people use such fields as comments.
 pub fn decode<T: for<'a> Deserialize<'a>>(value: Value) -> Result<T, ConfigError> {
     decode_ignoring(value, &[])
 }
 
-/// Does the same as [`decode`], but also accepts the fields `ignored` of the outermost object: those that rqlite knows, but that
-/// mean nothing here.
+/// Like [`decode`], but also accepts the fields `ignored` in the outermost object. These are fields that rqlite knows,
+/// but that have no meaning here.
 pub fn decode_ignoring<T: for<'a> Deserialize<'a>>(
     value: Value,
     ignored: &'static [&'static str],
@@ -153,7 +154,8 @@ fn unknown(name: &str, fields: &[&str]) -> String {
 /// Returns the `known` name that is most similar to `name`.
 pub fn nearest<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> &'a str {
     let lower = name.to_lowercase();
-    // The first measure finds parts of a name, such as `user`, the second one finds swapped letters in short names.
+    // Sørensen-Dice similarity matches parts of a name, such as `user`. Jaro similarity matches swapped letters in
+    // short names.
     let likeness = |known: &str| sorensen_dice(&lower, known) + jaro(&lower, known);
     known.max_by(|one, other| likeness(one).total_cmp(&likeness(other))).unwrap_or_default()
 }
@@ -168,7 +170,8 @@ pub fn duration(value: &Value) -> Result<Option<Duration>, ConfigError> {
     }
 }
 
-/// Returns Go's message for `error`, which `serde_json` reported for `text`. Beyond the first line, the position follows.
+/// Returns Go's message for `error`, which `serde_json` reported for `text`. If the error isn't in the first line, its
+/// position is appended.
 pub fn syntax_error(text: &str, error: &serde_json::Error) -> String {
     let line: usize = text.split_inclusive('\n').take(error.line().saturating_sub(1)).map(str::len).sum();
     let at = line + error.column().saturating_sub(1);

@@ -1,5 +1,5 @@
-//! Only writes JSON, exactly as Go's encoder does; `body` reads it. What is written so far can be taken and sent at any
-//! time.
+//! Writes JSON exactly as Go's encoder does. (Request bodies are parsed by `src/http/body.rs`.) The output so far can
+//! be taken and sent at any time, so that a response can be streamed.
 
 use std::collections::TryReserveError;
 use std::io::Write;
@@ -77,7 +77,7 @@ impl Json {
         }
     }
 
-    /// Writes a text as it is, such as `null`, `true` or `false`.
+    /// Writes `text` unchanged, such as `null`, `true` or `false`.
     #[inline]
     pub fn literal(&mut self, text: &str) {
         self.buffer.extend_from_slice(text.as_bytes());
@@ -167,8 +167,8 @@ impl Json {
         }
     }
 
-    /// Makes room for `bytes` more. The buffer would otherwise grow by doubling, which takes several times as much memory. Fails if the
-    /// system has too little.
+    /// Reserves exactly `bytes` more. The buffer would otherwise grow by doubling, which takes several times as much
+    /// memory. Fails if the allocation fails.
     pub fn reserve(&mut self, bytes: usize) -> Result<(), TryReserveError> {
         self.buffer.try_reserve_exact(bytes)
     }
@@ -212,7 +212,8 @@ impl Json {
     }
 }
 
-/// Returns how many bytes [`Json::string`] writes for a text. It is too low if the text has U+2028 or U+2029, which are rare.
+/// Returns how many bytes [`Json::string`] writes for `text`. The result is too low if the text contains U+2028 or
+/// U+2029, which are rare.
 pub fn string_length(text: &[u8]) -> usize {
     let length = |byte: &u8| match byte {
         b'"' | b'\\' | b'\n' | b'\r' | b'\t' | 0x08 | 0x0c => 2,
@@ -223,7 +224,7 @@ pub fn string_length(text: &[u8]) -> usize {
     2 + text.iter().map(length).sum::<usize>() + 5 * invalid
 }
 
-/// What a byte in a string needs. Most texts have only plain bytes, and are copied as a whole.
+/// How a byte in a string has to be handled. Most strings have only plain bytes, and are copied as a whole.
 #[derive(Clone, Copy, PartialEq)]
 enum Class {
     Plain,
@@ -333,7 +334,7 @@ mod tests {
         #[track_caller]
         fn check(text: &[u8], want: &str) {
             assert_eq!(written(|json| json.string(text)), want);
-            // Each of these two has three bytes, and takes six.
+            // U+2028 and U+2029 each have three bytes in UTF-8, and six when escaped.
             let rare = 3 * (want.matches("\\u2028").count() + want.matches("\\u2029").count());
             assert_eq!(string_length(text) + rare, want.len());
         }

@@ -1,7 +1,7 @@
-//! Formats of Go's libraries that users of rqlite can see: durations, times, quoted text, `host:port`, sizes.
+//! Formats of Go's libraries that users of rqlite can see: durations, times, quoted strings, `host:port`, sizes.
 //!
-//! These functions use nothing else of the crate, so every layer can use them: the command line, query parameters and
-//! configuration files do.
+//! These functions depend on nothing else in the crate, so every layer can use them. They are used for the command
+//! line, query parameters and configuration files.
 
 pub mod bytes;
 pub mod date;

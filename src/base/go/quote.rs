@@ -29,7 +29,7 @@ pub fn quote(text: &str) -> String {
     quoted
 }
 
-/// Whether Go prints the character without escaping it. Rust's `escape_debug` asks the same Unicode classes.
+/// Whether Go prints the character without escaping it. Rust's `escape_debug` uses the same Unicode categories.
 fn is_printed(char: char) -> bool {
     matches!(char, ' '..='~') || (char > '\x7f' && char.escape_debug().len() == 1)
 }

@@ -8,7 +8,7 @@ use std::ops::Range;
 use super::quote::identifier;
 use super::token::{Token, TokenKind, tokens, words};
 
-/// Keywords with which a constraint of a table begins, where otherwise the name of a column stands.
+/// Keywords that begin a table constraint, which stands where a column's name could otherwise stand.
 const TABLE_CONSTRAINTS: [&str; 5] = ["CONSTRAINT", "PRIMARY", "UNIQUE", "CHECK", "FOREIGN"];
 
 /// Keywords that end the type of a column.
@@ -21,7 +21,8 @@ pub struct AlterColumn<'a> {
     pub schema: Option<String>,
     pub table: String,
     pub column: String,
-    /// The error says why the text can't be the definition of one column. The rest of its syntax is left to SQLite.
+    /// The new definition, or why the text can't be the definition of a single column. SQLite checks the rest of its
+    /// syntax.
     pub definition: Result<ColumnDefinition<'a>, String>,
     /// Offset at which the rest of the text begins.
     pub tail: usize,
@@ -35,7 +36,8 @@ pub struct ColumnDefinition<'a>(&'a str);
 pub struct TableDefinition<'a>(pub &'a str);
 
 impl<'a> AlterColumn<'a> {
-    /// Reads the first statement of `sql`. `None`: it is another one, such as SQLite's own `ALTER COLUMN a SET NOT NULL`.
+    /// Parses the first statement of `sql`. Returns `None` if it is any other statement, such as SQLite's own `ALTER
+    /// COLUMN a SET NOT NULL`.
     pub fn of(sql: &'a str) -> Option<Self> {
         let mut words = words(sql).skip_while(|word| word.is(";")).peekable();
         words.next_if(|word| word.is("ALTER"))?;
@@ -57,7 +59,8 @@ impl<'a> AlterColumn<'a> {
 }
 
 impl<'a> ColumnDefinition<'a> {
-    /// Refuses a text that would reach beyond its column in the definition of a table. The errors read like SQLite's.
+    /// Refuses text that would escape from its column when it is inserted into a `CREATE TABLE`, for example through a
+    /// comma or an unclosed quote. The errors are worded like SQLite's.
     fn checked(text: &'a str) -> Result<Self, String> {
         let near = |word: Token<'_>| Err(format!("near \"{}\": syntax error", word.text));
         let (Some(first), Some(last)) = (words(text).next(), words(text).last()) else {
@@ -79,7 +82,7 @@ impl<'a> ColumnDefinition<'a> {
         };
         match nested(text).find(is_beyond) {
             Some((_, word)) => near(word),
-            // Without a comment at its end, which could hide what follows the column.
+            // Drop a trailing comment, which could comment out what follows the column.
             None => Ok(Self(&text[span(text, first).start..span(text, last).end])),
         }
     }
@@ -128,7 +131,8 @@ impl<'a> ColumnDefinition<'a> {
 }
 
 impl<'a> TableDefinition<'a> {
-    /// Returns the definition of the column with this number, counted from 0, and the table's text with `new` in its place.
+    /// Returns the definition of the column with this number, counted from 0, and the `CREATE TABLE` statement with
+    /// `new` in place of that definition.
     pub fn replace(&self, number: usize, new: ColumnDefinition<'_>) -> Option<(ColumnDefinition<'a>, String)> {
         let sql = self.0;
         let is_border = |(depth, word): &(isize, Token<'_>)| match word.text {
@@ -143,7 +147,8 @@ impl<'a> TableDefinition<'a> {
         Some((ColumnDefinition(&sql[start..end]), [&sql[..start], new.0, &sql[end..]].concat()))
     }
 
-    /// Returns a statement that creates the same table as `other`. A CHECK may name a column together with its `table`.
+    /// Returns a statement that creates the same table under the name `other`. A CHECK may qualify a column with the
+    /// old name, `table`, so those references are renamed too.
     pub fn renamed(&self, table: &str, other: &str) -> String {
         let other = identifier(other);
         let mut renamed = format!("CREATE TABLE {other}");
@@ -157,7 +162,8 @@ impl<'a> TableDefinition<'a> {
     }
 }
 
-/// Returns each word with the number of parentheses around it. A parenthesis isn't inside of itself.
+/// Returns each token with the number of parentheses around it. A parenthesis itself has the depth of the text outside
+/// it.
 fn nested(text: &str) -> impl Iterator<Item = (isize, Token<'_>)> {
     words(text).scan(0, |open, word| {
         *open -= isize::from(word.is(")"));

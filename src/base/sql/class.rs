@@ -1,4 +1,5 @@
-//! Says what kind of statement a text is, however it is spelled. Whether its syntax is right is left to SQLite.
+//! Classifies a statement from its SQL text, regardless of case, quotes, white space and comments. Checking its syntax
+//! is left to SQLite.
 
 mod temporary;
 
@@ -7,8 +8,8 @@ use std::iter::Peekable;
 use super::token::{Token, TokenKind, words};
 pub use temporary::TemporaryObjects;
 
-/// The kind of a statement. SQLite ignores the case of ASCII letters in names, so those of savepoints and pragmas are in lower
-/// case.
+/// The kind of a statement. The names of savepoints and pragmas are converted to lower case, because SQLite ignores the
+/// case of ASCII letters in names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Class {
     /// There are only white space, comments and semicolons.
@@ -25,7 +26,8 @@ pub enum Class {
     Explain,
     /// `SELECT` or `VALUES`.
     Select,
-    /// Also has the table whose rows or definition the statement changes. There is none for an index, a view or a trigger.
+    /// The second field is the table whose rows or definition the statement changes. It is `None` for an index, a view
+    /// or a trigger.
     Write(Verb, Option<String>),
     Other,
 }
@@ -56,7 +58,7 @@ impl Class {
     }
 }
 
-/// How a transaction begins. libSQL has the last two.
+/// How a transaction begins. The last two modes exist only in libSQL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum BeginMode {
     #[default]
@@ -68,7 +70,8 @@ pub enum BeginMode {
 }
 
 impl BeginMode {
-    /// Returns the mode of a statement of the class [`Class::Begin`]. libSQL's modes count only in their usual spellings.
+    /// Returns the mode of a statement of the class [`Class::Begin`]. libSQL's modes are recognised only in their usual
+    /// spellings.
     pub fn of(sql: &str) -> Self {
         let mut statement = first_statement(sql);
         statement.take("BEGIN");
@@ -83,7 +86,8 @@ impl BeginMode {
     }
 }
 
-/// Returns the first word that doesn't belong to a `BEGIN`, `COMMIT` or `ROLLBACK`, as after a forgotten semicolon.
+/// Returns the first extra word after a complete `BEGIN`, `COMMIT` or `ROLLBACK`. Such a word appears, for example, if
+/// a semicolon was forgotten.
 pub fn surplus_word(sql: &str) -> Option<&str> {
     let mut statement = first_statement(sql);
     if statement.0.next()?.is("BEGIN") {
@@ -130,10 +134,10 @@ impl Pragma {
         })
     }
 
-    /// Returns the pragmas whose table-valued functions `sql` names.
+    /// Returns the pragmas that `sql` uses as table-valued functions, such as `pragma_table_info`.
     pub fn functions(sql: &str) -> impl Iterator<Item = String> {
         const PREFIX: &str = "pragma_";
-        // Few statements have to be split into words.
+        // Fast path: tokenize only the few statements that contain the prefix.
         let ends_prefix = |(at, _): (usize, &str)| {
             let start = (at + 1).saturating_sub(PREFIX.len());
             sql.as_bytes()[start..=at].eq_ignore_ascii_case(PREFIX.as_bytes())
@@ -144,9 +148,10 @@ impl Pragma {
     }
 }
 
-/// Returns the words after `PRAGMA`. Most pragmas have their effect as soon as they are prepared, so one after `EXPLAIN` counts too.
+/// Returns the words after `PRAGMA`. A pragma after `EXPLAIN` counts too, because most pragmas take effect as soon as
+/// they are prepared.
 fn first_pragma(sql: &str) -> Option<Parser<impl Iterator<Item = Token<'_>>>> {
-    // Each statement of each request is checked, and its first letter mostly decides.
+    // Fast path: this runs for each statement of each request, and the first letter usually rules out a pragma.
     if sql.starts_with(|first: char| first.is_ascii_alphabetic() && !matches!(first, 'E' | 'e' | 'P' | 'p')) {
         return None;
     }
@@ -227,7 +232,8 @@ impl<'a, I: Iterator<Item = Token<'a>>> Parser<I> {
         }
     }
 
-    /// The keyword `SAVEPOINT` may come first, and may also be the name.
+    /// Returns the name of the savepoint, which is the last word. The keyword `SAVEPOINT` may precede the name, and may
+    /// also be the name.
     fn savepoint(&mut self) -> Option<String> {
         Some(self.0.by_ref().last()?.name()?.to_ascii_lowercase())
     }
@@ -237,7 +243,7 @@ impl<'a, I: Iterator<Item = Token<'a>>> Parser<I> {
         self.0.next().is_none()
     }
 
-    /// Also returns whether an argument follows.
+    /// Reads the name of a pragma. Also returns whether an argument follows.
     fn pragma_name(&mut self) -> Option<(String, bool)> {
         let name = self.name_in_schema()?.to_ascii_lowercase();
         Some((name, self.take("=") || self.take("==") || self.take("(")))

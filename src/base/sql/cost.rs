@@ -1,4 +1,4 @@
-//! What can be told about the cost of a statement from its text.
+//! Estimates the cost of a statement from its SQL text.
 
 use std::hash::{Hash, Hasher};
 
@@ -7,19 +7,23 @@ use super::{TokenKind, statements, words};
 /// Memory that SQLite takes for one token while it prepares a statement. A long `IN` list takes the most, about 115 bytes.
 pub const TOKEN_BYTES: usize = 128;
 
-/// The same for the constant rows of a `VALUES`. SQLite compiles each at once, and doesn't keep its syntax tree.
+/// Memory for one token in the constant rows of a `VALUES`. It is less, because SQLite compiles each row at once, and
+/// doesn't keep its syntax tree.
 const CONSTANT_ROW_TOKEN_BYTES: usize = 48;
 
-/// Shorter texts need too little memory to be worth counting.
+/// SQL text that is shorter than this needs so little memory that its tokens aren't counted.
 const COUNTED_BYTES_MIN: usize = 4 << 10;
 
-/// Number of tokens that make up the shape of a statement, and how many of the first ones may be a table's quoted name.
+/// The shape of a statement is made from its first `SHAPE_TOKENS` tokens. A quoted name is included only among the
+/// first `NAME_TOKENS`, where it is probably the table's name.
 const SHAPE_TOKENS: usize = 24;
 const NAME_TOKENS: usize = 5;
 
-/// Returns about how much memory SQLite takes to prepare the largest statement in `text`, beside copies of its strings.
+/// Estimates how much memory SQLite needs to prepare the largest statement in `text`, not counting copies of its
+/// strings.
 ///
-/// That can be a hundred times the size of the text. It consists of small allocations, which no limit inside SQLite counts.
+/// That can be a hundred times the size of the text. The memory consists of small allocations, which no limit inside
+/// SQLite counts.
 pub fn bytes_to_prepare(text: &str) -> usize {
     if text.len() < COUNTED_BYTES_MIN {
         return 0;
@@ -47,7 +51,7 @@ fn bytes_for_statement(sql: &str) -> usize {
 /// from one template have the same shape.
 pub fn hash_shape(sql: &str, hasher: &mut impl Hasher) {
     for (number, token) in words(sql).take(SHAPE_TOKENS).take_while(|token| !token.is("VALUES")).enumerate() {
-        // Later on, many programs put their strings in double quotes.
+        // Later quoted names are skipped, because many programs put their string values in double quotes.
         if token.kind == TokenKind::Word || token.kind == TokenKind::QuotedName && number < NAME_TOKENS {
             token.text.hash(hasher);
         }

@@ -1,7 +1,8 @@
-//! The one module that knows SQL's syntax. Other code asks it, and never looks for words in a statement's text.
+//! The only module that knows SQL's syntax. Other code calls it, and never searches a statement's text for words.
 //!
-//! Where a statement is prepared on a connection, SQLite itself says what it does, through its authorizer. This module is for the
-//! places before that: a client, a file, or a request that hasn't reached a database. Its tests compare it with SQLite.
+//! Where a statement is prepared on a connection, SQLite's authorizer reports what the statement does. This module is
+//! for code that has no connection yet: a client, the reader of a file, or a request that hasn't reached a database.
+//! Its tests compare its results with SQLite's.
 
 mod alter_column;
 mod class;

@@ -1,25 +1,25 @@
-//! Writes names and texts into statements. [`super::Token::name`] reads them again.
+//! Quotes names and strings for use in statements. [`super::Token::name`] is the inverse.
 
 /// Returns a name in double quotes.
 pub fn identifier(name: &str) -> String {
     String::from_utf8(identifier_bytes(name.as_bytes())).expect("only quotes were added")
 }
 
-/// Does the same for a name from a database, which needn't be UTF-8.
+/// Like [`identifier`], for a name from a database, which needn't be UTF-8.
 pub fn identifier_bytes(name: &[u8]) -> Vec<u8> {
     let mut quoted = Vec::new();
     write_quoted(name, b'"', &mut quoted);
     quoted
 }
 
-/// Returns a text in single quotes. SQLite stops reading at a zero byte, so the text must have none.
+/// Returns a string literal. SQLite stops reading at a zero byte, so `text` must not contain one.
 pub fn literal(text: &str) -> String {
     let mut quoted = Vec::new();
     write_quoted(text.as_bytes(), b'\'', &mut quoted);
     String::from_utf8(quoted).expect("only quotes were added")
 }
 
-/// Appends `text` between two of `quote`, and doubles those inside.
+/// Appends `text` enclosed in `quote`, and doubles each `quote` inside it.
 pub fn write_quoted(text: &[u8], quote: u8, out: &mut Vec<u8>) {
     out.push(quote);
     for part in text.split_inclusive(|&byte| byte == quote) {

@@ -7,7 +7,8 @@
 
 use super::token::{BYTE_ORDER_MARK, TokenKind, first_piece, first_token, tokens};
 
-/// Returns the statements of a text, each with the blanks before it and its semicolon. Empty ones are left out.
+/// Returns the statements in `text`, each with its leading white space and comments, and its semicolon. Empty
+/// statements are left out.
 pub fn statements(text: &str) -> impl Iterator<Item = &str> {
     let mut tokens = tokens(text);
     let mut end = 0;
@@ -28,8 +29,9 @@ pub fn statements(text: &str) -> impl Iterator<Item = &str> {
 
 /// Splits SQL text that arrives in pieces, and keeps its state between them.
 ///
-/// Loads are applied with the default one, so it must always cut a text at the same places: exactly where `sqlite3_complete` does,
-/// which knows neither byte-order marks, nor vertical tabs, nor parameters. [`Splitter::for_input`] knows them.
+/// The default splitter is used when a load is applied, so on every node and in every release it must split at the same
+/// places: exactly where `sqlite3_complete` does. Unlike SQLite's parser, that function doesn't recognise byte-order
+/// marks, vertical tabs or parameters. [`Splitter::for_input`] recognises them.
 #[derive(Default)]
 pub struct Splitter {
     buffer: Vec<u8>,
@@ -70,13 +72,14 @@ enum Symbol {
 }
 
 impl Splitter {
-    /// Returns a splitter for a user's text, which cuts where SQLite's parser does. It writes spaces over the blanks that would
-    /// mislead the default splitter. A zero byte counts as a space, and the caller has to replace it.
+    /// Returns a splitter for a user's input, which splits where SQLite's parser does. It replaces byte-order marks and
+    /// vertical tabs with spaces where they would mislead the default splitter. A zero byte counts as a space, but the
+    /// caller has to replace it.
     pub fn for_input() -> Splitter {
         Splitter { is_for_input: true, ..Splitter::default() }
     }
 
-    /// Whether the statements so far differ from the text that was pushed.
+    /// Whether any character was replaced with a space, so that the statements differ from the text that was pushed.
     pub fn has_replaced_blanks(&self) -> bool {
         self.has_replaced_blanks
     }
@@ -109,7 +112,7 @@ impl Splitter {
         self.position == Position::Invalid && self.is_between_tokens()
     }
 
-    /// Whether the text so far doesn't end inside a literal, a name or a comment.
+    /// Whether the text so far ends outside of any literal, name or comment.
     pub fn is_between_tokens(&self) -> bool {
         self.seen == self.buffer.len()
     }
@@ -160,7 +163,8 @@ impl Splitter {
     /// Moves past the next token. Returns true at the end of a statement.
     fn advance(&mut self, kind: TokenKind, length: usize) -> bool {
         let text = &mut self.buffer[self.seen..self.seen + length];
-        // Elsewhere no keyword matters, and SQLite may store the text in the schema.
+        // Replace blanks only where a keyword could change the state. Elsewhere they don't affect the split, and the
+        // text should stay unchanged, because SQLite may store it in the schema.
         let awaits_keyword = !matches!(self.position, Position::Normal | Position::Trigger);
         match kind {
             TokenKind::Space if awaits_keyword && (text == BYTE_ORDER_MARK || text == b"\x0b") => {

@@ -4,13 +4,13 @@
 
 use std::borrow::Cow;
 
-/// SQLite takes it for white space wherever a token can begin.
+/// SQLite treats a byte-order mark as white space wherever a token can begin.
 pub(super) const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Token<'a> {
     pub kind: TokenKind,
-    /// With its quotes. At the end of a text, the closing one may be missing.
+    /// The token's text, including its quotes. At the end of the input, the closing quote may be missing.
     pub text: &'a str,
 }
 
@@ -20,7 +20,7 @@ pub enum TokenKind {
     Comment,
     /// A keyword, or a name without quotes.
     Word,
-    /// A name in `""`, `[]` or backticks. SQLite takes one in `""` for a string if nothing has this name.
+    /// A name in `""`, `[]` or backticks. SQLite treats a name in `""` as a string if nothing has that name.
     QuotedName,
     String,
     Blob,
@@ -64,7 +64,7 @@ fn unquote(text: &str) -> Option<Cow<'_, str>> {
     }
 }
 
-/// Returns all tokens of a text. Together they are the text again.
+/// Returns all tokens of `text`. Concatenated, they equal the text.
 pub fn tokens(text: &str) -> impl Iterator<Item = Token<'_>> + Clone {
     let mut rest = text;
     std::iter::from_fn(move || {
@@ -106,8 +106,8 @@ pub(super) fn first_token(text: &[u8]) -> Option<(TokenKind, usize)> {
     })
 }
 
-/// Returns the first piece of a text as `sqlite3_complete` sees it, which only needs to find semicolons and a few keywords. Its
-/// length is `None` if more text could continue it.
+/// Returns the first token of `text` by the simpler rules of `sqlite3_complete`, which only needs to find semicolons
+/// and a few keywords. The length is `None` if more text could continue the token.
 pub(super) fn first_piece(text: &[u8]) -> Option<(TokenKind, Option<usize>)> {
     Some(match *text {
         [] => return None,
@@ -157,7 +157,7 @@ fn after(byte: u8, text: &[u8], from: usize) -> Option<usize> {
     Some(from + memchr::memchr(byte, &text[from..])? + 1)
 }
 
-/// Returns the offset of the first byte from `from` on that doesn't belong.
+/// Returns the offset of the first byte, starting at `from`, for which `belongs` is false.
 fn skip(text: &[u8], from: usize, belongs: impl Fn(u8) -> bool) -> usize {
     from + text[from..].iter().take_while(|&&byte| belongs(byte)).count()
 }

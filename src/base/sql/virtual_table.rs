@@ -9,8 +9,8 @@ pub struct VirtualTable {
 }
 
 impl VirtualTable {
-    /// Takes a statement from `sqlite_schema`, where SQLite stores it as `CREATE VIRTUAL TABLE name USING module(...)`. `None`: it
-    /// defines something else.
+    /// Parses a statement from `sqlite_schema`, where SQLite stores it as `CREATE VIRTUAL TABLE name USING
+    /// module(...)`. Returns `None` if the statement defines something else.
     pub fn of(sql: &str) -> Option<Self> {
         let mut words = words(sql);
         words.nth(1).filter(|word| word.is("VIRTUAL"))?;
@@ -18,18 +18,18 @@ impl VirtualTable {
         Some(Self { module: names.next()?, arguments: names.collect() })
     }
 
-    /// Returns the table that has the texts of a full-text index. Empty: the texts are stored nowhere. `None`: the virtual table
-    /// stores them itself, or is no full-text index.
+    /// Returns the external content table of a full-text index. An empty name means that the index is contentless.
+    /// `None` means that the virtual table stores its content itself, or isn't a full-text index.
     pub fn content(&self) -> Option<&str> {
         if !matches!(self.module.as_str(), "fts4" | "fts5") {
             return None;
         }
-        // FTS5 also takes the beginning of an option's name.
+        // FTS5 also accepts a prefix of an option's name.
         let option = self.arguments.windows(3).find(|words| "content".starts_with(&words[0]) && words[1] == "=")?;
         Some(if matches!(option[2].as_str(), "," | ")") { "" } else { &option[2] })
     }
 
-    /// Returns the column of the content that has the numbers of the documents.
+    /// Returns the column of the content table that holds the documents' rowids.
     pub fn content_rowid(&self) -> &str {
         let is_named = |name: &str| name.starts_with("content_") && "content_rowid".starts_with(name);
         let option = self.arguments.windows(3).find(|words| is_named(&words[0]) && words[1] == "=");
@@ -49,7 +49,7 @@ impl VirtualTable {
 mod tests {
     use super::*;
 
-    /// A full-text index that stores its texts has a shadow table for them.
+    /// A full-text index that stores its own content has a shadow table for it.
     #[test]
     fn the_content_is_where_sqlite_has_it() {
         for (definition, want) in [

@@ -1,5 +1,5 @@
-//! The cryptography that TLS uses: that of ring, and what ring lacks of the ECDSA that rqlite has. That is the curve P-521, and SHA-512
-//! on the other curves.
+//! The cryptography that TLS uses: that of ring, plus the variants of ECDSA that rqlite supports and ring doesn't.
+//! Those are the curve P-521, and SHA-512 on the other curves.
 
 use std::sync::{Arc, LazyLock};
 
@@ -18,7 +18,7 @@ use tokio_rustls::rustls::{Error, SignatureAlgorithm, SignatureScheme};
 
 use super::version_1::EitherVersion;
 
-/// What to do about a key that neither library takes.
+/// What to do about a key that neither ring nor `p521` accepts.
 const UNSUPPORTED_KEY: &str = "the private key isn't supported: it must be RSA with 2048, 3072 or 4096 bits, two primes and an exponent of at \
                                least 65537, or ECDSA on P-256, P-384 or P-521 with its public part, or Ed25519; make a new one with \
                                `openssl req -newkey rsa:2048 -nodes -keyout new.key -out new.csr`, and have new.csr signed";
@@ -40,7 +40,8 @@ fn ring_provider() -> CryptoProvider {
     ring::default_provider()
 }
 
-/// Completes the algorithms of ring. rustls wants lists that live for ever, so this is called only once.
+/// Adds the missing algorithms to those of ring. rustls needs `'static` lists, which are leaked here, so this must be
+/// called only once.
 fn algorithms(ring: WebPkiSupportedAlgorithms) -> WebPkiSupportedAlgorithms {
     const MORE: [Algorithm; 5] = [
         &Ecdsa(Curve::P521, Hash::Sha512),
@@ -51,7 +52,8 @@ fn algorithms(ring: WebPkiSupportedAlgorithms) -> WebPkiSupportedAlgorithms {
     ];
     let for_certificates =
         ring.all.iter().chain(&MORE).map(|one| &*Box::leak(Box::new(EitherVersion(*one))) as Algorithm);
-    // In TLS 1.2, a scheme of ECDSA names just the hash, and the key may be on any curve. TLS 1.3 takes only the first algorithm.
+    // In TLS 1.2, an ECDSA scheme names only the hash, and the key may be on any curve. TLS 1.3 uses only the first
+    // algorithm in a scheme's list.
     let on_all_curves = |(scheme, known): (SignatureScheme, &[Algorithm])| {
         let more = MORE.iter().filter(|one| one.signature_alg_id() == known[0].signature_alg_id());
         (scheme, &*Vec::from_iter(known.iter().chain(more).copied()).leak())

@@ -1,10 +1,12 @@
 //! Lets webpki check certificates of X.509 version 1.
 //!
-//! `openssl x509 -req` made such certificates before OpenSSL 3.2, unless it was given extensions, and rqlite accepts them. webpki only
-//! parses version 3. But the one difference between a certificate of version 1, and one of version 3 without extensions, is the field
-//! that names the version. So that field is inserted before webpki sees the certificate ([`as_version_3`]), and taken out again where
-//! the issuer's signature is verified ([`EitherVersion`]). All decisions remain webpki's: about the chain, the validity, names and
-//! usage. Without extensions, such a certificate can't sign others, and has no host names.
+//! `openssl x509 -req` made such certificates before OpenSSL 3.2, unless it was given extensions, and rqlite accepts
+//! them. webpki parses only version 3. But a certificate of version 1 differs from one of version 3 without extensions
+//! only in the version field.
+//!
+//! That field is therefore inserted before webpki sees the certificate ([`as_version_3`]), and removed again when the
+//! issuer's signature is verified ([`EitherVersion`]). webpki still makes all decisions about the chain, the validity,
+//! names and usage. Because it has no extensions, such a certificate can't sign others, and has no host names.
 
 use std::borrow::Cow;
 
@@ -16,7 +18,7 @@ use x509_parser::asn1_rs::{FromDer, Sequence, ToDer};
 /// The field with which the signed part of a certificate of version 3 begins, in DER.
 const VERSION_3: &[u8] = &[0xa0, 0x03, 0x02, 0x01, 0x02];
 
-/// The tag of an integer. In version 1, the signed part begins with one: the serial number.
+/// The DER tag of an integer. In version 1, the signed part begins with an integer, the serial number.
 const INTEGER: u8 = 0x02;
 
 /// Returns `certificate` in a form that webpki parses. Only a certificate of version 1 is changed.
@@ -32,7 +34,7 @@ pub fn as_version_3<'a>(certificate: &'a CertificateDer<'_>) -> CertificateDer<'
     convert().map_or_else(|| CertificateDer::from(&certificate[..]), CertificateDer::from)
 }
 
-/// Verifies the signature of a certificate, also if that has been through [`as_version_3`].
+/// Verifies the signature of a certificate, even if [`as_version_3`] has changed the certificate.
 #[derive(Debug)]
 pub(super) struct EitherVersion(pub &'static dyn SignatureVerificationAlgorithm);
 

@@ -1,9 +1,10 @@
-//! Hooks for the simulation in a running node. It takes rare paths more often, and checks the node after each applied
-//! entry.
+//! Hooks through which the simulation reaches into a running node. The simulation uses them to make the node take rare
+//! code paths more often, and to check the node after each applied entry.
 
 use std::ops::RangeInclusive;
 
-/// Returns the term in which a node would now answer a weak read without asking the others.
+/// A callback that returns the term in which the node would now answer a weak read from its lease; `None` if it has no
+/// valid lease.
 pub type LeaseTerm = Box<dyn Fn() -> Option<u64> + Send + Sync>;
 
 /// How a node came to the state after an entry.
@@ -11,7 +12,7 @@ pub type LeaseTerm = Box<dyn Fn() -> Option<u64> + Send + Sync>;
 pub enum Origin {
     /// It has applied the entry.
     Applied,
-    /// A start has found the state on the disk, or it has come from another node.
+    /// The node found the state on its disk at startup, or received it from another node.
     Restored,
 }
 
@@ -39,25 +40,28 @@ pub trait Chaos: Send + Sync {
     /// Called instead of [`Chaos::applied`] during point-in-time recovery, which doesn't change the node's own database.
     fn restored(&self, _look: &Look<'_>) {}
 
-    /// Called before an entry is appended to the log; `previous` is the term of the one before it.
+    /// Called before an entry is appended to the log. `previous` is the term of the preceding entry.
     fn appended(&self, _index: u64, _term: u64, _previous: Option<u64>, _payload: &[u8]) {}
 
-    /// Called after a batch of changes to the log. A start must now find its end in `next`: all durable entries, and none that weren't written.
+    /// Called after a batch of changes to the log. If the node restarted now, the index after its last entry would have
+    /// to be in `next`: the log must have all durable entries, and no entry that wasn't written.
     fn logged(&self, _next: RangeInclusive<u64>) {}
 
-    /// Called at each start, with the means to look at the read lease at any time.
+    /// Called at each start, with a callback that reports the read lease.
     fn opened(&self, _lease: LeaseTerm) {}
 
-    /// Called when something rare has just happened. `sim/src/reached.rs` lists what must happen at least once in a
-    /// long sweep.
+    /// Called when a rare event has just happened. `sim/src/reached.rs` lists the events that must happen at least once
+    /// in a long run over many seeds.
     fn reached(&self, _what: &'static str) {}
 
-    /// Returns the fingerprint of this node's SQLite. `real` is the one of the process.
+    /// Returns the fingerprint of this node's SQLite. `real` is the program's real fingerprint, which the simulation
+    /// may replace.
     fn engine(&self, real: String) -> String {
         real
     }
 
-    /// Returns the highest format version that this node knows. `real` is the one of the process.
+    /// Returns the highest format version that this node knows. `real` is the program's real version, which the
+    /// simulation may replace.
     fn level(&self, real: u32) -> u32 {
         real
     }

@@ -8,8 +8,8 @@ use std::any::Any;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Bytes of the disk to keep free. With less free space, everything that can be refused is refused. This is enough for
-/// two segments of the log, and as much again for writes in progress.
+/// Disk space that is kept free, in bytes. With less free space, the node refuses all work that it may refuse. The
+/// amount is enough for two segments of the log, and as much again for writes in progress.
 pub const FREE_MIN: u64 = 32 << 20;
 
 /// How [`Disk::open`] opens a file.
@@ -45,8 +45,8 @@ pub trait File: Send + Sync {
     /// Makes content and size durable. After an error, writes since the last sync may be lost even if a second sync
     /// succeeds, so the node must stop.
     fn sync(&self) -> io::Result<()>;
-    /// Begins to write these bytes to the disk, and doesn't wait for that. They are no more durable than before. But a later
-    /// [`File::sync`] has less to do, and the syncs of other files don't have to wait for it.
+    /// Starts writing this range to the disk, without waiting for it. This doesn't make the bytes durable. But a later
+    /// [`File::sync`] has less to do, and doesn't delay the syncs of other files.
     fn begin_write(&self, _offset: u64, _length: u64) {}
     /// Cuts or extends (with zeros) to `length` bytes.
     fn set_len(&self, length: u64) -> io::Result<()>;
@@ -71,14 +71,15 @@ pub trait Disk: Send + Sync {
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Any + Send + Sync>>;
     /// Returns the properties of what is at `path`. Fails with `NotFound` if there is nothing.
     fn stat(&self, path: &Path) -> io::Result<Stat>;
-    /// Returns when the file or directory at `path` was created, in nanoseconds since 1970. A copy has another time.
-    /// `None` if there is nothing, or if the file system doesn't know.
+    /// Returns when the file or directory at `path` was created, in nanoseconds since 1970. A copy has a different
+    /// time. `None` if the path doesn't exist, or if the file system doesn't record that time.
     fn created(&self, _path: &Path) -> Option<u64> {
         None
     }
     /// Renames a file. Replaces `to` if it exists.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
-    /// Gives the file at `from` the second name `to`, which must be free. Where there are no hard links, `to` is a durable copy.
+    /// Creates the hard link `to`, which must not exist, to the file at `from`. Where hard links aren't possible, `to`
+    /// is a durable copy.
     fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
         link_by_copy(self, from, to)
     }
@@ -107,22 +108,24 @@ pub trait Disk: Send + Sync {
     }
 }
 
-/// Whether an operation failed because the disk takes no more data: it is full or read-only, or a quota or the limit on the
-/// size of files is reached.
+/// Whether an operation failed because the disk accepts no more data: it is full or read-only, or a quota or the limit
+/// on the size of files is reached.
 pub fn is_full(error: &io::Error) -> bool {
     use io::ErrorKind::{FileTooLarge, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
     matches!(error.kind(), StorageFull | QuotaExceeded | FileTooLarge | ReadOnlyFilesystem)
 }
 
-/// Returns why the disk takes no more data; `None` if it does. `database` is the directory with the largest files. The free
-/// space alone doesn't tell, because there may be a quota. So this also writes a file into the directory `temporary`.
+/// Returns why the disk accepts no more data; `None` if it does accept data. `database` is the directory with the
+/// largest files. The free space alone doesn't show a quota, so this also tries to allocate a file in the directory
+/// `temporary`.
 pub fn shortage(disk: &dyn Disk, database: &Path, temporary: &Path) -> Option<io::Error> {
     if disk.free_space(database).is_ok_and(|free| free < FREE_MIN) {
         return Some(io::ErrorKind::StorageFull.into());
     }
     let path = temporary.join("space-0");
     let tried = disk.open(&path, Open::Create).and_then(|file| file.allocate(FREE_MIN));
-    // It takes the space that is short, so a disk error mustn't leave it there until the next start.
+    // Try twice to remove the file. It occupies scarce space, so a disk error must not leave it there until the next
+    // start.
     let _ = disk.remove(&path).or_else(|_| disk.remove(&path));
     tried.err().filter(is_full)
 }
@@ -168,7 +171,7 @@ pub fn read_small(disk: &dyn Disk, path: &Path) -> io::Result<Option<Vec<u8>>> {
     Ok(Some(bytes))
 }
 
-/// Replaces a small file in one step: writes a temporary file, syncs it, renames it, and syncs the directory. Then the
+/// Replaces a small file atomically: writes a temporary file, syncs it, renames it, and syncs the directory. Then the
 /// new content is durable. A crash before that leaves the old content.
 pub fn replace_small(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
     let directory = path.parent().expect("a file has a directory");

@@ -14,8 +14,8 @@ pub trait Host: Send + Sync {
     fn memory(&self) -> u64 {
         u64::MAX
     }
-    /// Returns how many more bytes of memory the limits of this process allow it to reserve now. Control groups don't
-    /// count here, because they limit only what is used.
+    /// Returns how many more bytes of memory this process may reserve under its resource limits. Limits of cgroups are
+    /// ignored here, because they count only memory that is used, not memory that is reserved.
     fn memory_left(&self) -> u64 {
         u64::MAX
     }

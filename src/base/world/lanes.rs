@@ -1,8 +1,10 @@
-//! Lanes run synchronous work (SQLite, files), one job after the other.
+//! A *lane* is a serial executor for blocking work, such as SQLite's or file I/O: it runs its jobs one after the other.
 //!
-//! In production a lane has a thread (`os/lanes`). The simulation runs a job inline, after a service time drawn
-//! from the seed. A submitted job always runs, even if its caller no longer waits. A job whose only purpose is its result can end early
-//! in that case: see [`Lane::call_cancellable`].
+//! In production a lane has a thread (`src/os/lanes.rs`). The simulation runs a job inline, after a delay that is drawn
+//! from the seed.
+//!
+//! A submitted job always runs, even if its caller no longer waits. A job whose only purpose is its result can end
+//! early in that case: see [`Lane::call_cancellable`].
 
 use std::cell::RefCell;
 use std::io;
@@ -12,7 +14,8 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 thread_local! {
-    /// Refers to the caller of the cancellable job that runs on this thread. `None`: no such job runs.
+    /// A weak reference to the caller of the cancellable job that runs on this thread. The job is cancelled when the
+    /// reference is dead. `None` if no cancellable job runs.
     static CALLER: RefCell<Option<Weak<()>>> = const { RefCell::new(None) };
 }
 
@@ -34,9 +37,9 @@ pub trait Jobs: Send + Sync {
     /// Queues `job` after the others.
     fn submit(&self, job: Job);
 
-    /// Queues a job that is usually short. If the lane has nothing else to do, the job may run on the thread of the task
-    /// that submits it, as soon as that task waits. A task that the job wakes may have to wait for the job's end, so it
-    /// should do that last.
+    /// Queues a job that is usually short. If the lane is idle, the job may run on the thread of the submitting task,
+    /// as soon as that task yields. A task that the job wakes may then be unable to run until the job ends, so the job
+    /// should wake tasks only as its last step.
     fn submit_quick(&self, job: Job) {
         self.submit(job);
     }
@@ -62,15 +65,16 @@ pub trait Lanes: Send + Sync {
         self.start(name)
     }
 
-    /// Returns lanes whose jobs may [wait](Lanes::wait), such as for an object store in the middle of a query. A job that waits holds up
-    /// only its own lane. `None`: there are no such lanes.
+    /// Returns lanes whose jobs may [block](Lanes::wait), for example to wait for an object store in the middle of a
+    /// query. A blocked job holds up only its own lane. `None` if this world has no such lanes.
     fn waiting(&self) -> Option<Arc<dyn Lanes>> {
         None
     }
 
-    /// Stops the calling job until a task completes or drops `signal`. Only for jobs on the lanes of [`Lanes::waiting`].
+    /// Blocks the calling job until a task sends `signal` or drops its sender. Only for jobs on the lanes of
+    /// [`Lanes::waiting`].
     fn wait(&self, signal: oneshot::Receiver<()>) {
-        // The caller finds out what the task has done.
+        // Both outcomes end the wait. The caller checks for itself what the task has done.
         let _ = signal.blocking_recv();
     }
 }
@@ -140,10 +144,12 @@ impl<S: Send + 'static> Lane<S> {
         self.begin(job).await.expect("a lane's job panicked")
     }
 
-    /// Like [`Lane::call`], for a job whose result nobody else needs. If the caller gives up, [`is_cancelled`] becomes true for the
-    /// job. SQLite then interrupts its statements, and its loops fail in [`check_cancelled`].
+    /// Like [`Lane::call`], for a job whose result only the caller needs. If the caller's future is dropped,
+    /// [`is_cancelled`] becomes true for the job. SQLite then interrupts the job's statements, and its loops fail in
+    /// [`check_cancelled`].
     ///
-    /// The job must report such a failure only through its result. It must not take it for a sign of a damaged file.
+    /// The job must report such a failure only through its result. In particular, it must not treat the failure as
+    /// evidence of a corrupt file.
     pub async fn call_cancellable<R: Send + 'static>(&self, job: impl FnOnce(&mut S) -> R + Send + 'static) -> R {
         let caller = Arc::new(());
         self.begin(cancellable(&caller, job)).await.expect("a lane's job panicked")

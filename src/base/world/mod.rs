@@ -1,7 +1,8 @@
 //! Everything that a node uses outside its own memory.
 //!
-//! The server uses these traits and nothing else. In production the operating system is behind them (`rqlite_os`). In the
-//! simulation it is turmoil's network, a paused clock, a faulty disk and a seed. There is no `cfg(sim)`.
+//! The server reaches the outside only through these traits. In production, the operating system implements them
+//! (`rqlite_os`). The simulation implements them with turmoil's network, a paused clock, a faulty disk and a seed.
+//! There is no `cfg(sim)`: both run the same server code.
 //!
 //! ```text
 //!   node, http, store, raft, db ──► World { clock, net, disk, entropy, lanes, host, chaos } ──► os | sim

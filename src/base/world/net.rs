@@ -28,7 +28,8 @@ pub trait Net: Send + Sync {
     fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>>;
     /// Connects to `address`. Has no timeout of its own.
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Stream>>>;
-    /// Whether somebody listens at `address`, and perhaps answers later. Has no timeout of its own.
+    /// Whether the port at `address` accepts connections, even if its server doesn't answer yet. Has no timeout of its
+    /// own.
     fn is_listening<'a>(&'a self, address: &'a str) -> BoxFuture<'a, bool> {
         Box::pin(async move { self.connect(address).await.is_ok() })
     }

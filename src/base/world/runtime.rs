@@ -14,7 +14,8 @@ use tokio::task::JoinHandle;
 
 /// Decides when the tasks of a process may run.
 pub trait Gate: Send + Sync {
-    /// Called before each step of each task. If it returns `Pending`, the task pauses, and is woken when it may go on.
+    /// Called before each poll of each task. If it returns `Pending`, the task pauses, and is woken when it may
+    /// continue.
     fn poll_pass(&self, cx: &mut Context<'_>) -> Poll<()>;
 }
 
@@ -47,8 +48,8 @@ where
     spawn_boxed(Box::pin(future))
 }
 
-/// tokio's task harness is compiled four times for each type of future. Behind the box, all tasks with the same result
-/// have one type.
+/// Spawns a boxed future, to save compile time. tokio's task harness is compiled four times for each type of future.
+/// With the box, all tasks with the same result type share one type of future.
 #[expect(clippy::disallowed_methods, reason = "all other tasks start here")]
 fn spawn_boxed<T: Send + 'static>(future: Pin<Box<dyn Future<Output = T> + Send>>) -> JoinHandle<T> {
     let future = SEED.scope(Cell::new(mix(draw_seed(), 0x9e37_79b9_7f4a_7c15)), future);
@@ -61,7 +62,8 @@ fn spawn_boxed<T: Send + 'static>(future: Pin<Box<dyn Future<Output = T> + Send>
     })
 }
 
-/// Runs `future` in the task that awaits the result. If that task stops waiting, the future goes on in a task of its own.
+/// Runs `future` to its end, even if the caller is cancelled. The future is polled in the awaiting task. If the
+/// returned future is dropped early, `future` continues in a task of its own.
 ///
 /// Unlike [`spawn`], this wakes no other thread in the usual case.
 pub fn run_to_its_end<T: Send + 'static>(future: impl Future<Output = T> + Send + 'static) -> impl Future<Output = T> {
@@ -89,7 +91,7 @@ pub fn draw_seed() -> u64 {
     SEED.with(|seed| seed.replace(mix(seed.get(), 0x6a09_e667_f3bc_c908)))
 }
 
-/// Returns another seed, as SplitMix64 does. With another `step`, the seeds that follow are others, too.
+/// Derives a new seed, as SplitMix64 does. A different `step` gives a different sequence of seeds.
 fn mix(seed: u64, step: u64) -> u64 {
     let mixed = seed.wrapping_add(step);
     let mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

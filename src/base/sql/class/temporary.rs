@@ -1,4 +1,4 @@
-//! Follows which temporary tables, views and triggers a row of statements creates and drops.
+//! Tracks which temporary tables, views and triggers a sequence of statements creates and drops.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,11 +35,11 @@ impl TemporaryObjects {
         first_statement(sql).created_temporary().is_some()
     }
 
-    /// Follows the first statement of `sql`.
+    /// Updates the objects with the effect of the first statement of `sql`.
     pub fn follow(&mut self, sql: &str) {
         let mut statement = first_statement(sql);
         if statement.take("ROLLBACK") {
-            // It may have undone any of them. Only SQLite knows which.
+            // A rollback may have undone any of the objects, and only SQLite knows which, so forget them all.
             *self = Self::default();
         } else if statement.take("DROP") {
             self.drop(&mut statement);
@@ -82,7 +82,8 @@ impl TemporaryObjects {
         self.remove(&table).then(|| _ = self.objects.insert(("table", name)))
     }
 
-    /// Returns whether the object was a temporary one. Without a schema, SQLite looks there first.
+    /// Removes the object, and returns whether it was a temporary one. SQLite looks up a name without a schema in
+    /// `temp` first.
     fn remove(&mut self, named: &Named) -> bool {
         named.schema.as_ref().is_none_or(|schema| schema == "temp") && self.objects.remove(&named.object)
     }
