@@ -17,33 +17,35 @@ pub struct Applied {
     pub foreign_keys: bool,
     /// Whether foreign keys are enforced after a load.
     pub foreign_keys_default: bool,
-    /// Whether streams enforce foreign keys by default. Otherwise they begin with the value of `foreign_keys`.
+    /// Whether Hrana streams enforce foreign keys by default. If false, a stream begins with the value of
+    /// `foreign_keys`.
     pub stream_foreign_keys: bool,
-    /// The mode that the last `PRAGMA auto_vacuum` has asked for. The next VACUUM gives it to the database.
+    /// The mode that the last `PRAGMA auto_vacuum` has asked for. The next VACUUM applies this mode to the database.
     pub next_auto_vacuum: Option<u32>,
     /// Fingerprint ([`rqlite_storage::db::fingerprint::fingerprint`]) of the SQLite that the cluster has agreed on.
     pub fingerprint: String,
-    /// Index of the entry that required another SQLite, where the archive's timeline ends. If there were several since the last
-    /// archived entry, this is the first of them.
+    /// Index of the entry that switched the cluster to another SQLite. The log archive's timeline ends at that entry.
+    /// If there were several switches since the last archived entry, this is the index of the first.
     pub fingerprint_since: u64,
     pub cluster_id: String,
-    /// Names the cluster's current incarnation. A boot and a recovery each begin a new one.
+    /// Name of the cluster's current incarnation. Each boot and each recovery begins a new incarnation.
     pub incarnation: String,
     /// The last entry that changed the database.
     pub last_change: Option<LogId>,
-    /// The log up to here is discarded: a boot has replaced the database without the log. These entries don't lead to
-    /// the database's content, so they must not be sent to any node (docs/design/hazards.md#h12).
+    /// Entries up to here are discarded, because a boot has replaced the database without going through the log.
+    /// Replaying these entries wouldn't produce the current database, so they must not be sent to any node
+    /// (docs/design/hazards.md#h12).
     pub discarded_by_boot: Option<LogId>,
-    /// Membership entries in the log up to here are discarded: a recovery (`raft/peers.json`) has set the members on
-    /// this node instead.
+    /// Membership entries up to here are ignored, because a recovery (`raft/peers.json`) has set the members on this
+    /// node directly.
     pub recovered: Option<LogId>,
     /// Identifies the recovery that is under way on this node; empty if there is none.
     pub recovering: String,
-    /// Indexes of the entries that an operator wants skipped (`-skip-entry`), in ascending order. Some may still be to
-    /// come.
+    /// Indexes of the entries that an operator wants skipped (`-skip-entry`), in ascending order. Some of these entries
+    /// may not have been reached yet.
     pub skipped: Vec<u64>,
-    /// SHA-256 of the file that was loaded last, in hexadecimal digits. It tells from which backup the database was
-    /// restored.
+    /// SHA-256 of the file that was loaded last, in hexadecimal digits. The checksum identifies the backup from which
+    /// the database was restored.
     pub loaded_sha256: String,
     /// Whether changes of rows are recorded ([`rqlite_storage::changes`]).
     pub captures: bool,
@@ -76,7 +78,7 @@ impl Applied {
         ClusterInfo { cluster_id, incarnation, skipped, format_version: level }
     }
 
-    /// Decodes the state from `db.state`. No bytes mean that nothing was applied yet.
+    /// Decodes the state from `db.state`. Empty `bytes` mean that nothing was applied yet.
     pub fn decode(bytes: &[u8]) -> Result<Self, convert::Error> {
         proto::Applied::decode(bytes)?.try_into()
     }

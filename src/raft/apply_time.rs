@@ -1,13 +1,13 @@
-//! Measures how long the writer has lately needed for one entry.
+//! Measures the recent average time that the writer needs to apply one entry.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The average covers one to two periods of this length, so it soon forgets a single long statement.
+/// The average covers one to two periods of this length, so a single long statement affects it only briefly.
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// The average time for one entry. It stays as it is while nothing is applied.
+/// The average time for one entry. The average doesn't decay while nothing is applied.
 #[derive(Default)]
 pub(crate) struct ApplyTime {
     current: Sum,
@@ -22,7 +22,7 @@ struct Sum {
 }
 
 impl ApplyTime {
-    /// Notes that the writer has just applied a batch of `entries`, which it got at the time `began`.
+    /// Records that the writer has just applied a batch of `entries`, which was submitted at the time `began`.
     pub(crate) fn note(&mut self, entries: u32, began: Instant) {
         let now = Instant::now();
         let age = now - *self.current_since.get_or_insert(now);

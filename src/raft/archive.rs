@@ -1,6 +1,8 @@
-//! The format of entries in the log archive (PITR): each entry's command, without changes of membership.
+//! The format of entries in the log archive, which serves point-in-time recovery (PITR). The archive stores the command
+//! of each entry, but no membership changes.
 //!
-//! Each entry is the length of its head (4 bytes, little-endian), the head, and the bytes of its command.
+//! An archived entry consists of the length of its head (4 bytes, little-endian), the head, and the bytes of its
+//! command.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +21,7 @@ use rqlite_storage::command::writes;
 pub struct Archived {
     pub term: u64,
     pub index: u64,
-    /// The encoded command. `None`: the entry has none, or was skipped (`-skip-entry`).
+    /// The encoded command. `None` if the entry has no command, or was skipped (`-skip-entry`).
     pub command: Option<Bytes>,
 }
 
@@ -33,7 +35,7 @@ pub enum Damaged {
 }
 
 impl Archived {
-    /// Converts `entry` for the archive. If it is in `skipped`, it loses its command.
+    /// Converts `entry` for the archive. If its index is in `skipped`, the command is omitted.
     pub fn of(entry: Entry, skipped: &Arc<[u64]>) -> Self {
         let LogId { leader_id, index } = entry.log_id;
         let command = match entry.payload {
@@ -84,7 +86,7 @@ pub struct Decoder {
 }
 
 impl Decoder {
-    /// Returns a decoder that truncates commands to `command_max` bytes, and so takes little memory.
+    /// Returns a decoder that truncates commands to `command_max` bytes, to limit its memory use.
     pub fn cutting(command_max: usize) -> Self {
         Self { command_max: Some(command_max), ..Self::default() }
     }
@@ -96,7 +98,7 @@ impl Decoder {
         self.buffer.extend_from_slice(&bytes[left_out..]);
     }
 
-    /// Whether nothing is left over.
+    /// Whether the decoder holds no unread bytes, and isn't in the middle of an entry.
     pub fn is_empty(&self) -> bool {
         self.buffer.is_empty() && self.head.is_none() && self.surplus == 0
     }

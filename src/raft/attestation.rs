@@ -1,9 +1,10 @@
-//! Lets the nodes of a cluster prove to each other that they have the same data (`docs/design/attestation.md`).
+//! Lets the nodes of a cluster verify that they have the same data (`docs/design/attestation.md`).
 //!
-//! Each node keeps a running digest of each statement's result, and of the content of the pages that the
-//! leader asks for. The digest is a part of the replicated state, so it is stored and travels with it. Whatever happened
-//! differently on two nodes, from that entry on their digests differ. The leader asks all nodes for their digest after the
-//! same entry, and compares the answers.
+//! Each node keeps a running digest over the result of every statement, and over the content of the pages that the
+//! leader asks it to inspect. The digest is part of the replicated state, so checkpoints and snapshots include it. If
+//! an entry has a different effect on two nodes, their digests differ from that entry on. The leader asks all nodes for
+//! their digest after the same entry, and compares the answers. The results of this comparison are the leader's
+//! *findings*, which it sends to the followers with each append.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -24,13 +25,14 @@ pub type Digest = [u8; 32];
 /// The first format version that has digests.
 pub const FORMAT_VERSION_MIN: u32 = 3;
 
-/// The first format version in which the digest begins anew when a load or a boot replaces the database.
+/// The first format version in which the digest is reset when a load or a boot replaces the database.
 pub(crate) const FORMAT_VERSION_OF_RESTARTS: u32 = 8;
 
 /// The digest before the first entry that is covered.
 pub const INITIAL_DIGEST: Digest = [0; 32];
 
-/// Number of entries whose digests are kept. When the leader asks for one, the others may already be a little further.
+/// Number of recent entries whose digests are kept. A history is needed because a node may already have applied later
+/// entries when the leader asks for a digest.
 const RECENT_MAX: usize = 1024;
 
 /// The digest after the entry at `index`.
@@ -55,7 +57,7 @@ struct Digests {
 }
 
 impl Attestation {
-    /// Notes digests of this node, in the order of their entries.
+    /// Records digests of this node, in the order of their entries.
     pub(crate) fn record(&self, marks: &[IndexedDigest]) {
         let mut state = self.state();
         let index = state.findings.wanted;
@@ -65,7 +67,7 @@ impl Attestation {
         state.recent.extend(marks);
     }
 
-    /// Forgets the digests so far, because they belong to another database.
+    /// Forgets all recorded digests, because they belong to a database that has been replaced.
     pub(crate) fn restart(&self) {
         let mut state = self.state();
         state.recent.clear();
@@ -88,7 +90,7 @@ impl Attestation {
         self.state().findings.clone()
     }
 
-    /// Returns what this node tells its followers, if it leads.
+    /// Returns the findings that this node sends to its followers while it leads.
     pub(crate) fn findings_to_send(&self) -> Findings {
         let state = self.state();
         Findings { needs_database: state.needs_database, ..state.findings.clone() }
@@ -98,7 +100,8 @@ impl Attestation {
         self.state().needs_database = needs_database;
     }
 
-    /// Stores the findings from a message of the leader. A leader that was restarted has compared nothing yet.
+    /// Stores the findings from a message of the leader. A restarted leader hasn't compared anything yet, so earlier
+    /// results are kept where the message has none.
     pub(crate) fn receive_findings(&self, findings: Findings) {
         self.update(|known| {
             let before = std::mem::replace(known, findings);
@@ -130,23 +133,25 @@ impl Attestation {
     }
 }
 
-/// Returns the digest after the entry at `index`, whose outcome is `response`. `loaded` is the checksum of the file that was
-/// loaded last.
+/// Returns the digest after the entry at `index`, whose outcome is `response`. `loaded` is the checksum of the file
+/// that was loaded last.
 ///
-/// The texts of errors aren't included, because another version may word them differently. Neither are timings.
+/// The digest doesn't include error messages, because another release may word them differently. It doesn't include
+/// timings either.
 pub(crate) fn after_entry(before: &Digest, index: u64, response: &Response, loaded: &str) -> Digest {
     let mut sha256 = Sha256::new_with_prefix(before);
     sha256.update(index.to_le_bytes());
     let Response::Executed(executed) = response else {
         if let Response::Vacuumed(vacuumed) = response {
-            // Two files with the same content may still differ in their pages.
+            // Include the page counts, because two files with the same rows may still differ in their pages.
             let numbers = vacuumed.as_ref().map_or([0; 2], |vacuumed| [vacuumed.pages, vacuumed.free]);
             sha256.update(numbers.map(u32::to_le_bytes).as_flattened());
         }
         sha256.update(loaded);
         return sha256.finalize().into();
     };
-    // The numbers in the answers aren't used: they may come from the requests before, which a node forgets when it restarts.
+    // The counts in the individual results aren't used. They can be left over from earlier requests, which a node
+    // forgets when it restarts, so they may differ between healthy nodes.
     sha256.update(executed.counts.map(i64::to_le_bytes).as_flattened());
     sha256.update([u8::from(executed.error.is_some())]);
     let kind = |result: &StatementResult| match result {

@@ -9,7 +9,7 @@ fn main() {
     prost_build::Config::new()
         // Fields of type `bytes` become `Bytes`, which share the buffer that they were read into instead of copying it.
         .bytes(["."])
-        // This field is large. Without a box, every request would take as much memory as one with this field.
+        // This field is large. Without a box, every kind of request would take as much memory as a snapshot request.
         .boxed(".rqlite.raft.InstallSnapshot.applied")
         .compile_fds(descriptors)
         .expect("the protobuf files compile");

@@ -1,5 +1,6 @@
-//! Raft, as `store` uses it. [`Raft`] proposes entries, changes the members and purges the log; [`RaftState`] tells what it
-//! knows. Only `src/raft` sees openraft, the library behind them.
+//! The interface through which `src/store` uses Raft. [`Raft`] proposes entries, changes the membership and purges the
+//! log. [`RaftState`] shows the node's current Raft state. Both wrap the library openraft, which no code outside
+//! `src/raft` uses.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -39,8 +40,8 @@ pub enum Error {
     /// This node doesn't lead. Only this error guarantees that nothing was proposed (`docs/design/hazards.md#h14`).
     #[error("this node doesn't lead")]
     NotLeader,
-    /// Another leader has removed the entry from this node's log, or only other nodes can apply it. It may be committed
-    /// all the same.
+    /// The outcome is unknown, and the entry may still be committed. Either another leader has removed the entry from
+    /// this node's log, or this node had to skip the entry and only other nodes apply it.
     #[error("the entry was removed from the log")]
     Discarded,
     #[error(transparent)]
@@ -72,7 +73,7 @@ pub struct StartOptions<'a> {
     pub heartbeat_timeout: Duration,
     /// A candidate waits this long before it asks again.
     pub election_timeout: Duration,
-    /// How long a leader that no quorum answers may rely on being the leader.
+    /// How long a leader may rely on its leadership without a new answer from a quorum.
     pub lease_timeout: Duration,
     pub client: peer::Client,
     /// Whether snapshots are compressed on their way to other nodes.
@@ -86,7 +87,7 @@ pub struct StartOptions<'a> {
 #[derive(Clone)]
 pub struct Raft {
     pub(super) core: openraft::Raft<TypeConfig, StateMachine>,
-    /// Cached, because each request reads it.
+    /// Receiver of openraft's metrics. It is kept here because each request reads it.
     state: WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
     pub log: Log,
     pub machine: Lane<Machine>,
@@ -103,7 +104,7 @@ pub struct Proposed {
     pub response: Response,
 }
 
-/// Watches this node's role, its term and the members. Unlike [`RaftState`], it doesn't change with each entry.
+/// Watches this node's role, its term and the membership. Unlike [`RaftState`], these don't change with each entry.
 pub struct RoleWatcher(WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>);
 
 impl Raft {
@@ -112,7 +113,7 @@ impl Raft {
         Box::pin(async move {
             let StartOptions { world, node_id, heartbeat_timeout, election_timeout, lease_timeout, .. } = start;
             let StartOptions { client, compresses, mut log, machine, on_fatal, .. } = start;
-            // If the node stopped right after a boot, the log that the boot discarded may still be on the disk.
+            // If the node stopped right after a boot, the entries that the boot discarded may still be on disk.
             if let Some(void) = machine.applied().discarded_by_boot {
                 log.purge_durably(void).await?;
             }
@@ -132,7 +133,7 @@ impl Raft {
             let source = SnapshotSender { world: world.clone(), machine: machine.clone(), outgoing, compresses };
             let elections = Elections::new(heartbeat_timeout, election_timeout);
             let network = Network::new(client, source, attestation, (heartbeat_timeout, lease_timeout), elections);
-            // See `elections`.
+            // openraft's election timer is off, because `src/raft/elections.rs` decides when to start an election.
             let config = Config { enable_elect: false, ..config(heartbeat_timeout, lease_timeout) };
             let config = Arc::new(config.validate()?);
             let core = openraft::Raft::new(node_id.into(), config, network.clone(), log.clone(), state_machine.clone())
@@ -143,7 +144,7 @@ impl Raft {
         })
     }
 
-    /// Returns how long the writer has lately needed for one entry, on average.
+    /// Returns the recent average time that the writer needs to apply one entry.
     pub fn apply_time(&self) -> Duration {
         self.state_machine.apply_time.lock().average()
     }
@@ -158,8 +159,8 @@ impl Raft {
         self.state().role() == Role::Leader
     }
 
-    /// Returns the members as the last membership entry in the log names them. This asks Raft's core, because the
-    /// [`RaftState`] is empty until the core runs.
+    /// Returns the membership from the last membership entry in the log. This asks openraft's core task instead of
+    /// reading [`RaftState`], which is empty until that task runs.
     pub async fn membership(&self) -> Result<StoredMembership, Error> {
         Ok(self.core.with_raft_state(|state| (**state.membership_state.effective()).clone()).await?)
     }
@@ -169,8 +170,8 @@ impl Raft {
         self.core.config().max_payload_entries
     }
 
-    /// Writes an entry, and waits until it is applied here. If this node loses its quorum meanwhile, this waits until it
-    /// has one again.
+    /// Writes an entry, and waits until it is applied on this node. If the node loses its quorum meanwhile, the call
+    /// keeps waiting until the node has a quorum again.
     pub async fn propose(&self, payload: Payload) -> Result<Proposed, Error> {
         let written = self.core.client_write(payload).await?;
         fail_if_passed_over(Proposed { index: written.log_id.index, response: written.data })
@@ -196,8 +197,8 @@ impl Raft {
         }))
     }
 
-    /// Lets a quorum confirm that this node leads. Then waits until everything committed so far is applied here, unless
-    /// `is_up_to_date` returns true for the confirmed term.
+    /// Has a quorum confirm that this node leads. Then waits until everything committed so far is applied on this node,
+    /// unless `is_up_to_date` returns true for the confirmed term.
     pub async fn confirm_leadership(&self, is_up_to_date: impl FnOnce(u64) -> bool) -> Result<(), Error> {
         let confirmed = self.core.get_read_linearizer(self.read_index()).await?;
         if !is_up_to_date(confirmed.read_log_id().log_id().leader_id.term) {
@@ -206,24 +207,25 @@ impl Raft {
         Ok(())
     }
 
-    /// Lets a quorum confirm that this node leads. It may still have to apply what was committed before.
+    /// Has a quorum confirm that this node leads. Doesn't wait until the committed entries are applied.
     pub async fn confirm_quorum(&self) -> Result<(), Error> {
         self.core.get_read_linearizer(self.read_index()).await.map(drop)?;
         Ok(())
     }
 
-    /// Returns the options for a confirmation by a quorum. It may have to wait for the heartbeat before its own, so openraft's default
-    /// of one lease is too short between distant nodes.
+    /// Returns the options for a confirmation by a quorum. The confirmation's heartbeat may first have to wait for the
+    /// answer to the previous heartbeat, so openraft's default timeout of one lease is too short between distant nodes.
     fn read_index(&self) -> LinearizerOption {
         LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(4 * self.write_window())
     }
 
-    /// Returns for how long Raft accepts writes after it has sent a message that a quorum has answered.
+    /// Returns the *write window*: how long the leader accepts writes after it has sent a message that a quorum has
+    /// answered.
     pub fn write_window(&self) -> Duration {
         Duration::from_millis(self.core.config().election_timeout_max)
     }
 
-    /// Applies what this node has passed over, if it may.
+    /// Applies the entries that this node has skipped, if it is able to by now (`src/raft/machine/passed_over.rs`).
     pub async fn catch_up(&self) -> io::Result<()> {
         self.state_machine.catch_up().await
     }
@@ -255,7 +257,8 @@ impl Raft {
     }
 }
 
-/// Returns an error if this node can't know the response to an entry, because another node applies it.
+/// Returns an error if this node has skipped the entry. Only other nodes apply such an entry, so this node can't know
+/// its result.
 fn fail_if_passed_over(proposed: Proposed) -> Result<Proposed, Error> {
     if proposed.response == Response::PassedOver { Err(Error::Discarded) } else { Ok(proposed) }
 }
@@ -267,11 +270,12 @@ impl Raft {
         Ok(self.core.trigger().elect(false).await?)
     }
 
-    /// Asks the voter `to` to take over leadership, and returns the term that this ends. From now on this node accepts no
-    /// writes in that term, even if `to` doesn't answer. The other voters then elect a leader after the heartbeat timeout.
+    /// Asks the voter `to` to take over leadership, and returns the term that the transfer ends. From now on this node
+    /// accepts no writes in that term, even if `to` doesn't answer. If `to` doesn't take over, the other voters elect a
+    /// leader after the heartbeat timeout.
     pub async fn transfer_leadership(&self, to: NodeId) -> Result<u64, Error> {
         self.core.trigger().transfer_leader(to).await?;
-        // Raft's core answers this after it has begun to hand over.
+        // openraft's core handles requests in order, so it answers this request only after the transfer has begun.
         let term = self.core.with_raft_state(|state| state.vote_ref().leader_id.term).await?;
         self.network.elections.note_transfer(term);
         Ok(term)
@@ -285,7 +289,8 @@ impl Raft {
 
 /// Members.
 impl Raft {
-    /// Sends the last checkpoint to the member `id`, which had to pass over entries.
+    /// Sends the last checkpoint to the member `id`, which has skipped entries and therefore lacks the current
+    /// database.
     pub async fn share_database(&self, id: &str) -> Result<(), Error> {
         let id = NodeId::from(id);
         let vote = self.core.with_raft_state(|state| state.vote_ref().clone()).await?;
@@ -294,7 +299,7 @@ impl Raft {
         Ok(self.network.share_database(id, &node, vote).await?)
     }
 
-    /// Forms a cluster of `members`, which all get a vote. Does nothing if this node has already been part of a cluster,
+    /// Forms a cluster in which all `members` are voters. If this node has already been part of a cluster, does nothing
     /// and returns false.
     pub async fn initialize(&self, members: BTreeMap<NodeId, Node>) -> Result<bool, Error> {
         match self.core.initialize(members).await {
@@ -304,8 +309,8 @@ impl Raft {
         }
     }
 
-    /// Replaces the members `current`. Returns false if that has to be tried again: the members aren't `current` any
-    /// more, or they can't be changed yet.
+    /// Replaces the membership `current` with `next`. Returns false if the caller has to retry, because the membership
+    /// is no longer `current` or can't be changed yet.
     pub fn change_members<'a>(
         &'a self,
         current: &'a StoredMembership,
@@ -330,19 +335,20 @@ impl Raft {
     }
 }
 
-/// Checkpoints. openraft calls them snapshots, and purges the log only up to one that it knows of.
+/// Checkpoints. openraft calls them snapshots, and purges the log only up to a snapshot that it has been told of.
 impl Raft {
     /// Tells Raft of the checkpoint at `index`, and waits until Raft knows of it.
     pub async fn register_checkpoint(&self, index: u64, timeout: Duration) -> Result<(), Error> {
         self.register(index, timeout, "registering the checkpoint").await
     }
 
-    /// Purges the log up to `index`, some time after this call.
+    /// Asks Raft to purge the log up to `index`. Returns before the purge is done.
     pub async fn purge(&self, index: u64) -> Result<(), Error> {
         Ok(self.core.trigger().purge_log(index).await?)
     }
 
-    /// Purges the log up to the boot at `index`, of which there is a checkpoint. `timeout` is for each of the two steps.
+    /// Purges the log up to the boot at `index`, for which a checkpoint must exist. `timeout` applies separately to
+    /// registering the checkpoint and to the purge.
     pub async fn purge_before_boot(&self, index: u64, timeout: Duration) -> Result<(), Error> {
         self.register(index, timeout, "registering the boot").await?;
         self.purge(index).await?;
@@ -366,7 +372,7 @@ impl RoleWatcher {
         state.state.is_leader().then_some(state.vote.leader_id.term)
     }
 
-    /// Whether this node is in the last membership of its log, and whether it is in the last committed one.
+    /// Whether this node is in the last membership of its log, and whether it is in the last committed membership.
     pub fn is_member(&self) -> [bool; 2] {
         let state = self.0.borrow_watched();
         [&state.membership_config, &state.committed_membership_config]
@@ -383,13 +389,13 @@ impl RoleWatcher {
 pub(super) fn config(heartbeat_timeout: Duration, lease_timeout: Duration) -> Config {
     let heartbeat_ms = heartbeat_timeout.as_millis() as u64;
     let lease_ms = lease_timeout.as_millis() as u64;
-    // A second heartbeat must still be answered within the lease.
+    // Two fifths of the lease, so that a second heartbeat can still be answered before the lease expires.
     let heartbeat_interval = (lease_ms * 2 / 5).max(1);
-    // openraft's own election timer is off, so only the upper end of its range matters. It has two meanings:
-    // - A follower votes for nobody else for this long after it has heard from its leader. So it must be at least the lease, and
-    //   should be over when the first follower asks for votes.
-    // - A leader accepts writes for this long after it has sent a heartbeat that a quorum has answered. It sends the next heartbeat only
-    //   after the answer, so this should be more than two round trips.
+    // openraft's own election timer is off, so only `election_timeout_max` matters. openraft uses it for two purposes:
+    // - A follower refuses its vote to other candidates for this long after it has heard from its leader. The value
+    //   must therefore be at least the lease. It should also have passed when the first follower asks for votes.
+    // - A leader accepts writes for this long after it has sent a heartbeat that a quorum has answered. The next
+    //   heartbeat is sent only after that answer, so the value should be more than two round trips.
     let election_timeout_max = (heartbeat_ms * 19 / 20).max(lease_ms).max(heartbeat_interval + 2);
     let election_timeout_min = (election_timeout_max * 3 / 4).max(heartbeat_interval + 1);
     Config {
@@ -401,25 +407,26 @@ pub(super) fn config(heartbeat_timeout: Duration, lease_timeout: Duration) -> Co
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
         enable_pre_vote: Some(true),
-        // The channel needs a slot for each step of the commit index. If it were full, Raft's core would block. But the
-        // node has to go on voting and following while it applies a long statement or waits for disk space.
+        // Each advance of the commit index takes a slot in this channel, and a full channel would block openraft's
+        // core. The channel is huge because the node must keep voting and following while it applies a long statement
+        // or waits for disk space.
         state_machine_channel_size: Some(1 << 24),
-        // Otherwise a leader that restarts would begin a new term at once, without a pre-vote. That would depose a successor that
-        // the others have elected meanwhile.
+        // With this option, a restarted leader would begin a new term at once, without a pre-vote. The new term would
+        // depose a successor that the other nodes have elected meanwhile.
         enable_leader_restore: Some(false),
         ..Default::default()
     }
 }
 
-/// Requires that the members are still `current`.
+/// Returns the precondition that the membership is still `current`.
 fn unchanged(current: &StoredMembership) -> Precondition<TypeConfig> {
     Precondition::LastMembershipLogId { last_membership_log_id: *current.log_id() }
 }
 
 type WriteError = RaftError<TypeConfig, ClientWriteError<TypeConfig>>;
 
-/// Returns whether the members were changed. If not, the change may be tried again: the precondition ensures that it
-/// isn't done twice.
+/// Returns whether the membership was changed. If it wasn't, a retry is safe, because the precondition keeps the change
+/// from being made twice.
 fn is_changed(result: Result<ClientWriteResponse<TypeConfig>, WriteError>) -> Result<bool, Error> {
     use ChangeMembershipError::{InProgress, UncommittedLeaderLog};
     match result {

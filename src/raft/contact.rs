@@ -1,4 +1,4 @@
-//! When this node has last heard from the leader, and whether it can call the leader in turn.
+//! Tracks when this node last heard from the leader, and whether this node can open connections to the leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +29,7 @@ impl Contact {
         self.0.lock().heard.map_or(0, |(_, index)| index)
     }
 
-    /// Notes the id of a leader that this node has failed to call, or `None` after a call has succeeded.
+    /// Records the id of a leader that this node has failed to call, or `None` after a call has succeeded.
     pub fn set_unreachable(&self, leader: Option<&str>) {
         self.0.lock().unreachable = leader.map(String::from);
     }
@@ -39,8 +39,8 @@ impl Contact {
         self.0.lock().unreachable.as_deref() == Some(leader)
     }
 
-    /// Notes a message that arrived from the leader at `arrived`. Messages are noted when they are answered, and answers
-    /// wait for the disk, so the calls may come in any order.
+    /// Records a message that arrived from the leader at `arrived`. A message is recorded when it is answered, and some
+    /// answers wait for the disk, so the calls may be out of order. Only the message that arrived last is kept.
     pub(super) fn heard(&self, arrived: Instant, commit_index: u64) {
         let last = &mut self.0.lock().heard;
         if last.is_none_or(|(at, _)| at <= arrived) {

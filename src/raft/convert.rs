@@ -1,8 +1,8 @@
-//! Converts openraft's types to and from the protobuf messages of `raft.proto`, which the log, the vote file and
-//! `db.state` hold.
+//! Converts openraft's types to and from the protobuf messages of `src/raft/raft.proto`, which are stored in the log,
+//! the vote file and `db.state`.
 //!
-//! A `LogId` is a term and an index. It doesn't name the leader, since in Raft a term has only one. The field
-//! `LogId.leader` in the protobuf stays empty.
+//! A `LogId` is a term and an index. It doesn't name the leader, since in Raft a term has only one leader. The protobuf
+//! field `LogId.leader` therefore stays empty.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -9,7 +9,7 @@ use super::types::TypeConfig;
 use rqlite_base::world::runtime::draw_seed;
 
 impl Raft {
-    /// Asks for votes whenever that is due. Returns when Raft stops.
+    /// Starts a pre-vote whenever one is due. Returns when Raft stops.
     pub async fn hold_elections(&self) {
         let (started, mut changes) = (Instant::now(), self.watch_role());
         let mut spread = draw_spread();
@@ -17,11 +17,13 @@ impl Raft {
             if due.is_some_and(|due| due <= Instant::now()) {
                 self.network.elections.note_pre_vote();
                 spread = draw_spread();
-                // Only a voter does anything. If Raft has stopped, the loop's condition notices it.
+                // The trigger does nothing on a non-voter. An error means that Raft has stopped, which the loop's
+                // condition detects.
                 let _ = self.core.trigger().elect(true).await;
                 continue;
             }
-            // A new leader makes the wait shorter than it was for a candidate.
+            // Check again after one heartbeat timeout at the latest. If a leader appears meanwhile, the wait for a
+            // follower applies, which can be shorter than the current wait.
             let again = Instant::now() + self.network.elections.heartbeat_timeout;
             if timeout_at(due.map_or(again, |due| due.min(again)), changes.next()).await == Ok(false) {
                 return;
@@ -29,13 +31,14 @@ impl Raft {
         }
     }
 
-    /// Returns when this node is to ask for votes, as things are now; `None` if it leads.
+    /// Returns when this node should ask for votes, given its current state; `None` if it leads.
     async fn next_election(&self, started: Instant, spread: f64) -> Result<Option<Instant>, Fatal<TypeConfig>> {
         let elections = &self.network.elections;
         let state = self.core.with_raft_state(|it| (it.vote_ref().clone(), it.vote_last_modified(), it.server_state));
         let (vote, renewed, role) = state.await?;
-        // A leader ignores `trigger().elect`. After a failed transfer it may be the only node that can win, and only openraft's own
-        // timer can make it try.
+        // openraft ignores `trigger().elect` on a leader. After a failed transfer, however, that leader may be the only
+        // node that can win an election. Only openraft's own timer can make it a candidate, so the timer is enabled in
+        // this case.
         let needs_timer = role.is_leader() && elections.has_transfer_failed(vote.leader_id.term);
         if needs_timer != self.core.runtime_config().is_elect_enabled() {
             self.core.runtime_config().elect(needs_timer);
@@ -52,7 +55,7 @@ impl Raft {
     }
 }
 
-/// Returns a random number from 1 to 1.25.
+/// Returns a random factor from 1 to 1.25, which adds jitter to the election timeouts.
 fn draw_spread() -> f64 {
     1.0 + draw_seed() as f64 / u64::MAX as f64 / 4.0
 }

@@ -1,8 +1,9 @@
 //! Decides when this node asks for votes.
 //!
-//! openraft has a timer for that, but it is switched off. It derives all its times from one range, whose upper end is also the time
-//! within which a quorum must have answered for a leader to accept writes. A range that is long enough for distant nodes would make
-//! every failover slow. `docs/design/replication.md#elections` has the whole picture.
+//! openraft has its own election timer, but that timer is switched off. openraft derives all its timeouts from one
+//! range. The upper end of that range is also the time within which a quorum must have answered for the leader to
+//! accept writes. A range that is long enough for distant nodes would therefore make every failover slow.
+//! `docs/design/replication.md#elections` explains the design.
 //!
 //! | the node's state | it asks for votes after |
 //! |---|---|
@@ -10,7 +11,11 @@
 //! | it has asked for votes | the election timeout |
 //! | it has voted for another candidate, or has yielded to one | the election timeout and two heartbeat timeouts |
 //!
-//! Each wait is up to a quarter longer, at random. It begins only when the node's vote is durable, so that a slow disk doesn't use it up.
+//! A *rival* is another node that asks for votes. To *yield* means to hold back this node's own candidacy so that the
+//! rival can win ([`Elections::consider_yielding`]).
+//!
+//! Each wait is made up to a quarter longer, at random. A wait begins only when the node's vote is durable, so that a
+//! slow fsync doesn't use up the wait.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -33,13 +38,13 @@ pub(crate) struct Elections {
 struct Attempts {
     /// When this node last began a pre-vote.
     asked: Option<Instant>,
-    /// When it has yielded to a rival since then.
+    /// When this node yielded to a rival, if it has done so since its last pre-vote.
     yielded: Option<Instant>,
-    /// The term in which it has last begun a transfer of its leadership, and when.
+    /// The term in which this node last began a transfer of its leadership, and when the transfer began.
     transferred: Option<(u64, Instant)>,
 }
 
-/// A node that asks for votes: the end of its log, and its id.
+/// A node that asks for votes: the id of its last log entry, and its node id.
 pub(crate) type Candidate<'a> = (Option<LogId>, &'a NodeId);
 
 impl Elections {
@@ -47,18 +52,20 @@ impl Elections {
         Self { heartbeat_timeout, election_timeout, attempts: Arc::default() }
     }
 
-    /// Returns how long another node gets to win an election and to send its first heartbeat. Between distant nodes with slow disks, it
-    /// needs more than two seconds: it has to save its vote and may have to open a connection.
+    /// Returns how long another node gets to win an election and to send its first heartbeat. Between distant nodes
+    /// with slow disks, the winner needs more than two seconds, because it has to save its vote and may have to open a
+    /// connection.
     pub(crate) fn time_for_a_rival(&self) -> Duration {
         self.election_timeout + 2 * self.heartbeat_timeout
     }
 
-    /// Is called when this node, `ours`, has granted the pre-vote of `rival`. Decides whether it yields: then it ignores the answers to
-    /// its own pre-vote, and gives the rival time to win.
+    /// Decides whether this node (`ours`) yields to `rival`, whose pre-vote it has just granted. A node that yields
+    /// ignores the answers to its own pre-vote, and gives the rival time to win.
     ///
-    /// Between distant nodes, an election takes longer than the random part of the timeouts. Without this rule, two followers would
-    /// grant each other's pre-vote, and then each vote for itself, again and again. If both are asking, the one with the longer log or else
-    /// the lower id goes on. A node yields only once before its next own attempt, because the rival may be unable to win.
+    /// Between distant nodes, an election takes longer than the random part of the timeouts. Without this rule, two
+    /// followers would grant each other's pre-vote and then each vote for itself, and the split vote would repeat. If
+    /// both nodes are asking, the node with the more recent log continues, or the node with the lower id if the logs
+    /// are equal. A node yields only once before its own next attempt, because the rival may be unable to win.
     pub(crate) fn consider_yielding(&self, ours: Candidate<'_>, rival: Candidate<'_>) {
         let mut attempts = self.attempts.lock();
         let is_asking = attempts.asked.is_some_and(|asked| asked.elapsed() < self.time_for_a_rival());
@@ -68,19 +75,20 @@ impl Elections {
         }
     }
 
-    /// Notes that this node asks for pre-votes.
+    /// Records that this node starts a pre-vote.
     pub(crate) fn note_pre_vote(&self) {
         let mut attempts = self.attempts.lock();
         (attempts.asked, attempts.yielded) = (Some(Instant::now()), None);
     }
 
-    /// Whether this node has yielded since it last asked for pre-votes, and the rival's time isn't over. A leader whose transfer has failed
-    /// asks through openraft's timer, of which nothing here is told.
+    /// Whether this node has yielded since its last pre-vote, and the rival's time to win isn't over yet. The time
+    /// limit matters for a leader whose transfer has failed: its pre-votes are started by openraft's timer, which
+    /// doesn't call [`Elections::note_pre_vote`] to clear the state.
     pub(crate) fn has_yielded(&self) -> bool {
         self.attempts.lock().yielded.is_some_and(|yielded| yielded.elapsed() < self.time_for_a_rival())
     }
 
-    /// Notes that this node has begun to transfer its leadership of `term`.
+    /// Records that this node has begun to transfer its leadership of `term`.
     pub(crate) fn note_transfer(&self, term: u64) {
         let transferred = &mut self.attempts.lock().transferred;
         if transferred.is_none_or(|(earlier, _)| earlier != term) {
@@ -94,11 +102,11 @@ impl Elections {
         transferred.is_some_and(|(of, began)| of == term && began.elapsed() >= self.time_for_a_rival())
     }
 
-    /// Returns when this node is to ask for votes. Its vote was changed or renewed at `voted`, and makes it wait for `wait`. `spread` is
-    /// the random factor for all waits.
+    /// Returns when this node should ask for votes. `voted` is when its vote was last changed or renewed, and `wait` is
+    /// the wait that follows from that vote. `spread` is the random factor for all waits.
     pub(crate) fn due(&self, voted: Instant, wait: Duration, spread: f64) -> Instant {
         let mut attempts = self.attempts.lock();
-        // These belong to an earlier election.
+        // A pre-vote or a yield from before the latest vote belongs to an earlier election.
         attempts.asked.take_if(|asked| *asked < voted);
         attempts.yielded.take_if(|yielded| *yielded < voted);
         let waits = [(attempts.asked, self.election_timeout), (attempts.yielded, self.time_for_a_rival())];

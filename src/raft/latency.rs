@@ -7,7 +7,7 @@ use tokio::time::Instant;
 /// The last three measurements. One slow operation is normal, but three in a row show a slow disk or link.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Latency {
-    /// The newest comes first. Those that are missing count as zero.
+    /// Newest first. Missing measurements count as zero.
     times: [Duration; 3],
     measured: Option<Instant>,
 }
@@ -25,7 +25,7 @@ impl Latency {
         self.times[0]
     }
 
-    /// Returns the time that each of the last three operations took at least.
+    /// Returns the shortest of the last three measurements, which is long only if all three operations were slow.
     pub fn sustained(&self) -> Duration {
         self.times.into_iter().min().unwrap_or_default()
     }

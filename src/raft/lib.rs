@@ -1,5 +1,5 @@
 //! Raft: the log, the state machine, snapshots, and calls between nodes. The protocol itself comes from the library
-//! openraft, which only this crate knows. `store` reaches it through [`Raft`].
+//! openraft, which only this crate uses. `src/store` reaches Raft through [`Raft`].
 
 pub mod consensus;
 pub mod state;

@@ -1,7 +1,8 @@
-//! A load in progress. Its file comes through the log in chunks, and is staged in `tmp/` until the load is committed.
+//! A load in progress. The loaded file travels through the log in chunks. Each node *stages* the file, which means that
+//! it assembles the chunks in `tmp/` until the load is committed.
 //!
-//! The number of received bytes and their checksum must be equal on all nodes, so they follow from the log entries
-//! alone. An error of this node's disk is kept apart, and decides nothing before the commit.
+//! The number of received bytes and their checksum must be equal on all nodes, so they are computed from the log
+//! entries alone. An error of this node's disk is stored separately, and has no effect before the commit.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -14,7 +15,8 @@ use rqlite_storage::db::SqlError;
 use rqlite_storage::db::check;
 use rqlite_storage::db::temporary::TemporaryFile;
 
-/// A file that this node received from a client and checked. This node stages it without copying the chunks.
+/// A file that this node has received from a client and checked. This node uses the file itself as the staged file,
+/// instead of writing the chunks again.
 pub struct Spool {
     /// Random id by which the entry `LoadBegin` or `Boot` names the file.
     pub id: u64,
@@ -36,7 +38,7 @@ pub enum StageError {
 pub(crate) struct Load {
     /// The index of the load's `LoadBegin`.
     pub id: u64,
-    /// Id of the received file, if this process is sending it.
+    /// Id of the [`Spool`], if this process is the one that sends the file through the log.
     pub spool: Option<u64>,
     /// Bytes of the whole file.
     pub size: u64,
@@ -82,7 +84,7 @@ impl Load {
         Self { id, spool, size, content, received: 0, crc32c: 0, file, staging }
     }
 
-    /// Adds a chunk. Returns false if it isn't the next one or makes the file too long.
+    /// Adds a chunk. Returns false if the chunk is out of order or would make the file too long.
     pub(crate) fn append(&mut self, offset: u64, data: &[u8]) -> bool {
         if offset != self.received || offset + data.len() as u64 > self.size {
             return false;
@@ -91,7 +93,8 @@ impl Load {
         self.crc32c = crc32c::crc32c_append(self.crc32c, data);
         if let Staging::Writing(file) = &self.staging {
             match file.write_at(data, offset) {
-                // Otherwise the whole file would be synced at once when it is prepared, and the log's syncs would wait for it.
+                // Start writing the chunk to disk now. Otherwise the whole file would be flushed at once when it is
+                // prepared, and the fsyncs of the Raft log would have to wait for that flush.
                 Ok(()) => file.begin_write(offset, data.len() as u64),
                 Err(error) => self.staging = Staging::Failed(StageError::Write(error.into())),
             }

@@ -1,14 +1,16 @@
-//! The Raft log, the only durable record of writes: a write is acknowledged once it is in the synced logs of a quorum.
+//! The Raft log, which is the only durable record of writes since the last checkpoint. A write is acknowledged once it
+//! is in the synced logs of a quorum.
 //!
 //! ```text
 //!   openraft ── append, truncate, purge, vote, committed ──► Memory ──► one lane, one queue ──► segments, vote
 //!            ◄── entries ──────────────────────── Memory, or a second lane ◄── segments
 //! ```
 //!
-//! On disk, the log is the files `log/N.seg` ([`segment`], [`record`]) and `vote` ([`vote_file`]). [`start`] reads them
-//! after a restart and tells a torn tail (a batch that a power failure interrupted) from damage. [`writer`] is the lane
-//! that changes them. After a failed write or sync nothing is tried again: the log stops, and reports the reason
-//! through `on_fatal`.
+//! On disk, the log consists of the *segments* `log/N.seg` ([`segment`], [`record`]) and the file `vote`
+//! ([`vote_file`]). [`start`] reads these files after a restart, and distinguishes corruption from a *torn tail*, a
+//! last batch that a power failure interrupted. [`writer`] changes the files on a lane, which is a serial executor.
+//!
+//! A failed write or sync is never retried. The log stops, and reports the reason through `on_fatal`.
 
 mod error;
 mod memory;
@@ -48,12 +50,15 @@ use rqlite_base::world::{Chaos, Disk, Lane, World};
 use start::{Paths, Started};
 use writer::{Active, Job, Shared, Writer, check};
 
-/// From this many bytes of entries on, applying them takes at least as long as a sync.
+/// Applying at least this many bytes of entries takes at least as long as a sync, so holding appends back meanwhile
+/// costs nothing ([`Log::hold`]).
 const HOLD_BYTES_MIN: usize = 4 << 10;
 
-/// Bytes of a segment file. Larger segments take more disk space on an idle node, and are removed later; smaller ones
-/// make the log create files and sync the directory more often. The disk space that is kept free ([`FREE_MIN`]), the
-/// file `reserve` (`data_dir`) and the size of the log that is kept for other nodes (`store/checkpoint/purge`) depend on this.
+/// Size of a segment file in bytes. Larger segments take more disk space on an idle node, and are removed later.
+/// Smaller segments make the log create files and sync the directory more often.
+///
+/// Three other sizes depend on this value: the disk space that is kept free ([`FREE_MIN`]), the file `reserve`
+/// (`src/data_dir.rs`), and the part of the log that is kept for other nodes (`src/store/checkpoint/purge.rs`).
 pub const SEGMENT_BYTES: u64 = 8 << 20;
 
 /// Entries of at least [`Options::bulk_bytes`] may let a segment grow to this many times its usual size.
@@ -62,7 +67,7 @@ pub const GROWTH: u64 = 4;
 /// About this many bytes of the log are purged at once.
 const PURGE_BYTES: u64 = 4 * SEGMENT_BYTES;
 
-// Space for two segments, and as much again for writes in progress.
+// The disk space that is kept free must hold two segments, and as much again for writes in progress.
 const _: () = assert!(4 * SEGMENT_BYTES <= FREE_MIN);
 
 /// Approximate bytes of entries that are sent to a follower at once. The follower syncs after each message, so with a
@@ -74,8 +79,9 @@ pub const CHUNK_BYTES: usize = 9 << 20;
 pub struct Options {
     /// Bytes of a segment file. An entry that is larger than this gets a segment of its own.
     pub segment_bytes: u64,
-    /// An entry of at least this many bytes is part of a bulk write, such as a load. The segment grows for it, up to
-    /// [`GROWTH`] times: that takes no sync, while a new segment takes three in a row.
+    /// An entry of at least this many bytes counts as part of a bulk write, such as a load. For such an entry the
+    /// current segment grows, up to [`GROWTH`] times its usual size. Growing needs no extra sync, while starting a new
+    /// segment needs three in a row.
     pub bulk_bytes: usize,
     /// Bytes of durable entries that stay in memory, for applying them and for followers that are only a little behind.
     pub cache_bytes: usize,
@@ -114,7 +120,7 @@ pub struct Stats {
 /// How fast the disk under a log is.
 #[derive(Clone, Copy, Debug)]
 pub struct DiskSpeed {
-    /// The last fsyncs that have ended.
+    /// Durations of the last completed fsyncs.
     pub syncs: Latency,
     /// For how long the current write has been waiting for the disk; zero if there is none.
     pub busy_for: Duration,
@@ -132,12 +138,14 @@ pub struct Log {
 }
 
 impl Log {
-    /// Opens the log in `directory` (`DATA/raft`), or creates an empty one. This reads all segments and repairs what a
-    /// crash left, on the calling thread, so call it on a lane. If the log has to stop later, it calls `on_fatal` once,
-    /// with the reason. From then on every call fails, and the node must exit.
+    /// Opens the log in `directory` (`DATA/raft`), or creates an empty log. This function reads all segments and
+    /// repairs what a crash has left. It blocks the calling thread, so call it on a lane.
     ///
-    /// Errors: [`Error::Damaged`], [`Error::VoteMissing`], [`Error::VoteDamaged`], [`Error::Newer`]: no file was
-    ///         changed; [`Error::Io`].
+    /// If the log has to stop later, it calls `on_fatal` once, with the reason. From then on every call fails, and the
+    /// node must exit.
+    ///
+    /// Errors: [`Error::Io`]; or [`Error::Damaged`], [`Error::VoteMissing`], [`Error::VoteDamaged`] and
+    /// [`Error::Newer`], after which no file has been changed.
     pub fn open(
         world: &World,
         directory: &Path,
@@ -228,8 +236,9 @@ impl Log {
         self.shared.memory().last()
     }
 
-    /// Whether the log accepts another write now. Entries stay in memory until this node's disk has synced them, but a
-    /// quorum can commit them without this disk: without a limit, a slow disk would let the log fill the memory.
+    /// Whether the log accepts another write now. This is back-pressure for a slow disk. Entries stay in memory until
+    /// this node has synced them, but a quorum of other nodes can commit them sooner. Without a limit, clients could
+    /// therefore keep writing until the unsynced entries fill the memory.
     pub fn accepts_writes(&self) -> bool {
         let memory = self.shared.memory();
         memory.stopped.is_some() || memory.cache_bytes <= memory.cache_bytes_max + self.pending_bytes
@@ -260,13 +269,13 @@ impl Log {
         self.sync().await
     }
 
-    /// Waits until everything that the log has now is durable.
+    /// Waits until everything that is in the log now is durable.
     pub async fn sync(&self) -> io::Result<()> {
         self.durable(|_, done| Job::Sync { done }).await
     }
 
-    /// Treats membership entries up to `upto` as blank from now on, both on this node and when they are sent to others:
-    /// a recovery (`raft/peers.json`) has replaced the members without the log.
+    /// Treats membership entries up to `upto` as blank from now on, both on this node and when they are sent to other
+    /// nodes. A recovery (`raft/peers.json`) has replaced the members directly, and these entries would undo that.
     pub fn discard_memberships(&self, upto: Option<LogId>) {
         self.shared.memory().memberships_discarded = upto;
     }
@@ -292,8 +301,8 @@ impl Log {
         Ok(())
     }
 
-    /// Returns the end of the first step of a purge up to `upto`. Writes wait while files are removed, so a large purge
-    /// runs in steps.
+    /// Returns the index at which the first step of a purge up to `upto` ends. Writes wait while files are removed, so
+    /// a large purge runs in steps.
     pub fn purge_step(&self, upto: u64) -> u64 {
         let memory = self.shared.memory();
         let mut bytes = 0;
@@ -305,9 +314,9 @@ impl Log {
         next.map_or(upto, |segment| upto.min(segment.first - 1))
     }
 
-    /// Makes small appends wait until [`Log::release`], so that several share one sync. Called while `bytes` of entries
-    /// are being applied: newly appended entries could not be applied earlier anyway. If `bytes` is small, appends
-    /// don't wait, and this returns false.
+    /// Makes small appends wait until [`Log::release`], so that several appends share one sync. This is called while
+    /// `bytes` of entries are being applied. The delay is free then, because new entries couldn't be applied before
+    /// these anyway. If `bytes` is small, appends don't wait, and the result is false.
     pub(crate) fn hold(&self, bytes: usize) -> bool {
         let holds = bytes >= HOLD_BYTES_MIN || self.chaos.should_inject("log held while little is applied");
         if holds {
@@ -325,8 +334,8 @@ impl Log {
         }
     }
 
-    /// Writes the newest commit index to the log, without a sync. Called once the clients have their answers, because it
-    /// would delay them.
+    /// Writes the newest commit index to the log, without a sync. This is called after the clients have got their
+    /// answers, so that the write doesn't delay the answers.
     pub fn write_commit_index(&self) {
         if self.shared.schedule() {
             self.writer.submit_quick(Writer::drain);
@@ -369,7 +378,7 @@ impl RaftLogStorage<TypeConfig> for Log {
         Ok(())
     }
 
-    /// The index is written with the next entries, or by [`Log::write_commit_index`].
+    /// Only stores the index in memory. The index is written with the next entries, or by [`Log::write_commit_index`].
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         let mut memory = self.shared.memory();
         check(&memory)?;
@@ -378,7 +387,7 @@ impl RaftLogStorage<TypeConfig> for Log {
         Ok(())
     }
 
-    /// Returns no index beyond the end of the log, since openraft reads the entries up to this index at start.
+    /// Caps the index at the end of the log, because openraft reads all entries up to this index at startup.
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
         let memory = self.shared.memory();
         check(&memory)?;
@@ -418,8 +427,9 @@ impl RaftLogStorage<TypeConfig> for Log {
         .await
     }
 
-    /// Returns before the files are removed. That takes several fsyncs, and openraft's core would send no heartbeats and answer none
-    /// while it waited. A crash before then only brings the purged entries back, and later changes can't overtake the purge.
+    /// Returns before the files are removed. Removing them takes several fsyncs, and openraft's core would neither send
+    /// nor answer heartbeats while it waited. Returning early is safe: a crash only brings the purged entries back, and
+    /// later changes can't overtake the purge.
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         self.submit(|memory| {
             if memory.purged < Some(upto) {

@@ -1,4 +1,5 @@
-//! The replicated state of one node: applies entries to the database, on the writer's lane.
+//! The state machine of one node. It applies entries to the database and to the rest of the replicated state. It runs
+//! on the writer's lane, a serial executor.
 //!
 //! ```text
 //! entry ─► Command ─┬─ execute ──► db::Writer            with the entry's time and randomness
@@ -6,8 +7,9 @@
 //!                   └─ load ─────► staging file ─► db::Database::adopt
 //! ```
 //!
-//! `last_applied` moves only after an entry's effect is complete. After a fault it stays where it is, and the node
-//! stops. Damage in the database is no such fault: see [`abandoned`].
+//! `last_applied` advances only after an entry's effect is complete. A *fault* is a failure after which this node can't
+//! go on, such as an I/O error. After a fault, `last_applied` doesn't advance any more, and the node stops. Corruption
+//! in the database is handled differently: see [`abandoned`].
 
 mod abandoned;
 mod attempt;
@@ -62,15 +64,16 @@ pub use steps::{Progress, Step};
 pub enum Checkpoint {
     /// The main file holds the state at this index; `None` if nothing was applied yet.
     Clean(Option<u64>),
-    /// Reads of an older state block it.
+    /// Readers of an older state block the checkpoint.
     Busy,
-    /// The main file is pinned.
+    /// The main file is pinned: someone is reading it, so it must not change.
     Pinned,
     /// Another checkpoint is running.
     Running,
-    /// A load is in progress, and no checkpoint may pass its first entry (docs/design/hazards.md#h13).
+    /// A load is in progress. A checkpoint must not pass the load's first entry, because a restart would then not
+    /// replay the load's earlier chunks (docs/design/hazards.md#h13).
     LoadOpen,
-    /// The database is damaged, and was given up.
+    /// The database is damaged, and this node has abandoned it.
     Damaged,
 }
 
@@ -80,7 +83,7 @@ pub enum DiskSpace {
     Enough,
     /// A checkpoint should come soon.
     CheckpointDue,
-    /// Nothing more may be applied before the next checkpoint, which is blocked.
+    /// No more entries may be applied until a checkpoint has freed space, but the checkpoint is blocked.
     None,
 }
 
@@ -109,7 +112,7 @@ pub enum StartError {
     Applied(#[from] convert::Error),
 }
 
-/// The replicated state of one node; see the module.
+/// The state machine of one node; see the module's documentation.
 pub struct Machine {
     world: World,
     paths: Paths,
@@ -118,7 +121,7 @@ pub struct Machine {
     /// `applied` as of the last checkpoint.
     last_checkpoint: Applied,
     load: Option<Load>,
-    /// Records changes of rows, if the replicated state says so.
+    /// Records row changes for change data capture, if the replicated state has enabled that.
     capture: Option<Capture>,
     /// Limit on the bytes of recorded changes.
     changes_max: u64,
@@ -134,33 +137,36 @@ pub struct Machine {
     metrics: Arc<Metrics>,
     /// Fingerprint of this process's SQLite and its options.
     fingerprint: String,
-    /// Fingerprint of the SQLite for which the entries were written, if the replicated state doesn't say it.
+    /// Fingerprint of the SQLite for which the entries were written. Used only if the replicated state has no
+    /// fingerprint.
     written_for: String,
     /// Name of this node's data directory.
     instance: String,
-    /// The entries that this node had to pass over, because its SQLite isn't the one that the cluster requires.
+    /// The entries that this node had to skip, because its SQLite isn't the one that the cluster requires or its data
+    /// is wrong.
     passed_over: Option<PassedOver>,
-    /// Set while the database is given up because of damage.
+    /// Set while the database is abandoned because it is damaged.
     abandoned: Option<Abandoned>,
-    /// The entries up to here may be applied with this node's SQLite, even if they belong to another one.
+    /// Entries up to this index may be applied with this node's SQLite, even if they were written for another SQLite.
     recomputes_until: u64,
-    /// Notes which entries are being applied; `None` if they aren't noted.
+    /// Records in a file which entries are being applied; `None` if that isn't tracked.
     attempt: Option<Attempt>,
     /// Bytes written to the WAL since the last checkpoint.
     wal_bytes: u64,
-    /// Bytes of disk space that the latest entry with such a limit was allowed to take.
+    /// The limit on disk growth, in bytes, from the latest entry that had such a limit.
     growth_bytes: u64,
     /// Bytes that this process has written to the WAL.
     written: u64,
     /// Bytes of the commands that this process has applied.
     command_bytes: u64,
-    /// The shared transaction that was undone last.
+    /// The last shared transaction that was rolled back.
     undone: Option<Undone>,
-    /// Index of the last request that is in the metrics. If its shared transaction is undone, it is applied again, but
-    /// counts once.
+    /// Index of the last request that the metrics have counted. A request whose shared transaction is rolled back is
+    /// applied again, but must be counted only once.
     counted: u64,
-    /// Why this node stops. After a fault, the database may hold half an entry, which is not the state at any index.
-    /// Jobs that are still queued on the lane must then apply nothing and, above all, make nothing durable.
+    /// Why this node stops. After a fault, the database may hold half an entry, which isn't the state at any index.
+    /// Jobs that are still queued on the lane must then apply nothing. Above all, they must not make that state
+    /// durable.
     fault: Option<Fault>,
 }
 
@@ -234,7 +240,7 @@ impl Machine {
         Ok(machine)
     }
 
-    /// Shows the simulation the state after the entry at `index`.
+    /// Passes the state after the entry at `index` to the simulation, which checks it.
     fn show_to_simulation(&mut self, index: u64, origin: Origin) {
         if self.abandoned.is_some() {
             return;
@@ -273,7 +279,8 @@ impl Machine {
         Ok(())
     }
 
-    /// From now on, keeps what checkpoints overwrite for the time `keep`. To be called before anything is applied.
+    /// From now on, keeps the pages that checkpoints overwrite for the duration `keep`, for time-travel queries. Must
+    /// be called before anything is applied.
     pub fn keep_past(&mut self, keep: Duration) -> Arc<RecentPast> {
         self.database.keep_past(keep, |applied| {
             let applied = Applied::decode(applied).expect("a node can read what it writes");
@@ -281,17 +288,19 @@ impl Machine {
         })
     }
 
-    /// Sets the name of the node's data directory, by which an entry may choose this node.
+    /// Sets the random name of the node's data directory. The commands `Recompute` and `Distrust` identify nodes by
+    /// this name.
     pub fn set_instance(&mut self, instance: &str) {
         self.instance = instance.into();
     }
 
-    /// Sets the fingerprint of the SQLite that the entries were written for. It counts while the state names none.
+    /// Sets the fingerprint of the SQLite that the entries were written for. It is used as long as the replicated state
+    /// has no fingerprint.
     pub fn set_log_fingerprint(&mut self, fingerprint: &str) {
         self.written_for = fingerprint.into();
     }
 
-    /// From now on, notes in `attempt` which entries are being applied.
+    /// From now on, records in `attempt` which entries are being applied.
     pub fn track_attempts(&mut self, attempt: Attempt) {
         self.attempt = Some(attempt);
     }
@@ -321,9 +330,9 @@ impl Machine {
         }
     }
 
-    /// Adopts from the leader what isn't in the log: the incarnation, if a recovery began it, and the entries
-    /// that an operator wants skipped. This is for a node without data; one that has data must already belong to that
-    /// incarnation.
+    /// Adopts two values from the leader that aren't in the log: the incarnation, if a recovery began it, and the
+    /// entries that an operator wants skipped. Only a node without data adopts them. A node that has data must already
+    /// belong to that incarnation, or the inner result is an error.
     pub(crate) fn adopt_incarnation(
         &mut self,
         incarnation: &str,
@@ -392,13 +401,13 @@ impl Machine {
         self.load.as_ref().map(|load| load.id)
     }
 
-    /// Id of the load in progress, if this process isn't sending it: another node began it, or this one did but was
-    /// restarted or gave up.
+    /// Id of the load in progress, if this process isn't sending it. Either another node began the load, or this node
+    /// began it and has since restarted or given up.
     pub fn foreign_load(&self) -> Option<u64> {
         self.load.as_ref().filter(|load| load.spool.is_none()).map(|load| load.id)
     }
 
-    /// Gives up the load in progress. Only for a machine that applies no more entries.
+    /// Discards the load in progress. Only for a machine that will apply no more entries.
     pub fn forget_load(&mut self) {
         self.load = None;
     }
@@ -439,7 +448,8 @@ impl Machine {
         // The checkpoint itself takes space too: the main file grows by the new pages in the WAL before the WAL is
         // emptied.
         let need = self.growth_bytes.saturating_add(self.wal_bytes);
-        // During a load no checkpoint is possible, and the next entries may be those that complete it.
+        // Keep applying during a load. No checkpoint is possible until the load ends, and the next entries may be the
+        // ones that end it.
         if free < need
             && self.load.is_none()
             && !matches!(self.checkpoint()?, Checkpoint::Clean(_) | Checkpoint::Damaged)
@@ -449,7 +459,8 @@ impl Machine {
         Ok(if self.wal_bytes < CHECKPOINT_WAL_BYTES { DiskSpace::Enough } else { DiskSpace::CheckpointDue })
     }
 
-    /// Begins a background checkpoint, which pauses the writer for the first time; see [`Database::begin_background`].
+    /// Begins a background checkpoint. This is the first of the checkpoint's two pauses of the writer; see
+    /// [`Database::begin_background`].
     pub fn begin_background(&mut self) -> Result<Option<Background>, Fault> {
         self.unless_damaged(None, |machine| {
             if machine.load.is_some() {
@@ -460,8 +471,8 @@ impl Machine {
         })
     }
 
-    /// Ends a background checkpoint, which pauses the writer for the second time. The main file then holds the state
-    /// applied by now.
+    /// Ends a background checkpoint. This is the second of the checkpoint's two pauses of the writer. Afterwards the
+    /// main file holds everything that has been applied.
     pub fn end_background(&mut self, background: Background) -> Result<Checkpoint, Fault> {
         self.unless_damaged(Checkpoint::Damaged, |machine| {
             if machine.load.is_some() {
@@ -473,8 +484,8 @@ impl Machine {
         })
     }
 
-    /// Makes a checkpoint and pins the main file. Both are one job of the lane: otherwise another checkpoint could
-    /// come in between, and the returned index would be wrong (docs/design/hazards.md#h21).
+    /// Makes a checkpoint and pins the main file. Both happen in one job of the lane. Otherwise another checkpoint
+    /// could run in between, and the returned index would be wrong (docs/design/hazards.md#h21).
     pub fn pin(&mut self) -> Result<Result<Pinned, Checkpoint>, Fault> {
         self.unless_damaged(Err(Checkpoint::Damaged), |machine| match machine.checkpoint()? {
             Checkpoint::Clean(index) => Ok(Ok(Pinned { pin: machine.database.pin()?, index })),
@@ -487,8 +498,9 @@ impl Machine {
         })
     }
 
-    /// Pins the state of the last checkpoint, to send it to another node; `None` while the next checkpoint is being
-    /// made, or if the database is damaged. This is possible during a load too: the state is the one before the load.
+    /// Pins the state of the last checkpoint, to send it to another node. Returns `None` while the next checkpoint is
+    /// being made, or if the database is damaged. Pinning also works during a load, and then yields a state from before
+    /// the load.
     pub fn pin_last_checkpoint(&mut self) -> Result<Option<(Arc<FilePin>, Applied)>, Fault> {
         self.unless_damaged(None, |machine| {
             if !machine.database.is_clean() || machine.database.damage().is_damaged() {
@@ -500,11 +512,13 @@ impl Machine {
     }
 
     /// Replaces the database with the snapshot at `staged`, which [`rqlite_storage::db::check::prepare`] has prepared.
-    /// `applied` is the replicated state that belongs to it, and `changes` are the recorded changes that this node lacks.
-    /// A load that is in progress here has ended before the snapshot's index, since no checkpoint is made during a load.
+    /// `applied` is the snapshot's replicated state, and `changes` are the recorded row changes that this node lacks.
+    ///
+    /// A load that is in progress on this node is dropped. The sender makes no checkpoint during a load, so that load
+    /// must have ended before the snapshot's index.
     pub fn install(&mut self, staged: &Path, changes: Option<&Path>, applied: Applied) -> Result<(), Fault> {
         self.install_files(staged, changes, applied)?;
-        // Raft goes on with the entries after the snapshot.
+        // Raft continues with the entries after the snapshot, so there are no skipped entries to catch up on.
         self.passed_over = None;
         self.observe(None);
         Ok(())
@@ -514,12 +528,13 @@ impl Machine {
         self.unless_faulted(|machine| {
             assert!(machine.is_newer(&applied), "an older snapshot was installed");
             let index = applied.last_applied.map_or(0, |id| id.index);
-            // An operator may have told this node to skip entries that are still to come.
+            // Keep the later entries that an operator has told this node to skip, which the snapshot may not list.
             let later = machine.applied.skipped.iter().filter(|skipped| **skipped > index);
             applied.skipped.extend(later);
             applied.skipped.sort_unstable();
             applied.skipped.dedup();
-            // The queue continues after a gap, or with other files than before, so it is opened again.
+            // The queue of recorded changes now continues after a gap, or with different files, so it is closed and
+            // opened again.
             machine.sync_changes()?;
             machine.close_changes();
             if let Some(changes) = changes {
@@ -540,7 +555,8 @@ impl Machine {
         })
     }
 
-    /// Whether a database with the state `applied` has more than this node's. One that replaces a damaged database needn't.
+    /// Whether a database with the state `applied` is ahead of this node's database. To replace a damaged database, the
+    /// same last entry is enough.
     fn is_newer(&self, applied: &Applied) -> bool {
         match self.abandoned {
             Some(abandoned) => applied.last_applied >= abandoned.last,
@@ -553,7 +569,8 @@ impl Machine {
         self.unless_damaged(None, |machine| Ok(machine.database.writer().is_empty()?.then(|| machine.last_change())))
     }
 
-    /// Returns the encoding in which the database stores its texts. If it is damaged, no text can be loaded anyway.
+    /// Returns the database's text encoding. For a damaged database the result is UTF-8, which doesn't matter, because
+    /// no SQL can be loaded into such a database.
     pub fn text_encoding(&mut self) -> Result<TextEncoding, Fault> {
         self.unless_damaged(TextEncoding::Utf8, |machine| machine.database.writer().encoding())
     }
@@ -568,8 +585,8 @@ impl Machine {
         self.spools.push(spool);
     }
 
-    /// Called when this node no longer sends the received file `id`. If its load hasn't begun, the file is removed;
-    /// otherwise the leader aborts the load (see [`Machine::foreign_load`]).
+    /// Called when this node stops sending the received file `id`. If the file's load hasn't begun, the file is
+    /// removed. Otherwise the load becomes foreign, and the leader aborts it (see [`Machine::foreign_load`]).
     pub fn forget_spool(&mut self, id: u64) {
         self.spools.retain(|spool| spool.id != id);
         if let Some(load) = self.load.as_mut().filter(|load| load.spool == Some(id)) {
@@ -577,14 +594,16 @@ impl Machine {
         }
     }
 
-    /// Notes that this process has given up the load `load_id`. If that is still open, it is [foreign](Self::foreign_load) from now on.
+    /// Records that this process has given up the load `load_id`. If the load is still open, it counts as
+    /// [foreign](Self::foreign_load) from now on.
     pub fn disown_load(&mut self, load_id: u64) {
         if let Some(load) = self.load.as_mut().filter(|load| load.id == load_id) {
             load.spool = None;
         }
     }
 
-    /// Prepares the load `load_id` for its commit. Whatever can fail on this node fails here, before the commit.
+    /// Prepares the load `load_id` for its commit. Steps that can fail on this node run here, because a failure after
+    /// the commit would stop the node.
     pub fn stage(&mut self, load_id: u64) -> Result<(), StageError> {
         self.load.as_mut().filter(|load| load.id == load_id).ok_or(StageError::NoSuchLoad)?.prepare(&*self.world.disk)
     }
@@ -633,7 +652,8 @@ impl Machine {
         self.applied.last_applied.as_ref().map(|id| id.index)
     }
 
-    /// Runs `work`, unless a fault has occurred before. The first fault is kept, and every later call returns it.
+    /// Runs `work`, unless an earlier call has ended with a fault. The first fault is kept, and every later call
+    /// returns it.
     fn unless_faulted<R>(&mut self, work: impl FnOnce(&mut Self) -> Result<R, Fault>) -> Result<R, Fault> {
         if let Some(fault) = &self.fault {
             return Err(fault.clone());
@@ -663,7 +683,7 @@ impl Machine {
         }
     }
 
-    /// Returns a reader of the recorded changes. `None`: none are recorded.
+    /// Returns a reader of the recorded row changes; `None` if changes aren't being recorded.
     pub fn changes(&self) -> Option<changes::Reader> {
         self.capture.as_ref().map(|capture| capture.queue(|queue| queue.reader()))
     }
@@ -676,7 +696,7 @@ impl Machine {
         }
     }
 
-    /// Begins or stops to record changes, as the replicated state says.
+    /// Starts or stops recording row changes, according to the replicated state.
     fn set_capture(&mut self) -> Result<(), Fault> {
         let fault = Fault::io("cannot open the recorded changes");
         if self.applied.captures && self.capture.is_none() {
@@ -708,7 +728,8 @@ impl Machine {
         self.database.writer().record_changes(None);
     }
 
-    /// Makes the recorded changes durable. After a checkpoint, the entries that made them aren't applied again.
+    /// Makes the recorded changes durable. This must precede a checkpoint: a restart doesn't replay the entries before
+    /// the checkpoint, so their changes wouldn't be recorded again.
     fn sync_changes(&self) -> Result<(), Fault> {
         let synced = self.capture.as_ref().map_or(Ok(()), |capture| capture.queue(|queue| queue.sync()));
         synced.map_err(Fault::io("cannot sync the recorded changes"))
@@ -720,7 +741,7 @@ impl Machine {
         self.database.writer().set_foreign_keys(on);
     }
 
-    /// Makes the writer follow the rules that the next entries were written under.
+    /// Makes the writer follow the SQL rules (`src/storage/db/rules.rs`) for which the next entries were written.
     fn follow_rules(&mut self) -> Result<(), Fault> {
         let rules = Rules::of(self.log_fingerprint());
         self.database.writer().follow(rules)

@@ -1,11 +1,11 @@
 //! Sends openraft's requests to other nodes.
 //!
-//! There is one [`Link`] per node and kind of request (replication, heartbeats, snapshots, votes). Each has its own
-//! connection, so that a large batch or a snapshot never delays a heartbeat. Every request may arrive twice without
-//! harm, so one that finds a reused connection closed is sent again on a new one.
+//! There is one [`Link`] per node and kind of request (replication, heartbeats, snapshots, votes). Each link has its
+//! own connection, so that a large batch or a snapshot never delays a heartbeat. Raft's requests are idempotent, so if
+//! a reused connection turns out to be closed, the request is sent again on a new connection.
 //!
-//! The timeouts here only detect a connection that is dead. They are far longer than the ones that openraft suggests, because a late
-//! answer is still useful, and a new connection costs three round trips.
+//! The timeouts here only serve to detect a dead connection. They are far longer than the timeouts that openraft
+//! suggests, because a late answer is still useful, and a new connection costs three round trips.
 
 pub(crate) mod elsewhere;
 
@@ -44,7 +44,8 @@ use rqlite_peer as peer;
 /// How long opening a connection may take. It doesn't count against the timeout of the request.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Timeout of an append, in heartbeat timeouts. The first one of a term also waits for the follower to save its vote.
+/// Timeout of an append, in heartbeat timeouts. The first append of a term also has to wait for the follower to save
+/// its vote.
 const APPEND_TIMEOUTS: u32 = 2;
 
 /// Timeout of a vote request or a transfer of leadership, in heartbeat timeouts.
@@ -56,7 +57,7 @@ const NANOS_PER_BYTE: u64 = 4_000;
 /// The timeout of appends grows up to this many times its usual length; see [`Link::patience`].
 const PATIENCE_MAX: u32 = 32;
 
-/// From this round trip on, a link counts as long; see [`Link::stream_append`].
+/// A link whose round trip takes at least this long counts as long; see [`Link::stream_append`].
 const LONG_LINK: Duration = Duration::from_millis(30);
 
 type RpcError = RPCError<TypeConfig>;
@@ -70,7 +71,7 @@ pub struct Network {
     lease_timeout: Duration,
     pub acknowledgements: Acknowledgements,
     pub reports: Reports,
-    /// The digests of this node. Each append carries the findings.
+    /// This node's digests and attestation findings. Each append carries the findings to the follower.
     pub attestation: Attestation,
     pub leases: Leases,
     pub round_trips: RoundTrips,
@@ -80,7 +81,7 @@ pub struct Network {
 }
 
 impl Network {
-    /// Creates the connections of a node that sends its snapshots from `source`.
+    /// Creates the network of a node that sends its snapshots through `source`.
     pub(crate) fn new(
         client: peer::Client,
         source: SnapshotSender,
@@ -104,7 +105,7 @@ impl Network {
         }
     }
 
-    /// Sends the last checkpoint to a node that had to pass over entries.
+    /// Sends the last checkpoint to a node that has skipped entries and therefore lacks the current database.
     pub(crate) async fn share_database(&self, id: NodeId, node: &Node, vote: Vote) -> Result<(), SendError> {
         let target = Target { id, instance: node.instance.clone() };
         self.snapshots.send(&self.client, &target, &node.raft_addr, vote, None, true).await.map(drop)
@@ -148,11 +149,11 @@ pub struct Reports(Arc<Mutex<BTreeMap<NodeId, (Instant, Report)>>>);
 
 #[derive(Clone, Copy)]
 pub struct Report {
-    /// Bytes that the node can still write; 0 if it doesn't know.
+    /// Free disk space of the node in bytes; 0 if unknown.
     pub free_bytes: u64,
-    /// Whether the node has passed over entries, and waits for the database of another node.
+    /// Whether the node has skipped entries, and waits for the database of another node.
     pub is_waiting: bool,
-    /// The digest that this node has asked for.
+    /// The node's digest after the entry that this leader has asked for.
     pub digest: Option<IndexedDigest>,
     /// Whether a page of the node has failed its checksum.
     pub is_damaged: bool,
@@ -173,7 +174,7 @@ impl Report {
 const REPORT_AGE_MAX: Duration = Duration::from_secs(10);
 
 impl Reports {
-    /// What the node `id` has said about itself, if that was recently.
+    /// Returns the last report of the node `id`, unless that report is older than [`REPORT_AGE_MAX`].
     pub fn of(&self, id: &str) -> Option<Report> {
         let reports = self.0.lock();
         reports.get(id).filter(|(at, _)| at.elapsed() < REPORT_AGE_MAX).map(|(_, report)| *report)
@@ -199,7 +200,8 @@ impl RoundTrips {
     }
 }
 
-/// How long each of the other nodes votes for nobody else after it has answered this one. Cloning is cheap.
+/// The lease of each other node: how long that node refuses its vote to other candidates after it has answered this
+/// leader. Cloning is cheap.
 #[derive(Clone, Default)]
 pub struct Leases(Arc<Mutex<BTreeMap<NodeId, Duration>>>);
 
@@ -214,16 +216,18 @@ impl Leases {
         let mut leases = self.0.lock();
         match lease_ms {
             Some(ms) => drop(leases.insert(node.clone(), Duration::from_millis(ms))),
-            // An older version doesn't say.
+            // An older release doesn't announce its lease.
             None => drop(leases.remove(node)),
         }
     }
 }
 
 /// The last entry that each node has acknowledged in this leader's term. If a node no longer has that entry, its disk
-/// was replaced by an older copy. Its acknowledgement has been counted already, so the node is kept out until an
-/// operator removes it. A node that joins again with another data directory begins anew: the answer of the old one may
-/// arrive after its removal.
+/// was replaced by an older copy. The leader has already counted the acknowledgement, so it stops replicating to the
+/// node until an operator removes the node.
+///
+/// The key includes the node's data directory. An answer from a removed node can still arrive after the removal, and
+/// must not count against a node that joins with the same id and an empty directory.
 #[derive(Clone, Default)]
 pub struct Acknowledgements(Arc<Mutex<BTreeMap<Target, (Vote, LogId)>>>);
 
@@ -231,12 +235,15 @@ pub struct Acknowledgements(Arc<Mutex<BTreeMap<Target, (Vote, LogId)>>>);
 pub struct Link {
     network: Network,
     target: Target,
-    /// openraft makes a new link when the address changes in the membership.
+    /// The target's address never changes, because openraft creates a new link when the address changes in the
+    /// membership.
     address: String,
-    /// Boxed, because openraft's core copies a future with room for a link about ten times for each write.
+    /// The open connection. It is boxed to keep `Link` small: for each write, openraft's core copies a future that has
+    /// room for a link about ten times.
     open: Option<Box<Introduced>>,
-    /// The factor for the timeout of appends. It doubles with each append that times out, and halves with each quick answer. Otherwise a
-    /// link or a disk that is slower than the timeout assumes would get the same entries again and again, and never be waited for.
+    /// The factor by which the timeout of requests is multiplied. It doubles with each timeout, and halves with each
+    /// quick answer. With a fixed timeout, an append over a very slow link or to a very slow disk would time out and be
+    /// resent for ever.
     patience: u32,
 }
 
@@ -290,17 +297,18 @@ impl Link {
         Ok(Introduced { connection, ours }.into())
     }
 
-    /// Lets other links use this one's connection.
+    /// Puts this link's connection into the pool of spare connections, for other links to use.
     fn release(&mut self) {
         if let Some(open) = self.open.take() {
             self.network.spare.keep(&self.target, open);
         }
     }
 
-    /// Sends a message, on a connection that is open already if there is one. Returns the answer, and when the message was sent.
+    /// Sends a message, on an existing connection if there is one. Returns the answer, and when the message was sent.
     ///
-    /// A connection can die without either side noticing. If the message `needs_no_disk` and its answer is overdue, it is therefore also sent
-    /// on a new connection, and the first answer counts. Waiting for the timeout would cost the leader its leadership.
+    /// A connection can die without either side noticing, and waiting for the timeout would cost the leader its
+    /// leadership. A message that `needs_no_disk` should be answered quickly. If its answer is overdue, the message is
+    /// therefore also sent on a new connection, and the first answer counts.
     async fn exchange(
         &mut self,
         message: Bytes,
@@ -310,7 +318,8 @@ impl Link {
         let Network { client, spare, round_trips, lease_timeout, .. } = &self.network;
         let reused = self.open.take().or_else(|| spare.take(&self.target, &client.identity().hello()));
         let reused = reused.filter(|open| client.peers().is_current(&open.connection.peer));
-        // The connection is kept only after a complete answer. Otherwise a late answer could be taken for that to the next request.
+        // The connection is kept only after a complete answer. Otherwise a late answer could be mistaken for the answer
+        // to the next request.
         let send = async |mut open: Box<Introduced>| {
             let sent = Instant::now();
             let answer = open.connection.call(message.clone(), timeout, timeout).await?;
@@ -368,7 +377,8 @@ impl Link {
 
     async fn request_vote(&mut self, request: Request) -> Result<VoteResponse<TypeConfig>, RpcError> {
         let answer = self.call(request, VOTE_TIMEOUTS * self.network.heartbeat_timeout).await?;
-        // openraft takes the next step of the election before it drops this link.
+        // Release the connection now, so that the next step of the election can reuse it. openraft takes that step
+        // before it drops this link.
         self.release();
         match answer {
             Answer::Vote(answer) => VoteResponse::try_from(answer).map_err(|error| unreachable(&error)),
@@ -423,9 +433,9 @@ impl RaftNetworkV2<TypeConfig> for Link {
 
     /// Sends the requests one after the other.
     ///
-    /// After each commit, openraft sends a request without entries that only announces it. The next write would have to wait for its
-    /// answer, and so take two round trips. On a long link such a request is therefore left out: the next entries or the next heartbeat
-    /// carry the same commit index.
+    /// After each commit, openraft sends a request without entries that only announces the new commit index. The next
+    /// write would have to wait for the answer to that request, and would take two round trips. On a long link the
+    /// announcement is therefore omitted. The next entries or the next heartbeat carry the same commit index anyway.
     fn stream_append<'s, S>(
         &'s mut self,
         requests: S,

@@ -1,10 +1,12 @@
-//! What `/status` shows about applied entries. It can be read while the writer's lane is busy.
+//! A copy of the state machine's state for `/status` and other readers. The copy can be read while the writer's lane is
+//! busy.
 
 use std::time::Duration;
 
 use super::types::LogId;
 
-/// State as of the last applied entry. It isn't replicated: the times are this node's.
+/// State as of the last applied entry. This struct isn't replicated, and includes values that are local to this node,
+/// such as times.
 #[derive(Clone, Debug, Default)]
 pub struct Observed {
     /// The last entry that held a command; after a start, the last entry of the checkpoint.
@@ -29,9 +31,10 @@ pub struct Observed {
     pub cluster_id: String,
     /// Fingerprint of the SQLite that the cluster has agreed on.
     pub fingerprint: String,
-    /// The fingerprint that the log requires as of the last entry that this node has passed over.
+    /// The fingerprint that the log requires at its end, including the entries that this node has skipped.
     pub required_fingerprint: String,
-    /// Name of the data directory whose node applies what nobody else can; empty if there was none.
+    /// Name of the data directory of the node that `Recompute` has chosen to apply the skipped entries; empty if no
+    /// node was chosen.
     pub chosen_instance: String,
     /// The cluster's format version.
     pub format_version: u32,
@@ -39,23 +42,24 @@ pub struct Observed {
     pub statement_bytes: u64,
     /// Whether this node applies no SQL, and waits for the database of another node.
     pub is_waiting: bool,
-    /// Whether it does so because its own data differs from that of most voters.
+    /// Whether this node waits because its data differs from that of most voters.
     pub is_distrusted: bool,
-    /// Whether it does so because its own database is damaged.
+    /// Whether this node waits because its database is damaged.
     pub is_abandoned: bool,
-    /// Whether its database may lack writes that clients know of, although Raft counts their entries as applied.
+    /// Whether this node's database may lack writes that clients know of, although Raft counts their entries as
+    /// applied.
     pub lacks_writes: bool,
     /// How often this process has replaced a database that was wrong or damaged.
     pub repairs: u64,
     /// Index of the last entry with which this process has replaced the database by a file; 0 if there was none.
     pub loaded_index: u64,
-    /// Whether the last VACUUM that this process has seen lacks parts.
+    /// Whether the last VACUUM that this process has seen still has parts to run.
     pub is_vacuum_unfinished: bool,
-    /// Whether changes of rows are recorded, how many were so far, and how many of them are delivered.
+    /// Whether row changes are recorded, how many have been recorded so far, and how many of those are delivered.
     pub captures: bool,
     pub changes: u64,
     pub delivered: u64,
-    /// The archive's timeline that continues from this database, and its last entry.
+    /// The log archive's timeline that continues from this database, and the index of the last archived entry.
     pub timeline: String,
     pub archived: u64,
 }

@@ -1,7 +1,7 @@
-//! Shows what this program relies on in openraft. If one of these tests fails with a new version of openraft, the place
-//! that it names has to change, too.
+//! Tests the behaviour of openraft that this program relies on. If a test fails with a new version of openraft, the
+//! code that the test's comment names has to change too.
 //!
-//! The nodes run in one process, on a clock that stands still while they work. Their messages take no time.
+//! The nodes run in one process, on a paused clock that doesn't advance while they work. Their messages take no time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -191,8 +191,8 @@ fn run<F: Future<Output = ()>>(test: impl FnOnce(Nodes) -> F) {
     runtime.block_on(runtime::scope(1, test(Nodes::default())));
 }
 
-/// Because of this, `store/role` checks itself whether a quorum still answers, and requests don't wait for longer than
-/// that.
+/// Because of this behaviour, `src/store/role.rs` checks by itself whether a quorum still answers, and ends waiting
+/// requests when none does.
 #[test]
 fn a_leader_without_a_quorum_leads_on_and_its_writes_wait() {
     run(async |nodes| {
@@ -204,7 +204,7 @@ fn a_leader_without_a_quorum_leads_on_and_its_writes_wait() {
     });
 }
 
-/// Because of this, `store/role` believes in a leader only for as long as this node hears from it.
+/// Because of this behaviour, `src/store/role.rs` counts a node as the leader only as long as this node hears from it.
 #[test]
 fn a_follower_that_hears_nobody_still_names_its_leader() {
     run(async |nodes| {
@@ -215,7 +215,8 @@ fn a_follower_that_hears_nobody_still_names_its_leader() {
     });
 }
 
-/// `consensus::Error` depends on this: only a write that was never proposed may be sent again.
+/// [`crate::consensus::Error`] relies on this distinction, because only a write that was never proposed may be sent
+/// again.
 #[test]
 fn a_write_that_is_refused_differs_from_one_whose_outcome_is_unknown() {
     run(async |nodes| {
@@ -235,7 +236,8 @@ fn a_write_that_is_refused_differs_from_one_whose_outcome_is_unknown() {
     });
 }
 
-/// `store/members` relies on this: it waits until another node leads, even if the chosen successor doesn't answer.
+/// `src/store/members.rs` relies on this behaviour: it waits until another node leads, even if the chosen successor
+/// doesn't answer.
 #[test]
 fn a_leader_that_hands_over_writes_nothing_until_another_is_elected() {
     run(async |nodes| {
@@ -249,12 +251,13 @@ fn a_leader_that_hands_over_writes_nothing_until_another_is_elected() {
         assert!(leader.is_leader());
         assert_refused(write(&leader).await);
         sleep(5 * SECOND).await;
-        // With its own timer on, openraft also lets the old leader try again. `elections` relies on that.
+        // With its own timer on, openraft also lets the old leader campaign again. `src/raft/elections.rs` relies on
+        // that.
         assert!(write(&others[1]).await.is_ok() || write(&leader).await.is_ok());
     });
 }
 
-/// The lease of a leader relies on this (`config` in `consensus`).
+/// The leader's lease relies on this behaviour (`config` in `src/raft/consensus.rs`).
 #[test]
 fn a_follower_elects_nobody_else_during_the_lease() {
     run(async |nodes| {
@@ -266,7 +269,7 @@ fn a_follower_elects_nobody_else_during_the_lease() {
             let request = VoteRequest::new(Vote::new(term, candidate.clone()), last);
             voter.vote(request).await.unwrap().vote_granted
         };
-        // The other two can't vote by themselves, and neither can they restart the voter's lease.
+        // Isolate the other two nodes, so that they can neither hold an election nor renew the voter's lease.
         nodes.isolate(&leader);
         nodes.isolate(&others[0]);
         assert!(!vote().await);
@@ -277,8 +280,8 @@ fn a_follower_elects_nobody_else_during_the_lease() {
     });
 }
 
-/// `config` in `consensus` relies on this. If it went on in its term, the leader could give the index of an entry that it has lost to
-/// another entry.
+/// `config` in `src/raft/consensus.rs` relies on this behaviour. A restarted leader that resumed its term could give
+/// the index of an entry that it has lost to a different entry.
 #[test]
 fn a_leader_that_restarts_has_to_be_elected_again() {
     run(async |nodes| {
@@ -295,7 +298,8 @@ fn a_leader_that_restarts_has_to_be_elected_again() {
     });
 }
 
-/// Because of this, `Raft::membership` (in `consensus`) asks openraft's core instead.
+/// Because of this behaviour, `Raft::membership` in `src/raft/consensus.rs` asks openraft's core instead of reading the
+/// metrics.
 #[test]
 fn the_metrics_are_empty_until_the_core_runs() {
     run(async |nodes| {
@@ -307,7 +311,7 @@ fn the_metrics_are_empty_until_the_core_runs() {
     });
 }
 
-/// Because of this, `store/checkpoint` first tells Raft of a checkpoint, and then purges the log.
+/// Because of this behaviour, `src/store/checkpoint.rs` first tells Raft of a checkpoint, and then purges the log.
 #[test]
 fn the_log_is_purged_only_up_to_a_known_snapshot() {
     run(async |nodes| {
@@ -325,7 +329,7 @@ fn the_log_is_purged_only_up_to_a_known_snapshot() {
     });
 }
 
-/// `Link` in `raft/network` relies on this: it keeps the address that it was made with.
+/// `Link` in `src/raft/network.rs` relies on this behaviour, because a link keeps the address that it was created with.
 #[test]
 fn a_new_address_makes_a_new_link() {
     run(async |nodes| {
@@ -338,7 +342,8 @@ fn a_new_address_makes_a_new_link() {
     });
 }
 
-/// `store/recovery` depends on this: one entry ends a recovery, by keeping only the last of its configurations.
+/// `src/store/recovery.rs` relies on this behaviour: a single entry ends a recovery, by keeping only the last of the
+/// recovery's sets of voters.
 #[test]
 fn the_last_of_several_configurations_can_stay_alone() {
     run(async |nodes| {

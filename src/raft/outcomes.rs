@@ -9,7 +9,8 @@ use rqlite_storage::command::undone::Undone;
 use rqlite_storage::db::table_set::TableSet;
 use rqlite_storage::db::value::StatementResult;
 
-/// Number of entries whose outcome is remembered. So many requests of streams are, too. Together they take less than 2 MiB.
+/// Number of entries whose outcome is remembered. The same number of Hrana requests is remembered too. Together they
+/// take less than 2 MiB.
 const ENTRIES_MAX: usize = 1 << 16;
 
 /// Number of undos that are remembered.
@@ -18,11 +19,11 @@ const UNDOS_MAX: usize = 1000;
 /// What a write has done.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Outcome {
-    /// Not known, or the entry was no write.
+    /// The outcome isn't known, or the entry wasn't a write.
     #[default]
     Unknown,
-    /// Number of rows that were inserted, changed or deleted, also by triggers and foreign keys, and the part of them that DELETE
-    /// statements account for.
+    /// `changed` is the number of rows that were inserted, updated or deleted, including by triggers and foreign keys.
+    /// `deleted` is the part of that number that DELETE statements account for.
     Rows { changed: u32, deleted: u32 },
     /// A statement has failed, or nothing was done at all.
     Failed,
@@ -35,9 +36,10 @@ pub struct Outcomes {
     next: u64,
     /// Outcomes of consecutive entries, up to `next`.
     last: VecDeque<Outcome>,
-    /// The first entry from which on this process has applied all.
+    /// The index from which this process has applied every entry, without a gap.
     first: u64,
-    /// The index of the last entries that have a `StreamState::request`, with that number.
+    /// Pairs of an entry's index and its `StreamState::request`, for the last entries that have one. That number
+    /// identifies a Hrana request, so that a retry of the request is recognised.
     requests: VecDeque<(u64, u64)>,
     /// The last undos of writes.
     undos: VecDeque<AppliedUndo>,
@@ -53,10 +55,10 @@ struct AppliedUndo {
 }
 
 impl Outcomes {
-    /// Notes what the entry at `index` has done.
+    /// Records the outcome of the entry at `index`.
     pub(crate) fn note(&mut self, index: u64, response: &Response) {
         if index != self.next {
-            // A snapshot has replaced the entries between.
+            // A snapshot has replaced the entries in between, so the remembered outcomes are no longer consecutive.
             self.last.clear();
             self.first = index;
         }
@@ -67,9 +69,9 @@ impl Outcomes {
         self.next = index + 1;
     }
 
-    /// Notes that the entry at `index` belongs to this request of a stream.
+    /// Records that the entry at `index` belongs to the Hrana request `request`.
     pub(crate) fn note_request(&mut self, index: u64, request: u64) {
-        // An entry is applied again if its shared transaction was undone.
+        // An entry is applied again if its shared transaction was rolled back, but must be recorded only once.
         if self.requests.back().is_some_and(|(last, _)| *last >= index) {
             return;
         }
@@ -79,7 +81,7 @@ impl Outcomes {
         self.requests.push_back((index, request));
     }
 
-    /// Notes that the entry at `index` has undone what its `outline` says.
+    /// Records that the entry at `index` has undone the writes that `outline` describes.
     pub(crate) fn note_undo(&mut self, index: u64, outline: Outline) {
         if let Some(undone) = Undone::parse(&outline.undone) {
             self.undos.drain(..self.undos.len().saturating_sub(UNDOS_MAX - 1));
@@ -87,7 +89,7 @@ impl Outcomes {
         }
     }
 
-    /// Returns the index of the entry that has completely undone `writes`, unless that was undone in turn.
+    /// Returns the index of the entry that has completely undone `writes`, unless that undo has itself been undone.
     pub fn undone_by(&self, writes: &Undone) -> Option<u64> {
         let mut later: Vec<&Undone> = Vec::new();
         for undo in self.undos.iter().rev() {
@@ -108,7 +110,7 @@ impl Outcomes {
         self.last_deletions.extend(groups.map(|group| (group, index)));
     }
 
-    /// Returns the tables from which the entries from `first` on may have deleted rows.
+    /// Returns the tables from which rows may have been deleted by the entry `first` or a later entry.
     pub fn deleted_from(&self, first: u64) -> TableSet {
         let mut tables =
             if self.first().is_some_and(|known| known <= first) { TableSet::default() } else { TableSet::ALL };
@@ -125,17 +127,17 @@ impl Outcomes {
         *entries.start() < known || (*entries.start()..=last).any(has_deleted)
     }
 
-    /// Returns the last requests of streams up to the entry at `last`, each after the index of its entry.
+    /// Returns the remembered Hrana requests up to the entry at `last`, as pairs of entry index and request.
     pub(crate) fn requests(&self, last: u64) -> Vec<(u64, u64)> {
         self.requests.iter().copied().take_while(|(index, _)| *index <= last).collect()
     }
 
-    /// Whether one of the last entries, from the index `from` on, belongs to this request of a stream.
+    /// Whether a remembered entry at or after the index `from` belongs to the Hrana request `request`.
     pub fn has_request(&self, request: u64, from: u64) -> bool {
         self.requests.iter().rev().take_while(|(index, _)| *index >= from).any(|(_, found)| *found == request)
     }
 
-    /// Returns the first entry from which on this process has applied all. `None`: it has applied none.
+    /// Returns the index from which this process has applied every entry; `None` if it has applied none.
     pub fn first(&self) -> Option<u64> {
         (!self.last.is_empty()).then_some(self.first)
     }
@@ -153,7 +155,8 @@ impl Outcome {
         let is_error =
             |result: &StatementResult| matches!(result, StatementResult::Error(_) | StatementResult::ReadError(_));
         match response {
-            // SQLite also counts rows whose change was undone, so their number would mislead.
+            // Report no counts after an error. SQLite also counts rows whose change was rolled back, so the counts
+            // would mislead.
             Response::Executed(executed) if executed.error.is_some() || executed.results.iter().any(is_error) => {
                 Self::Failed
             }

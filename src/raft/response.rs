@@ -11,17 +11,21 @@ pub enum Response {
     Executed(Executed),
     /// The entry belongs to a load or boot, but doesn't fit the replicated state. Nothing changed.
     Refused(Refusal),
-    /// Pages of the database were inspected. The number is that of the next page; `None` after the last one.
+    /// Pages of the database were added to the digest. Holds the number of the next page to inspect; `None` after the
+    /// last page.
     Inspected(Option<u32>),
-    /// A part of a VACUUM was done. `None`: only SQLite itself can vacuum this database.
+    /// A part of a VACUUM was done. `None` means that this database can't be vacuumed in parts, only by SQLite's own
+    /// VACUUM.
     Vacuumed(Option<Vacuumed>),
-    /// This node had to pass over the entry, or to leave it out because its database is damaged. Others apply it.
+    /// This node has skipped the entry, because it has the wrong SQLite, wrong data or a damaged database. Other nodes
+    /// apply the entry.
     PassedOver,
-    /// A transaction wasn't committed, because what its client has read was changed since. Nothing has happened.
+    /// A transaction wasn't committed, because the data that its client had read has changed since. Nothing was
+    /// written.
     Conflict,
 }
 
-/// Why an entry of a load or boot was refused. Clients see some of these texts, which are rqlite's.
+/// Why an entry of a load or boot was refused. Clients see some of these messages, which have rqlite's wording.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     #[error("load already in progress")]

@@ -1,4 +1,4 @@
-//! Converts openraft's requests and answers to and from the protobuf messages of `rpc.proto`.
+//! Converts openraft's requests and answers to and from the protobuf messages of `src/raft/rpc.proto`.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ pub use proto::answer::Kind as Answer;
 pub use proto::request::Kind as Request;
 
 /// How far the term of another node may be ahead. Each election adds one to the term, so a larger step means that the
-/// term is damaged or forged. If a node took over such a term, there might be no later term for the next election.
+/// term is corrupt or forged. If a node adopted such a term, the next election could overflow the term counter.
 const AHEAD_MAX: u64 = 1 << 32;
 
 impl Request {
@@ -157,7 +157,7 @@ impl From<AppendResult<TypeConfig>> for proto::AppendAnswer {
 }
 
 impl proto::AppendAnswer {
-    /// Returns what this answer says about a request whose entries follow `previous`, and end with `last`.
+    /// Converts this answer to openraft's result, for a request whose entries follow `previous` and end with `last`.
     pub(crate) fn result(
         &self,
         previous: Option<LogId>,
@@ -189,9 +189,9 @@ impl From<&VoteRequest<TypeConfig>> for proto::RequestVote {
 impl proto::RequestVote {
     /// Converts the request for a node whose own vote is `ours`.
     ///
-    /// openraft lets a transfer of leadership override the lease only if the leader that the node follows has asked for it. The
-    /// message doesn't name that leader. But the successor always campaigns in the very next term, and a term has only one
-    /// leader, so the term identifies it.
+    /// During a transfer of leadership, openraft lets a follower vote despite its lease, but only if the follower's own
+    /// leader has asked for the transfer. The message doesn't name that leader. The term identifies it, however: the
+    /// successor always campaigns in the very next term, and each term has only one leader.
     pub fn convert(&self, ours: &Vote) -> Result<VoteRequest<TypeConfig>, Error> {
         let mut request = VoteRequest::<TypeConfig>::new(vote(&self.vote)?, log_id(&self.last));
         let is_next_term = request.vote.leader_id.term.checked_sub(1) == Some(ours.leader_id.term);

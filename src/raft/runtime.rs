@@ -1,4 +1,5 @@
-//! Runs openraft on tokio. Its tasks start like all others of a node, and draw their randomness from their seed.
+//! Runs openraft on tokio. openraft's tasks are started in the same way as all other tasks of a node, and draw their
+//! random numbers from the task's seed. That keeps them deterministic in the simulation.
 
 use std::time::Duration;
 

@@ -25,21 +25,22 @@ use rqlite_peer::weight::structure_bytes;
 use rqlite_peer::{Connection, Error, Hello};
 use rqlite_storage::db::damage::DamageReport;
 
-/// If this node applies nothing for this long while a load waits for it, it answers that it can't stage the load yet:
-/// it may need a snapshot first.
+/// If this node applies nothing for this long while the leader waits for it to stage a load, it answers that it can't
+/// stage the load yet. The node may need a snapshot first.
 const STAGE_STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The same, if it has applied nothing since it last gave that answer. A node with a full disk would otherwise delay every load.
+/// The shorter timeout that applies if this node has applied nothing since it last gave that answer. Otherwise a node
+/// with a full disk would delay every load by the full timeout.
 const STAGE_STALLED_AGAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Why a node refuses to vote for one that was recovered.
+/// Why a node without data refuses to vote for a candidate that was recovered with `raft/peers.json`.
 const NO_DATA: &str =
     "this node has no data. If its old data is lost, recover the others without it, and let it join then";
 
 /// Maximum size of a request in bytes, without the commands in its entries.
 const STRUCTURE_MAX: usize = 256 << 10;
 
-/// Path to these commands in a request, as field numbers of `rpc.proto`: `append`, `entries`, `command`.
+/// Location of the commands in a request, as field numbers of `src/raft/rpc.proto`: `append`, `entries`, `command`.
 const COMMANDS: [u32; 3] = [1, 4, 2];
 
 /// Serves Raft's connections on the port for other nodes.
@@ -54,15 +55,16 @@ pub struct RaftService {
     pub on_fatal: OnFatal,
     /// Why this node can't follow the leader, as it was last logged.
     pub refusal: Mutex<&'static str>,
-    /// The last entry that this node had applied when a load last waited for it in vain. `None`: none has.
+    /// The last applied entry at the time when staging a load last timed out. The outer `None` means that staging has
+    /// never timed out.
     pub stalled_at: Mutex<Option<Option<LogId>>>,
 }
 
 impl Service for RaftService {
     fn serve(self: Arc<Self>, mut connection: Connection) -> BoxFuture<'static, Result<(), Error>> {
         Box::pin(async move {
-            // The leader's incarnation and skipped entries are taken over once per connection; they don't change after
-            // that.
+            // The leader's incarnation and skipped entries are adopted once per connection. They come from the
+            // handshake, so they can't change later.
             let mut is_adopted = connection.peer.incarnation.is_empty() && connection.peer.skipped.is_empty();
             loop {
                 let next = timeout(IDLE_TIMEOUT, connection.next_request()).await.map_err(|_| Error::Timeout)?;
@@ -73,8 +75,8 @@ impl Service for RaftService {
                 let reply = match self.decode(message) {
                     Ok(Request::Snapshot(request)) => {
                         let answer = self.receiver.receive(&mut connection, request).await?;
-                        // If this node doesn't want the snapshot, because it has the same entries, the leader takes them for
-                        // durable here.
+                        // This node may decline the snapshot because its log has the same entries. The leader then
+                        // assumes that those entries are durable on this node, so sync the log before answering.
                         let synced = connection.with_keep_alives(self.raft.log.sync()).await?;
                         synced.map_err(text).and(answer)
                     }
@@ -97,9 +99,9 @@ impl Service for RaftService {
 }
 
 impl RaftService {
-    /// Whether `candidate` was recovered, and this node has no data. The first leader after a recovery needs all members,
-    /// because one of them may have the last writes. A node that comes back empty doesn't have them, so it can't vote in their
-    /// place.
+    /// Whether `candidate` was recovered with `raft/peers.json`, and this node has no data. The first leader after a
+    /// recovery needs the votes of all members, because any one of them may have the last writes. A member that comes
+    /// back empty has lost such writes, so its vote must not count.
     fn lacks_data(&self, candidate: &Hello) -> bool {
         let lacks = !candidate.incarnation.is_empty() && is_new(&self.raft.network.client.identity().hello());
         if lacks && std::mem::replace(&mut *self.refusal.lock(), NO_DATA) != NO_DATA {
@@ -108,13 +110,14 @@ impl RaftService {
         lacks
     }
 
-    /// Takes over the incarnation and the skipped entries of `leader`, whose log this node will follow. From then on it
-    /// talks to no node of another incarnation.
+    /// Adopts the incarnation and the skipped entries of `leader`, whose log this node will follow. From then on, this
+    /// node refuses nodes of other incarnations.
     async fn adopt(&self, leader: &Hello) -> Result<(), String> {
         let ours = self.raft.network.client.identity().hello();
         let is_known = leader.incarnation.is_empty() || leader.incarnation == ours.incarnation;
         if is_known && leader.skipped.iter().all(|index| ours.skipped.contains(index)) {
-            // Nothing is new. The writer's lane may be busy with a long statement, and heartbeats must not wait for that.
+            // There is nothing new to adopt, so don't use the writer's lane. That lane may be busy with a long
+            // statement, and heartbeats must not wait for it.
             return Ok(());
         }
         let (incarnation, skipped) = (leader.incarnation.clone(), leader.skipped.clone());
@@ -125,7 +128,7 @@ impl RaftService {
                 "this node is stopping".to_string()
             })?
             .map_err(|reason| {
-                // The leader tries again several times a second.
+                // Log the reason only once, because the leader retries several times a second.
                 if std::mem::replace(&mut *self.refusal.lock(), reason) != reason {
                     tracing::warn!("this node can't follow node {}, which leads: {reason}", leader.node_id);
                 }
@@ -152,7 +155,7 @@ impl RaftService {
                 answer.is_waiting = self.observed.lock().is_waiting;
                 answer.is_damaged = self.damage.is_damaged();
                 if !matches!(answer.refusal, Some(proto::append_answer::Refusal::HigherVote(_))) {
-                    // An older version doesn't say.
+                    // An older release sends no findings.
                     self.attestation().receive_findings(findings.unwrap_or_default());
                     answer.digest = self.attestation().wanted().map(Into::into);
                     self.raft.contact.heard(arrived, commit_index);
@@ -230,15 +233,16 @@ impl RaftService {
                 }
                 before = now;
             }
-            // If all voters are damaged, a load is their only repair.
+            // A node with a damaged database still stages the load. If all voters are damaged, a load is the only way
+            // to repair them.
             let Observed { is_waiting, is_abandoned, .. } = *self.observed.lock();
             if is_waiting && !is_abandoned {
                 return Err("this node waits until the cluster requires its SQLite".into());
             }
             Ok(self.raft.machine.call(move |machine| machine.stage(load_id)).await)
         };
-        // If this node hasn't applied the chunks yet, the answer is an error and not a refusal, so the load can still
-        // be committed.
+        // If this node hasn't applied the chunks yet, it answers with an error instead of a refusal. Unlike a refusal,
+        // an error doesn't keep the leader from committing the load.
         let staged = connection.with_keep_alives(staging).await?;
         let refusal = staged.map(|staged| staged.err().map_or_else(String::new, text));
         Ok(refusal.map(|refusal| Answer::Stage(proto::StageAnswer { refusal }).into_bytes()))

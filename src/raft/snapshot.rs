@@ -1,5 +1,5 @@
-//! Sends snapshots to other nodes and receives them. A snapshot is the main file as of the last checkpoint, read while
-//! it is pinned.
+//! Sends snapshots to other nodes, and receives them. A snapshot is the main database file as of the last checkpoint.
+//! The file is pinned while it is read, so that the reader sees no later changes.
 //!
 //! ```text
 //!  Sender: pin ───► InstallSnapshot ──────────────────────────────► Receiver: wanted?
@@ -7,9 +7,9 @@
 //!                                 ◄── working, working, … ◄            install_full_snapshot ⇒ machine: next generation
 //! ```
 //!
-//! Both sides hold only a few chunks in memory. A slow receiver delays nobody: when the sender makes its next
-//! checkpoint, the unread rest is copied to a spool file (`db::pin`). The receiver keeps its old database until one
-//! replacement of `db.state` swaps in the new one.
+//! Both sides hold only a few chunks in memory. A slow receiver doesn't block the sender's checkpoints: before the next
+//! checkpoint, the unread rest of the file is copied to a spool file (`src/storage/db/pin.rs`). The receiver keeps its
+//! old database until it switches to the new database by atomically replacing `db.state`.
 
 pub mod receiver;
 
@@ -63,7 +63,7 @@ pub struct Staged {
     /// The recorded changes that this node lacks.
     pub changes: Option<TemporaryFile>,
     pub applied: Applied,
-    /// The last requests of streams that the file contains.
+    /// The last Hrana requests whose writes the file contains, so that retries of them are recognised.
     pub requests: Vec<proto::AppliedRequest>,
 }
 
@@ -96,8 +96,8 @@ pub struct SnapshotSender {
     pub(crate) compresses: bool,
 }
 
-/// The snapshots that are being sent. Until a snapshot has arrived, the log entries after it aren't purged. Otherwise
-/// the receiver would need the next snapshot at once (docs/design/hazards.md#s56).
+/// The snapshots that are being sent. The log entries after a snapshot aren't purged until the snapshot has arrived.
+/// Otherwise the receiver would immediately need another snapshot (docs/design/hazards.md#s56).
 #[derive(Clone, Default)]
 pub struct Outgoing(Arc<Mutex<Vec<(u64, u64)>>>, Arc<AtomicU64>);
 
@@ -127,8 +127,9 @@ impl Drop for Hold {
 }
 
 impl SnapshotSender {
-    /// Sends the last checkpoint to `target`, and waits until it is installed there. `known` is where openraft believes
-    /// the checkpoint to be; it may be newer by now. `is_shared`: the target had to pass over entries.
+    /// Sends the last checkpoint to `target`, and waits until it is installed there. `known` is the checkpoint that
+    /// openraft knows of; the actual checkpoint may be newer by now. `is_shared` means that the snapshot wasn't
+    /// requested by openraft, but is for a node that has skipped entries.
     pub(crate) async fn send(
         &self,
         client: &peer::Client,
@@ -194,7 +195,7 @@ impl SnapshotSender {
         stream(connection, read).await
     }
 
-    /// Pins the last checkpoint. If the next one is just being made, this waits for it.
+    /// Pins the last checkpoint. If a checkpoint is in progress, waits until it is complete.
     async fn pin(&self) -> Result<(Arc<FilePin>, Applied), SendError> {
         loop {
             let pinning =
@@ -209,7 +210,7 @@ impl SnapshotSender {
     }
 }
 
-/// Compresses a chunk. The end of the file stays an empty chunk.
+/// Compresses a chunk. An empty chunk marks the end of the file, and stays empty.
 fn deflate(bytes: Vec<u8>) -> io::Result<Vec<u8>> {
     if bytes.is_empty() {
         return Ok(bytes);
@@ -222,12 +223,12 @@ fn deflate(bytes: Vec<u8>) -> io::Result<Vec<u8>> {
 /// Restores a compressed chunk.
 fn inflate(bytes: &[u8]) -> io::Result<Vec<u8>> {
     let mut chunk = Vec::new();
-    // The sender's chunks may have another size, but a limit guards against a decompression bomb.
+    // The limit guards against a decompression bomb. It is generous, because the sender may use another chunk size.
     ZlibDecoder::new(bytes).take(16 * CHUNK_BYTES as u64).read_to_end(&mut chunk)?;
     Ok(chunk)
 }
 
-/// Sends what `read` returns, until that is empty. `read` also returns the checksum of everything so far.
+/// Sends the chunks that `read` returns, until a chunk is empty. `read` also returns the checksum of everything so far.
 async fn stream<F: Future<Output = io::Result<(Vec<u8>, u32)>>>(
     connection: &mut Connection,
     read: impl Fn() -> F,
@@ -236,7 +237,7 @@ async fn stream<F: Future<Output = io::Result<(Vec<u8>, u32)>>>(
     while !bytes.is_empty() {
         let mut rest = Bytes::from(bytes);
         let sent = async {
-            // A recorded change can be large.
+            // Split the bytes, because a single recorded row change can be much larger than a chunk.
             while !rest.is_empty() {
                 let chunk = rest.split_to(rest.len().min(2 * CHUNK_BYTES));
                 let sent = async {

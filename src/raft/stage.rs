@@ -12,7 +12,7 @@ use super::target::{Target, open};
 use super::types::proto;
 use rqlite_peer::{self as peer, Client};
 
-/// A node that sends nothing for this long while it stages a load is no longer waited for.
+/// The leader stops waiting for a node that sends nothing for this long while it stages a load.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Answers of the other voters about a load.
@@ -20,13 +20,13 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Staged {
     /// Number of other voters that can apply the load.
     pub ready: usize,
-    /// Why one of the voters can't.
+    /// Why one of the voters can't apply the load.
     pub refusal: Option<String>,
 }
 
-/// Asks `voters`, which are other nodes, whether they can apply the load `load_id`, whose chunks are all in the log up
-/// to `index`. Voters that don't answer are left out. So are those that take far longer than the majority, although they send
-/// keep-alives: a node whose disk hangs would do that for ever.
+/// Asks the other `voters` whether they can apply the load `load_id`, whose chunks are all in the log up to `index`.
+/// Voters that don't answer aren't counted. Neither are voters that take far longer than the majority, even if they
+/// send keep-alives: a node whose disk hangs would send keep-alives for ever.
 pub async fn ask(client: &Client, voters: Vec<(Target, String)>, load_id: u64, index: u64) -> Staged {
     let mut answers = FuturesUnordered::new();
     for (target, address) in &voters {
@@ -41,7 +41,7 @@ pub async fn ask(client: &Client, voters: Vec<(Target, String)>, load_id: u64, i
                 "node {id} doesn't say whether it can apply the load, which needs a majority of the voters: {error}"
             ),
         }
-        // This node counts too.
+        // Once a majority is ready, counting this node, the wait for the remaining voters is limited.
         if (staged.ready + 1) * 2 > voters.len() + 1 {
             wait_max = wait_max.min(IDLE_TIMEOUT + 2 * began.elapsed());
         }

@@ -1,4 +1,4 @@
-//! What Raft knows on this node.
+//! A read-only view of Raft's state on this node.
 
 use std::time::Duration;
 
@@ -30,8 +30,9 @@ impl Role {
     }
 }
 
-/// Raft's current state. It is borrowed and never copied, because each request looks at it. Until it is dropped, Raft
-/// can't publish a new one, so nobody may borrow a second one meanwhile: both could wait for each other.
+/// Raft's current state. It is borrowed instead of copied, because each request reads it. Raft can't publish a new
+/// state until this value is dropped. Never borrow a second `RaftState` while holding one: the second borrow could wait
+/// for Raft, which waits for the first, and that is a deadlock.
 pub struct RaftState<'a>(pub(super) Ref<'a, RaftMetrics<TypeConfig>>);
 
 /// Another member, as its leader sees it.
@@ -46,7 +47,7 @@ pub struct Follower<'a> {
 }
 
 impl RaftState<'_> {
-    /// Returns the role of this node. A leader stays one without a quorum, too.
+    /// Returns the role of this node. A leader keeps its role even without a quorum.
     pub fn role(&self) -> Role {
         match self.0.state {
             ServerState::Leader => Role::Leader,
@@ -72,12 +73,12 @@ impl RaftState<'_> {
         self.0.last_quorum_acked.map(|acked| acked.elapsed())
     }
 
-    /// Returns the members as the last membership entry in the log names them, committed or not.
+    /// Returns the membership from the last membership entry in the log, whether or not that entry is committed.
     pub fn membership(&self) -> &Membership {
         self.0.membership_config.membership()
     }
 
-    /// Returns the voters. During a recovery, some come more than once.
+    /// Returns the voters. During a recovery there are several sets of voters, so a voter can appear more than once.
     pub fn voters(&self) -> impl Iterator<Item = &NodeId> {
         self.membership().get_joint_config().iter().flatten()
     }
@@ -101,7 +102,7 @@ impl RaftState<'_> {
         })
     }
 
-    /// Returns the last entry that this node knows to be committed, and has.
+    /// Returns the last entry in this node's log that is known to be committed.
     pub fn local_committed(&self) -> Option<LogId> {
         self.0.local_committed
     }

@@ -40,9 +40,9 @@ type Snapshot = SnapshotOf<TypeConfig, SnapshotData>;
 pub(crate) struct StateMachine {
     pub machine: Lane<Machine>,
     pub log: Log,
-    /// Asks for a checkpoint.
+    /// Notified to request a checkpoint.
     pub checkpoint_due: Arc<Notify>,
-    /// Held while entries are applied that this node has passed over.
+    /// Locked while this node applies the entries that it has skipped earlier.
     pub catching_up: Arc<Mutex<()>>,
     pub apply_time: Arc<parking_lot::Mutex<ApplyTime>>,
     pub on_fatal: OnFatal,
@@ -94,15 +94,16 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 }
 
-/// Notes the requests of streams that a snapshot contains. They are committed, even if it can't be installed.
+/// Records the Hrana requests whose writes a snapshot contains. Those writes are committed, so the record is correct
+/// even if the snapshot can't be installed.
 fn note_requests(machine: &Machine, requests: &[proto::AppliedRequest]) {
     let mut outcomes = machine.outcomes().lock();
     requests.iter().for_each(|applied| outcomes.note_request(applied.index, applied.request));
 }
 
 impl StateMachine {
-    /// Applies the entries that were committed before this start. openraft would do so too, but it reads 64 entries at
-    /// once, however large they are.
+    /// Applies the entries that were committed before this start. openraft could do that itself, but it reads 64
+    /// entries at once, however large they are, which could take too much memory.
     pub(crate) async fn replay(&mut self) -> io::Result<()> {
         let mut log = self.log.clone();
         let (committed, (applied, _)) = (log.read_committed().await?, self.applied_state().await?);
@@ -115,7 +116,7 @@ impl StateMachine {
         self.apply(entries.map(|entry| Ok((entry?, None))).boxed()).await
     }
 
-    /// Takes over the database of another node, and applies what this node has passed over since.
+    /// Installs the database of another node, and then applies the skipped entries that this database doesn't contain.
     pub(crate) async fn take_over(&self, staged: Staged) -> io::Result<()> {
         let Staged { file, changes, applied, requests } = staged;
         let take_over = move |machine: &mut Machine| {
@@ -126,12 +127,13 @@ impl StateMachine {
         self.catch_up().await
     }
 
-    /// Applies what this node has passed over, if it may.
+    /// Applies the entries that this node has skipped, if it is able to by now (`src/raft/machine/passed_over.rs`).
     pub(crate) async fn catch_up(&self) -> io::Result<()> {
         let _only = self.catching_up.lock().await;
         let mut log = self.log.clone();
         while let Some(missing) = self.machine.call(|machine| machine.missing()).await {
-            // What is purged meanwhile can only come from another node's database.
+            // If a missing entry has been purged, this node can't catch up from its log. Only another node's database
+            // could supply the effect of that entry.
             let is_purged = log.stats().first.is_none_or(|first| first > *missing.start());
             let mut batches = log.entries_stream(missing).await.ready_chunks(BATCH_ENTRIES_MAX).boxed();
             let mut next = batches.next().await;
@@ -171,13 +173,15 @@ impl StateMachine {
             let mut batch = iter::once(first).chain(ready).take(BATCH_ENTRIES_MAX).collect::<io::Result<Entries>>()?;
             while !batch.is_empty() {
                 let bytes = batch.iter().map(|(entry, _)| weight(entry)).sum();
-                // An answer may have to wait for the end of a quick job, so other entries must not follow it.
+                // Only a single entry runs as a quick job. An answer may be delayed until a quick job ends, so no other
+                // entries may follow in the same job.
                 let is_alone = batch.len() == 1;
                 let (entries, began) = (batch.len(), Instant::now());
                 let job = move |machine: &mut Machine| apply(machine, batch);
                 let mut applying = if is_alone { self.machine.begin_quick(job) } else { self.machine.begin(job) };
                 let applied = loop {
-                    // A timer this short wakes another thread, so only held appends get one.
+                    // Set a timer only if appends are held, because such a short timer has the cost of waking another
+                    // thread.
                     if !self.log.hold(bytes) {
                         break applying.await;
                     }
@@ -194,8 +198,8 @@ impl StateMachine {
         }
     }
 
-    /// Waits until the disk has space for more entries. If readers or backups block the checkpoint,
-    /// `store::checkpoint` deals with them.
+    /// Waits until the disk has space for more entries. If readers or backups block the checkpoint that would free the
+    /// space, `src/store/checkpoint.rs` deals with them.
     async fn wait_for_space(&self, mut space: DiskSpace) -> io::Result<()> {
         loop {
             if space != DiskSpace::Enough {
@@ -228,8 +232,8 @@ impl StateMachine {
 impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
     type SnapshotData = SnapshotData;
 
-    /// Returns the last checkpoint. `store::checkpoint` has already made it, and triggers this call so that openraft
-    /// learns of it.
+    /// Returns the last checkpoint. `src/store/checkpoint.rs` has already made the checkpoint, and triggers this call
+    /// only so that openraft learns of it.
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         Ok(self.last_checkpoint().await)
     }
@@ -237,8 +241,8 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
 
 type Entries = Vec<EntryResponder<TypeConfig>>;
 
-/// Applies entries in order. The answers of a short batch are sent together, since each one wakes a task. Returns the
-/// entries for which the disk has no space.
+/// Applies entries in order. The answers of a short batch are sent together, because each answer wakes a task. Returns
+/// the entries that weren't applied because the disk has no space.
 fn apply(machine: &mut Machine, batch: Entries) -> Result<(Entries, DiskSpace), Fault> {
     let (mut entries, responders): (Vec<_>, Vec<_>) =
         batch.into_iter().map(|(entry, responder)| ((entry, responder.is_some()), responder)).unzip();

@@ -9,24 +9,27 @@ use super::types::NodeId;
 
 /// The member that a request is sent to.
 ///
-/// Votes and acknowledgements count for the instance (the data directory) that the membership names, so only that
-/// instance is asked for them. The caller checks this. The node that is called doesn't, because its own membership may
-/// be outdated and still name the previous instance. If it refused the new instance, and that were the only node with
-/// the whole log, the new instance could miss the vote that makes it leader. The outdated node would then never follow
-/// it, and never learn the new membership.
+/// An *instance* is the random name of a node's data directory. Votes and acknowledgements count only if they come from
+/// the instance that the membership names, so the caller checks the instance when it connects.
 ///
-/// The node that is called needn't refuse an old instance either. An instance is replaced by committed entries, which a
-/// majority of the other nodes have. Without these entries the old instance can't be elected, like any removed node.
+/// The called node doesn't check the caller's instance, because its own membership may be outdated and still name the
+/// previous instance. Suppose it refused the new instance, and the new instance were the only node with the whole log.
+/// The new instance could then lack the vote that it needs to become the leader, and the outdated node would never
+/// learn the new membership.
+///
+/// The called node needn't refuse an old instance either. An instance is replaced through committed entries, which a
+/// majority of the other nodes have. The old instance lacks these entries, so it can't be elected, like any other
+/// removed node.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Target {
     pub id: NodeId,
-    /// Name of the instance; if it is empty, any will do.
+    /// Name of the instance. If it is empty, any instance is accepted.
     pub instance: String,
 }
 
-/// Opens a connection to `target`, which is tried both at `address`, where the members have it, and at the address that
-/// it last reported. A node that has moved may be needed for the very quorum that commits its new address
-/// (docs/design/hazards.md#s28).
+/// Opens a connection to `target`. Two addresses are tried in parallel: `address` from the membership, and the address
+/// that the node has last announced. The second is needed because a node that has moved may be part of the very quorum
+/// that has to commit its new address (docs/design/hazards.md#s28).
 pub(super) async fn open(
     client: &peer::Client,
     target: &Target,

@@ -20,7 +20,7 @@ pub mod proto {
 pub struct NodeId(Arc<str>);
 
 impl NodeId {
-    /// The name as text.
+    /// Returns the id as a string.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -38,7 +38,7 @@ impl From<&str> for NodeId {
     }
 }
 
-/// openraft's storage test suite numbers its nodes.
+/// Needed by openraft's storage test suite, which uses numbers as node ids.
 impl From<u64> for NodeId {
     fn from(number: u64) -> Self {
         Self(number.to_string().into())
@@ -70,7 +70,7 @@ pub struct Node {
     pub http_addr: String,
     /// Whether the node gets a vote once it has caught up.
     pub wants_vote: bool,
-    /// Name of the data directory that counts as this member. If it is empty, any directory does.
+    /// Random name of the data directory that counts as this member. If it is empty, any data directory is accepted.
     pub instance: String,
 }
 
@@ -116,7 +116,8 @@ openraft::declare_raft_types!(
 
 pub(crate) type LeaderId = alias::LeaderIdOf<TypeConfig>;
 pub(crate) type CommittedLeaderId = alias::CommittedLeaderIdOf<TypeConfig>;
-/// Not `alias::VoteOf`: other crates would take `impl From<_> for Vote` to apply to any type, also to theirs.
+/// Written out instead of using `alias::VoteOf`. With that alias, the compiler would assume in other crates that `impl
+/// From<_> for Vote` could apply to any type, including their own.
 pub type Vote = openraft::impls::Vote<LeaderId>;
 pub type LogId = alias::LogIdOf<TypeConfig>;
 pub type Entry = alias::EntryOf<TypeConfig>;

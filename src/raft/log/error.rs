@@ -53,7 +53,7 @@ impl From<Error> for io::Error {
     }
 }
 
-/// Adds to an I/O error what was tried, and on which file.
+/// Adds the attempted operation and the file's path to an I/O error.
 pub(crate) trait Context<T> {
     fn context(self, what: &'static str, path: &Path) -> Result<T, Error>;
 }

@@ -1,4 +1,5 @@
-//! The log as readers see it: where it begins and ends, its newest entries, and where on disk the others are.
+//! The in-memory view of the log: where the log begins and ends, its newest entries, and where the older entries are on
+//! disk.
 //!
 //! ```text
 //!   purged │ first ............................. next
@@ -6,8 +7,8 @@
 //!          │              cache ├───────────────────┤ all entries that aren't synced yet, and some before them
 //! ```
 //!
-//! Appends and truncations change this memory at once; the lane changes the disk later. The memory holds the offset of
-//! each entry (four bytes) and a cache of limited size, never the whole log.
+//! Appends and truncations change this view at once, and the log's lane changes the files later. The view holds the
+//! offset of each entry (four bytes) and a cache of limited size, never the whole log.
 
 use std::collections::VecDeque;
 use std::io;
@@ -30,10 +31,12 @@ pub(crate) struct Memory {
     pub vote_saved: Option<Instant>,
     /// The newest saved commit index.
     pub committed: Option<LogId>,
-    /// The index after the last entry that this process treats as committed. No truncation may reach below it.
-    /// `committed` isn't that limit: after a recovery, it may name an entry that the cluster has lost.
+    /// The index after the last entry that this process treats as committed. A truncation must not remove entries below
+    /// this index. `committed` can't serve as that limit, because after a recovery it may name an entry that the
+    /// cluster has lost.
     pub committed_next: u64,
-    /// The last checkpoint that Raft knows of. No purge may go beyond it. `None` until Raft has asked for one.
+    /// The last checkpoint that Raft knows of. A purge must not go beyond it. The outer `None` means that Raft hasn't
+    /// asked for a checkpoint yet.
     pub checkpoint: Option<Option<LogId>>,
     pub purged: Option<LogId>,
     /// Membership entries up to here are discarded (see [`super::Log::discard_memberships`]).
@@ -51,10 +54,10 @@ pub(crate) struct Memory {
     /// Bytes of `cache`.
     pub cache_bytes: usize,
     pub cache_bytes_max: usize,
-    /// Number of truncations that the lane hasn't made on disk yet. Until then, `segments` and `durable_next` may still
-    /// include removed entries, so nothing leaves the cache.
+    /// Number of truncations that the lane hasn't carried out on disk yet. While there are any, `segments` and
+    /// `durable_next` may still include removed entries, so nothing is evicted from the cache.
     pub pending_truncations: usize,
-    /// Number of truncations and purges so far. If it changes during a read, the read starts again.
+    /// Number of truncations and purges so far. A reader retries if this number changes during its read.
     pub changes: u64,
     /// How long the last fsyncs of entries took.
     pub syncs: Latency,
@@ -82,7 +85,7 @@ pub(crate) struct DiskRange {
 }
 
 impl Memory {
-    /// The last entry's id, or that of the last purged one.
+    /// Returns the id of the last entry, or of the last purged entry if the log is empty.
     pub(crate) fn last(&self) -> Option<LogId> {
         if self.first < self.next { Some(self.terms.log_id(self.next - 1)) } else { self.purged }
     }
@@ -117,7 +120,7 @@ impl Memory {
         }
     }
 
-    /// Forgets the entries up to `purged`, which may lie beyond the last.
+    /// Forgets the entries up to `purged`, which may lie beyond the end of the log.
     pub(crate) fn purge(&mut self, purged: LogId) {
         let is_covered = self.checkpoint.is_none_or(|checkpoint| Some(purged) <= checkpoint);
         assert!(is_covered, "a purge up to entry {} would go beyond the last checkpoint", purged.index);
@@ -146,8 +149,8 @@ impl Memory {
         }
     }
 
-    /// Decides how to read the first entries of `from..to`: about `bytes_max` bytes, but at least one entry if there is
-    /// any.
+    /// Decides how to read the beginning of the range `from..to`. The read covers about `bytes_max` bytes, but at least
+    /// one entry if the log has any in the range.
     pub(crate) fn plan(&self, from: u64, to: u64, bytes_max: usize) -> Plan {
         let (from, to) = (from.max(self.first), to.min(self.next));
         if from >= to {

@@ -1,5 +1,5 @@
 //! Reads the log backwards, to list recent writes. The result is only displayed, so a large entry is truncated to save
-//! memory, and damage doesn't stop the node.
+//! memory, and corruption is an ordinary error that doesn't stop the node.
 
 use std::io;
 use std::ops::Range;
@@ -17,7 +17,7 @@ use rqlite_base::world::{Disk, Open};
 
 /// Where the last entries before an index are.
 enum Plan {
-    /// The log begins there.
+    /// The log has no entries before the index.
     Nothing,
     Entries(Vec<Entry>),
     Disk(DiskRange),
@@ -69,7 +69,8 @@ fn plan(memory: &Memory, end: u64, bytes_max: usize) -> Plan {
     Plan::Disk(DiskRange { changes: memory.changes, ..span })
 }
 
-/// Returns where `segment` has about `bytes_max` bytes of the last entries in `range`, or that many of a single larger one.
+/// Returns the location in `segment` of the last entries of the given range of indexes: about `bytes_max` bytes of
+/// entries, or a single larger entry.
 pub(super) fn span_before(segment: &Segment, Range { start: least, end }: Range<u64>, bytes_max: usize) -> DiskRange {
     let offset = |index: u64| segment.offsets.get((index - segment.first) as usize).copied().map(u64::from);
     let to = offset(end).unwrap_or(segment.end);
@@ -83,7 +84,7 @@ pub(super) fn span_before(segment: &Segment, Range { start: least, end }: Range<
     DiskRange { segment: segment.without_offsets(), first, count: (end - first) as usize, from, to, changes: 0 }
 }
 
-/// Reads what [`span_before`] has chosen.
+/// Reads the entries that [`span_before`] has chosen. A single entry that is larger than `bytes_max` is truncated.
 pub(super) fn read_truncated(disk: &dyn Disk, mut span: DiskRange, bytes_max: usize) -> Result<Vec<Archived>, Error> {
     let end = span.from + (bytes_max + HEAD) as u64;
     if span.to <= end {
@@ -93,7 +94,7 @@ pub(super) fn read_truncated(disk: &dyn Disk, mut span: DiskRange, bytes_max: us
     Ok(vec![beginning(disk, &span)?])
 }
 
-/// Reads the beginning of an entry. Its checksum covers the whole entry, so it isn't verified.
+/// Reads the beginning of an entry. The checksum can't be verified, because it covers the whole entry.
 fn beginning(disk: &dyn Disk, span: &DiskRange) -> Result<Archived, Error> {
     let segment = &span.segment;
     let mut bytes = vec![0; (span.to - span.from) as usize];

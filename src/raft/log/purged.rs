@@ -1,7 +1,10 @@
-//! Reads entries that Raft has purged, but that the recent past still has: in the segments that it took over, and in the log's first one.
+//! Reads entries that Raft has purged, but that are still on disk. The *recent past* is the history that a node keeps
+//! for time-travel queries, and it takes over purged segments instead of deleting them. Purged entries can be in those
+//! segments, and at the beginning of the log's first segment.
 //!
-//! Callers ask only for entries that this node has applied, and that follow a point of the recent past. Others may never have been
-//! committed: a snapshot purges whatever the log has.
+//! Callers must ask only for entries that this node has applied, and that follow a state of the recent past. Other
+//! entries may never have been committed, because installing a snapshot purges the whole log, including uncommitted
+//! entries.
 
 use std::io;
 use std::path::PathBuf;
@@ -19,11 +22,11 @@ use crate::types::Entry;
 use rqlite_base::world::{Disk, Open};
 use rqlite_storage::db::past::RecentPast;
 
-/// Bytes of a segment that are read at once in search of its records.
+/// Bytes that are read at once while a segment is scanned for its records.
 const SCAN_BYTES: usize = 256 << 10;
 
 impl Log {
-    /// From now on, `past` takes over the segments that are purged.
+    /// From now on, purged segments are handed to `past` instead of being deleted.
     pub fn keep_purged(&self, past: Arc<RecentPast>) {
         self.shared.past.get_or_init(|| past);
     }
@@ -53,7 +56,7 @@ impl Log {
         .await
     }
 
-    /// Does the same as [`Log::before`], but goes on with purged entries, down to the one at `least`.
+    /// Like [`Log::before`], but continues into the purged entries, down to the index `least`.
     pub async fn recent_before(&self, least: u64, end: u64, bytes_max: usize) -> io::Result<Vec<Archived>> {
         let entries = self.before(end, bytes_max).await?;
         if !entries.is_empty() || end <= least {
@@ -65,7 +68,8 @@ impl Log {
         .await
     }
 
-    /// Calls `read` with the segment that has the purged entry at `index`. Returns nothing if there is none.
+    /// Calls `read` with the segment that contains the purged entry at `index`. The result is empty if no such segment
+    /// exists.
     async fn read_purged<T: Send + 'static>(
         &self,
         index: u64,
@@ -87,7 +91,7 @@ impl Log {
         match attempt().await {
             Ok(entries) if !entries.is_empty() => Ok(entries),
             _ => {
-                // A purge may be moving the segment just now.
+                // A purge may be moving the segment right now. Wait until the queued jobs are done, and try once more.
                 self.sync().await?;
                 Ok(attempt().await?)
             }

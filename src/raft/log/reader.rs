@@ -48,7 +48,7 @@ impl Log {
         memory.purged == Some(id) || memory.contains(id)
     }
 
-    /// Returns the members that the last membership entry after `after` names.
+    /// Returns the membership from the last membership entry after `after`, if there is such an entry.
     pub async fn last_membership(&self, after: Option<LogId>) -> io::Result<Option<Membership>> {
         let mut log = self.clone();
         let entries = log.entries_stream(after.next_index()..).await;
@@ -112,8 +112,8 @@ impl Log {
         })
     }
 
-    /// Reads the next chunk of a range that was complete when the read began. Fails if the entry at `at` was removed
-    /// since.
+    /// Reads the next chunk of a range that was complete when the read began. Fails if the entry at `at` has been
+    /// removed since then.
     async fn next_chunk(&self, at: u64, to: u64) -> io::Result<VecDeque<Entry>> {
         let entries = self.chunk(at, to).await?;
         if entries.first().is_none_or(|entry| entry.log_id.index != at) {
@@ -158,8 +158,8 @@ impl RaftLogReader<TypeConfig> for Log {
         self.chunk(start, end).await
     }
 
-    /// Used for applying. Entries that are missing at either end of the range when the read begins are left out, as
-    /// openraft allows. An entry that is removed later, before it is read, is an error.
+    /// Streams entries for applying. Entries that are missing at either end of the range when the read begins are
+    /// omitted, as openraft allows. If an entry is removed later, before it is read, the stream returns an error.
     async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = io::Result<Entry>> + OptionalSend
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
@@ -185,8 +185,8 @@ impl RaftLogReader<TypeConfig> for Log {
             }
             if entries.is_empty() {
                 let chunk = log.next_chunk(at, to).await;
-                // The vote is checked after the read: as long as it is still this leader's, no other leader can have
-                // truncated the entries before they were read.
+                // Check the vote after the read. If the vote is still this leader's, no other leader can have truncated
+                // the entries before they were read.
                 let vote = log.shared.memory().vote.clone();
                 if !vote.as_ref().is_some_and(|vote| vote.committed && vote.leader_id == leader) {
                     return Some((Err(LeaderChanged::new(leader, vote).into()), None));
@@ -227,8 +227,8 @@ fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
     (from, to)
 }
 
-/// Reads entries with one disk read, and verifies every checksum again: the disk may have damaged the data since the
-/// start.
+/// Reads entries with one disk read. Every checksum is verified again, because the disk may have corrupted the data
+/// since startup.
 pub(super) fn read(disk: &dyn Disk, span: &DiskRange) -> Result<Vec<Entry>, Error> {
     let segment = &span.segment;
     let file = segment.open(disk, Open::Read)?;

@@ -1,16 +1,19 @@
-//! Format of one record in a segment: an entry, or a saved commit index.
+//! Format of one record in a segment. A record holds an entry or a saved commit index.
 //!
 //! ```text
-//!   0 mark u32 │ 4 crc u32 │ 8 prev u32 │ 12 length u32 │ 16 index u64 │ 24 term u64 │ 32 durable_next u64 │ 40 kind u32 │ 44 zero │ 48 payload │ zeros up to 8 bytes
+//!   0 mark u32 │ 4 crc u32 │ 8 prev u32 │ 12 length u32 │ 16 index u64 │ 24 term u64 │ 32 durable_next u64 │
+//!   40 kind u32 │ 44 zero │ 48 payload │ zeros up to 8 bytes
 //! ```
 //!
-//! Numbers are little-endian. `crc` is the CRC32C of everything after it, seeded with the segment's header (which holds
-//! a random salt) and the record's offset. So each record can be verified by itself, even if the ones before it are
-//! damaged. A copy of its bytes at another offset is never taken for a record, whether it is in a client's blob that
-//! holds a piece of a log file, or was written there by a faulty disk.
+//! Numbers are little-endian. `crc` is the CRC32C of all bytes after that field. It is seeded with the segment's
+//! header, which holds a random salt, and with the record's offset. Each record can therefore be verified by itself,
+//! even if earlier records are damaged. And a copy of a record at another offset is never mistaken for a record. Such a
+//! copy can come from a client's blob that holds a piece of a log file, or from a faulty disk that writes to the wrong
+//! place.
 //!
-//! `prev` is the CRC of the record before, which links the records into a chain. An old record that is left after a
-//! newer one doesn't continue the chain, so it isn't taken for the next record, even if it starts at the right offset.
+//! `prev` is the CRC of the previous record, which links the records into a chain. A stale record that is left behind a
+//! newer record doesn't continue the chain. It is therefore not mistaken for the next record, even if it starts at the
+//! right offset.
 
 use rqlite_peer::connection::FRAME_MAX;
 use rqlite_storage::command::BODY_MAX;
@@ -24,8 +27,8 @@ pub const ALIGN: usize = 8;
 /// Largest payload in bytes. A segment must stay below 4 GiB, since offsets in it are kept as `u32`.
 pub(crate) const PAYLOAD_MAX: usize = 1 << 30;
 
-// An entry holds the statements of a request. Encoded, they can be larger than the request's body, but the limit on
-// memory (`http/memory`) keeps them below twice the size of the largest body.
+// An entry holds the statements of a request. The encoded statements can be larger than the request's body, but the
+// memory limit (`src/http/memory.rs`) keeps them below twice the size of the largest body.
 const _: () = assert!(2 * BODY_MAX <= PAYLOAD_MAX);
 
 // Each entry has to fit into a message to the other nodes.
@@ -51,10 +54,10 @@ pub struct Head {
     pub kind: Kind,
     pub index: u64,
     pub term: u64,
-    /// The index after the last entry that was durable when this record's batch was written. After a crash, it proves
-    /// that the entries before that index were on disk.
+    /// The index after the last entry that was durable when this record's batch was written. After a crash, this value
+    /// proves that the entries before that index had reached the disk.
     pub durable_next: u64,
-    /// CRC of the record before, or of the segment's header.
+    /// CRC of the previous record, or of the segment's header if this is the first record.
     pub prev: u32,
     /// Payload bytes.
     pub length: u32,
@@ -79,8 +82,8 @@ pub(crate) fn size(payload: usize) -> usize {
     (HEAD + payload).next_multiple_of(ALIGN)
 }
 
-/// Returns the bytes before the payload, and the record's CRC. `seed` is that of the segment, and `offset` is the
-/// record's offset in it.
+/// Returns the bytes before the payload, and the record's CRC. `seed` is the segment's seed, and `offset` is the
+/// record's offset in the segment.
 pub fn encode(head: &Head, payload: &[u8], seed: u32, offset: u64) -> ([u8; HEAD], u32) {
     let mut bytes = [0; HEAD];
     bytes[0..4].copy_from_slice(&MARK.to_le_bytes());
@@ -105,7 +108,7 @@ pub(crate) fn decode(bytes: &[u8], seed: u32, offset: u64) -> Option<Found> {
     (crc == u32_at(encoded, 4)).then_some(Found { head, crc })
 }
 
-/// Reads the head of a record whose payload may not be complete. So its checksum can't be verified.
+/// Reads the head of a record without verifying the checksum, so the payload needn't be complete.
 pub(crate) fn peek(bytes: &[u8]) -> Option<Head> {
     let head = bytes.first_chunk::<HEAD>()?;
     if u32_at(head, 0) != MARK || u32_at(head, 44) != 0 {

@@ -1,12 +1,13 @@
-//! A segment file: its name and header.
+//! The name and the header of a segment, which is one file of the Raft log.
 //!
 //! ```text
-//!   0 magic 8 bytes │ 8 version u32 │ 12 crc u32 │ 16 first u64 │ 24 has_before u32 │ 28 chain u32 │ 32 term u64 │ 40 index u64 │ 48 salt u64 │ 56 zeros │ 64 records
+//!   0 magic 8 bytes │ 8 version u32 │ 12 crc u32 │ 16 first u64 │ 24 has_before u32 │ 28 chain u32 │
+//!   32 term u64 │ 40 index u64 │ 48 salt u64 │ 56 zeros │ 64 records
 //! ```
 //!
 //! The file has zeros after the last record. Its header and its name are made durable before the first record is
-//! written, so a segment without a valid header holds no records. The previous segment is synced before a new one is
-//! created, so a new segment proves that all entries before it were durable.
+//! written, so a segment whose creation was interrupted holds no records. The previous segment is synced before a new
+//! segment is created, so the existence of a segment proves that all earlier entries were durable.
 
 use std::path::{Path, PathBuf};
 
@@ -29,7 +30,7 @@ const MAGIC: [u8; 8] = *b"rqlitlog";
 pub struct Header {
     /// Index of the first entry.
     pub first: u64,
-    /// Id of the entry before the first one, which may be purged by now; `None` at the start of the log.
+    /// Id of the entry that precedes this segment, which may have been purged since; `None` at the start of the log.
     pub before: Option<LogId>,
     /// CRC of the last record in the previous segment; 0 if there is none.
     pub chain: u32,
@@ -87,8 +88,8 @@ fn crc(bytes: &[u8; HEADER]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&bytes[..12]), &bytes[16..])
 }
 
-/// File name of the segment whose first entry is `first`. It has twenty digits, enough for every index, so that names
-/// sort as numbers.
+/// Returns the file name of the segment whose first entry is `first`. The name has twenty digits, enough for every
+/// index, so that names sort in numeric order.
 pub(crate) fn name(first: u64) -> String {
     format!("{first:020}.seg")
 }
@@ -126,8 +127,8 @@ pub(crate) fn create(
     Ok((segment, file))
 }
 
-/// What the memory holds of a segment: the offset of each entry (four bytes), never the entries. The file is open only
-/// while it is used, since a log can have more segments than a process may have open files.
+/// The in-memory description of a segment. It holds the offset of each entry (four bytes), never the entries. The file
+/// is open only while it is in use, because a log can have more segments than a process may have open files.
 #[derive(Clone)]
 pub(crate) struct Segment {
     pub path: PathBuf,
@@ -136,7 +137,7 @@ pub(crate) struct Segment {
     pub seed: u32,
     /// CRC of the header, which the first record names as its predecessor.
     pub(crate) head_crc: u32,
-    /// CRC of the last record in the previous segment, as the header has it.
+    /// CRC of the last record in the previous segment, as stored in the header.
     pub(crate) chain: u32,
     /// Offset of each entry's record.
     pub(crate) offsets: Vec<u32>,
@@ -152,7 +153,7 @@ impl Segment {
         disk.open(&self.path, mode).context("open", &self.path)
     }
 
-    /// Returns a copy without the offsets, of which there can be many.
+    /// Returns a copy without the offsets, which can be a large vector.
     pub(crate) fn without_offsets(&self) -> Self {
         Self { offsets: Vec::new(), path: self.path.clone(), ..*self }
     }

@@ -1,4 +1,5 @@
-//! Opens the log after a restart: reads everything, decides what to keep, and only then changes the disk.
+//! Opens the log after a restart. This module first reads everything and decides what to keep, and only then changes
+//! the disk.
 //!
 //! ```text
 //!   vote ──► what to discard, if a purge or truncation had begun
@@ -6,13 +7,15 @@
 //!                                                        └──► proof that it was durable: an error, nothing is changed
 //! ```
 //!
-//! Each of these proves that the entry at the bad offset was durable:
-//! - a valid record after it whose `durable_next` is larger than the entry's index;
-//! - a later segment, since a segment is synced before the next one is created;
-//! - `durable_next` in the vote file.
+//! An invalid record is harmless if a crash interrupted its write, because the entry was then never acknowledged. If
+//! the entry had been durable, the invalid record is corruption. Each of the following proves that the entry was
+//! durable:
+//! - a later valid record whose `durable_next` is larger than the entry's index;
+//! - a later segment, since a segment is synced before the next segment is created;
+//! - a `durable_next` in the vote file that is larger than the entry's index.
 //!
-//! The saved commit index proves nothing: a quorum can commit an entry before it is on this disk. Segments are read one
-//! at a time, to limit the memory that this takes.
+//! The saved commit index proves nothing, because a quorum can commit an entry before it is on this node's disk.
+//! Segments are read one at a time, to limit memory use.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -57,7 +60,7 @@ impl Paths {
     }
 }
 
-/// What the scan found, and which changes it asks for.
+/// What the scan has found, and which repairs are needed.
 struct Scan {
     segments: Vec<Segment>,
     /// File of the last segment.
@@ -73,7 +76,8 @@ struct Scan {
     zero: Option<Zero>,
     /// The index after the last entry that is known to have been durable, from a record or the vote file.
     proven_next: u64,
-    /// The end of the last segment, as offset and bytes, that nothing proves to have been durable.
+    /// Offset and content of the end of the last segment that isn't proven to be durable. These bytes are written
+    /// again.
     unproven: Option<(u64, Vec<u8>)>,
 }
 
@@ -81,7 +85,7 @@ struct Scan {
 struct Zero {
     from: u64,
     to: u64,
-    /// Whether this is a torn tail, and not the rest of an unfinished truncation.
+    /// True for a torn tail; false for the remains of an unfinished truncation.
     torn: bool,
 }
 
@@ -96,14 +100,15 @@ pub(crate) fn start(disk: &dyn Disk, paths: &Paths) -> Result<Started, Error> {
         None => first_start(disk, paths, &found)?,
     };
     // The previous process may have been killed while it replaced the vote file, or its sync of the directory may have
-    // failed. Then the new vote file is visible but not durable, and a power failure could bring the old one back. So
-    // the directory is synced before anything is removed because of the new file.
+    // failed. The new vote file is then visible but not durable, and a power failure could bring the old file back. The
+    // directory is therefore synced before any segment is removed on the authority of the new file.
     disk.sync_dir(&paths.root).context("sync directory", &paths.root)?;
     let scan = scan(disk, paths, &file, found)?;
     apply(disk, paths, file, scan)
 }
 
-/// Does to the log in `directory` (`DATA/raft`) what a start does. Returns the index after its last entry.
+/// Repairs the log in `directory` (`DATA/raft`) in the same way as a start does. Returns the index after the last
+/// entry.
 pub fn repair(disk: &dyn Disk, directory: &Path) -> Result<u64, Error> {
     Ok(start(disk, &Paths::new(directory))?.next)
 }
@@ -118,8 +123,8 @@ pub fn was_used(disk: &dyn Disk, directory: &Path) -> io::Result<bool> {
     Ok(!is_empty || names.iter().any(|name| segment::parse_name(name).is_some()))
 }
 
-/// Creates the vote file. It exists before the first segment does, so if there are segments but no vote file, it was
-/// lost.
+/// Creates the vote file of a new log. The vote file is always created before the first segment, so segments without a
+/// vote file mean that the file was lost, which is an error.
 fn first_start(disk: &dyn Disk, paths: &Paths, found: &[(u64, PathBuf)]) -> Result<VoteFile, Error> {
     if let Some((_, segment)) = found.first() {
         return Err(Error::VoteMissing { path: paths.vote.clone(), segment: segment.clone() });
@@ -271,8 +276,8 @@ impl Scan {
         }
         if is_last {
             if file.cut.is_some() {
-                // Everything up to the end of the file: after a failed sync, bytes that read as zeros may be something
-                // else on disk.
+                // Zero everything up to the end of the file. After a failed sync, bytes that read as zeros from the
+                // page cache may be something else on disk.
                 self.zero = Some(Zero { from: end as u64, to: bytes.len() as u64, torn: false });
             }
             let from = self.unproven_from(&segment);
@@ -283,9 +288,10 @@ impl Scan {
         Ok(())
     }
 
-    /// Returns the offset from which on nothing proves that `segment` was durable. This is the start of the last proven
-    /// entry, not its end: only the offsets of entries are known, and a saved commit index may lie between two entries.
-    /// If no entry of the segment is proven, the offset is 0, so the header is included.
+    /// Returns the offset from which `segment` isn't proven to be durable. The offset is the start of the last proven
+    /// entry rather than its end. The end isn't known, because only the start offsets of entries are kept, and a saved
+    /// commit index may lie between two entries. If no entry of the segment is proven, the offset is 0, which includes
+    /// the header.
     fn unproven_from(&self, segment: &Segment) -> usize {
         if self.proven_next <= segment.first {
             return 0;
@@ -324,7 +330,8 @@ impl Scan {
     }
 }
 
-/// Returns how long `bytes` is without the zeros at its end. A segment is mostly such zeros, so this compares them in blocks.
+/// Returns the length of `bytes` without trailing zeros. A segment often consists mostly of such zeros, so they are
+/// compared in blocks.
 fn used(bytes: &[u8]) -> usize {
     const ZEROS: [u8; 4096] = [0; 4096];
     let mut end = bytes.len();
@@ -337,8 +344,8 @@ fn used(bytes: &[u8]) -> usize {
     0
 }
 
-/// Searches from offset `from` on for a valid record that was written when entry `bad` was already durable; returns its
-/// offset and index. It tries every offset where a record can start, since the length in the bad record can't be
+/// Searches from offset `from` for a valid record that was written when entry `bad` was already durable, and returns
+/// that record's offset and index. Every aligned offset is tried, because the length in the invalid record can't be
 /// trusted.
 fn proof(bytes: &[u8], from: usize, seed: u32, bad: u64) -> Option<(usize, u64)> {
     (from..bytes.len()).step_by(record::ALIGN).find_map(|offset| {
@@ -347,9 +354,10 @@ fn proof(bytes: &[u8], from: usize, seed: u32, bad: u64) -> Option<(usize, u64)>
     })
 }
 
-/// Makes the changes that the scan asks for, and makes everything that was read durable: a killed process may have left
-/// it in the page cache only. After a failed sync, the page cache can even treat data as written that isn't on disk, so
-/// whatever nothing proves to be durable is written again.
+/// Carries out the repairs that the scan has found necessary, and makes everything that was read durable. A killed
+/// process may have left data only in the page cache. After a failed sync, the page cache can even mark data as clean
+/// that isn't on disk, and another sync would skip that data. Everything that isn't proven to be durable is therefore
+/// written again.
 fn apply(disk: &dyn Disk, paths: &Paths, file: VoteFile, scan: Scan) -> Result<Started, Error> {
     for path in &scan.obsolete {
         disk.remove(path).context("remove", path)?;

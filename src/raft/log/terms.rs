@@ -1,9 +1,10 @@
-//! The term of each entry, stored as runs of equal terms: a cluster has few leaders and many entries.
+//! The term of each entry, run-length encoded, because a cluster has few terms and many entries.
 
 use crate::convert::log_id;
 use crate::types::LogId;
 
-/// Runs of one term each, as (first index, term), in order. The last run ends where the log does.
+/// One pair (first index, term) for each run of entries with the same term, in order. The last run ends where the log
+/// ends.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Terms(Vec<(u64, u64)>);
 

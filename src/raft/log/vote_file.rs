@@ -1,9 +1,9 @@
-//! The file `vote`. It is always replaced as a whole, by a temporary file and a rename, so that all its fields change
-//! in one step.
+//! The file `vote`. It is always replaced as a whole, by renaming a temporary file, so that all its fields change
+//! atomically.
 //!
-//! Besides the vote, it holds facts that the segments can't hold while they are being changed: which entries a purge or
-//! truncation is removing, so that the next start completes it after a crash; and up to which index the log was
-//! durable, so that the next start notices lost entries.
+//! Besides the vote, the file holds two facts that can't be kept in the segments while those are being changed:
+//! - Which entries a purge or truncation is removing, so that the next start can complete the operation after a crash.
+//! - Up to which index the log was durable, so that the next start detects lost entries.
 
 use std::path::Path;
 

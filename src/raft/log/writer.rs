@@ -6,12 +6,12 @@
 //!                                             └─► vote, cut or purge: first sync what came before it, then do it
 //! ```
 //!
-//! Everything that is queued when the job runs shares one sync. While the log is held ([`super::Log::hold`]), small
-//! appends stay in the queue, so that more of them share a sync.
+//! The lane *drains* the queue: it takes all waiting jobs at once, and their appends share one sync (group commit).
+//! While the log is held ([`super::Log::hold`]), small appends stay in the queue, so that more of them share a sync.
 //!
-//! A vote never overtakes an append. openraft orders I/O by the vote: once a newer vote is durable, it takes earlier
-//! appends for durable too, and would acknowledge entries that a power failure can still remove
-//! (docs/design/hazards.md#h6).
+//! A vote never overtakes an append, because openraft orders I/O by the vote. Once a newer vote is durable, openraft
+//! assumes that earlier appends are durable too. If they weren't, openraft would acknowledge entries that a power
+//! failure can still remove (docs/design/hazards.md#h6).
 
 use std::collections::VecDeque;
 use std::io;
@@ -42,9 +42,9 @@ use rqlite_storage::db::past::RecentPast;
 /// without being copied first. Held appends are written once they add up to this size.
 const WRITE_BUFFER_BYTES: usize = 256 << 10;
 
-/// A small batch also writes up to this many zeros after its records, for the batches that follow. A sync takes about
-/// 1.6 times as long if its blocks were allocated but never written, since the file system has to note that they now
-/// hold data.
+/// A small batch also writes up to this many zeros after its records, which speeds up the following batches. A sync
+/// takes about 1.6 times as long if its blocks were allocated but never written, because the file system then also has
+/// to record that the blocks hold data.
 const PREZERO_BYTES: usize = 256 << 10;
 
 /// A change to the log's files.
@@ -67,7 +67,7 @@ pub(crate) enum Job {
     Purge {
         upto: LogId,
     },
-    /// Syncs what came before it.
+    /// Makes all earlier jobs durable.
     Sync {
         done: Done,
     },
@@ -85,12 +85,13 @@ struct Queue {
     is_held: bool,
     /// Whether a drain is submitted to the lane and hasn't begun yet.
     is_scheduled: bool,
-    /// When the drain began that is running now.
+    /// When the currently running drain began.
     draining_since: Option<Instant>,
 }
 
 impl Queue {
-    /// Returns whether the caller must ask the lane to drain the queue, and notes that it does.
+    /// Marks a drain as scheduled. Returns true if none was scheduled before, in which case the caller must submit the
+    /// drain to the lane.
     fn schedule(&mut self) -> bool {
         !std::mem::replace(&mut self.is_scheduled, true)
     }
@@ -106,7 +107,7 @@ pub(crate) struct Shared {
     memory: Mutex<Memory>,
     queue: Mutex<Queue>,
     on_fatal: Box<dyn Fn(String) + Send + Sync>,
-    /// Takes over purged segments.
+    /// The node's recent past, which takes over purged segments for time-travel queries.
     pub past: OnceLock<Arc<RecentPast>>,
 }
 
@@ -147,7 +148,7 @@ impl Shared {
         !queue.jobs.is_empty() && queue.schedule()
     }
 
-    /// Returns whether the caller must ask the lane to drain the queue, and notes that it does.
+    /// Marks a drain as scheduled. Returns true if the caller must submit the drain to the lane.
     pub(crate) fn schedule(&self) -> bool {
         self.queue().schedule()
     }
@@ -188,7 +189,7 @@ pub(crate) fn check(memory: &Memory) -> io::Result<()> {
     }
 }
 
-/// State of the lane, which nothing else uses.
+/// State that only the log's lane uses.
 pub(crate) struct Writer {
     pub world: World,
     pub paths: Paths,
@@ -217,17 +218,17 @@ pub(crate) struct Writer {
     pub waiting: Vec<IOFlushed<TypeConfig>>,
 }
 
-/// The segment that is written to, with the parts of it that [`Memory`] doesn't have yet.
+/// The segment that is being written, with the parts that [`Memory`] doesn't know of yet.
 pub(crate) struct Active {
-    /// Copy of the segment in [`Memory`], without its offsets. Its `end` also counts records that aren't synced yet:
-    /// the next record goes there.
+    /// Copy of the segment in [`Memory`], without its offsets. Here, `end` also counts records that aren't synced yet,
+    /// so it is the offset of the next record.
     pub segment: Segment,
     pub file: Box<dyn File>,
     /// Offsets of entries that [`Memory`] doesn't have yet.
     pub offsets: Vec<u32>,
     /// Bytes before `segment.end` that aren't written yet.
     pub buffer: Vec<u8>,
-    /// Offset from which on the file may never have been written (see [`PREZERO_BYTES`]).
+    /// Offset from which the file's blocks may never have been written (see [`PREZERO_BYTES`]).
     pub zeroed: u64,
 }
 
@@ -268,7 +269,7 @@ impl Writer {
         self.check();
     }
 
-    /// Checks what must hold between the fields after each run of the lane, and between them and the memory.
+    /// Asserts the invariants that hold after each drain, among the writer's fields and between them and [`Memory`].
     fn check(&self) {
         assert!(self.waiting.is_empty(), "an append was neither reported as durable nor as failed");
         if self.shared.check().is_err() {
@@ -280,7 +281,7 @@ impl Writer {
             assert!(active.segment.first <= self.next, "the log ends before its last segment");
         }
         if cfg!(debug_assertions) {
-            // Jobs are queued while the memory is locked. So nothing changes between these two lines.
+            // Jobs are only queued while the memory is locked, so no job can be queued between these two lines.
             let memory = self.shared.memory();
             let has_more = !self.shared.queue().jobs.is_empty();
             assert_eq!(memory.durable_next, self.durable_next, "readers take other entries for durable than the lane");
@@ -316,8 +317,8 @@ impl Writer {
         let _ = done.send(self.shared.check());
     }
 
-    /// Runs `work` unless the log has stopped. A failure stops the log: after a failed write or sync it isn't known
-    /// what is on disk, and a second attempt that succeeds proves nothing.
+    /// Runs `work` unless the log has stopped. A failure stops the log. After a failed write or sync the state of the
+    /// disk is unknown, and a successful retry wouldn't prove that the data is on disk.
     fn attempt(&mut self, work: impl FnOnce(&mut Self) -> Result<(), Error>) {
         if self.shared.check().is_ok()
             && let Err(error) = work(self)
@@ -331,8 +332,9 @@ impl Writer {
         }
     }
 
-    /// Ends a batch. A commit index alone is written but not synced: it is a hint, and the next batch's sync covers it.
-    /// The `durable_next` in its record also proves that the entries before it were durable.
+    /// Ends a batch. If the batch has only a new commit index, the index is written but not synced: it is only a hint,
+    /// and the next batch's sync covers it. The record is still useful, because its `durable_next` proves that the
+    /// entries before it were durable.
     fn finish(&mut self) -> Result<(), Error> {
         if !self.waiting.is_empty() {
             return self.sync();
@@ -363,7 +365,8 @@ impl Writer {
     }
 
     fn commit_index(&mut self) -> Result<(), Error> {
-        // An empty log has no segment to write the index to. It is written with the first entry's batch.
+        // An empty log has no segment for the commit index. The index is then written with the batch of the first
+        // entry.
         if let (true, Some(id), Some(_)) = (self.committed_is_new, self.committed, &self.active) {
             self.record(Kind::Committed, id, self.next, &Bytes::new())?;
             self.committed_is_new = false;
@@ -371,8 +374,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Adds a record and returns its offset. If it doesn't fit into the active segment, and that can't grow, it goes into a new
-    /// one whose first entry is `first`.
+    /// Adds a record and returns its offset. If the record doesn't fit into the active segment and that segment can't
+    /// grow, the record goes into a new segment whose first entry is `first`.
     fn record(&mut self, kind: Kind, id: LogId, first: u64, payload: &Bytes) -> Result<u64, Error> {
         let size = record::size(payload.len()) as u64;
         let fits = self.active.as_ref().is_some_and(|active| active.segment.end + size <= active.segment.bytes);
@@ -412,8 +415,8 @@ impl Writer {
         Ok(offset)
     }
 
-    /// Makes the active segment longer, so that a record of `size` bytes fits into it. Returns false if there is none, or if it would
-    /// become too long. The next sync makes its length durable, together with the record.
+    /// Extends the active segment so that a record of `size` bytes fits. Returns false if there is no active segment,
+    /// or if it would become too long. The next sync makes the new length durable, together with the record.
     fn grow(&mut self, size: u64) -> Result<bool, Error> {
         let Some(active) = &mut self.active else { return Ok(false) };
         let bytes = (active.segment.end + size).next_multiple_of(self.segment_bytes);
@@ -440,11 +443,11 @@ impl Writer {
         Ok(())
     }
 
-    /// Removes the active segment if it holds no entry yet and is too small for the first one. The new segment will
-    /// have the same name.
+    /// Removes the active segment if it holds no entry yet, which happens when it is too small for its first entry. The
+    /// removal is needed because the new segment will have the same name.
     fn replace_empty(&mut self, first: u64) -> Result<(), Error> {
         let Some(active) = self.active.take_if(|active| active.segment.first == first) else { return Ok(()) };
-        // The segment may hold the saved commit index, which the vote file keeps.
+        // The segment may hold the saved commit index, so save that index in the vote file first.
         self.write_file()?;
         self.world.disk.remove(&active.segment.path).context("remove", &active.segment.path)?;
         self.world.disk.sync_dir(&self.paths.log).context("sync directory", &self.paths.log)?;
@@ -468,8 +471,8 @@ impl Writer {
         assert_eq!(self.durable_next, self.next, "entries would be acknowledged before they are durable");
         let mut waiting = self.waiting.drain(..).peekable();
         while let Some(flushed) = waiting.next() {
-            // openraft needs only the newest of these notifications, and each one wakes it. If it were told of the
-            // first append of a batch, it would commit and apply that one alone.
+            // Skip a notification if a newer one follows. openraft needs only the newest, and each notification wakes
+            // it. If openraft were told of the first append of a batch, it would commit and apply that append alone.
             let is_covered =
                 |next: &IOFlushed<_>| matches!((&flushed, next), (IOFlushed::Notify(_), IOFlushed::Notify(_)));
             if !waiting.peek().is_some_and(is_covered) {
@@ -514,9 +517,12 @@ impl Writer {
         self.file.write(&*self.world.disk, &self.paths.vote)
     }
 
-    /// Removes the entries from `cut` on. First the vote file notes the truncation, so that a start after a crash
-    /// completes it instead of reporting damage. Then whole segments are removed, from the highest down. Last, the rest
-    /// of the remaining segment is overwritten with zeros, so that its old records are never found after newer ones.
+    /// Removes the entries from `cut` on, in three steps:
+    /// 1. The vote file records the truncation, so that a start after a crash completes it instead of reporting
+    ///    corruption.
+    /// 2. Whole segments are removed, from the highest down.
+    /// 3. The rest of the remaining segment is overwritten with zeros, so that its stale records are never found behind
+    ///    newer records.
     fn truncate(&mut self, cut: u64, last: Option<LogId>) -> Result<(), Error> {
         let result = self.truncate_disk(cut, last);
         self.shared.memory().pending_truncations -= 1;
@@ -581,8 +587,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Removes the segments that hold no entry beyond `upto`, from the lowest up. The vote file notes the purge first,
-    /// so after a crash the next start removes the segments that are left.
+    /// Removes the segments that hold no entry beyond `upto`, from the lowest up. The vote file records the purge
+    /// first, so that after a crash the next start removes the remaining segments.
     fn purge(&mut self, upto: LogId) -> Result<(), Error> {
         if self.file.purged >= Some(upto) {
             return Ok(());
@@ -596,7 +602,7 @@ impl Writer {
             memory.segments.drain(..count).collect()
         };
         if removed.is_empty() && !empties_log {
-            // No segment can be removed yet, so nothing changes on disk. After a restart these entries are there again,
+            // No segment can be removed yet, so nothing changes on disk. The purged entries reappear after a restart,
             // which does no harm.
             return Ok(());
         }
@@ -623,7 +629,7 @@ impl Writer {
     }
 }
 
-/// Returns the CRC of the record before the one at `offset`, as the latter holds it.
+/// Returns the `prev` field of the record at `offset`, which is the CRC of the record before it.
 fn chain_before(file: &dyn File, segment: &Segment, offset: u64) -> Result<u32, Error> {
     let mut head = [0; record::HEAD];
     file.read_at(&mut head, offset).context("read", &segment.path)?;

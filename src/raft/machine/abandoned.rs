@@ -1,13 +1,16 @@
-//! A node that has given up its database, because a page is damaged (`docs/design/attestation.md`).
+//! The state of a node that has *abandoned* its database, because a page is damaged (`docs/design/attestation.md`).
 //!
 //! ```text
 //!  applying ── damage ──► abandoned ─┬─ database of another node ──► catching up ──► applying
 //!                                    └─ a load that this node has sent ────────────► applying
 //! ```
 //!
-//! The node runs no SQL and makes no checkpoint any more, so the files stay as they are, and the log keeps all entries since the last
-//! checkpoint. It still applies the entries that don't need the database, such as changes of members and the chunks of a load. So it has
-//! the whole replicated state if an operator restores a backup, which is the only repair if no node has sound pages.
+//! The node applies no more SQL and makes no more checkpoints. Its database files therefore stay unchanged, and its log
+//! keeps all entries since the last checkpoint.
+//!
+//! The node still applies the entries that don't need the database, such as membership changes and the chunks of a
+//! load. This keeps the rest of the replicated state current, so that an operator can restore a backup. A restore is
+//! the only repair if no node has an intact database.
 
 use super::Machine;
 use crate::applied::Applied;
@@ -16,17 +19,18 @@ use rqlite_storage::command::{Kind, LoadContent};
 use rqlite_storage::db::checksums::{self, Scrub};
 use rqlite_storage::db::database::{Condition, Fault};
 
-/// What a machine knows about the database that it has given up.
+/// What a machine knows about the database that it has abandoned.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Abandoned {
-    /// The last entry that the database has.
+    /// The last entry that was applied to the database.
     pub last: Option<LogId>,
-    /// Whether it may lack a write that a client was told of, or has read. If not, reads may go on in the pages that are sound.
+    /// Whether the database may lack a write that was acknowledged to a client, or that a client has read. If it
+    /// doesn't, the node may still serve reads from the intact pages.
     pub lacks_writes: bool,
 }
 
 impl Machine {
-    /// Gives up the database if damage is known, so that this node can take over the database of another one.
+    /// Abandons the database if it is known to be damaged, so that this node can accept the database of another node.
     pub fn abandon_if_damaged(&mut self) {
         if self.database.damage().is_damaged() && self.abandoned.is_none() && self.fault.is_none() {
             self.abandon();
@@ -36,7 +40,8 @@ impl Machine {
     pub(super) fn abandon(&mut self) {
         self.database.abandon();
         if self.database.is_clean() {
-            // A checkpoint may have met the damage after it was complete.
+            // A checkpoint may have hit the damage after it was already complete, so read the last checkpoint from the
+            // stored state.
             self.last_checkpoint = Applied::decode(self.database.applied()).expect("a node can read what it writes");
         }
         let lacks_writes = self.database.condition() == Condition::Unopened;
@@ -46,8 +51,9 @@ impl Machine {
         self.observe(None);
     }
 
-    /// Runs `work`, which needs the database. Returns `instead` if the database was given up, or if `work` fails because of damage, which
-    /// gives it up. Other faults are kept, as in [`Machine::unless_faulted`].
+    /// Runs `work`, which needs the database. Returns `instead` if the database has been abandoned. If `work` fails
+    /// because of damage, abandons the database and also returns `instead`. Other faults are kept, as in
+    /// [`Machine::unless_faulted`].
     pub(super) fn unless_damaged<R>(
         &mut self,
         instead: R,
@@ -68,23 +74,24 @@ impl Machine {
         })
     }
 
-    /// Whether the work that has just failed has met damage. No other fault may be forgiven: after a failed sync, for example, not even
-    /// a new database is safe on this disk.
+    /// Whether the work that has just failed has hit a damaged page. The node survives no other kind of fault. After a
+    /// failed sync, for example, not even a new database would be safe on this disk.
     pub(super) fn has_failed_for_damage(&self) -> bool {
         self.abandoned.is_none() && self.fault.is_none() && self.database.has_met_damage()
     }
 
-    /// Returns whether a command of this `kind` is left out, because the database was given up. `has_client`: this process has proposed
-    /// it, and tells its client that the outcome is unknown.
+    /// Returns whether a command of this `kind` is skipped because the database has been abandoned. `has_client` means
+    /// that this process proposed the command, and will tell the waiting client that the outcome is unknown.
     pub(super) fn leaves_out(&mut self, log_id: LogId, kind: Option<&Kind>, has_client: bool) -> bool {
         let Some(abandoned) = &mut self.abandoned else { return false };
         match kind {
             Some(Kind::Execute(_) | Kind::Request(_) | Kind::Transaction(_) | Kind::Undo(_)) => {}
-            // These change no row.
+            // These commands change no row, so the database lacks no write if they are skipped.
             Some(Kind::Inspect(_) | Kind::Vacuum(_)) => return true,
             Some(Kind::LoadCommit(commit)) => {
-                // A follower could take the file too. But before format version 8, its digest would still lack the entries that it has
-                // left out, so the comparison would call it wrong. It gets the leader's database instead, with the digest.
+                // Only the node that sent the load applies it. A follower could use the file too, but before format
+                // version 8 its digest would still lack the skipped entries, so attestation would report its data as
+                // wrong. The follower instead gets the leader's database, which comes with the digest.
                 let load = self.load.as_ref().filter(|load| load.id == commit.load_id);
                 let is_own = load.is_some_and(|load| load.spool.is_some() && load.content == LoadContent::Database);
                 if is_own && commit.unchanged_since.is_none() {
@@ -94,20 +101,23 @@ impl Machine {
             }
             _ => return false,
         }
-        // Only the sole voter can be sure that no other node will lead, and show the write to a client.
+        // Another voter could become the leader, apply the write, and show it to a client. Only a sole voter can rule
+        // that out.
         let is_sole_voter = self.applied.membership.membership().voter_ids().count() == 1;
         abandoned.lacks_writes |= !(has_client && is_sole_voter);
-        // The log archive takes the entries up to the last change. It must get this one, which an earlier process may have acknowledged.
+        // The log archive uploads the entries up to `last_change`. The archive must get this entry too, because an
+        // earlier process may have acknowledged it.
         self.applied.last_change = Some(log_id);
         true
     }
 
-    /// Begins a pass over the main file; `None` if there is nothing to verify.
+    /// Begins a scrub, which verifies the checksums of the main file's pages; `None` if there is nothing to verify.
     pub fn scrub(&self) -> Option<Scrub> {
         self.database.scrub()
     }
 
-    /// Forgets the damage, because a scrub has found all pages sound. Returns false if that isn't enough to go on.
+    /// Clears the record of damage, because a scrub has found all pages intact. Returns false if the node still can't
+    /// continue with this database.
     pub fn forget_damage(&mut self) -> bool {
         self.database.forget_damage()
     }

@@ -1,8 +1,9 @@
-//! Notes in a file which entries are being applied, so that the next start knows which of them ended the process.
+//! Writes a note to a file that says which entries are being applied. After a crash, the next start reads the note to
+//! find the entries that may have caused the crash.
 //!
 //! If a committed entry makes the process crash, it does so on every node, and again after each start. The note names
-//! the entry, so that an operator can skip it with `-skip-entry`. The file is never synced: it only has to survive the
-//! end of the process, not a power failure.
+//! the entry, so that an operator can skip it with `-skip-entry`. The file is never synced, because it only has to
+//! survive a crash of the process, not a power failure.
 
 use std::io;
 use std::path::Path;
@@ -20,11 +21,11 @@ struct Range {
     last: u64,
 }
 
-/// Entries that were being applied when earlier processes ended.
+/// Entries that were being applied when earlier processes died, and that are therefore suspected of causing the crash.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Suspect {
     range: Range,
-    /// Number of processes in a row that ended there.
+    /// Number of consecutive processes that died while they applied these entries.
     pub ends: u64,
 }
 
@@ -40,7 +41,8 @@ impl Suspect {
         (self.range.first, self.range.last)
     }
 
-    /// Adds a process that ended while it applied `during`. If both ranges overlap, only the overlap stays suspected.
+    /// Adds a process that died while it applied the entries `during`. If `during` overlaps the suspected range, only
+    /// the overlap stays suspected.
     fn after(self, during: Range) -> Self {
         let overlap = Range { first: self.range.first.max(during.first), last: self.range.last.min(during.last) };
         if self.ends > 0 && overlap.first <= overlap.last {
@@ -72,7 +74,8 @@ impl Attempt {
         (self.suspect.ends > 0).then_some(self.suspect)
     }
 
-    /// Whether the entry at `index` must be applied alone, so that the note names no other entry.
+    /// Whether the entry at `index` must be applied alone. If the process crashes again, the note then names exactly
+    /// that entry.
     pub(crate) fn is_suspect(&self, index: u64) -> bool {
         self.suspect.ends > 0 && index <= self.suspect.range.last
     }
@@ -91,8 +94,8 @@ impl Attempt {
     }
 
     fn write(&self, during: Range) {
-        // If the write fails, the next start can't name an entry that ended the process, but nothing else depends on
-        // the note.
+        // A failed write is ignored. Its only consequence is that the next start can't name an entry that crashed the
+        // process.
         let _ = self.file.write_at(&encode(during, self.suspect), 0);
     }
 }

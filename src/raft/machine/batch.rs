@@ -1,9 +1,13 @@
-//! Applies entries in batches. The requests of a batch share transactions where this can't be noticed: `db/shared` tells
-//! how, and when a shared transaction is undone. What its requests have changed here is then rolled back too, and they
-//! are applied again: the entry that has caused it by itself, and those before it together.
+//! Applies entries in batches. The requests of a batch share one SQLite transaction where that makes no visible
+//! difference. `src/storage/db/shared.rs` explains how they share, and when such a *shared transaction* has to be
+//! rolled back.
 //!
-//! No answer is sent before the entry's transaction is committed. Batches differ from node to node, so they must not
-//! influence any result.
+//! After a rollback, this module also reverts what the requests have changed in the replicated state, and applies the
+//! requests again. The entry that caused the rollback then runs in a transaction of its own, and the entries before it
+//! share a transaction.
+//!
+//! No answer is sent before the entry's transaction is committed. Each node forms different batches, so batching must
+//! not influence any result.
 
 use std::time::Duration;
 
@@ -22,23 +26,26 @@ use rqlite_storage::db::database::Fault;
 use rqlite_storage::db::execute::Executed;
 use rqlite_storage::db::growth;
 
-/// Limits of a batch: time, and bytes of rows in the answers. All answers of a batch wait for its commit.
+/// Limits on the duration of a batch, and on the bytes of rows in its answers. The limits are small because all answers
+/// of a batch wait for its commit.
 const BATCH_TIME: Duration = Duration::from_millis(1);
 const BATCH_BYTES: usize = 1 << 20;
 
-/// The entries of a shared transaction that was undone.
+/// The entries of a shared transaction that was rolled back.
 #[derive(Clone, Copy)]
 pub(super) struct Undone {
     first: u64,
-    /// The entry that was being applied then, or the one after the batch if the commit has failed.
+    /// The entry that was being applied at the rollback, or the entry after the batch if the commit has failed.
     cause: u64,
-    /// Whether a transaction that began with the same entry was undone before. Then the cause isn't known.
+    /// Whether a transaction that began with the same entry was rolled back before. In that case it is unknown which
+    /// entry is the cause.
     is_repeated: bool,
 }
 
 impl Undone {
-    /// Whether the entry at `index` must have a transaction of its own. An entry thus runs at most three times, and a client whose writes keep
-    /// failing doesn't keep those of others from sharing.
+    /// Whether the entry at `index` must have a transaction of its own. After the first rollback only the cause runs
+    /// alone, and after a second rollback all earlier entries do too. An entry therefore runs at most three times, and
+    /// a client whose writes keep failing doesn't prevent other clients' writes from sharing.
     fn singles_out(self, index: u64) -> bool {
         index == self.cause || self.is_repeated && index < self.cause
     }
@@ -55,7 +62,7 @@ struct Batch {
     committed: Committed,
 }
 
-/// What is restored if the shared transaction is undone.
+/// The state that is restored if the shared transaction is rolled back.
 #[derive(Clone, Copy, Default)]
 struct Committed {
     responses: usize,
@@ -67,11 +74,12 @@ struct Committed {
 }
 
 impl Machine {
-    /// Applies one entry. `wants_rows`: whether a client waits for the answer.
+    /// Applies one entry. `wants_rows` says whether a client waits for the answer.
     pub fn apply(&mut self, entry: Entry, wants_rows: bool) -> Result<Response, Fault> {
         let entries = [(entry, wants_rows)];
         loop {
-            // An entry without others shares no transaction. So it only lacks an answer if it has met damage.
+            // A single entry shares no transaction, so nothing is rolled back. The answer is missing only if the entry
+            // has hit a damaged page, and the next round then skips the entry.
             if let Some(response) = self.apply_some(&entries)?.pop() {
                 return Ok(response);
             }
@@ -79,7 +87,8 @@ impl Machine {
     }
 
     /// Applies the first of `entries` and as many more as fit into a batch. Returns an answer for each applied entry.
-    /// There may be none if a shared transaction was undone, or if the database was found damaged; the next call then goes on.
+    /// The result may be empty if a shared transaction was rolled back, or if the database was found damaged. The
+    /// caller then calls again with the remaining entries.
     pub fn apply_some(&mut self, mut entries: &[(Entry, bool)]) -> Result<Vec<Response>, Fault> {
         if let Some(responses) = self.unless_faulted(|machine| Ok(machine.pass_over(entries)))? {
             return Ok(responses);
@@ -98,7 +107,8 @@ impl Machine {
                 Ok(true) => {}
                 Ok(false) => machine.roll_back(&mut batch),
                 Err(_) if machine.has_failed_for_damage() => {
-                    // The next call leaves out the entries since the last commit.
+                    // Return to the last commit. The next call then skips the entries since that commit, because the
+                    // database is abandoned.
                     machine.database.abandon();
                     machine.roll_back(&mut batch);
                     machine.abandon();
@@ -111,7 +121,8 @@ impl Machine {
         self.wal_bytes += bytes;
         self.written += bytes;
         if let Some(attempt) = &mut self.attempt {
-            // Also after a fault: the process then reports the entry itself, and the next start needs no note.
+            // Clear the note after a fault too. This process then reports the entry itself, so the next start needs no
+            // note.
             attempt.end(self.applied.last_applied.map_or(0, |id| id.index));
         }
         applied?;
@@ -137,7 +148,7 @@ impl Machine {
         Ok(batch.responses)
     }
 
-    /// Applies entries until the batch is full. Returns false if the last shared transaction was undone.
+    /// Applies entries until the batch is full. Returns false if the last shared transaction was rolled back.
     fn apply_batch(&mut self, entries: &[(Entry, bool)], batch: &mut Batch) -> Result<bool, Fault> {
         let began = Instant::now();
         let mut bytes = 0;
@@ -186,7 +197,7 @@ impl Machine {
         self.count_changes();
     }
 
-    /// Applies an entry. Returns `None` if the transaction that it `shares` with other entries was undone.
+    /// Applies an entry. Returns `None` if the transaction that it `shares` with other entries was rolled back.
     fn apply_entry(
         &mut self,
         entry: &Entry,
@@ -202,12 +213,12 @@ impl Machine {
         let response = match &entry.payload {
             EntryPayload::Blank => Response::Done,
             EntryPayload::Membership(membership) => {
-                // The shared transaction is committed first: a change of members couldn't be undone together with it.
+                // Commit the shared transaction first, because a rollback wouldn't revert the membership change.
                 if !self.database.writer().commit_shared()? {
                     return Ok(None);
                 }
                 self.applied.membership = StoredMembership::new(Some(log_id), membership.clone());
-                // A new voter may lead, and show what this node has left out.
+                // A new voter could become the leader, and show clients the writes that this node has skipped.
                 self.abandoned.iter_mut().for_each(|abandoned| abandoned.lacks_writes = true);
                 Response::Done
             }
@@ -253,7 +264,7 @@ impl Machine {
         }
     }
 
-    /// Called after a commit: now the changes may be delivered.
+    /// Makes the recorded row changes available for delivery. Called after a commit.
     fn publish_changes(&self) -> Result<(), Fault> {
         let Some(capture) = &self.capture else { return Ok(()) };
         let removed = capture.queue(|queue| queue.publish()).map_err(Fault::io("cannot record changes"))?;

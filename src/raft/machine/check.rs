@@ -6,7 +6,7 @@ use crate::applied::Applied;
 use crate::types::LogId;
 
 impl Machine {
-    /// Asserts the invariants. They don't hold after a fault, but then nothing is applied either.
+    /// Asserts the invariants. They don't hold after a fault, but nothing is applied after a fault either.
     pub(super) fn check(&self) {
         let index = |id: Option<LogId>| id.map_or(0, |id| id.index);
         let applied = index(self.applied.last_applied);
@@ -14,7 +14,8 @@ impl Machine {
         assert!(clean <= applied, "the last checkpoint ({clean}) is ahead of what is applied ({applied})");
         assert!(self.last_change() <= applied, "the database was changed by an entry that isn't applied yet");
         if let Some(load) = &self.load {
-            // A restart would forget the first part of the load (docs/design/hazards.md#h13).
+            // With a checkpoint inside a load, a restart wouldn't replay the load's first chunks
+            // (docs/design/hazards.md#h13).
             assert!(clean < load.id && load.id <= applied, "the last checkpoint ({clean}) is within load {}", load.id);
         }
         if cfg!(debug_assertions) && self.database.is_clean() {
@@ -22,8 +23,9 @@ impl Machine {
         }
     }
 
-    /// Asserts that `db.state` describes the main file. Otherwise a restart, or the receiver of a snapshot, would leave
-    /// entries out or apply them twice. This decodes the state, so release builds don't check it after each batch.
+    /// Asserts that `db.state` describes the main file. Otherwise a restarted node, or the receiver of a snapshot,
+    /// would skip entries or apply them twice. The check has to decode the state, so release builds don't run it after
+    /// each batch.
     pub(super) fn assert_checkpoint_is_stored(&self) {
         let stored = Applied::decode(self.database.applied()).expect("a node can read what it writes");
         assert_eq!(stored, self.last_checkpoint, "db.state has another state than the last checkpoint");

@@ -20,7 +20,7 @@ use rqlite_storage::db::undo::PlanSource;
 use rqlite_storage::db::value::StatementResult;
 
 impl Machine {
-    /// Applies a command. Returns `None` if the transaction that it `shares` with other entries was undone.
+    /// Applies a command. Returns `None` if the transaction that it `shares` with other entries was rolled back.
     pub(super) fn command(
         &mut self,
         log_id: LogId,
@@ -67,7 +67,8 @@ impl Machine {
             Some(Kind::Settings(settings)) => self.settings(log_id, settings),
             Some(Kind::Capture(capture)) => self.capture(capture.on),
             Some(Kind::Recompute(recompute)) => self.recompute(log_id, recompute),
-            // The nodes that it names pass over it ([`passed_over`](super::passed_over)).
+            // The command has no effect on other nodes. The nodes that it names never get here, because they skip it
+            // ([`passed_over`](super::passed_over)).
             Some(Kind::Distrust(_)) => Ok(Response::Done),
             Some(Kind::Inspect(inspect)) => self.inspect(&inspect),
             Some(Kind::Vacuum(part)) => self.vacuum(log_id, &part),
@@ -130,7 +131,8 @@ impl Machine {
         Ok(Some(executed))
     }
 
-    /// Called after SQL has run, which may have set the pragmas that are replicated state.
+    /// Copies the pragmas that are part of the replicated state from the connection. Called after SQL has run, which
+    /// may have changed them.
     pub(super) fn follow_pragmas(&mut self) {
         let writer = self.database.writer();
         self.applied.foreign_keys = writer.foreign_keys();
@@ -215,16 +217,18 @@ impl Machine {
             return Ok(());
         }
         self.applied.fingerprint = fingerprint;
-        // If the archive hasn't reached the last change yet, its timeline ends there.
+        // If the log archive hasn't reached the previous switch of SQLite yet, keep that switch's index, because the
+        // archive's timeline ends there.
         if self.applied.archived >= self.applied.fingerprint_since {
             self.applied.fingerprint_since = log_id.index;
         }
-        // The node that sends a load may not be able to complete it any more.
+        // Drop a load in progress, because its sender may have the wrong SQLite now, and would be unable to complete
+        // the load.
         self.load = None;
         self.follow_rules()
     }
 
-    /// From now on, the log may contain what only this format version knows.
+    /// Raises the cluster's format version. Later entries may use formats that older versions don't know.
     fn raise_format_version(&mut self, level: u32) -> Result<(), Fault> {
         if level > LATEST {
             return Err(Fault(format!("the cluster has format version {level}; start a newer version of rqlited")));
@@ -240,8 +244,8 @@ impl Machine {
         Ok(())
     }
 
-    /// Only the chosen node comes here, after it has applied the entries before this one
-    /// ([`passed_over`](super::passed_over)).
+    /// Applies `Recompute`. Only the chosen node gets here, after it has applied all earlier entries with its own
+    /// SQLite ([`passed_over`](super::passed_over)).
     fn recompute(&mut self, log_id: LogId, recompute: Recompute) -> Result<Response, Fault> {
         self.require_fingerprint(log_id, recompute.fingerprint)?;
         self.raise_format_version(recompute.format_version)?;
@@ -327,8 +331,9 @@ impl Machine {
         Ok(executed)
     }
 
-    /// Makes the file of a committed load the database. Its content was checked before the load began, so an error is a
-    /// fault of this node: it stops with the old database, and tries again at the next start.
+    /// Makes the file of a committed load the database. The file's content was checked before the load began, so an
+    /// error here is a fault of this node. The node then stops with the old database, and tries again at the next
+    /// start.
     fn adopt(&mut self, log_id: LogId, mut load: Load, commit: LoadCommit) -> Result<Response, Fault> {
         load.prepare(&*self.world.disk).map_err(|error| Fault(error.to_string()))?;
         let mut applied = self.loaded(log_id, commit.sha256);
@@ -340,8 +345,10 @@ impl Machine {
     }
 
     /// Replaces the database with the prepared file of a boot. The file never went through the log, so the log up to
-    /// this entry is discarded. If a start replays this entry, the node stopped before the file became the database.
-    /// The file is gone then, and the entry does nothing.
+    /// this entry is discarded.
+    ///
+    /// A start replays this entry only if the node stopped before the file became the database. The temporary file is
+    /// gone by then, and the entry does nothing.
     fn boot(&mut self, log_id: LogId, boot: &Boot) -> Result<Response, Fault> {
         let spool = self.take_spool(boot.spool);
         if self.load.is_some() {
@@ -354,7 +361,8 @@ impl Machine {
             return Ok(Response::Refused(Refusal::NoSuchLoad));
         };
         let loaded = self.loaded(log_id, boot.sha256.clone());
-        // The log doesn't lead from the old database to this one, so the archive can't continue its timeline.
+        // Replaying the log on the old database wouldn't produce the new database, so the log archive can't continue
+        // its timeline.
         let applied = Applied {
             incarnation: boot.incarnation.clone(),
             discarded_by_boot: Some(log_id),
@@ -375,7 +383,8 @@ impl Machine {
         let foreign_keys = self.applied.foreign_keys_default;
         let last_applied = Some(log_id);
         let last_change = Some(log_id);
-        // All nodes have the same database now, whatever they had before. That includes one that has left out entries, being damaged.
+        // The digest is reset, because all nodes have the same database now, whatever they had before. That includes a
+        // node that has skipped entries because its database was damaged.
         let begins_anew = self.applied.format_version >= attestation::FORMAT_VERSION_OF_RESTARTS;
         let after = |digest| {
             let before = if begins_anew { attestation::INITIAL_DIGEST } else { digest };

@@ -1,6 +1,8 @@
-//! A node whose SQLite isn't the one that the cluster requires. It must not apply what others compute with another
-//! SQLite (`docs/design/hazards.md#h16`), but it still votes and keeps the log. Once the cluster requires this node's
-//! SQLite, the node takes over the database of one that has applied everything, and goes on from there:
+//! The state of a node whose SQLite isn't the one that the cluster requires. Such a node might compute different
+//! results than the other nodes, so it must not apply entries with SQL (`docs/design/hazards.md#h16`). It skips those
+//! entries, which the code calls *passing over* them. The node still votes and stores the log. Once the cluster
+//! requires this node's SQLite, the node gets the database of a node that has applied everything, and continues from
+//! there:
 //!
 //! ```text
 //!  applying ── an entry with SQL, and another SQLite ──► passing over ── database of another node ──► catching up ─┐
@@ -8,15 +10,16 @@
 //!     └────────────────────────────────────────────────────────────────────────────────────────────────────────────┘
 //! ```
 //!
-//! For Raft, an entry that is passed over is applied. The database still says which entry was really the last one, so a
-//! restart with the old SQLite simply goes on after it.
+//! Raft counts a skipped entry as applied. The database still records the last entry that was really applied, so a
+//! restart with the old SQLite simply continues after that entry.
 //!
-//! If no member has the old SQLite any more, nobody could ever apply the entries that are passed over. Then the leader writes
-//! the entry `Recompute`, which chooses one node. That one applies them with the new SQLite, and the others take over its
-//! database.
+//! If no member has the old SQLite any more, no node could ever apply the skipped entries. The leader then writes the
+//! entry `Recompute`, which chooses one node. The chosen node applies the entries with the new SQLite, and the other
+//! nodes copy its database.
 //!
-//! In the same way, the entry `Distrust` names nodes whose data is wrong (`docs/design/attestation.md`). They set their old
-//! database aside for analysis. So does a node that has [given up](super::abandoned) a damaged database.
+//! The same mechanism repairs nodes whose data is wrong, which the entry `Distrust` names
+//! (`docs/design/attestation.md`). When such a node gets another node's database, it keeps its old database for
+//! analysis. A node that has [abandoned](super::abandoned) a damaged database does the same.
 
 use std::ops::RangeInclusive;
 use std::path::Path;
@@ -30,14 +33,14 @@ use crate::types::{Entry, LogId};
 use rqlite_storage::command::{self, Command, Kind, Recompute, Settings};
 use rqlite_storage::db::database::Fault;
 
-/// The entries from the last one that was applied up to `last`.
+/// The skipped entries: those after the last applied entry, up to `last`.
 #[derive(Debug)]
 pub(crate) struct PassedOver {
     last: LogId,
     phase: Phase,
     /// Fingerprint of the SQLite that the log requires at `last`.
     pub required: String,
-    /// Name of the data directory whose node applies what nobody else can; empty if there was no such choice.
+    /// Name of the data directory of the node that `Recompute` has chosen; empty if no node was chosen.
     pub chosen: String,
     /// Whether this node's data is wrong.
     pub is_distrusted: bool,
@@ -47,9 +50,9 @@ pub(crate) struct PassedOver {
 enum Phase {
     /// This node needs the database of another node.
     Waiting,
-    /// It has arrived, so the other entries can be applied.
+    /// The database has arrived, or this node was chosen to recompute. The remaining skipped entries can be applied.
     CatchingUp,
-    /// Some of them are being applied just now.
+    /// Some of the remaining skipped entries are being applied right now.
     Applying,
 }
 
@@ -66,7 +69,7 @@ impl PassedOver {
 }
 
 impl Machine {
-    /// If the first of `entries` must not be applied, passes over all of them, and returns an answer for each.
+    /// If the first of `entries` must not be applied, skips all of them, and returns an answer for each.
     pub(super) fn pass_over(&mut self, entries: &[(Entry, bool)]) -> Option<Vec<Response>> {
         let (first, last) = (&entries.first()?.0, entries.last()?.0.log_id);
         let is_over = match &mut self.passed_over {
@@ -80,7 +83,8 @@ impl Machine {
             return None;
         }
         match &mut self.passed_over {
-            // The cluster has changed its SQLite once more since.
+            // While catching up, this node has reached another switch of the cluster's SQLite, and has to wait for a
+            // database again.
             Some(passed_over) if passed_over.phase == Phase::Applying => passed_over.phase = Phase::Waiting,
             Some(_) => {}
             none => {
@@ -108,7 +112,7 @@ impl Machine {
         Some(vec![Response::PassedOver; entries.len()])
     }
 
-    /// Notes what entries that are passed over say about the cluster's SQLite.
+    /// Tracks which SQLite the cluster requires, according to the skipped entries.
     fn track_fingerprint(&mut self, entries: &[(Entry, bool)]) {
         for (entry, _) in entries {
             match kind(entry) {
@@ -142,14 +146,15 @@ impl Machine {
         }
     }
 
-    /// Whether `recompute` chooses this node. Only a replay of the log archive has no instance name. It has no other
-    /// database to take over, so it is always chosen.
+    /// Whether `recompute` chooses this node. A machine without an instance name is replaying the log archive. Such a
+    /// machine can't get a database from another node, so it always counts as chosen.
     fn is_chosen(&self, recompute: &Recompute) -> bool {
         self.instance.is_empty() || recompute.instance == self.instance && recompute.fingerprint == self.fingerprint
     }
 
-    /// Whether this node computes the same from an entry as the others. Entries without SQL are the same everywhere. A load
-    /// doesn't begin here either, because no checkpoint would be possible before its end.
+    /// Whether this node may apply `entry`, because it would compute the same result as the other nodes. Entries
+    /// without SQL have the same effect everywhere. But a node with the wrong SQLite doesn't begin a load either,
+    /// because it could make no checkpoint until the load ends.
     pub(super) fn may_apply(&self, entry: &Entry) -> bool {
         let EntryPayload::Normal(payload) = &entry.payload else { return true };
         let index = entry.log_id.index;
@@ -159,8 +164,9 @@ impl Machine {
             return true;
         }
         match kind(entry) {
-            // Only the database of the chosen node counts from here on. If that one is gone, and this node was chosen later, it
-            // applies what comes before its own choice.
+            // From this entry on, only the database of the chosen node counts. That node may have been lost, and a
+            // later `Recompute` may have chosen this node instead. This node then applies everything before that later
+            // entry, including the earlier `Recompute`.
             Some(Kind::Recompute(recompute)) => index <= self.recomputes_until || self.is_chosen(&recompute),
             Some(Kind::Distrust(distrust)) => !distrust.instances.contains(&self.instance),
             Some(Kind::Execute(_) | Kind::Request(_) | Kind::Transaction(_) | Kind::Vacuum(_) | Kind::Undo(_)) => false,
@@ -168,19 +174,20 @@ impl Machine {
         }
     }
 
-    /// Whether this node needs the database that belongs to `applied`.
+    /// Whether this node needs another node's database, and could use the database whose state is `applied`.
     pub(crate) fn needs(&self, applied: &Applied) -> bool {
         (self.is_in(Phase::Waiting) || self.abandoned.is_some())
             && applied.fingerprint == self.fingerprint
             && self.is_newer(applied)
     }
 
-    /// Takes over the database of another node; see [`Machine::install`]. Does nothing if this node doesn't need it any
-    /// more.
+    /// Replaces the database with that of another node; see [`Machine::install`]. Does nothing if this node no longer
+    /// needs that database.
     pub(crate) fn take_over(&mut self, staged: &Path, changes: Option<&Path>, applied: Applied) -> Result<(), Fault> {
         if self.needs(&applied) {
             if let Some(last) = self.applied.last_applied.filter(|_| self.passed_over.is_none()) {
-                // The node has given up its database, and has gone on with the log. It now goes back to where the new database ends.
+                // The node has abandoned its database, but `last_applied` has kept advancing. The new database may end
+                // at an earlier entry, so the entries after that one count as skipped, and are applied again.
                 self.passed_over = Some(PassedOver::new(last, &self.applied, false));
             }
             self.install_files(staged, changes, applied)?;
@@ -197,8 +204,8 @@ impl Machine {
         Some(self.last_index().map_or(0, |index| index + 1)..=last.index)
     }
 
-    /// Applies the next of the [missing](Machine::missing) entries. Does nothing if `entries` aren't the next ones, because
-    /// this node has another database since they were read, or has to begin again.
+    /// Applies the next of the [missing](Machine::missing) entries. Does nothing if `entries` aren't the next ones.
+    /// That happens if the node has got another database since the entries were read, or has to begin again.
     pub fn apply_missing(&mut self, mut entries: &[(Entry, bool)]) -> Result<(), Fault> {
         let next = self.missing().map(|missing| *missing.start());
         if next.is_none() || next != entries.first().map(|(entry, _)| entry.log_id.index) {
@@ -218,7 +225,7 @@ impl Machine {
         self.passed_over.as_ref().is_some_and(|over| over.phase == phase)
     }
 
-    /// Begins the next phase, unless nothing is missing any more.
+    /// Enters `phase`, or returns to normal operation if no entries are missing any more.
     fn enter_phase(&mut self, phase: Phase) {
         let Some(passed_over) = &mut self.passed_over else { return };
         passed_over.phase = phase;

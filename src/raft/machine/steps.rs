@@ -1,5 +1,5 @@
-//! Checkpoints in steps. Writes wait only during a step on the writer's lane, and each of these is short, however much
-//! there is to copy.
+//! Makes a checkpoint in steps. Writes wait only while a step runs on the writer's lane, and each such step is short,
+//! no matter how much there is to copy.
 //!
 //! ```text
 //! writer's lane   measure ──► begin ──► measure ──► begin ──► measure ──► copy the rest ──► shorten the WAL, bit by bit
@@ -7,10 +7,11 @@
 //! background
 //! ```
 //!
-//! Before a sync, the background also saves the old pages that long reads need, if there are many (`db/read_snapshot`).
+//! Long reads need the old content of the pages that a checkpoint overwrites. If there are many such pages, they are
+//! also saved in the background, before a sync (`src/storage/db/read_snapshot.rs`).
 //!
-//! What is left is measured each time, and always on the lane. A measurement that was made earlier proves nothing: a
-//! long statement may have been waiting, and has filled the WAL since.
+//! Each step measures again how much is left to copy, and does so on the writer's lane. An earlier measurement could be
+//! outdated, because a long statement may have run and filled the WAL in between.
 
 use super::{Checkpoint, Machine, Pinned};
 use rqlite_storage::db::checkpoint::{Background, UnsyncedWal};
@@ -21,17 +22,20 @@ use rqlite_storage::db::read_snapshot::Keeper;
 /// main file, and up to 25 ms if they are scattered.
 const BLOCKING_FRAMES_MAX: u64 = 256;
 
-/// From this size on, the WAL's file is shortened in steps, which have half this size. Some file systems take a second to
+/// A WAL file of at least this size is truncated in steps of half this size, because some file systems take a second to
 /// free 1 GB.
 const LONG_WAL_BYTES: u64 = 64 << 20;
 
 /// What a checkpoint needs next.
 pub enum Step {
-    /// Much of the WAL isn't verified and synced yet. Do that first, because the next step would have to wait for that.
+    /// Much of the WAL isn't verified and synced yet. The caller does that in the background, so that the next step
+    /// needn't do it while writes wait.
     Sync(UnsyncedWal),
-    /// Many pages have changed under long reads. Copy their old content first, for the same reason.
+    /// Many pages have changed whose old content long reads still need. The caller saves the old content in the
+    /// background, so that the next step needn't do it while writes wait.
     Keep(Keeper),
-    /// There is much to copy. Do that in the background, and pass the value to the next step.
+    /// There is much to copy. The caller copies in the background, and passes the value to the next step in
+    /// [`Progress::copied`].
     Copy(Box<Background>),
     /// The checkpoint has ended.
     Done(Checkpoint),
@@ -44,10 +48,10 @@ pub struct Progress {
     pub copied: Option<Box<Background>>,
     /// Number of background copies so far.
     rounds: u32,
-    /// Number of syncs since the last copy, and how many frames were left to copy at the last one.
+    /// Number of syncs since the last copy, and the number of frames that were left to copy at the last sync.
     syncs: u32,
     synced: u64,
-    /// How often old pages were kept since the last copy.
+    /// Number of times that old pages were saved since the last copy.
     keeps: u32,
     rounds_min: u32,
     /// Whether the WAL's file is to be shortened with [`Machine::shorten_wal`].
@@ -55,19 +59,20 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Begins a checkpoint with at least `rounds_min` background copies. The simulation makes some although
-    /// there is little to copy.
+    /// Begins a checkpoint with at least `rounds_min` background copies. The simulation uses this to exercise
+    /// background copies even when there is little to copy.
     pub fn new(rounds_min: u32) -> Self {
         Self { rounds_min, ..Self::default() }
     }
 
-    /// Whether `frames` are few enough to be copied while writes wait. With each round, a few more are accepted: if writes come
-    /// as fast as the disk can copy them, the rest never becomes short.
+    /// Whether `frames` are few enough to be copied while writes wait. The limit doubles every two rounds. With a fixed
+    /// limit, the checkpoint would never end if writes come as fast as the disk can copy them.
     fn is_short(&self, frames: u64) -> bool {
         frames <= BLOCKING_FRAMES_MAX << (self.rounds / 2).min(32)
     }
 
-    /// Whether the next step can sync `frames` while writes wait. Again, more are accepted each time.
+    /// Whether so few of `frames` are unsynced that the next step can sync them while writes wait. This limit grows
+    /// with each sync, so that the checkpoint ends even under constant writes.
     fn is_synced(&self, frames: u64) -> bool {
         frames.saturating_sub(self.synced) <= BLOCKING_FRAMES_MAX << (4 * self.syncs).min(32)
     }
@@ -92,7 +97,8 @@ impl Machine {
             if progress.is_short(left) && !is_due {
                 return machine.end_checkpoint(progress).map(Step::Done);
             }
-            // If the load or the pin ended during a blocking checkpoint, writes would wait while everything is copied.
+            // Give up instead of trying a blocking checkpoint. If the load or the pin ended just then, that checkpoint
+            // would go ahead, and writes would wait while it copies everything.
             if machine.load.is_some() {
                 return Ok(Step::Done(Checkpoint::LoadOpen));
             }
@@ -110,7 +116,7 @@ impl Machine {
         })
     }
 
-    /// Copies the rest. A long WAL file isn't truncated yet.
+    /// Copies the remaining frames. A long WAL file isn't truncated here, but later in steps.
     fn end_checkpoint(&mut self, progress: &mut Progress) -> Result<Checkpoint, Fault> {
         let keeps_wal = self.has_long_wal()? || self.world.chaos.should_inject("WAL shortened in steps");
         if !keeps_wal || self.load.is_some() {
@@ -123,12 +129,12 @@ impl Machine {
     }
 
     /// Frees a part of the space that the WAL no longer needs after [`Machine::continue_checkpoint`]. Returns whether
-    /// there is more.
+    /// there is more to free.
     pub fn shorten_wal(&mut self) -> Result<bool, Fault> {
         self.unless_damaged(false, |machine| machine.database.truncate_wal(LONG_WAL_BYTES / 2))
     }
 
-    /// Copies what is left, if that is little, so that SQLite writes to the WAL from its beginning again.
+    /// Copies the remaining frames if there are few, so that SQLite starts writing at the beginning of the WAL again.
     pub fn restart_wal(&mut self) -> Result<(), Fault> {
         self.unless_damaged((), |machine| {
             if machine.wal_frames()? <= BLOCKING_FRAMES_MAX {
@@ -138,8 +144,8 @@ impl Machine {
         })
     }
 
-    /// Empties the WAL, whose file is short by now. Returns false if it isn't: a reader of an older state has kept
-    /// SQLite from using the file again from its beginning.
+    /// Empties the WAL, whose file should be short by now. Returns false if the WAL is still long, because a reader of
+    /// an older state has kept SQLite from restarting at the beginning of the file.
     pub fn empty_short_wal(&mut self) -> Result<bool, Fault> {
         self.unless_damaged(true, |machine| {
             if machine.has_long_wal()? || machine.wal_frames()? > BLOCKING_FRAMES_MAX {
@@ -149,8 +155,8 @@ impl Machine {
         })
     }
 
-    /// Like [`Machine::pin`], but returns `None` if the checkpoint would block writes for long. The caller then makes
-    /// one in steps first; `attempts` is how often it has done so.
+    /// Like [`Machine::pin`], but returns `None` if the checkpoint would block writes for long. The caller then first
+    /// makes a checkpoint in steps, and tries again. `attempts` is the number of such earlier tries.
     pub fn pin_if_quick(&mut self, attempts: u32) -> Result<Option<Result<Pinned, Checkpoint>>, Fault> {
         self.unless_damaged(Some(Err(Checkpoint::Damaged)), |machine| {
             if machine.load.is_none() && machine.wal_frames()? > BLOCKING_FRAMES_MAX << attempts.min(32) {

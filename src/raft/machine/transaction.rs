@@ -1,4 +1,5 @@
-//! Applies the transactions that clients have run in an overlay of the leader's database (`docs/design/transactions.md`).
+//! Applies interactive transactions. The client has already run such a transaction in an overlay, a private snapshot of
+//! the leader's database, and each node now runs it again (`docs/design/transactions.md`).
 
 use super::{Machine, Response};
 use crate::types::LogId;
@@ -13,8 +14,8 @@ use rqlite_storage::db::transaction::TransactionOutcome;
 pub const FORMAT_VERSION_MIN: u32 = 3;
 
 impl Machine {
-    /// Commits a transaction, unless what its client has seen was changed since. Returns `None` if the transaction that it `shares`
-    /// with other entries was undone.
+    /// Commits a transaction, unless the data that its client has seen has changed since. Returns `None` if the SQLite
+    /// transaction that it `shares` with other entries was rolled back.
     pub(super) fn transact(
         &mut self,
         log_id: LogId,
@@ -43,8 +44,9 @@ impl Machine {
         }))
     }
 
-    /// How exactly this node can compute what the entry's client has seen. If it applies entries that belong to another SQLite,
-    /// their outcome may have been acknowledged.
+    /// Returns how exactly this node's results must match those that the entry's client has seen. For an entry that was
+    /// written for another SQLite, a rough match is enough. Results may differ slightly then, and the commit may
+    /// already have been acknowledged, so a small difference must not turn it into a conflict.
     pub(super) fn precision(&self) -> Precision {
         let agreed = self.log_fingerprint();
         if agreed.is_empty() || agreed == self.fingerprint { Precision::Exact } else { Precision::Rough }

@@ -1,5 +1,6 @@
-//! Fetches log entries from other voters, if this node got a snapshot instead of them. As the leader, it may still have
-//! to archive them. The other nodes keep them until then (`store/checkpoint/purge`).
+//! Fetches log entries from other voters. A node that has received a snapshot lacks the entries that the snapshot
+//! covers. If that node becomes the leader, it may still have to upload those entries to the log archive. The other
+//! nodes keep the entries until they are archived (`src/store/checkpoint/purge.rs`).
 
 use std::collections::VecDeque;
 use std::io;
@@ -17,12 +18,12 @@ use rqlite_peer as peer;
 
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Timeout of one request. An answer has a few megabytes, or one entry.
+/// Timeout of one request. An answer has a few megabytes of entries, or a single larger entry.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Raft {
-    /// Fetches the entries `from..=upto` that the snapshot covers. `known` is the snapshot's last entry: a node that has
-    /// it also has the same entries before it.
+    /// Fetches the entries `from..=upto` that the snapshot covers. `known` is the snapshot's last entry. By Raft's log
+    /// matching property, a node that has this entry also has the right entries before it.
     pub fn fetch_entries(
         &self,
         from: u64,
@@ -84,7 +85,8 @@ async fn fetch(
     if are_next { Ok(entries) } else { Err(wrong()) }
 }
 
-/// Answers another node. It gets nothing if this log lacks the last entry of its snapshot, or begins later than `request.from`.
+/// Answers another node's request for entries. The answer is empty if this log lacks the last entry of the caller's
+/// snapshot, or begins after `request.from`.
 pub(crate) async fn answer(log: &Log, request: &proto::ReadLog) -> io::Result<Answer> {
     let known = request.known.as_ref().map(LogId::from).filter(|known| log.contains(*known));
     let has_first = log.stats().first.is_some_and(|first| first <= request.from);

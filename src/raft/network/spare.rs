@@ -1,7 +1,8 @@
-//! Connections that no [`Link`](super::Link) uses at the moment.
+//! A pool of connections that no [`Link`](super::Link) uses at the moment.
 //!
-//! openraft makes a new link for each vote request, and new ones for replication after each election. Opening a connection takes three
-//! round trips with TLS. So the connection of the pre-vote is kept for the vote, and then for the first heartbeat.
+//! openraft creates a new link for each vote request, and new links for replication after each election. With TLS,
+//! opening a connection takes three round trips. To speed up a failover, the connection of the pre-vote is therefore
+//! reused for the vote, and then for the first heartbeat.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +17,7 @@ use rqlite_peer::{Connection, Hello};
 /// either side noticing, and a request on it would only wait for its timeout.
 const AGE_MAX: Duration = Duration::from_secs(5);
 
-/// A connection, and how this node has introduced itself on it.
+/// A connection, and the hello that this node has sent on it.
 pub(super) struct Introduced {
     pub connection: Connection,
     pub ours: Hello,
@@ -40,8 +41,9 @@ impl SpareConnections {
         spare.push(Spare { target: target.clone(), since: Instant::now(), open });
     }
 
-    /// Returns the connection to `target` that was used last, if there is one. `ours` is this node's hello now: a follower takes the
-    /// cluster's incarnation from its leader's hello, so that must not be outdated.
+    /// Returns the most recently used connection to `target`, if there is one. `ours` is this node's current hello, and
+    /// connections that were opened with a different hello are dropped. A follower takes the cluster's incarnation from
+    /// its leader's hello, so that hello must not be outdated.
     pub(super) fn take(&self, target: &Target, ours: &Hello) -> Option<Box<Introduced>> {
         let mut spare = self.0.lock();
         spare.retain(|spare| spare.since.elapsed() < AGE_MAX && spare.open.ours == *ours);

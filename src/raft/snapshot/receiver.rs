@@ -29,8 +29,8 @@ use crate::types::{LogId, TypeConfig, Vote, proto};
 /// up.
 const UNWRITTEN_CHUNKS_MAX: usize = 4;
 
-/// The file is synced each time this many bytes have arrived, while the next ones come in. So little is left to sync at
-/// the end.
+/// The file is synced each time this many bytes have arrived, while further chunks are received. Little is then left to
+/// sync at the end.
 const SYNC_INTERVAL_BYTES: u64 = 32 << 20;
 
 /// Receives snapshots from the leader.
@@ -38,7 +38,7 @@ pub struct Receiver {
     pub world: World,
     pub paths: Paths,
     pub raft: Raft,
-    /// Lets one snapshot in at a time.
+    /// Ensures that only one snapshot is received at a time.
     pub permit: Semaphore,
 }
 
@@ -50,8 +50,8 @@ struct Incoming {
 }
 
 impl Receiver {
-    /// Handles a snapshot request on `connection`: receives the file and installs it. The inner error is a text for the
-    /// sender; this node keeps its old state then.
+    /// Handles a snapshot request on `connection`: receives the file and installs it. The inner error is a message for
+    /// the sender. After such an error, this node keeps its old state.
     pub(crate) async fn receive(
         &self,
         connection: &mut Connection,
@@ -84,7 +84,8 @@ impl Receiver {
         } else {
             is_newer_snapshot(&vote, &ours, meta.last_log_id, committed)
         };
-        // Raft counts a snapshot as committed before it is installed, which may still fail. The sender would rely on it.
+        // openraft counts a snapshot as committed before it is installed, and the installation may still fail.
+        // Answering "not wanted" during that time would make the sender assume that this node has the snapshot's state.
         if !is_wanted && !request.is_shared && vote >= ours && self.raft.log.last() < meta.last_log_id {
             return Ok(Err("this snapshot is still being installed".into()));
         }
@@ -126,7 +127,8 @@ impl Receiver {
             self.prepare(file.path().to_path_buf()).await?;
             let staged = Staged { file, changes, applied, requests: request.requests };
             if request.is_shared {
-                // The database must not be ahead of the log. The task continues even if the sender is gone.
+                // The database must not get ahead of the log, so wait until Raft has reached the file's index. The
+                // installation runs in its own task, so that it finishes even if the sender disconnects.
                 let index = staged.applied.last_applied.map(|last| last.index);
                 self.raft.wait_applied(index, IDLE_TIMEOUT).await.map_err(|error| error.to_string())?;
                 let state_machine = self.raft.state_machine.clone();
@@ -142,8 +144,8 @@ impl Receiver {
         Ok(installed.map(|response| message(&response.vote)))
     }
 
-    /// Receives a file and writes it to `path`. `size` is `None` if it isn't known. The outer error is the
-    /// connection's; the inner one comes from this node's disk, or from a file that isn't as announced.
+    /// Receives a file and writes it to `path`. `size` is `None` if it isn't known. The outer error comes from the
+    /// connection. The inner error comes from this node's disk, or from a file with the wrong size or checksum.
     async fn receive_file(
         &self,
         connection: &mut Connection,
@@ -243,8 +245,8 @@ impl Incoming {
     }
 }
 
-/// Whether to accept a snapshot at `last`: its leader must not be outdated, and it must be newer than what this node
-/// has committed.
+/// Whether to accept a snapshot that ends at `last`. The sender must not be an outdated leader, and the snapshot must
+/// be newer than this node's commit index.
 fn is_newer_snapshot(vote: &Vote, ours: &Vote, last: Option<LogId>, committed: Option<LogId>) -> bool {
     vote >= ours && last > committed
 }

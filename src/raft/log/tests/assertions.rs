@@ -1,4 +1,4 @@
-//! A caller that would make the log lose or mix entries ends the node.
+//! Tests that the log panics if a caller would make it lose entries or mix them up.
 
 use super::*;
 use crate::types::Vote;

@@ -48,7 +48,7 @@ fn a_large_entry_is_cut_off() {
         let found = log.before(1, 300).await.unwrap();
         assert_eq!(found, [Archived { term: 1, index: 0, command: Some(vec![b'x'; 300].into()) }]);
         assert_eq!(log.before(1, 2000).await.unwrap()[0].command.as_ref().unwrap().len(), 2000);
-        // Damage there is no reason to stop.
+        // Corruption that this kind of read finds doesn't stop the log.
         let segment = fixture.segments().remove(0);
         fixture.edit(&segment, |bytes| bytes[64..64 + HEAD].fill(0));
         assert!(log.before(1, 300).await.unwrap_err().to_string().contains("entry 0 is damaged"));

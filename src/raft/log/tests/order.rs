@@ -42,7 +42,7 @@ impl Recorder {
     }
 }
 
-/// Returns the file's name; for a segment without its leading zeros.
+/// Returns the file's name. The name of a segment loses its leading zeros.
 fn short(path: &Path) -> String {
     let name = path.file_name().unwrap().to_string_lossy();
     crate::log::segment::parse_name(&name).map_or(name.to_string(), |first| format!("{first}.seg"))
@@ -281,7 +281,8 @@ fn a_segment_is_synced_before_the_next_is_begun() {
     );
 }
 
-/// A new segment takes three syncs in a row. On a slow disk, a load would wait for them again and again.
+/// A new segment takes three syncs in a row. If segments didn't grow, a load on a slow disk would wait for these syncs
+/// at each segment.
 #[test]
 fn a_segment_grows_for_large_entries_without_a_sync() {
     let mut fixture = Fixture::new();

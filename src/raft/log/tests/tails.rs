@@ -1,4 +1,5 @@
-//! A torn tail is removed at start. Damage is an error, and then no file is changed (docs/design/hazards.md#h7).
+//! Tests that a start removes a torn tail, but reports corruption as an error without changing any file
+//! (docs/design/hazards.md#h7).
 
 use super::*;
 
@@ -74,8 +75,8 @@ fn a_torn_unacknowledged_batch_is_removed() {
     });
 }
 
-/// A client's blob may hold a piece of this very log, with records that prove more entries durable than the log has
-/// now. If they were taken for records of the log, a healthy node would not start.
+/// A client's blob may hold a piece of this same log, with records whose `durable_next` lies beyond the log's current
+/// end. If those were mistaken for real records, a healthy node would report corruption and refuse to start.
 #[test]
 fn records_in_a_payload_prove_nothing() {
     run(async {
@@ -92,7 +93,7 @@ fn records_in_a_payload_prove_nothing() {
     });
 }
 
-/// The old entry 6 has the right index and term. Only the chain shows that it followed another entry 5.
+/// The stale entry 6 has the right index and term. Only the CRC chain shows that it followed a different entry 5.
 #[test]
 fn a_stale_record_behind_a_newer_one_is_not_the_next() {
     run(async {
