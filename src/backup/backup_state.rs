@@ -16,7 +16,7 @@ use rqlite_store::backup::DatabaseState;
 /// How often the leader checks whether a daily backup is due.
 pub(crate) const DAILY_POLL_INTERVAL: Duration = Duration::from_secs(600);
 
-/// A backup that takes at least this long is followed by a rest of at most [`REST_MAX`].
+/// After a backup that takes at least this long, the leader pauses for up to [`REST_MAX`] before the next one.
 const SLOW_BACKUP: Duration = Duration::from_secs(1);
 const REST_MAX: Duration = Duration::from_secs(10);
 
@@ -26,16 +26,18 @@ pub type Backups = Publisher<FullBackups>;
 /// The job of the publisher that makes full backups.
 pub struct FullBackups {
     pub settings: config::Backup,
-    /// Whether `-auto-restore` told this node to start from the backup in the same location. That backup isn't replaced unless
-    /// the database was loaded from a file.
+    /// Whether `-auto-restore` told this node to start from the backup in the same location. If so, that backup is only
+    /// replaced once the database was loaded from a file, so that a cluster whose restore has failed doesn't overwrite
+    /// it.
     pub(crate) is_restore_source: bool,
     pub(crate) archiver: Option<Archiver>,
-    /// Requests to read the file of the settings again. If they have changed, these backups are replaced instead.
+    /// Requests to reread the settings file. If the settings have changed, the request isn't served: this `Backups` is
+    /// replaced by a new one.
     pub reloads: Requests,
     pub(crate) backup_status: Mutex<BackupStatus>,
 }
 
-/// What earlier attempts have found out.
+/// What the leader remembers from earlier rounds of full backups.
 #[derive(Default)]
 pub struct BackupMemory {
     pub(crate) prefix: BackupPrefix,
@@ -44,7 +46,7 @@ pub struct BackupMemory {
     pub(crate) known: Option<DatabaseState>,
     /// When the newest backup was made, as Unix time, if that is known.
     pub(crate) made_at: Option<Duration>,
-    /// When the store was last examined, or that was tried.
+    /// When the leader last tried to examine the object store (see `src/backup/examine.rs`), successfully or not.
     pub(crate) examined: Option<Instant>,
     /// Whether the daily upload volume was logged.
     pub(crate) has_logged_volume: bool,
@@ -56,22 +58,22 @@ pub struct BackupMemory {
     pub(crate) verified: Option<(Instant, String)>,
     /// Name of a backup that is due to be read back.
     pub(crate) unverified: Option<String>,
-    /// In how many rounds the store has forbidden to copy the backup of a predecessor.
+    /// Number of rounds in which the object store has denied the permission to copy a predecessor's backup.
     pub(crate) forbidden_copies: u32,
     /// The earliest time for the checkpoint of the next backup.
     pub(crate) rested_at: Option<Instant>,
     /// Whether retention has run since the last upload.
     pub(crate) is_cleaned_up: bool,
-    /// Whether the newest backup is damaged. Then it is uploaded once more.
+    /// Whether the newest backup is damaged. If so, the same state is uploaded once more.
     pub is_damaged: bool,
-    /// State that was uploaded once more. If this upload is damaged too, there is no third one: the store isn't the
-    /// cause.
+    /// The state that was uploaded a second time because its backup was damaged. If the second upload is damaged too,
+    /// the object store isn't the cause, so there is no third upload.
     pub(crate) replaced: Option<DatabaseState>,
 }
 
 impl BackupMemory {
-    /// Makes the next backup wait for as long as the one that `began` then has taken. Writes wait for the checkpoint of a backup, so with a
-    /// slow disk and a short interval, each of them would find one running.
+    /// Delays the next backup by the time that the backup which started at `began` has taken. Writes wait for a
+    /// backup's checkpoint. Without this pause, a slow disk and a short interval would make every write wait for one.
     pub(crate) fn rest_after(&mut self, began: Instant) {
         if began.elapsed() >= SLOW_BACKUP {
             self.rested_at = Some(Instant::now() + began.elapsed().min(REST_MAX));
@@ -88,15 +90,15 @@ pub(crate) struct BackupStatus {
     pub uploaded_at: Option<Duration>,
     pub took: Duration,
     pub verified_at: Option<Duration>,
-    /// How long it took to download and check the backup then.
+    /// How long the download and the check took at `verified_at`.
     pub verification_took: Duration,
     /// What was wrong with the last backup that was read back, if it was damaged.
     pub damaged: Option<String>,
 }
 
 impl Backups {
-    /// Whether the backup of the state `there` is recent enough, although the database is in the newer `state`. A daily backup from the
-    /// last day is: the log archive has the rest.
+    /// Whether the backup of the state `there` is recent enough, although the database is in the newer `state`. That is
+    /// the case for a daily backup from the last day, because the log archive has the later writes.
     pub(crate) fn is_recent(&self, there: &DatabaseState, made_at: Option<Duration>, state: &DatabaseState) -> bool {
         // A backup from the future was made with a wrong clock.
         let age = made_at.and_then(|made_at| self.world.clock.unix_now().checked_sub(made_at));

@@ -32,13 +32,14 @@ use rqlite_net::objects::{Bucket, Error, Http, remove_unless_locked};
 use rqlite_storage::db::temporary::TemporaryFile;
 use rqlite_store::{self as store, Store};
 
-/// Least time for which a large transfer waits for a store that is unavailable, however short the interval is.
+/// Minimum time for which a large transfer retries while the object store is unavailable, however short the interval
+/// is.
 const RETRY_LIMIT_MIN: Duration = Duration::from_secs(60);
 
-/// Longest time for which a node that stops waits for the manifest.
+/// Maximum time for which a stopping node waits for its last update of the manifest.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Pause after an examination of the store has failed.
+/// Pause after an examination of the object store has failed.
 const EXAMINATION_PAUSE: Duration = Duration::from_secs(600);
 
 impl Backups {
@@ -70,7 +71,7 @@ impl Backups {
         Self::with(own, &context, health)
     }
 
-    /// Tells the store that this node stops, if that matters to a recovery.
+    /// Records in the manifest that this node is stopping, if a recovery would need to know that.
     pub async fn record_stop(&self) {
         drop(timeout(STOP_TIMEOUT, self.keeper.record_stop()).await);
     }
@@ -116,7 +117,8 @@ impl Backups {
         let mut upload = Upload::prepare(self, &*bucket, memory, wanted.cluster_id.clone()).await?;
         let outcome = upload.run().await;
         let Upload { heartbeat, has_read, .. } = upload;
-        // An account that may not list objects also gets "forbidden" for a backup that was just removed.
+        // S3 also answers "forbidden" for a backup that was just removed, if the account may not list objects. The
+        // failed condition is therefore needed as evidence that the backup exists.
         if let Err(Failure::Store(Error::Changed)) = &outcome
             && !has_read
             && !may_read(&*bucket, &heartbeat.name).await
@@ -139,7 +141,8 @@ impl Backups {
             if !mem::replace(&mut memory.has_logged_volume, true) {
                 self.log_volume(bytes);
             }
-            // A daily backup comes a little earlier than a day after the last one was read back.
+            // Daily backups are made slightly less than a day apart. Without this margin, the daily verification
+            // wouldn't be due yet.
             let margin = if self.job.settings.is_daily { DAY / 4 } else { Duration::ZERO };
             if memory.verified.as_ref().is_none_or(|(at, _)| at.elapsed() + margin >= self.job.settings.verify) {
                 memory.unverified = Some(name.clone());
@@ -156,8 +159,8 @@ impl Backups {
         Ok(bytes.is_some())
     }
 
-    /// Records that `name` is the newest backup. A recovery also finds a backup that isn't recorded, so a failure doesn't count as one of
-    /// the upload.
+    /// Records in the manifest that `name` is the newest backup. A recovery also finds a backup that isn't recorded, so
+    /// a failure here doesn't make the upload fail.
     async fn record_in_manifest(&self, bucket: &dyn Bucket, name: &str) {
         if self.capabilities().may_read
             && let Ok(Some(found)) = embedded::head(bucket, name).await
@@ -174,8 +177,9 @@ impl Backups {
         }
     }
 
-    /// Finds out what the store and the account can do, and logs what weakens backups. Backups are tried even if that fails: some
-    /// accounts may write only the backup itself.
+    /// Finds out what the object store and the account can do, and logs anything that makes backups less safe. Backups
+    /// are attempted even if this test fails, because some accounts may write only the backup itself, and not the test
+    /// object.
     async fn test_store(&self, memory: &mut BackupMemory) -> Result<(), Error> {
         if self.health().capabilities.is_none() {
             let found = capabilities(&*self.bucket()?, &self.location).await.ok();
@@ -217,7 +221,7 @@ impl Backups {
         Ok(())
     }
 
-    /// Logs how much the `interval` of the settings uploads a day, if each backup has `bytes`.
+    /// Logs how many bytes a day the configured `interval` causes to be uploaded, if each backup has `bytes`.
     fn log_volume(&self, bytes: u64) {
         let settings = &self.job.settings;
         if settings.is_daily {
@@ -241,7 +245,7 @@ impl Backups {
         let began = Instant::now();
         if let Err(error) = self.try_restore(&name).await {
             uploader.num_verifications_fail.increment();
-            // A backup in cold storage is of no more use to a recovery than a damaged one.
+            // A recovery can't read a backup in cold storage, so such a backup counts as damaged.
             if matches!(error, Failure::Read(fetch::Error::Damaged(_) | fetch::Error::Store(Error::Cold(_)))) {
                 self.backup_status().damaged = Some(format!("{name}: {error}"));
                 memory.unverified = None;
@@ -294,8 +298,9 @@ impl Backups {
         }
     }
 
-    /// Removes the backups of this cluster and its predecessors that the settings don't keep, except for the newest one and the last one
-    /// that was read back without errors. This needs no upload, so it also makes room in a store that is full.
+    /// Removes the expired backups of this cluster and its predecessors. The newest backup, and the last one that was
+    /// read back without errors, always stay. This needs no upload, so it also makes room in an object store that is
+    /// full.
     async fn clean_up(&self, memory: &mut BackupMemory) -> Result<(), Failure> {
         let Some((state, _)) = self.store.backups().state(QUORUM_TIMEOUT).await? else { return Ok(()) };
         let bucket = self.bucket()?;
@@ -303,7 +308,7 @@ impl Backups {
             return Ok(());
         };
         match memory.catalogue.complete(&*bucket, &prefix).await {
-            // The account may not list objects, so this node knows only its own ones.
+            // The account may not list objects, so this node knows only the backups that it has uploaded itself.
             Err(Error::Forbidden(_)) => {}
             completed => completed?,
         }
@@ -325,7 +330,7 @@ impl Backups {
         }
         let Some((_, verified)) = &memory.verified else { return Ok(()) };
         for name in expired.iter().filter(|name| Some(*name) != newest.as_ref() && *name != verified) {
-            // A locked backup is tried again after the next upload.
+            // If a backup is locked, its removal is retried after the next upload.
             remove_unless_locked(&*bucket, name).await?;
         }
         memory.is_cleaned_up = true;
@@ -341,7 +346,7 @@ impl Job for Backups {
     /// Makes a backup if the database has changed, and reads one back if that is due.
     async fn round(&self, memory: &mut BackupMemory) -> Result<(), Failure> {
         if self.store.damage().is_damaged() {
-            // The last good backup must stay.
+            // A backup of the damaged database must not replace the last good backup.
             return Err(Failure::Early);
         }
         let began = Instant::now();
@@ -355,7 +360,8 @@ impl Job for Backups {
             }
             self.check(is_new, memory).await;
         }
-        // Other failures than those of the store mean that these may not be this node's backups.
+        // If the upload has failed for any other reason than an error of the object store, the backups there may not
+        // belong to this node, so none is removed.
         let is_ours = uploaded.as_ref().err().is_none_or(|failure| matches!(failure, Failure::Store(_)));
         if is_ours && !memory.is_cleaned_up && self.job.settings.keep != Keep::All && self.capabilities().may_read {
             let failure = self.clean_up(memory).await.err();
@@ -380,7 +386,7 @@ impl Job for Backups {
         match failure {
             Failure::Head(_) => uploader.num_sum_get_fail.increment(),
             Failure::Ahead(there, _) => memory.ahead = Some(there.clone()),
-            // Another cluster may live there.
+            // Another cluster may be using the prefix, so the next round chooses the prefix again.
             Failure::Refused(_) => memory.prefix = BackupPrefix::default(),
             _ => {}
         }

@@ -1,8 +1,8 @@
-//! Backups that have objects of their own, with a time in the name: `a/db.gz` becomes `a/20261122215447_db.gz`. Finds the newest
-//! one, and those that aren't kept.
+//! The catalogue of timestamped backups. With `timestamp`, each backup is a separate object with a time in its name:
+//! `a/db.gz` becomes `a/20261122215447_db.gz`. This module finds the newest backup, and the backups that have expired.
 //!
-//! Clocks can be wrong by years. So backups are ordered by the sequence numbers in their labels, which show the newest cluster, and
-//! then by log index.
+//! Clocks can be wrong by years, so the times in the names don't decide the order. The sequence numbers in the backups'
+//! labels show which cluster is the newest, and the backups of one cluster are ordered by log index.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,7 +18,7 @@ use rqlite_store::backup::DatabaseState;
 
 const TIME_FORMAT: &str = "%Y%m%d%H%M%S";
 
-/// Number of backups whose labels a new leader reads before it makes its first one.
+/// Number of backups whose labels a new leader reads before it makes its first backup.
 const RECENT_BACKUPS: usize = 300;
 
 /// Number of backups whose labels are read in one batch.
@@ -38,7 +38,7 @@ fn time_of(name: &str) -> Duration {
     Duration::from_secs(u64::try_from(time).unwrap_or(0))
 }
 
-/// The backups in a store, according to their names and labels.
+/// The backups in an object store, according to their names and labels.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Catalogue(BTreeMap<String, Entry>);
 
@@ -50,20 +50,21 @@ struct Entry {
 }
 
 impl Entry {
-    /// Returns the cluster and its incarnation, which together name a log.
+    /// Returns the cluster and its incarnation, which together identify a Raft log.
     fn log(&self) -> (&str, &str) {
         (&self.state.cluster_id, &self.state.incarnation)
     }
 
-    /// Returns the sequence number, or the last entry's index in its place: a number is never lower than that index.
+    /// Returns the sequence number. If the backup has none, the index of its last entry is used instead, because a
+    /// number is never lower than that index.
     fn rank(&self) -> u64 {
         self.number.max(self.state.changed.1)
     }
 }
 
 impl Catalogue {
-    /// Reads the labels of the latest new backups of `name`, and forgets removed ones. The time hardly depends on the number of
-    /// backups.
+    /// Reads the labels of the most recent backups of `name` that aren't known yet, and forgets removed backups. The
+    /// number of requests hardly depends on the number of backups.
     pub(crate) async fn refresh(&mut self, bucket: &dyn Bucket, name: &str, now: Duration) -> Result<(), Error> {
         let there = self.list(bucket, name).await?;
         self.read_labels(bucket, recent(&there, &with_time(name, now))).await
@@ -125,10 +126,12 @@ impl Catalogue {
         self.0.values().map(Entry::rank).max().unwrap_or(0) + 1
     }
 
-    /// Returns the backups of `cluster`, or all, with the oldest first.
+    /// Returns the backups of `cluster`, or of all clusters, with the oldest first.
     ///
-    /// The log with the highest sequence number is the newest one. Older versions give no numbers; then the last name decides. Within a
-    /// log, the last entry counts before the number, because an account that may not list objects doesn't know the other numbers.
+    /// Backups are first ordered by their Raft log (see [`Entry::log`]): the log with the highest sequence number is
+    /// the newest. Older releases write no numbers; their logs are ordered by the name of their last backup. Within a
+    /// log, backups are ordered by their last entry, and only then by number, because an account that may not list
+    /// objects chooses its number without knowing the others.
     fn in_order(&self, cluster: Option<&str>) -> Vec<(&str, &Entry)> {
         let with_numbers = self.0.values().filter(|entry| entry.number > 0);
         let with_numbers: BTreeSet<&str> = with_numbers.map(|entry| entry.log().0).collect();
@@ -156,7 +159,8 @@ impl Catalogue {
         let Some(&(newest, entry)) = found.last() else { return Ok(None) };
         let cluster = entry.log().0;
         if !cluster.is_empty() && found.iter().all(|(_, entry)| entry.number == 0) {
-            // Older versions made all of these. Other clusters may have made backups since this one began.
+            // Older releases made all these backups, so none has a number. If other clusters have also made backups
+            // since the first backup of `cluster`, it is unclear which cluster is the right one.
             let begun = found.iter().filter(|(_, other)| other.log().0 == cluster).map(|(name, _)| name).min();
             let since = found.iter().filter(|(name, _)| Some(name) >= begun).map(|(_, entry)| entry.log().0);
             let living: BTreeSet<&str> = since.filter(|cluster| !cluster.is_empty()).collect();
@@ -183,7 +187,8 @@ impl Catalogue {
     }
 }
 
-/// Returns the last of the sorted `names` up to `now`, and the last ones overall, which may come from a clock that was ahead.
+/// Returns the last [`RECENT_BACKUPS`] of the sorted `names` up to `now`, and also the last ones overall, which may
+/// come from a clock that was ahead.
 fn recent(names: &[String], now: &str) -> Vec<String> {
     let past = names.partition_point(|name| name.as_str() <= now);
     let ahead = names.len().saturating_sub(RECENT_BACKUPS).max(past);
@@ -214,7 +219,8 @@ mod tests {
         assert_eq!(recent(&[], "2026"), [""; 0]);
     }
 
-    /// A backup: name, cluster with its incarnation, number and index.
+    /// Builds a catalogue. Each backup is given as its name, its cluster with the incarnation, its number, and its
+    /// index.
     fn catalogue(backups: &[(&str, &str, u64, u64)]) -> Catalogue {
         let entry = |&(name, log, number, index): &(&str, &str, u64, u64)| {
             let (cluster, incarnation) = log.split_once(' ').unwrap_or((log, ""));
@@ -242,9 +248,10 @@ mod tests {
         assert_eq!(catalogue(&mixed).newest().unwrap(), Some("2030"));
         assert_eq!(catalogue(&mixed[..4]).newest_of("c"), Some("2029"));
         assert_eq!(catalogue(&mixed).expired(&["c"], Keep::Newest(2)), ["2026", "2027", "2028"]);
-        // The next leader could not list the others.
+        // The next leader could not list the other backups, so it has chosen a low number.
         assert_eq!(catalogue(&[("2027", "c", 9, 5), ("2028", "c", 1, 7)]).newest().unwrap(), Some("2028"));
-        // An older version has made the backup after a boot. Or the account may not list objects, and the number is the index.
+        // An older release has made the backup after a boot. Or the account may not list objects, and the number is the
+        // index.
         for number in [0, 9] {
             let booted = catalogue(&[("2027", "c", 8, 8), ("2028", "c booted", number, 9), ("2029", "b", 3, 3)]);
             assert_eq!((booted.newest().unwrap(), booted.newest_of("b")), (Some("2028"), Some("2029")));
@@ -252,7 +259,7 @@ mod tests {
         // After a recovery without its last entries, a cluster continues with lower indexes.
         assert_eq!(catalogue(&[("2027", "c", 8, 8), ("2026", "c recovered", 9, 6)]).newest().unwrap(), Some("2026"));
 
-        // Older versions have made these.
+        // Older releases have made these backups, so they have no numbers.
         let old = |backups: &[(&'static str, &'static str, u64)]| {
             catalogue(&backups.iter().map(|&(name, cluster, index)| (name, cluster, 0, index)).collect::<Vec<_>>())
         };

@@ -30,10 +30,10 @@ const ARCHIVE_INTERVAL: Duration = Duration::from_secs(10);
 const BASE_INTERVAL: Duration = Duration::from_secs(3600);
 const RENEW_AFTER: Duration = Duration::from_secs(30 * 24 * 3600);
 
-/// Lowest `bandwidth`, in bytes per second. A lower one is probably a number that lacks its unit.
+/// Lowest allowed `bandwidth`, in bytes per second. A lower value is probably a number whose unit was forgotten.
 const BANDWIDTH_MIN: u64 = 10_000;
 
-/// The units of `bandwidth`, each with its bytes.
+/// The units of `bandwidth`, each with its size in bytes.
 const BANDWIDTH_UNITS: [(&str, f64); 10] = [
     ("B", 1.0),
     ("kB", 1e3),
@@ -49,8 +49,9 @@ const BANDWIDTH_UNITS: [(&str, f64); 10] = [
 
 pub(super) const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// The fields of `sub` for rqlite's kinds of stores. As in rqlite, fields for another kind are ignored: a file may still have them after
-/// its `type` was changed. That doesn't hold for the fields that rqlite lacks, so that no setting for encryption is ever ignored.
+/// The fields of `sub` for the kinds of object stores that rqlite supports. As in rqlite, fields that belong to another
+/// kind are ignored, because a file may still have them after its `type` was changed. Fields that rqlite doesn't have
+/// are rejected instead, so that a setting for encryption is never silently ignored.
 const SUB_FIELDS: [&str; 11] = [
     "access_key_id",
     "bucket",
@@ -90,7 +91,7 @@ pub struct Backup {
     pub(crate) vacuum: bool,
     /// Whether each backup becomes a new object, with the time in its name.
     pub(crate) timestamp: bool,
-    /// Which of these objects are kept. Not in rqlite.
+    /// Which of the timestamped backups are kept. Not in rqlite.
     pub(crate) keep: Keep,
     /// Whether another cluster's backup may be replaced, after it was copied. Not in rqlite.
     pub(crate) adopt: bool,
@@ -119,8 +120,8 @@ impl Backup {
     }
 }
 
-/// Which backups with a time in their names are kept. The newest one, and the last one that was read back without
-/// errors, always are.
+/// Which backups with a time in their names are kept. The newest backup, and the last one that was read back without
+/// errors, are always kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Keep {
     All,
@@ -136,11 +137,11 @@ pub struct Restore {
     pub timeout: Duration,
     /// Whether the cluster starts empty if the restore fails.
     pub continue_on_failure: bool,
-    /// Whether it starts empty if the store has no backup at all. Not in rqlite.
+    /// Whether the cluster starts empty if the object store has no backup at all. Not in rqlite.
     pub if_exists: bool,
     /// Whether to restore the newest of the objects with a time in their names. Not in rqlite.
     pub latest: bool,
-    /// Id of the cluster whose backups to restore, if the store has several. Not in rqlite.
+    /// Id of the cluster whose backups to restore, if the object store has several. Not in rqlite.
     pub cluster: String,
     /// Which state to restore. Not in rqlite.
     pub at: Target,
@@ -149,7 +150,8 @@ pub struct Restore {
     pub has_archive: bool,
 }
 
-/// The content of a file. Both kinds have the same fields, because people use one file for backups and for the restore.
+/// The content of a configuration file. The files for backups and for restores accept the same fields, because people
+/// use one file for both.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct File {
@@ -221,7 +223,7 @@ pub fn recovery_of(world: &World, path: &Path) -> Result<Restore, Error> {
     read(world, path, &path.display().to_string(), parse_restore)
 }
 
-/// Reads and parses the file at `path`. Errors call it `file`.
+/// Reads and parses the file at `path`. `file` is the name for it in error messages.
 fn read<T>(world: &World, path: &Path, file: &str, parse: fn(&str) -> Result<T, Cause>) -> Result<T, Error> {
     let bytes = reload::content(&*world.disk, path);
     let bytes = bytes.map_err(|error| Error::Unreadable { file: file.into(), source: error.into() })?;
@@ -254,7 +256,7 @@ fn parse_backup(text: &str) -> Result<Backup, Cause> {
     let is_daily = file.interval.is_null() && !file.history.is_null();
     let interval = if is_daily { Some(DAY) } else { duration(&file.interval)? };
     let why = if file.interval.is_null() { "set interval, history, or both" } else { "it must be greater than 0" };
-    // The text begins like rqlite's.
+    // The error message begins like rqlite's.
     let interval = interval.filter(|interval| !interval.is_zero()).ok_or(format!("invalid interval: {why}"))?;
     Ok(Backup {
         location,
@@ -302,7 +304,8 @@ fn location(kind: &str, sub: Value) -> Result<Location, Cause> {
     let sub = if sub.is_null() { Value::Object(Map::new()) } else { sub };
     match kind {
         "s3" => {
-            // An environment variable that isn't set must not turn a rule off.
+            // An unset environment variable expands to an empty string, which must not silently turn off one of these
+            // settings.
             if let Some(key) =
                 ["server_side_encryption", "kms_key_id", "storage_class"].iter().find(|key| sub[key] == "")
             {
@@ -343,7 +346,7 @@ fn location(kind: &str, sub: Value) -> Result<Location, Cause> {
             }
             Ok(Location::Folder { directory: dir.into(), name })
         }
-        // The texts begin like rqlite's.
+        // The error messages begin like rqlite's.
         "" => Err("unsupported storage type: type is missing; use s3, gcs, azure or file".into()),
         _ => Err(format!("unsupported storage type {kind:?}; use s3, gcs, azure or file").into()),
     }
@@ -361,7 +364,7 @@ fn azure_settings(mut settings: azure::Settings) -> Result<azure::Settings, Caus
         if value.is_empty() {
             return Err(format!("{key} is missing").into());
         }
-        // These two become a part of the host name and of the path of each request.
+        // `account` becomes a part of the host name, and `container` a part of the path, of each request.
         if key != "path"
             && !value.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-')
         {
@@ -376,12 +379,12 @@ fn azure_settings(mut settings: azure::Settings) -> Result<azure::Settings, Caus
     Ok(settings)
 }
 
-/// Parses `bandwidth`: a number of bytes per second, or a text such as `5MB/s` or `40 Mbit/s`.
+/// Parses `bandwidth`: a number of bytes per second, or a string such as `5MB/s` or `40 Mbit/s`.
 fn bandwidth(value: &Value) -> Result<Option<u64>, Cause> {
     let with_unit = |text: &str| {
         let text = text.strip_suffix("/s").unwrap_or(text);
         let (number, unit) = text.split_at(text.find(|c: char| c.is_ascii_alphabetic())?);
-        // Case matters, because `Mb` would be taken for bits by some and for bytes by others.
+        // Units are case-sensitive, which rejects `Mb`: some people would mean bits by it, and others bytes.
         let (_, bytes) = BANDWIDTH_UNITS.iter().find(|(name, _)| *name == unit || (*name, unit) == ("kB", "KB"))?;
         Some(number.trim().parse::<f64>().ok()? * bytes)
     };
@@ -439,7 +442,8 @@ fn archive_settings(value: Value) -> Result<Option<archive::Settings>, Cause> {
     }
     let base_every = time("base_every", &history.base_every, "1h")?.unwrap_or(BASE_INTERVAL);
     let renew_after = time("renew_after", &history.renew_after, "30d")?;
-    // Kept base backups would hold on to the old copy of each renewed page, so each monthly one would be a whole copy.
+    // When a page is uploaded again, the base backups that the tiers keep still need its old copy. If pages were
+    // renewed every month, each monthly base backup would therefore be a whole copy of the database.
     let renew_after = renew_after.unwrap_or(RENEW_AFTER.max(2 * tiers.reach()));
     Ok(Some(archive::Settings { every, keep, tiers, base_every, renew_after }))
 }

@@ -8,23 +8,23 @@ use super::{fetch, identity};
 use rqlite_net::objects::has_time;
 use rqlite_storage::db::temporary::TemporaryFile;
 
-/// Stands for the newest backup of this cluster.
+/// The name with which a client asks for the newest backup of this cluster.
 pub(crate) const LATEST: &str = "latest";
 
 /// A decompressed backup.
 pub struct Downloaded {
     pub file: TemporaryFile,
-    /// Names the object and its cluster.
+    /// Describes the object and the cluster that has made it.
     pub description: String,
     /// Time up to which the backup has all writes, if its labels say so.
     pub time: Option<Duration>,
 }
 
 impl Backups {
-    /// Downloads the backup with the name `wanted`, or the [`LATEST`]. Other objects of the store aren't offered. The inner error is for
-    /// the client. Only the leader knows the newest backup.
+    /// Downloads the backup with the name `wanted`, or the [`LATEST`]. Clients can't download any other object of the
+    /// bucket. The inner error is a message for the client. Only the leader knows which backup is the newest.
     pub async fn download(&self, wanted: &str) -> Result<Result<Downloaded, String>, fetch::Error> {
-        // A cluster that began as a copy of another one has a prefix that differs from its settings.
+        // A cluster that began as a copy of another one uses the prefix `NAME.CLUSTER` instead of the configured name.
         let prefixes = [self.location.name().to_string(), self.backup_status().name.clone()];
         let is_ours = |prefix: &String| !prefix.is_empty() && (wanted == prefix || has_time(prefix, wanted));
         let name = if wanted == LATEST {

@@ -1,17 +1,19 @@
-//! Keeps the labels of a full backup in its gzip header too, because a copy of a store may lose all metadata.
+//! Embeds the labels of a full backup in its gzip header too, because a copy of a bucket may lose all metadata.
 
 use super::archive::timelines;
 use super::fetch;
 use rqlite_net::objects::{self, Bucket, Labels, ObjectInfo};
 
-/// The length of a gzip header without optional fields, and how one begins. Source: RFC 1952.
+/// The length of a gzip header without optional fields, and the first bytes of such a header. Source: RFC 1952.
 const GZIP_HEADER_BYTES: usize = 10;
 const PLAIN_GZIP: [u8; 4] = [0x1f, 0x8b, 8, 0];
-/// The flags, in the last of these bytes, that an extra field follows the header, and then a checksum of both.
+/// Flags in the fourth byte of the header. They say that an extra field follows the header, and that a checksum of the
+/// header and the field comes after that.
 const GZIP_HAS_EXTRA: u8 = 4;
 const GZIP_HAS_CHECKSUM: u8 = 2;
 
-/// Puts the `labels` into the header of a compressed backup, whose `first` bytes these are.
+/// Puts the `labels` into the gzip header in `first`, the first bytes of a backup. A backup that isn't compressed is
+/// returned unchanged.
 pub(crate) fn embed(labels: &Labels, first: Vec<u8>) -> Vec<u8> {
     let Some((header, rest)) = first.split_at_checked(GZIP_HEADER_BYTES).filter(|_| first.starts_with(&PLAIN_GZIP))
     else {
@@ -28,7 +30,7 @@ pub(crate) fn embed(labels: &Labels, first: Vec<u8>) -> Vec<u8> {
 /// Returns the properties of a full backup. If it has no metadata, its labels are those that are [embedded](embed) in it.
 pub(crate) async fn head(bucket: &dyn Bucket, name: &str) -> Result<Option<ObjectInfo>, objects::Error> {
     let Some(mut found) = bucket.head(name).await? else { return Ok(None) };
-    // A program that copies objects may add metadata of its own.
+    // A program that copies objects may add metadata of its own, so it isn't enough to test for empty labels.
     if !found.labels.keys().any(|label| label.contains("rqlite") || label == "id") {
         found.labels = match timelines::read_header(bucket, name).await {
             Ok(embedded) => embedded.and_then(|embedded| serde_json::from_slice(&embedded).ok()).unwrap_or_default(),

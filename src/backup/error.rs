@@ -1,4 +1,4 @@
-//! Why a database can't be restored from a store.
+//! Why a database can't be restored from an object store.
 
 use std::io;
 
@@ -9,7 +9,7 @@ use rqlite_store as store;
 /// An error of any type, where callers only display it.
 pub type Cause = Box<dyn std::error::Error + Send + Sync>;
 
-/// Why a restore or a recovery has failed. The texts are for operators.
+/// Why a restore or a recovery has failed. The messages are written for operators.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
     /// The object store or the disk has failed, or an object is damaged.
@@ -21,7 +21,7 @@ pub enum RestoreError {
     /// This program can't replay the timeline, for example because its SQLite differs.
     #[error(transparent)]
     Incompatible(Cause),
-    /// The store doesn't have the state that was asked for.
+    /// The object store doesn't have the state that was asked for.
     #[error("{0}")]
     NotFound(String),
     /// An object was listed, but is gone now.
@@ -35,7 +35,7 @@ pub enum RestoreError {
     Unproved(Vec<String>),
     #[error("{context}: {source}")]
     Context { context: String, source: Box<Self> },
-    /// The newest state can't be recovered, but the store has older ones.
+    /// The newest state can't be recovered, but the object store has older ones.
     #[error(
         "{source}\nIf that can't be repaired, choose an older state, in the configuration file or with -restore-from and -at:\n  {}",
         alternatives.join("\n  ")

@@ -1,5 +1,6 @@
-//! Examines a store for what would weaken backups without making them fail: conditions that it ignores, versioning, and lifecycle
-//! rules. `-auto-backup-test` prints the findings, and a leader logs the warnings among them.
+//! Examines an object store for properties that make backups less safe without making them fail: ignored write
+//! conditions, versioning, and lifecycle rules. `-auto-backup-test` prints the findings, and a leader logs the warnings
+//! among them.
 
 use std::fmt;
 
@@ -28,7 +29,7 @@ impl fmt::Display for Finding {
     }
 }
 
-/// Whether the store enforces the condition of one kind of write.
+/// Whether the object store enforces the condition of one kind of write.
 pub(crate) struct Enforcement {
     kind: WriteKind,
     form: ConditionForm,
@@ -52,8 +53,8 @@ impl Enforcement {
     }
 }
 
-/// Tries each kind of conditional write on the test object, with a condition that holds and one that doesn't. Meanwhile `http` learns
-/// the store's dialect. The account must be able to read.
+/// Tries each kind of conditional write on the test object, once with a condition that holds and once with a condition
+/// that doesn't. As a side effect, `http` learns the object store's dialect. The account must be able to read.
 pub(crate) async fn conditions(
     bucket: &dyn Bucket,
     http: &Http,
@@ -68,12 +69,13 @@ pub(crate) async fn conditions(
         Ok(found)
     };
     let found = testing.await;
-    // Some accounts may not delete objects. Then the next test overwrites this one.
+    // Some accounts may not delete objects. Then the next test overwrites the test object.
     let _ = bucket.remove(&probe.name).await;
     found
 }
 
-/// Writes the test object, and checks that the store has applied the settings for new objects to it. The account must be able to read.
+/// Writes the test object, and checks that the object store has applied the settings for new objects to it. The account
+/// must be able to read.
 pub(crate) async fn object_settings(bucket: &dyn Bucket, location: &Location) -> Result<Vec<Finding>, Error> {
     if !matches!(location.unencrypted(), Location::S3(settings) if settings.has_object_settings()) {
         return Ok(Vec::new());
@@ -81,7 +83,7 @@ pub(crate) async fn object_settings(bucket: &dyn Bucket, location: &Location) ->
     let probe = probe_name(location);
     put(bucket, &probe, &Labels::new(), Condition::None, "?".into()).await?;
     let confirmed = bucket.confirm_settings(&probe).await;
-    // Some accounts may not delete objects. Then the next test overwrites this one.
+    // Some accounts may not delete objects. Then the next test overwrites the test object.
     let _ = bucket.remove(&probe).await;
     Ok(confirmed?.into_iter().map(Finding::Ok).collect())
 }
@@ -95,10 +97,10 @@ struct Probe<'a> {
 }
 
 impl Probe<'_> {
-    /// Tests creating and replacing. Returns nothing for a store that has no multipart uploads to test.
+    /// Tests creating and replacing. Returns nothing for an object store that has no multipart uploads to test.
     async fn test(&mut self, is_multipart: bool) -> Result<Vec<Enforcement>, Error> {
         let removed = self.bucket.remove(&self.name).await;
-        // An account that may not delete can't try to create the object a second time.
+        // If the account may not delete, the test object may still exist, so it must be written without a condition.
         let condition = if removed.is_ok() { Condition::Absent } else { Condition::None };
         let Some(outdated) = self.write_version(condition, is_multipart).await? else { return Ok(Vec::new()) };
         self.write_version(outdated.clone(), is_multipart).await?;
@@ -130,7 +132,7 @@ impl Probe<'_> {
         Ok(false)
     }
 
-    /// Writes the object and returns its labels, or `None` if the store has no multipart uploads.
+    /// Writes the object and returns its labels, or `None` if the object store has no multipart uploads.
     async fn write(&mut self, condition: Condition, is_multipart: bool) -> Result<Option<Labels>, Error> {
         // An ETag may be a digest of the content, so each version needs its own.
         self.writes += 1;
@@ -152,10 +154,12 @@ impl Probe<'_> {
     }
 }
 
-/// Checks what versioning and lifecycle rules do to the objects of the backup `name`. `is_timed`: their names begin with a time.
+/// Checks what versioning and lifecycle rules do to the objects of the backup `name`. `is_timed` says whether the names
+/// of the backups begin with a time.
 pub(crate) fn check_rules(Rules { is_versioned, lifecycle }: &Rules, name: &str, is_timed: bool) -> Vec<Finding> {
     let rules = lifecycle.as_deref().unwrap_or_default();
-    // A rule for old versions has to cover all objects, but one that does harm needs only a few.
+    // A rule that expires old versions only helps if it covers all our objects, so it must match their common prefix. A
+    // harmful rule is reported even if it matches only a few.
     let common = if is_timed { split(name).0 } else { name };
     let expires_versions =
         rules.iter().any(|rule| rule.action == Action::ExpireNoncurrent && common.starts_with(&rule.prefix));

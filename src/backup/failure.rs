@@ -7,7 +7,7 @@ use rqlite_net::objects::Error;
 use rqlite_store as store;
 use rqlite_store::backup::DatabaseState;
 
-/// Why a round of uploads has failed. The texts are for operators.
+/// Why a round of uploads has failed. The messages are written for operators.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
     #[error("cannot read the old backup's metadata: {0}")]
@@ -25,7 +25,7 @@ pub enum Failure {
     /// Trying again doesn't help: an operator has to act.
     #[error("{0}")]
     Refused(String),
-    /// The backup is newer than this node's data, which may come from an old disk, for example.
+    /// The stored backup is newer than this node's data, for example because the node was started from an old disk.
     #[error("{1} holds a newer state than this node: restore that backup, or choose another name")]
     Ahead(DatabaseState, String),
     /// Another node with this cluster's id is running.

@@ -21,7 +21,7 @@ const GZIP_MAGIC: &[u8] = &[0x1f, 0x8b, 8];
 /// Bytes written between two checks of the free disk space.
 const SPACE_CHECK_BYTES: u64 = 1 << 20;
 
-/// Why a backup can't be read. The texts are for operators.
+/// Why a backup can't be read. The messages are written for operators.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Error {
     #[error(transparent)]
@@ -35,13 +35,14 @@ pub enum Error {
 }
 
 impl Error {
-    /// Whether the failure concerns one object, which is missing, damaged, forbidden or in cold storage. Others may be readable.
+    /// Whether the failure concerns only one object, which is missing, damaged, forbidden or in cold storage. Other
+    /// objects may still be readable.
     pub(crate) fn affects_one_object(&self) -> bool {
         use objects::Error::{Cold, Forbidden, Missing};
         matches!(self, Self::Damaged(_) | Self::Store(Missing(_) | Forbidden(_) | Cold(_)))
     }
 
-    /// Adds the name of the object to an error of the store that lacks it.
+    /// Adds the object's `name` to an error of the object store, unless the message already contains it.
     pub(crate) fn naming(self, name: &str) -> Self {
         use objects::Error::{Cold, Failed, Forbidden, Missing};
         let named = |why: String| if why.contains(name) { why } else { format!("cannot read {name}: {why}") };
@@ -70,8 +71,8 @@ impl From<io::Error> for Error {
     }
 }
 
-/// Downloads the object `name` and writes it, decompressed, to `target`. Without a target its content is only checked. Adds
-/// the number of bytes that came from the store to `received`. Returns the labels of what was read.
+/// Downloads the object `name` and writes it, decompressed, to `target`. Without a target its content is only checked.
+/// Adds the number of bytes that came from the object store to `received`. Returns the labels of what was read.
 pub(crate) async fn fetch(
     world: &World,
     bucket: &dyn Bucket,

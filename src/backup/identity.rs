@@ -1,4 +1,4 @@
-//! Labels of a backup: which state it holds, and of which cluster.
+//! The labels (object metadata) of a full backup, which say which state of which cluster it holds.
 
 use std::fmt;
 use std::time::Duration;
@@ -18,14 +18,15 @@ const CHANGED: &str = "rqlite-changed";
 const SHA256: &str = "rqlite-sha256";
 const SIZE: &str = "rqlite-size";
 pub(crate) const TIME: &str = "rqlite-time";
-/// Sequence number of a backup. It is higher than all before it, including those of a cluster whose prefix this one took over.
+/// Sequence number of a backup. It is higher than the numbers of all earlier backups, including those of a cluster
+/// whose prefix this cluster has taken over.
 const NUMBER: &str = "rqlite-number";
 /// Whether the cluster writes a log archive, which has later writes than the backup: `yes` or `no`.
 const ARCHIVE: &str = "rqlite-archive";
 /// Identifies the public keys with which the backup is encrypted.
 const KEYS: &str = "rqlite-keys";
 
-/// Where an object comes from, as one cluster sees it.
+/// Who has made an object, from the point of view of one cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Owner {
     /// A backup of this cluster, in this state.
@@ -38,10 +39,11 @@ pub(crate) enum Owner {
     Foreign,
 }
 
-/// What a cluster's database was loaded from. Its text is a part of the replicated state.
+/// What a cluster's database was loaded from. Formatted as a string, it is a part of the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Origin {
-    /// SHA-256 of the file. After a recovery with a log archive, that of the full backup beside it, which the cluster may replace.
+    /// SHA-256 of the loaded file. After a recovery from a log archive, it is the SHA-256 of the full backup beside the
+    /// archive, which allows the cluster to replace that backup.
     pub(crate) sha256: String,
     /// The timeline and the entry with which that log archive ended.
     pub end: Option<(String, u64)>,
@@ -81,7 +83,7 @@ pub(crate) fn labels(
         (TIME, rfc3339(Some(now))),
         (NUMBER, number.to_string()),
     ];
-    // Some stores don't keep empty labels.
+    // Some object stores don't keep empty labels.
     let labels = labels.into_iter().filter(|(_, value)| !value.is_empty());
     labels.map(|(name, value)| (name.into(), value)).collect()
 }
@@ -93,8 +95,9 @@ pub(crate) fn settings_labels(location: &Location, has_archive: bool) -> Labels 
     Labels::from([(ARCHIVE.into(), archive.into()), (KEYS.into(), keys[..16].into())])
 }
 
-/// Whether a backup with these labels has to be replaced even if the database hasn't changed: it needs other keys, or doesn't point to
-/// the log archive. `wanted` are the [`settings_labels`] of a new one. Earlier releases don't say which keys they have used.
+/// Whether a backup with these labels has to be replaced even if the database hasn't changed: it is encrypted with
+/// other keys, or is wrong about whether there is a log archive. `wanted` are the [`settings_labels`] of a new backup.
+/// Earlier releases don't record their keys, so their backups aren't replaced because of the keys.
 pub(crate) fn is_outdated(labels: &Labels, wanted: &Labels) -> bool {
     let has_other_keys = labels.get(KEYS).is_some_and(|keys| *keys != wanted[KEYS]);
     has_other_keys || has_archive(labels).or(Some(false)) != has_archive(wanted)
@@ -117,7 +120,7 @@ pub(crate) fn state(labels: &Labels) -> Option<DatabaseState> {
     })
 }
 
-/// Returns the number of a backup, or 0 if an older version made it.
+/// Returns the number of a backup, or 0 if an older release made it.
 pub(crate) fn number(labels: &Labels) -> u64 {
     labels.get(NUMBER).and_then(|number| number.parse().ok()).unwrap_or(0)
 }
@@ -145,8 +148,8 @@ pub(crate) fn describe(location: &Location, labels: &Labels) -> String {
     }
 }
 
-/// Returns where an object with these labels comes from, as the cluster `cluster_id` sees it. `origin` is the text of
-/// its [`Origin`], or empty.
+/// Returns who has made an object with these labels, from the point of view of the cluster `cluster_id`. `origin` is
+/// that cluster's [`Origin`] as a string, or empty.
 pub(crate) fn owner(location: &Location, labels: &Labels, cluster_id: &str, origin: &str) -> Owner {
     let origin = Origin::parse(origin).sha256;
     let is_origin = !origin.is_empty() && labels.get(SHA256) == Some(&origin);

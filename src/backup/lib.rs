@@ -6,9 +6,11 @@
 //!        └► restore ─► recovery ► objects        once, on the leader of an empty cluster
 //! ```
 //!
-//! One [`publisher`] runs the full backups, and another one the log archive. [`publish`] writes every object. The labels of a backup
-//! say which state of which cluster it holds ([`identity`]). So an unchanged database isn't uploaded again, and no cluster overwrites
-//! another one's backups. [`prefix`] chooses their prefix. The [`manifest`] records which of them are the newest.
+//! One [`publisher`] uploads the full backups, and a second one writes the log archive. [`publish`] writes an object
+//! conditionally. The labels (object metadata) of a backup say which state of which cluster it holds ([`identity`]).
+//! With them, the leader avoids uploading an unchanged database again, and overwriting the backups of another cluster.
+//! [`prefix`] chooses the name under which a cluster's backups are stored. The [`manifest`] records which backups are
+//! the newest.
 
 pub mod archive;
 mod backup_state;
@@ -60,7 +62,7 @@ pub struct Auto {
     pub recovered: watch::Sender<Option<recovery::Recovered>>,
 }
 
-/// Why the node can't start. The texts are rqlite's.
+/// Why the node can't start. The messages are rqlite's.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("failed to start auto-backups: {0}")]
@@ -72,8 +74,8 @@ pub enum Error {
 }
 
 impl Auto {
-    /// Reads the configuration files, and opens their stores once to find errors in the settings. Returns `None` if
-    /// neither file is given.
+    /// Reads the configuration files, and opens their object stores once to find errors in the settings. Returns `None`
+    /// if neither file is given.
     pub fn read(world: &World, backup: Option<&Path>, restore: Option<&Path>) -> Result<Option<Self>, Error> {
         if backup.is_none() && restore.is_none() {
             return Ok(None);

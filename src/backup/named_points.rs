@@ -1,4 +1,5 @@
-//! Names the present state, and lists and removes such names, for `/recovery-points`. [`super::archive::names`] stores them.
+//! Implements `/recovery-points`: gives the present state a name, and lists and removes such names.
+//! [`super::archive::names`] stores them.
 
 use std::time::Duration;
 
@@ -14,13 +15,14 @@ use super::on_demand::DEPOSED;
 use super::time_travel::PITR_OFF;
 use rqlite_base::go::time::rfc3339;
 
-/// Pause between two looks at the archive. After a failed base backup, rounds succeed for a while without trying again.
+/// Pause before asking for the base backup again. It avoids a busy loop: after a failed base backup, rounds succeed
+/// immediately for a while, without retrying it.
 const PAUSE: Duration = Duration::from_secs(1);
 
 const OTHER_CLUSTER: &str = "another cluster uses the same settings, or has done so in the last five minutes. If it has stopped, ask \
                              again after that time";
 
-/// Why a request about names has failed. The texts are for the client.
+/// Why a request about names has failed. The messages are written for the client.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The same request would fail again.
@@ -41,8 +43,8 @@ fn unavailable(why: impl ToString) -> Error {
 }
 
 impl Backups {
-    /// Gives the present state this `name`. Returns when the store has the name, and a base backup with every write that was
-    /// acknowledged before the call. Only the leader may call this.
+    /// Gives the present state this `name`. Returns when the object store has the name, and a base backup with every
+    /// write that was acknowledged before the call. Only the leader may call this.
     pub async fn name_present_state(&self, name: &str, deadline: Instant) -> Result<NamedPoint, Error> {
         if let Some(existing) = self.find_name(name).await? {
             return Err(taken(&existing));
@@ -64,7 +66,8 @@ impl Backups {
                 unavailable(format!("no name was given, because the store doesn't have the state yet: {why}"))
             })??,
         };
-        // Only the cluster that a recovery would take is sure to keep its base backups, and names are the same for all clusters.
+        // All clusters with these settings share the names, but only the cluster that a recovery would take is sure to
+        // keep its base backups. Other clusters therefore can't give names.
         if self.is_contested().await {
             return Err(unavailable(format!("no name was given, because {OTHER_CLUSTER}")));
         }
@@ -76,7 +79,8 @@ impl Backups {
         Ok(point)
     }
 
-    /// Waits until the store has a whole base backup with the change at the index `changed`, and returns it as a point with this `name`.
+    /// Waits until the object store has a whole base backup with the change at the index `changed`, and returns it as a
+    /// point with this `name`.
     async fn store_base(
         &self,
         archiver: &Archiver,
@@ -88,7 +92,7 @@ impl Backups {
         loop {
             archiver.rounds.ask().await;
             if let Some((root, index)) = archiver.base_with(changed) {
-                // It may be an old base backup, and somebody may have removed its objects since.
+                // The base backup may be old, and somebody may have removed its objects since it was made.
                 let (point, bucket) = (NamedPoint::new(name, &root, index), self.bucket().map_err(unavailable)?.into());
                 if point.loss(&bucket, &timelines::root(&self.location)).await?.is_none() {
                     return Ok(point);
@@ -113,7 +117,8 @@ impl Backups {
     /// Removes a name. Retention then treats its base backup like any other.
     pub async fn remove_name(&self, name: &str) -> Result<(), Error> {
         let names = self.open_names()?;
-        // A copy for tests sees the names of production, and must not make it delete their states.
+        // A test copy of a cluster sees the names that production has given. It must not remove them, because
+        // production would then delete their base backups.
         let cluster = self.store.archive().archive_progress(QUORUM_TIMEOUT).await.map_err(unavailable)?.cluster_id;
         let is_foreign = !names.find(name).await.is_ok_and(|found| found.is_none_or(|point| point.cluster == cluster));
         if is_foreign && (self.is_contested().await || !self.keeper.owns_prefix()) {

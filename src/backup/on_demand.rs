@@ -1,7 +1,8 @@
-//! Backs up now, for `POST /auto-backup`.
+//! Backs up immediately, for `POST /auto-backup`.
 //!
-//! An upload that has succeeded doesn't show that the data is safe: somebody may have removed the objects that it builds on, or the
-//! manifest may name another cluster. So the leader also checks the store, and looks for the newest state as a recovery would.
+//! A successful upload doesn't prove that the data is safe: somebody may have removed the objects that the upload
+//! builds on, or the manifest may name another cluster. The leader therefore also checks the stored objects, and looks
+//! for the newest state in the same way as a recovery.
 
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use super::recovery::newest::Newest;
 use rqlite_net::objects::Error;
 use rqlite_store::backup::DatabaseState;
 
-/// Pause before the store is looked at again. It doubles each time, up to [`PAUSE_MAX`].
+/// Pause before the object store is checked again. It doubles each time, up to [`PAUSE_MAX`].
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
@@ -26,15 +27,16 @@ pub(crate) const DEPOSED: &str = "this node has lost the leadership; ask again";
 
 /// Why a recovery wouldn't get the wanted state.
 enum Obstacle {
-    /// The store lacks something that this leader can upload again.
+    /// The object store lacks something that this leader can upload again.
     Lacking(String),
     /// An operator has to decide between two clusters.
     Contested(String),
 }
 
 impl Backups {
-    /// Uploads what the store lacks, and waits until a recovery would get every write that was acknowledged before the call. With a log
-    /// archive, a full backup is made only if it `is_full`. The error is for the client.
+    /// Uploads what the object store lacks, and waits until a recovery would get every write that was acknowledged
+    /// before the call. With a log archive, a full backup is made only if `is_full` is set. The error is a message for
+    /// the client.
     pub async fn back_up_now(&self, is_full: bool, deadline: Instant) -> Result<(), String> {
         let mut lacking = None;
         let done = tokio::select! {
@@ -56,7 +58,8 @@ impl Backups {
         }
     }
 
-    /// `lacking` gets what the last look at the store has found.
+    /// Uploads and checks until a recovery would get the present state. Sets `lacking` to what the last check has found
+    /// missing, so that the caller can report it after a timeout.
     async fn upload_until_safe(&self, is_full: bool, lacking: &mut Option<String>) -> Result<(), String> {
         self.job.reloads.ask().await;
         let state = self.store.backups().state(QUORUM_TIMEOUT).await.map_err(|error| error.to_string())?;
@@ -64,7 +67,8 @@ impl Backups {
         let mut pause = PAUSE_MIN;
         loop {
             if let Some(archiver) = self.archiver() {
-                // A round may go on with a base backup long after it has uploaded the last write, so this doesn't wait for its end.
+                // A round may continue with a base backup long after it has uploaded the last write. If possible, this
+                // therefore waits only for the writes to be archived, and not for the end of the round.
                 if is_full || lacking.is_some() || self.store.archive().flush(Duration::MAX).await.is_err() {
                     archiver.rounds.ask().await;
                 }
@@ -85,14 +89,16 @@ impl Backups {
         }
     }
 
-    /// Whether a recovery would take another cluster, or ask which one, according to the newest manifest.
+    /// Whether a recovery would take another cluster, or would ask the operator to choose one, according to the newest
+    /// manifest.
     pub(crate) async fn is_contested(&self) -> bool {
         self.keeper.try_update().await;
         self.keeper.standing().is_some_and(|standing| standing != Standing::Current)
             || self.contesting_cluster().is_some()
     }
 
-    /// Checks that a recovery would get the `wanted` state or a later one, and if it `is_full`, that the full backup has it too.
+    /// Checks that a recovery would get the `wanted` state or a later one. If `is_full` is set, also checks that the
+    /// full backup has that state.
     async fn check_recovery(&self, wanted: &DatabaseState, is_full: bool) -> Result<(), Obstacle> {
         let of_archive = self.archiver().and_then(|archiver| archiver.open_gap().or(archiver.duty_error(Duty::Check)));
         if let Some(why) = of_archive.or(self.duty_error(Duty::Check).filter(|_| is_full)) {
@@ -108,7 +114,8 @@ impl Backups {
         let lacking = |why: &dyn ToString| Obstacle::Lacking(why.to_string());
         let bucket = self.bucket().map_err(|why| lacking(&why))?;
         let newest = match Newest::find(&*bucket, &self.job.settings.for_recovery(), &mut |_| ()).await {
-            // The account may only write full backups. Its upload is all the evidence there is.
+            // The account may only write full backups, and can't read them. The successful upload is the only evidence
+            // available.
             _ if !self.capabilities().may_read && self.archiver().is_none() => return Ok(()),
             Err(RestoreError::Read(fetch::Error::Store(Error::Forbidden(_)))) if self.archiver().is_none() => {
                 return Ok(());

@@ -1,5 +1,5 @@
-//! Slows periodic checks of the store down while nobody writes. Stores charge for each request, and most databases are idle most of
-//! the time.
+//! Slows periodic checks of the object store down while nobody writes. Object stores charge for each request, and most
+//! databases are idle most of the time.
 
 use std::time::Duration;
 
@@ -7,10 +7,11 @@ use tokio::time::Instant;
 
 use rqlite_store::Store;
 
-/// A check is due after half of the time for which the cluster has been idle, but after at most this many of its usual intervals.
+/// A check is due after half of the time for which the cluster has been idle, but at the latest after this many times
+/// its usual interval.
 const SLOWDOWN_MAX: u32 = 30;
 
-/// The schedule of one check. Its owner asks [`Pace::is_due`] once in each usual interval.
+/// The schedule of one periodic check. The task that runs the check calls [`Pace::is_due`] once in each usual interval.
 pub(crate) struct Pace {
     store: Store,
     interval_max: Duration,
@@ -21,7 +22,7 @@ pub(crate) struct Pace {
 }
 
 impl Pace {
-    /// `interval` is the usual one, and `interval_max` a further limit.
+    /// `interval` is the usual time between two checks. The check never slows down to more than `interval_max`.
     pub(crate) fn new(store: &Store, interval: Duration, interval_max: Duration) -> Self {
         let interval_max = interval_max.min(interval.saturating_mul(SLOWDOWN_MAX));
         let now = Instant::now();

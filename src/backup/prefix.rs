@@ -1,7 +1,8 @@
-//! Chooses the backup prefix of this cluster, so that no cluster overwrites the backups of another one that is still running.
+//! Chooses the backup prefix of this cluster, so that no cluster overwrites the backups of another one that is still
+//! running.
 //!
-//! While a cluster makes backups, its leader periodically rewrites a small object beside them: the *ownership heartbeat*. A cluster
-//! that finds another one's heartbeat watches the prefix for a while:
+//! While a cluster makes backups, its leader periodically rewrites a small object beside them: the *ownership
+//! heartbeat*. A cluster that finds the heartbeat of another cluster watches the prefix for a while:
 //!
 //! ```text
 //! no heartbeat, or our own ───────────────────► `NAME` is ours
@@ -9,11 +10,12 @@
 //!            └─ nothing new for some time ────► that cluster is lost, and this one takes over `NAME`
 //! ```
 //!
-//! Times of different machines are never compared here, because clocks may be wrong. A cluster that was only down for longer comes back
-//! and finds its prefix taken. So the cluster that replaces its last backup keeps a copy (`upload`).
+//! Times of different machines are never compared here, because clocks may be wrong. A cluster that was considered lost
+//! may only have been down, and then finds its prefix taken when it returns. The cluster that takes over therefore
+//! copies the old cluster's last backup before replacing it (`src/backup/upload.rs`).
 //!
-//! A node that runs from a copied disk has the same cluster id as its original, so it can't get a prefix of its own. It makes no
-//! backups while that twin is running.
+//! A node that runs from a copied disk has the same cluster id as the original node, so it can't get a prefix of its
+//! own. Two such nodes are called *twins*. A node makes no backups while its twin is writing the heartbeat.
 
 use std::time::Duration;
 
@@ -36,8 +38,8 @@ const HEARTBEAT_INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// than a restart or a short outage.
 pub(crate) const LOST_AFTER: Duration = Duration::from_secs(5 * 60);
 
-/// Number of changes of a heartbeat that prove that its writer is running. Requests of a dead process may still change it once or
-/// twice.
+/// Number of changes of a heartbeat that prove that its writer is running. Delayed requests of a process that has died
+/// may still change the heartbeat once or twice.
 const CHANGES_TO_PROVE_ALIVE: u32 = 3;
 
 /// Label of a heartbeat: the name of the process, and a random number that differs each time.
@@ -48,7 +50,8 @@ pub(crate) fn process_of(nonce: &str) -> &str {
     nonce.get(..nonce.len().saturating_sub(16)).unwrap_or_default()
 }
 
-/// Label of a heartbeat: the timeline that the leader writes. If two copies of a disk have run side by side, a recovery takes this one.
+/// Label of a heartbeat: the timeline that the leader writes. If two copies of a disk have run side by side, a recovery
+/// takes the timeline that this label names.
 pub(crate) const TIMELINE: &str = "rqlite-line";
 
 /// Returns how often the heartbeat is rewritten if a backup is made in each `interval`.
@@ -56,7 +59,7 @@ pub(crate) fn heartbeat_interval(interval: Duration) -> Duration {
     interval.clamp(HEARTBEAT_INTERVAL_MIN, HEARTBEAT_INTERVAL_MAX)
 }
 
-/// The backup prefix of this cluster, and the search for it.
+/// The backup prefix of this cluster, and the state that is needed while choosing it.
 #[derive(Default)]
 pub(crate) struct BackupPrefix {
     /// The name, once it is known.
@@ -64,9 +67,9 @@ pub(crate) struct BackupPrefix {
     /// The heartbeat that was found under that name.
     found: Option<ObjectInfo>,
     watched: Option<Watched>,
-    /// Whether this leader has left a heartbeat there.
+    /// Whether this leader has written a heartbeat under that name.
     is_claimed: bool,
-    /// Whether it has moved because it saw that another cluster is running.
+    /// Whether this cluster has moved to `NAME.CLUSTER` because it saw that the owner of `NAME` is running.
     pub has_seen_owner: bool,
 }
 
@@ -80,8 +83,9 @@ struct Watched {
 
 /// Returns the name of the heartbeat beside the backups of `name`.
 ///
-/// The heartbeat has a directory of its own. If the store is a file system, one file holds the labels of all objects in a directory.
-/// Not every file system has the locks that protect this file, and heartbeats are written often.
+/// The heartbeat has a directory of its own. If the object store is a file system, one file holds the labels of all
+/// objects in a directory, and not every file system has the locks that protect this file. In the directory of the
+/// backups, the frequent writes of the heartbeat could therefore overwrite a backup's labels.
 pub(crate) fn heartbeat_name(name: &str) -> String {
     format!("{name}.owner/sign")
 }
@@ -95,7 +99,8 @@ pub(crate) async fn head_if_allowed(bucket: &dyn Bucket, name: &str) -> Result<O
     }
 }
 
-/// Returns what changes with each backup of `name`: the version of the object, or the last name if each backup has its own.
+/// Returns a value that changes with each backup of `name`: the version of the object, or the last name if the backups
+/// are timestamped.
 async fn newest(bucket: &dyn Bucket, name: &str) -> Result<Option<String>, Error> {
     if let Some(backup) = head_if_allowed(bucket, name).await? {
         return Ok(Some(backup.version));
@@ -134,7 +139,7 @@ impl BackupPrefix {
             return Ok(self.choose(own, None));
         }
         let other = &heartbeat.labels[CLUSTER];
-        // A leader that runs an older version writes no heartbeats, but it makes backups.
+        // A leader that runs an older release writes no heartbeats, but it makes backups.
         let (changes, silent) = self.watch(&heartbeat.labels, newest(bucket, name).await?);
         if changes > 0 {
             tracing::warn!(
@@ -156,7 +161,8 @@ impl BackupPrefix {
         self.name.clone()
     }
 
-    /// Returns how often another process's heartbeat and newest backup have changed, and for how long they haven't.
+    /// Records the latest heartbeat and newest backup of another process. Returns how often they have changed, and how
+    /// long ago the last change was seen.
     fn watch(&mut self, heartbeat: &Labels, backup: Option<String>) -> (u32, Duration) {
         let new = |changes| Watched {
             labels: heartbeat.clone(),
@@ -171,8 +177,9 @@ impl BackupPrefix {
         (watched.changes, watched.unchanged_since.elapsed())
     }
 
-    /// Fails while a twin may be running: a node with a copy of this node's disk, or with the original. The heartbeat of this node's
-    /// previous process looks the same, but has stopped changing. `interval` is the [`heartbeat_interval`].
+    /// Fails while a twin may be running: a node with a copy of this node's disk, or with the original disk. A
+    /// heartbeat that this node has left before a restart looks like a twin's, so this waits to see whether the
+    /// heartbeat still changes. `interval` is the [`heartbeat_interval`].
     pub(crate) async fn wait_for_twin(
         &mut self,
         bucket: &dyn Bucket,
@@ -228,8 +235,9 @@ pub(crate) struct Heartbeat {
 impl Heartbeat {
     /// Rewrites the heartbeat. Returns false if another cluster has taken the prefix.
     ///
-    /// `version` is that of the last heartbeat of this process, and gets that of the new one. If the heartbeat still has it, one
-    /// conditional write is enough. The caller must not pass it on if the store ignores conditions.
+    /// `version` is the object version of this process's last heartbeat, and is set to the new version. If the stored
+    /// heartbeat still has that version, one conditional write is enough, and nothing has to be read. If the object
+    /// store ignores conditions, the caller must pass `None`.
     pub(crate) async fn renew(&self, bucket: &dyn Bucket, version: &mut Option<String>) -> Result<bool, Error> {
         let name = heartbeat_name(&self.name);
         let (labels, text) = self.content();
@@ -269,7 +277,7 @@ impl Heartbeat {
         .into_iter()
         .chain(timeline.clone().map(|timeline| (TIMELINE, timeline)));
         let labels: Labels = labels.map(|(name, value)| (name.into(), value)).collect();
-        // The ETag of an object depends only on its body.
+        // The ETag of an object depends only on its body, so the body contains the nonce too.
         let text = format!(
             "Cluster {cluster} makes backups to {name}. It rewrites this heartbeat periodically, so that no other cluster takes \
              over that prefix while it is running.\n{heartbeat}\n"
@@ -342,7 +350,7 @@ mod tests {
         }
         assert!(matches!(prefix.wait_for_twin(&bucket, &copy, interval).await, Err(Failure::Twin(_))));
 
-        // The original is lost. It would know its own heartbeat.
+        // The original node is lost. Only the copy has to wait: the original would recognise its own heartbeat.
         let mut prefix = BackupPrefix::default();
         assert!(matches!(prefix.wait_for_twin(&bucket, &copy, interval).await, Err(Failure::Early)));
         assert!(BackupPrefix::default().wait_for_twin(&bucket, &original, interval).await.is_ok());

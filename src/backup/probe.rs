@@ -19,10 +19,10 @@ use rqlite_net::objects::{Bucket, Condition, Error, Http, Labels, Location, put}
 /// Content of the test object.
 const CONTENT: &[u8] = b"rqlited writes this to find out whether backups will work, and removes it\n";
 
-/// Size of a test object that has a whole part of a multipart upload, and a little more.
+/// Size of the large test object: a little more than one part of a multipart upload.
 const LARGE_BYTES: usize = (8 << 20) + 1024;
 
-/// What doesn't work without each of the permissions that many accounts lack.
+/// Messages that explain what doesn't work without a permission, for the permissions that many accounts lack.
 const NO_READ: &str = "the account may not read. Backups are made, but not checked, each start uploads one, and a backup of another \
                        cluster would be replaced. The log archive and -auto-restore need this permission";
 const NO_LIST: &str = "the account may not list objects. With timestamp, each start uploads a backup, keep removes none, and a restore \
@@ -99,7 +99,7 @@ async fn steps(world: &World, path: &Path, on_progress: OnProgress<'_>) -> Resul
         let swept = bucket.remove_unfinished(&probe, Duration::ZERO).await;
         report(on_progress, "list unfinished uploads", swept.map_err(optional), NO_SWEEP)?;
     }
-    // A proxy in front of the store may limit the size of a request.
+    // A proxy in front of the object store may limit the size of a request.
     let large = put(&*bucket, &probe, &labels, Condition::None, vec![0; LARGE_BYTES].into()).await;
     let removed = remove(&*bucket, &probe).await;
     report(on_progress, "write a large object", large, NO_REPLACE)?;
@@ -107,7 +107,7 @@ async fn steps(world: &World, path: &Path, on_progress: OnProgress<'_>) -> Resul
         Err(Error::Locked(why)) => on_progress(&format!("note    delete: {why}: {LOCKED}")),
         removed => _ = report(on_progress, "delete", removed, NO_DELETE)?,
     }
-    // Without permission to read, backups have no conditions.
+    // Without the permission to read, backups are written unconditionally, so there are no conditions to test.
     if may_read {
         let confirmed = object_settings(&*bucket, location).await.map_err(|why| ProbeError::Step("settings", why))?;
         confirmed.iter().for_each(|finding| on_progress(&finding.to_string()));
@@ -127,7 +127,8 @@ async fn steps(world: &World, path: &Path, on_progress: OnProgress<'_>) -> Resul
     Ok(())
 }
 
-/// Uploads what the `limit` allows in about two seconds, and returns the line that reports the rate.
+/// Uploads as many bytes as the `limit` allows in about two seconds, and returns the line that reports the measured
+/// rate.
 async fn try_bandwidth(http: &Http, location: &Location, limit: u64) -> Result<String, Error> {
     let bucket = location.open(&http.limited(Bandwidth::new(limit, Duration::ZERO)).in_background())?;
     let (probe, bytes) = (probe_name(location), limit.saturating_mul(2).min(LARGE_BYTES as u64));
@@ -139,7 +140,8 @@ async fn try_bandwidth(http: &Http, location: &Location, limit: u64) -> Result<S
     Ok(format!("ok      bandwidth: {} went at {rate}/s, with a limit of {}/s", friendly(bytes), friendly(limit)))
 }
 
-/// Reports a step. A missing permission is only a note, which says what is lost `without` it. Returns whether the step has succeeded.
+/// Reports the result of a step. A missing permission is reported only as a note, and `without` explains its
+/// consequences. Returns whether the step has succeeded.
 fn report(
     on_progress: OnProgress<'_>,
     what: &'static str,
@@ -170,7 +172,8 @@ async fn read(bucket: &dyn Bucket, name: &str, labels: &Labels) -> Result<(), Er
     Err(Error::Failed("the store returned something other than what was written".into()))
 }
 
-/// Reads a range of the present version, and of another one. Returns false if the store has no use for ranges.
+/// Reads a range of the present version, and checks that reading another version fails. Returns false if this kind of
+/// object store doesn't use ranges.
 async fn read_range(bucket: &dyn Bucket, name: &str) -> Result<bool, Error> {
     let (found, whole) = bucket.read(name).await?;
     let whole = whole.try_collect::<Vec<_>>().await?.concat();
@@ -185,9 +188,9 @@ async fn read_range(bucket: &dyn Bucket, name: &str) -> Result<bool, Error> {
     }
 }
 
-/// Lists a directory from the middle, as the log archive does.
+/// Lists a directory starting after a given name, as the log archive does.
 async fn list_after(bucket: &dyn Bucket, name: &str) -> Result<(), Error> {
-    // Backups make this directory anyway.
+    // Backups create this directory anyway, so the test leaves no additional directory behind.
     let directory = format!("{name}.owner/");
     let names = [1, 2].map(|number| format!("{directory}probe-{number}"));
     let listing = async {
@@ -215,7 +218,7 @@ async fn list(bucket: &dyn Bucket, name: &str) -> Result<(), Error> {
 async fn remove(bucket: &dyn Bucket, name: &str) -> Result<(), Error> {
     bucket.remove(name).await?;
     match bucket.head(name).await {
-        // The account may not read, so it can't know more.
+        // If the account may not read, it can't check that the object is gone.
         Ok(None) | Err(Error::Forbidden(_)) => Ok(()),
         Ok(Some(_)) => Err(Error::Failed("the object is still there".into())),
         Err(error) => Err(error),

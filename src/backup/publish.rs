@@ -13,25 +13,27 @@ use futures::{Stream, TryStreamExt};
 
 use rqlite_net::objects::{Bucket, Condition, Error, Labels, Location, ObjectInfo, Upload, put};
 
-/// A capability counts as missing only if this many tests say so. All nodes use the same test object, and each removes it afterwards.
-/// If that happens during another node's test, the store lets the object be created again, and refuses its metadata to an account that
-/// may not list objects.
+/// A capability counts as missing only if this many tests say so, because a single test can be disturbed. All nodes use
+/// the same test object, and each removes it afterwards. If one node removes it during another node's test, creating
+/// the object a second time succeeds, as if conditions were ignored. Reading its metadata is also refused then, if the
+/// account may not list objects.
 pub(crate) const TEST_ATTEMPTS: usize = 3;
 
-/// An object with fewer bytes is sent in one request, also if it is encrypted.
+/// An object with fewer bytes is sent in one request, even after encryption has made it larger.
 const SINGLE_REQUEST_BYTES: u64 = 4 << 20;
 
-/// What the store can do, and the account may do.
+/// What the object store can do, and the account may do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Capabilities {
-    /// Whether the store refuses to create a small object that exists. It may still ignore other conditions.
+    /// Whether the object store refuses to create a small object that already exists. It may still ignore other
+    /// conditions.
     pub is_conditional: bool,
-    /// Whether the account may read what is in the store.
+    /// Whether the account may read what is in the object store.
     pub may_read: bool,
 }
 
 impl Capabilities {
-    /// The capabilities of most stores and accounts.
+    /// The capabilities of most object stores and accounts.
     pub(crate) const USUAL: Self = Self { is_conditional: true, may_read: true };
 }
 
@@ -40,7 +42,7 @@ pub(crate) struct PendingObject<'a> {
     bucket: &'a dyn Bucket,
     name: String,
     labels: Labels,
-    /// The object that it replaces.
+    /// The object that this upload replaces.
     before: Option<ObjectInfo>,
     capabilities: Capabilities,
     upload: Box<dyn Upload>,
@@ -49,8 +51,9 @@ pub(crate) struct PendingObject<'a> {
 }
 
 impl<'a> PendingObject<'a> {
-    /// Begins to write an object of at most `size` bytes, which replaces only what was there `before`. The write has that condition.
-    /// Because stores may ignore it, the object is also compared right before the commit.
+    /// Begins to write an object of at most `size` bytes. The write has the condition that the existing object is still
+    /// as it was seen `before`. Because object stores may ignore conditions, the existing object is also compared with
+    /// `before` right before the commit.
     pub(crate) async fn begin(
         bucket: &'a dyn Bucket,
         name: &str,
@@ -71,7 +74,8 @@ impl<'a> PendingObject<'a> {
         self.upload.push(bytes).await
     }
 
-    /// Commits the object if everything was `written`, and this node still led after that. Otherwise aborts the upload.
+    /// Commits the object if `written` is `Ok`, and otherwise aborts the upload. `written` is the result of pushing all
+    /// bytes, and of confirming afterwards that this node is still the leader.
     pub(crate) async fn finish<T, E: From<Error>>(mut self, written: Result<T, E>) -> Result<T, E> {
         let error = match written {
             Ok(written) => match self.commit().await {
@@ -84,9 +88,11 @@ impl<'a> PendingObject<'a> {
         Err(error)
     }
 
-    /// Makes the object visible. If the store has an outage, compares again before each attempt.
+    /// Makes the object visible. During an outage of the object store, it retries, and checks before each attempt that
+    /// the existing object hasn't changed.
     async fn commit(&mut self) -> Result<(), Error> {
-        // Small objects without labels are frequent, and never replaced. The condition alone protects them.
+        // Small objects without labels, such as log segments, are written often and never replaced. The condition alone
+        // protects them, which saves the request for the comparison.
         let mut is_guarded =
             self.capabilities.is_conditional && self.labels.is_empty() && self.bytes < SINGLE_REQUEST_BYTES;
         loop {
@@ -94,14 +100,15 @@ impl<'a> PendingObject<'a> {
                 compare(self.bucket, &self.name, self.before.as_ref(), self.capabilities).await?;
             }
             let Err(error) = self.upload.finish().await else { return Ok(()) };
-            // The store may have finished the upload although the answer was lost.
+            // The object store may have finished the upload although the answer was lost.
             if is_there(self.bucket, &self.name, &self.labels).await {
                 return Ok(());
             }
             if !self.upload.wait_for_retry().await {
                 return Err(error);
             }
-            // That took long enough for another leader to write the object, and the store may not have been tested yet.
+            // During the wait, another leader may have written the object. The object store may also not have been
+            // tested for conditions yet, so the next attempt compares the object in any case.
             is_guarded = false;
         }
     }
@@ -129,7 +136,7 @@ pub(crate) async fn publish<E: From<Error>>(
     upload.finish(written).await
 }
 
-/// Fails if somebody else has written the object since it was seen `before`. Some stores ignore some conditions.
+/// Fails if somebody else has written the object since it was seen `before`. Some object stores ignore some conditions.
 async fn compare(
     bucket: &dyn Bucket,
     name: &str,
@@ -147,7 +154,7 @@ async fn compare(
     if is_same { Ok(()) } else { Err(Error::Changed) }
 }
 
-/// Whether the object in the store has these labels. An object without labels can't be recognised.
+/// Whether the object in the object store has these labels. An object without labels can't be recognised.
 async fn is_there(bucket: &dyn Bucket, name: &str, labels: &Labels) -> bool {
     !labels.is_empty() && bucket.head(name).await.is_ok_and(|there| there.is_some_and(|there| there.labels == *labels))
 }
@@ -165,7 +172,7 @@ pub(crate) fn probe_name(location: &Location) -> String {
     format!("{}.probe", location.name())
 }
 
-/// Tests what the store and the account can do with an object beside the backups.
+/// Tests what the object store and the account can do with an object beside the backups.
 pub(crate) async fn capabilities(bucket: &dyn Bucket, location: &Location) -> Result<Capabilities, Error> {
     let probe = probe_name(location);
     let testing = async {
@@ -181,12 +188,13 @@ pub(crate) async fn capabilities(bucket: &dyn Bucket, location: &Location) -> Re
         Ok(found)
     };
     let found = testing.await;
-    // Some accounts may not delete objects. Then the next test overwrites this one.
+    // Some accounts may not delete objects. Then the next test overwrites the test object.
     let _ = bucket.remove(&probe).await;
     found
 }
 
-/// Writes the object `probe`, and tests once. The store has conditional writes if it refuses to create an object that already exists.
+/// Writes the object `probe`, and tests once. The object store has conditional writes if it refuses to create an object
+/// that already exists.
 async fn test(bucket: &dyn Bucket, probe: &str) -> Result<Capabilities, Error> {
     let labels = Labels::new();
     put(bucket, probe, &labels, Condition::None, "?".into()).await?;
@@ -210,7 +218,8 @@ mod tests {
     use super::*;
     use rqlite_net::objects::folder::Folder;
 
-    /// An upload to a store that ignores its condition. While its first attempt times out, another leader writes the object.
+    /// An upload to an object store that ignores its condition. While its first attempt times out, another leader
+    /// writes the object.
     struct Overtaken {
         folder: Folder,
         attempts: usize,

@@ -1,5 +1,5 @@
-//! Runs rounds of uploads while this node leads, and monitors what it has uploaded. One publisher makes the full backups, and another
-//! one writes the log archive.
+//! Runs rounds of uploads while this node leads, and monitors what it has uploaded. A *round* is one attempt to upload
+//! everything that is new. One publisher makes the full backups, and a second one writes the log archive.
 //!
 //! ```text
 //! publish  wait ─► still the leader? ─► round: upload what is new ─► …
@@ -37,10 +37,11 @@ const BACKOFF_MAX: Duration = Duration::from_secs(600);
 /// A new leader that found nothing to upload tries again this soon: the first writes of a cluster often follow its election.
 const NEW_LEADER_WAIT: Duration = Duration::from_secs(1);
 
-/// Longest wait for a round while the store is empty, because losing the nodes would then lose everything.
+/// Maximum pause between rounds while the object store has no backup yet, because losing the nodes would then lose
+/// everything.
 const FIRST_ROUND_WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// Begins the error that /status shows while a transfer waits for the store.
+/// The beginning of the error that /status shows while a transfer waits for the object store.
 const UNAVAILABLE: &str = "the store is unavailable";
 
 /// What a [`Publisher`] uploads: full backups, or the log archive.
@@ -48,7 +49,7 @@ pub trait Job {
     /// What is remembered between rounds.
     type Memory: Send;
 
-    /// Begins the message about a failure. The location follows.
+    /// The beginning of the message about a failure. The location is appended to it.
     const FAILURE_PREFIX: &'static str;
 
     /// Uploads what is new.
@@ -59,13 +60,14 @@ pub trait Job {
         std::future::pending()
     }
 
-    /// Returns how long a large transfer waits for an unavailable store. The log archive stalls meanwhile, even if the store would
-    /// accept its small objects.
+    /// Returns how long a large transfer waits for an unavailable object store. The log archive stalls meanwhile, even
+    /// if the object store would accept its small objects.
     fn retry_limit(&self) -> Duration {
         Duration::from_secs(600)
     }
 
-    /// Forgets what another leader, or somebody who removes objects, may have changed.
+    /// Forgets what is known about the object store, because another leader, or somebody who removes objects, may have
+    /// changed it.
     fn forget(memory: &mut Self::Memory);
 
     /// Records a failure, for the metrics and the next round.
@@ -75,7 +77,7 @@ pub trait Job {
     fn removed_message(name: &str) -> String;
 }
 
-/// Runs the job `T` against one location in a store.
+/// Runs the job `T` against one location in an object store.
 pub struct Publisher<T> {
     pub(crate) world: World,
     pub(crate) store: Store,
@@ -85,9 +87,9 @@ pub struct Publisher<T> {
     pub job: T,
     pub(crate) keeper: Arc<Keeper>,
     health: Arc<Mutex<Health>>,
-    /// Signals that the store has changed behind this node's back.
+    /// Signals that somebody else has changed the objects, so the next round must begin at once and read them again.
     pub(crate) store_changed: Notify,
-    /// Only a round that succeeds serves these.
+    /// Requests for an immediate round. Only a round that succeeds serves them.
     pub(crate) rounds: Requests,
 }
 
@@ -158,7 +160,8 @@ impl<T> Publisher<T> {
         Some(format!("{} {}: {error}", Self::FAILURE_PREFIX, self.location))
     }
 
-    /// Returns an upper bound for the age of the oldest write that the store lacks. `None`: this node has nothing to publish.
+    /// Returns an upper bound for the age of the oldest write that the object store lacks, or `None` if this node isn't
+    /// publishing.
     pub fn age(&self) -> Option<Duration> {
         let Health { begun, complete_at, .. } = *self.health();
         Some(self.world.clock.unix_now().saturating_sub(begun?.max(complete_at.unwrap_or_default())))
@@ -169,12 +172,14 @@ impl<T: Send + Sync> Publisher<T>
 where
     Self: Job,
 {
-    /// Opens the store for log segments, small records, and what a client waits for. These go first if the bandwidth is limited.
+    /// Opens the object store for log segments, small records, and requests that a client waits for. If the bandwidth
+    /// is limited, these transfers have priority.
     pub(crate) fn bucket(&self) -> Result<Box<dyn Bucket>, Error> {
         self.open_with(&self.http)
     }
 
-    /// Opens the store for backups and their checks, which get the rest of a limited bandwidth.
+    /// Opens the object store for backups and their checks. If the bandwidth is limited, these transfers get what the
+    /// others leave.
     pub(crate) fn background_bucket(&self) -> Result<Box<dyn Bucket>, Error> {
         self.open_with(&self.http.in_background())
     }
@@ -248,8 +253,8 @@ where
             }
             self.health().check();
             if !is_leader {
-                // A new leader runs its first round at once. If it runs from an old disk, it must notice that before it has written
-                // so much that its state seems newer than the store's.
+                // A new leader runs its first round at once. If it was started from an old disk, it must notice that
+                // before it has written so many entries that its state seems newer than the stored backup.
                 self.store.wait_for_leadership().await;
                 due = Instant::now();
                 wait_if_empty = NEW_LEADER_WAIT;
@@ -271,7 +276,8 @@ where
             let is_due = pace.is_due();
             let Health { newest, heartbeat, enforces_conditions, .. } = self.health().clone();
             version.take_if(|_| enforces_conditions != Some(true));
-            // The first upload can take longer than other clusters wait for a heartbeat.
+            // The heartbeat is renewed even before there is any object to check, because the first upload can take
+            // longer than other clusters wait for a heartbeat.
             if newest.is_empty() && heartbeat.is_none() || !self.store.is_leader() {
                 continue;
             }
@@ -279,7 +285,7 @@ where
             let wanted = if is_due { &newest[..] } else { &[] };
             let checked = async { check_newest(&*self.bucket()?, wanted, heartbeat.as_ref(), &mut version).await };
             match checked.await {
-                // What was replaced meanwhile is no loss.
+                // If a round has uploaded newer objects during the check, the missing object doesn't matter any more.
                 Ok((gone, is_ours)) if (gone.is_some() || !is_ours) && self.health().newest == newest => {
                     self.health().newest.clear();
                     let why = match (gone, heartbeat) {
@@ -311,14 +317,14 @@ where
 /// Reports the errors of a publisher.
 struct ErrorReporter {
     health: Arc<Mutex<Health>>,
-    /// Begins each line in the log.
+    /// The beginning of each logged message.
     subject: String,
 }
 
 impl ErrorReporter {
-    /// Notes an error for /status. Logs it, unless the one before was of the same kind.
+    /// Records an error for /status. Also logs it, unless the previous error was of the same kind.
     fn report(&self, text: &str) {
-        // The names of objects contain numbers, which differ each time.
+        // Digits are ignored in the comparison, because the names of objects contain numbers that differ each time.
         let kind = |text: &str| text.replace(|c: char| c.is_ascii_hexdigit(), "");
         let before = self.health.lock().error.replace(text.into());
         if before.is_none_or(|before| kind(&before) != kind(text)) {
@@ -327,7 +333,8 @@ impl ErrorReporter {
     }
 }
 
-/// Lets a transfer wait for the end of an outage as long as this node leads, and shows the outage meanwhile.
+/// A retry policy that lets a transfer wait for the end of an outage as long as this node leads, and reports the outage
+/// meanwhile.
 struct WhileLeading {
     store: Store,
     limit: Duration,
@@ -368,13 +375,14 @@ async fn check_newest(
     let mut gone = None;
     for name in newest {
         let found = bucket.head(name).await;
-        // An account that may not read can't know.
+        // An account that may not read can't know whether the object exists.
         if !matches!(found, Err(Error::Forbidden(_))) && found?.is_none() {
             gone = Some(name.clone());
             break;
         }
     }
-    // The heartbeat comes last: if everything was removed, this cluster still finds its prefix by it.
+    // The heartbeat is renewed last. If somebody has emptied the bucket during the check, this recreates the heartbeat,
+    // by which this cluster finds its prefix again.
     let is_ours = match heartbeat {
         Some(heartbeat) => heartbeat.renew(bucket, version).await?,
         None => true,
@@ -396,7 +404,7 @@ mod tests {
     use rqlite_net::objects::{Condition, Content, Labels, Listing, ObjectInfo, Upload, put};
     use rqlite_os as os;
 
-    /// A store that somebody empties right before the object `name` is looked for.
+    /// An object store that somebody empties right before the object `name` is looked for.
     struct Emptied {
         name: &'static str,
         path: PathBuf,
@@ -458,7 +466,7 @@ mod tests {
 
         let checked = check_newest(&bucket, &["db.copy".into()], Some(&heartbeat), &mut None).await;
         assert_eq!(checked, Ok((Some("db.copy".into()), true)));
-        // The leader now forgets what it knew of the store. The original's prefix is free too.
+        // The leader now forgets what it knew of the object store. The original's prefix is free too.
         assert_eq!(BackupPrefix::default().find(&bucket.folder, "db", "copy").await, Ok(Some("db.copy".into())));
     }
 }

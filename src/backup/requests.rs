@@ -2,7 +2,8 @@
 
 use tokio::sync::{Notify, watch};
 
-/// A run serves only the requests that came before it began. So the task calls [`Requests::count`] first, and [`Requests::serve`] last.
+/// Requests for an immediate run of a task. A run serves only the requests that came before it began. The task
+/// therefore calls [`Requests::count`] before the run, and passes the result to [`Requests::serve`] after it.
 #[derive(Default)]
 pub struct Requests {
     wanted: Notify,

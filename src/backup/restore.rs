@@ -1,4 +1,4 @@
-//! Starts a new cluster from a backup. Whichever node leads while the database is still empty downloads the backup and
+//! Starts a new cluster from a backup. The node that leads while the database is still empty downloads the backup and
 //! loads it.
 
 use std::sync::Arc;
@@ -31,10 +31,10 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause before a failed download is tried again. It doubles after each failure.
 const BACKOFF_MIN: Duration = Duration::from_millis(500);
 
-/// Begins the message if there is no database to begin with. The text is rqlite's.
+/// The beginning of the error message if the backup can't be downloaded. The wording is rqlite's.
 pub const DOWNLOAD_FAILED: &str = "failed to download auto-restore file: ";
 
-/// Why the cluster can't start from its backup. The texts begin like rqlite's.
+/// Why the cluster can't start from its backup. The messages begin like rqlite's.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("{DOWNLOAD_FAILED}{0}")]
@@ -45,11 +45,11 @@ pub enum Error {
     Load { from: String, source: store::Error },
 }
 
-/// What a leader does when a node with a backup asks to lead.
+/// The outcome when a follower with `-auto-restore` asks the leader to transfer leadership to it.
 enum Asked {
-    /// It restores the backup itself, or has data.
+    /// The leader restores the backup itself, or already has data.
     Restores,
-    /// Its followers know it, but it doesn't act as a leader until a quorum has answered.
+    /// The followers know the leader, but it doesn't act as a leader until a quorum has answered it.
     HasNoQuorum,
     SteppedDown,
 }
@@ -140,8 +140,9 @@ impl Restore {
         }
     }
 
-    /// Waits until this node leads, its leader changes, or the database has data. `restorer` is the id of the last leader that restores the
-    /// backup itself.
+    /// Waits until this node leads, its leader changes, or the database has data. Meanwhile asks the leader to transfer
+    /// leadership to this node. `restorer` is the id of the last leader that was found to restore the backup itself,
+    /// which isn't asked again.
     async fn follow(&self, restorer: &mut Option<String>) {
         let asking = async {
             let is_to_ask = |leader: &Member| leader.id != self.node_id && restorer.as_ref() != Some(&leader.id);
@@ -160,12 +161,13 @@ impl Restore {
             biased;
             () = self.store.wait_for_leadership() => {}
             () = written => {}
-            // The wait starts first, so it also sees a change during the request.
+            // `wait_for_role_change` is polled first, so it also sees a change that happens during the request.
             _ = join(self.store.wait_for_role_change(), asking) => {}
         }
     }
 
-    /// Asks `leader` for as long as it leads an empty database. Returns whether it restores the backup itself.
+    /// Keeps asking `leader` to transfer leadership, for as long as it leads an empty database. Returns whether that
+    /// leader restores the backup itself.
     async fn keep_asking(&self, leader: &Member) -> bool {
         let id = &leader.id;
         let mut pause = POLL_INTERVAL;
@@ -215,8 +217,9 @@ impl Restore {
         Ok(())
     }
 
-    /// Recovers the state that the settings ask for. If that fails, `continue_on_failure` prefers an older state to an empty database.
-    /// `None`: the store has nothing, and the settings allow that.
+    /// Recovers the state that the settings ask for. If that fails and `continue_on_failure` is set, tries older
+    /// states, which are better than an empty database. Returns `None` if the object store has no backup and
+    /// `if_exists` allows that.
     async fn recover(&self) -> Result<Option<(TemporaryFile, Recovered)>, RestoreError> {
         tracing::info!("auto-restore requested, initiating download");
         let why = match self.download(&self.settings).await {
@@ -236,8 +239,8 @@ impl Restore {
         Err(recovery::advise(why, &alternatives))
     }
 
-    /// Downloads and decompresses the backup. Retries until no attempt has got further than the earlier ones for the settings'
-    /// `timeout`.
+    /// Downloads and decompresses the backup. Failed attempts are retried until there has been no progress for the
+    /// settings' `timeout`. An attempt counts as progress if it has received more bytes than all earlier attempts.
     async fn download(&self, settings: &config::Restore) -> Result<Option<(TemporaryFile, Recovered)>, RestoreError> {
         let started = Instant::now();
         let mut backoff = BACKOFF_MIN;

@@ -1,5 +1,7 @@
-//! Retention: decides which full backups are removed. Clocks can be wrong by years, so the age of an object is the sum of the
-//! intervals between the objects after it, and each interval is capped.
+//! Retention: decides which full backups are removed.
+//!
+//! Clocks can be wrong by years, so the age of a backup isn't computed from the current time. It is the sum of the
+//! intervals between the backups that followed it. Each interval is capped, so a jump of the clock adds little.
 
 use std::time::Duration;
 
@@ -7,7 +9,7 @@ use super::config::Keep;
 
 /// Adds up the time that has passed between objects.
 struct Elapsed {
-    /// Longest time that counts between two of them.
+    /// The cap for the interval between two consecutive objects.
     step_max: Duration,
     last: Option<Duration>,
     total: Duration,
@@ -48,7 +50,7 @@ mod tests {
             (&[97, 99, 100][..], &[0, 2, 3][..]),
             // Nothing was stored for long, or the clock was put forward.
             (&[99, 100, 9_000], &[0, 1, 11]),
-            // It was ahead for a while, and then behind.
+            // The clock was ahead for a while, or in the next case behind.
             (&[101, 102, 9_000, 9_001, 103], &[0, 1, 11, 12, 12]),
             (&[101, 102, 1, 2, 103], &[0, 1, 1, 2, 12]),
         ] {
@@ -72,7 +74,7 @@ mod tests {
             (&ahead, Keep::Newest(7), 23),
             (&right, Keep::For(day(7)), 22),
             (&ahead, Keep::For(day(7)), 22),
-            // A jump counts as a quarter of the time.
+            // A jump counts as a quarter of `keep`.
             (&ahead, Keep::For(day(20)), 10),
         ] {
             let expired = expired(times, keep);

@@ -53,13 +53,14 @@ impl Backups {
         status
     }
 
-    /// Returns the limit of the bandwidth in bytes per second, if it has delayed log segments in the last minute or two intervals.
+    /// Returns the bandwidth limit in bytes per second, if the limit has delayed log segments recently: in the last
+    /// minute, or in the last two upload intervals if that is longer.
     pub fn overrun_bandwidth(&self) -> Option<u64> {
         let (bandwidth, interval) = (self.http.bandwidth()?, self.archiver()?.interval());
         (bandwidth.last_overrun()?.elapsed() < OVERRUN_REPORTED.max(2 * interval)).then(|| bandwidth.bytes_per_second())
     }
 
-    /// Returns what was wrong with the last backup that was read back, until another one passes.
+    /// Returns what was wrong with the last backup that was read back, until another backup passes the check.
     pub fn damaged_backup(&self) -> Option<String> {
         self.backup_status().damaged.clone()
     }
@@ -76,7 +77,7 @@ impl Backups {
         Some(known.manifest.contesting()?.cluster.clone())
     }
 
-    /// Returns the cluster that the manifest calls current, if that is lost and this one is running instead.
+    /// Returns the cluster that the manifest calls current, if that cluster is lost and this one has kept running.
     pub fn outlived_cluster(&self) -> Option<String> {
         let known = self.age().and(self.keeper.known())?;
         known.line().filter(|line| line.standing == Standing::Outlived)?;

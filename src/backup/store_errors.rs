@@ -1,4 +1,4 @@
-//! Names a store in messages, and says what is wrong with its directory.
+//! Error messages about an object store: its name, and what is wrong with it if it is a directory.
 
 use std::io::ErrorKind;
 
@@ -15,7 +15,7 @@ pub(crate) fn backup_path(location: &Location) -> String {
     }
 }
 
-/// Returns the error for a store without a log archive.
+/// Returns the error for an object store without a log archive.
 pub fn no_archive(location: &Location) -> RestoreError {
     RestoreError::NotFound(format!(
         "there is no log archive in {}",
@@ -23,7 +23,7 @@ pub fn no_archive(location: &Location) -> RestoreError {
     ))
 }
 
-/// Prepares the store for backups; see [`Location::prepare`].
+/// Prepares the object store for backups; see [`Location::prepare`].
 pub fn prepare(world: &World, http: &Http, location: &Location) -> Result<(), Error> {
     location.prepare(http).map_err(|error| match is_directory(world, location) {
         Some((path, Ok(false))) => Error::Failed(not_a_directory(&path)),
@@ -31,7 +31,8 @@ pub fn prepare(world: &World, http: &Http, location: &Location) -> Result<(), Er
     })
 }
 
-/// Makes a failure to read from the store name its cause. Otherwise a volume that isn't mounted looks like a store without backups.
+/// Adds the likely cause to an error from reading the object store. Without this, a volume that isn't mounted would
+/// look like an object store without backups.
 pub fn explain(world: &World, location: &Location, error: RestoreError) -> RestoreError {
     match (is_directory(world, location), error) {
         (Some((path, Ok(false))), _) => RestoreError::NotFound(not_a_directory(&path)),
@@ -45,7 +46,7 @@ pub fn explain(world: &World, location: &Location, error: RestoreError) -> Resto
     }
 }
 
-/// Returns the path of a store in the file system, and whether a directory is there.
+/// Returns the path of an object store in the file system, and whether a directory is there.
 fn is_directory(world: &World, location: &Location) -> Option<(String, Result<bool, ErrorKind>)> {
     let Location::Folder { directory, .. } = location.unencrypted() else { return None };
     let found = world.disk.stat(directory).map(|stat| stat.is_dir).map_err(|error| error.kind());

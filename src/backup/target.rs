@@ -7,7 +7,7 @@ use rqlite_base::point_name;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Target {
-    /// The newest state in the store.
+    /// The newest state in the object store.
     Latest,
     /// The newest state that this source has.
     Only(RecoverySource),

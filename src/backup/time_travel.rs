@@ -1,13 +1,14 @@
-//! Time-travel queries: opens the database as of recovery points, and caches these *copies* for a while. Files that a client has opened
-//! are cached in the same way.
+//! Time-travel queries: opens the database as of a recovery point, and caches the result for a while. Such a cached
+//! database is called a *copy*. Files that a client has opened are cached in the same way.
 //!
 //! ```text
-//! get ─► known? ─┬─ yes ► wait until it is open ───────────────────────────────────┬─► DatabaseCopy ─► 10 minutes without a read ─► removed
-//!                └─ no ─► which entry? ─┬─ in the recent past ► the node's own files ┤
-//!                                       └─ older ► pages from the archive, on demand ┘
+//! get ─► cached? ─┬─ yes ► wait until it is open ──────────────────────────────────────┬─► DatabaseCopy
+//!                 └─ no ─► which entry? ─┬─ in the recent past ► the node's own files ─┤
+//!                                        └─ older ► pages from the archive, on demand ─┘
 //! ```
 //!
-//! Recovery points in the archive are opened one at a time, and so are those in the recent past: each replay keeps a processor busy.
+//! A copy is removed after 10 minutes without a read. Each replay keeps a processor busy, so only one recovery point in
+//! the archive, and one in the recent past, is being opened at any time.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,7 +32,8 @@ use rqlite_store::replay::PartOfEntry;
 use rqlite_store::time_travel::{self, DatabaseCopy, FILE, RECENT};
 use rqlite_store::writes::AppliedEnd;
 
-/// Number of recovery points that are open at the same time. So many files are, too: nothing could bring these back.
+/// Maximum number of open recovery points. Opened files have a separate limit of the same size, because a file that was
+/// evicted can't be fetched again.
 pub const COPIES_MAX: usize = 3;
 
 /// A copy that nobody has read for this long is removed.
@@ -49,14 +51,15 @@ pub const PITR_OFF: &str = "point-in-time recovery is off; set `history` in the 
 /// Why there is no copy.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Error {
-    /// The copy will be there later.
+    /// The copy is still being prepared. The string describes the progress.
     #[error("the database as it was is being restored ({0}); ask again, or set a longer timeout")]
     Preparing(String),
     #[error("too many recovery points are being restored; ask again later")]
     Busy,
     #[error("{0}")]
     Unknown(String),
-    /// It is older than the node's recent past, which begins as the text says, and there is no log archive.
+    /// The recovery point is older than the node's recent past, and there is no log archive. The string says where the
+    /// recent past begins.
     #[error("this node doesn't have this recovery point: its recent past begins with {0}")]
     TooOld(String),
     #[error("cannot restore this recovery point: {0}")]
@@ -71,32 +74,32 @@ fn failed(error: impl Into<Cause>) -> Error {
 #[derive(Default)]
 pub struct TimeTravelCache {
     cached: Mutex<Vec<CachedCopy>>,
-    /// Held by the replays that run now: one in the recent past, and one in the archive.
+    /// Held during a replay, so that at most one runs in the recent past, and one in the archive.
     recent_lock: tokio::sync::Mutex<()>,
     archive_lock: tokio::sync::Mutex<()>,
     lost: LostObjects,
 }
 
-/// What a copy has.
+/// Identifies a copy: its recovery point, and the part of the last entry if only a part of that is applied.
 type Key = (RecoveryPoint, Option<PartOfEntry>);
 
 struct CachedCopy {
     point: Key,
-    /// When it was last asked for.
+    /// When a client last asked for the copy.
     used: Instant,
     state: watch::Receiver<CopyState>,
 }
 
 #[derive(Clone)]
 enum CopyState {
-    /// The text describes the progress.
+    /// The string describes the progress.
     Preparing(String),
     Done(Result<Arc<DatabaseCopy>, Error>),
 }
 
 impl TimeTravelCache {
-    /// Returns the database as of `point`, and restores it first if it isn't cached. The restore continues if it takes longer than
-    /// `wait_max`.
+    /// Returns the database as of `point`, and restores it first if it isn't cached. If the restore takes longer than
+    /// `wait_max`, this returns [`Error::Preparing`], and the restore continues in the background.
     pub async fn get(
         self: &Arc<Self>,
         source: CopySource,
@@ -116,7 +119,7 @@ impl TimeTravelCache {
         }
     }
 
-    /// Caches the copy of a file like that of a recovery point.
+    /// Caches the copy of a file that a client has opened, in the same way as the copy of a recovery point.
     pub fn hold(self: &Arc<Self>, store: &Store, copy: DatabaseCopy) -> Result<(), Error> {
         let point = (RecoveryPoint::Entry { timeline: copy.point.timeline.clone(), index: copy.point.index }, None);
         let state = add(&mut self.cached(), &point, CopyState::Done(Ok(Arc::new(copy))))?;
@@ -141,7 +144,7 @@ impl TimeTravelCache {
     /// Returns the state of the copy for `point`, and starts its restore if there is none.
     fn state(self: &Arc<Self>, source: CopySource, point: Key) -> Result<watch::Receiver<CopyState>, Error> {
         let mut cached = self.cached();
-        // After a failure, the next request tries again.
+        // Failed copies are dropped here, so that this request tries again.
         cached.retain(|copy| match &*copy.state.borrow() {
             CopyState::Preparing(_) => true,
             CopyState::Done(copy) => copy.as_ref().is_ok_and(|copy| copy.failure().is_none()),
@@ -190,7 +193,8 @@ fn used(cached: &mut [CachedCopy], point: &Key) -> Option<watch::Receiver<CopySt
     Some(found.state.clone())
 }
 
-/// Adds a copy. If there are too many of its kind, evicts the least recently used one.
+/// Adds a copy. If there are too many of its kind (recovery points or files), evicts the least recently used one of
+/// that kind.
 fn add(cached: &mut Vec<CachedCopy>, point: &Key, state: CopyState) -> Result<watch::Sender<CopyState>, Error> {
     let is_file = |(point, _): &Key| matches!(point, RecoveryPoint::Entry { timeline, .. } if timeline == FILE);
     let alike = || cached.iter().enumerate().filter(|(_, copy)| is_file(&copy.point) == is_file(point));
@@ -210,9 +214,10 @@ pub struct CopySource {
     store: Store,
     /// `None`: this node has no log archive.
     location: Option<Location>,
-    /// If only a part of the last entry is wanted.
+    /// Set if only a part of the last entry is to be applied.
     pub part: Option<PartOfEntry>,
-    /// Whether the client has asked by a name. A name outlives the cluster that has given it, so its point may be in any timeline.
+    /// Whether the client has asked for a named recovery point. A name outlives the cluster that has given it, so its
+    /// recovery point may be in any timeline.
     pub is_named: bool,
 }
 
@@ -233,7 +238,8 @@ impl CopySource {
         point: &RecoveryPoint,
         state: &watch::Sender<CopyState>,
     ) -> Result<DatabaseCopy, Error> {
-        // Such a node has passed over entries, and would take its own last write for the cluster's.
+        // A node that waits for a database has skipped entries, and would mistake its own last write for the cluster's
+        // last write.
         if self.store.awaits_database() {
             return Err(Error::Preparing("this node waits for the database of another node".into()));
         }
@@ -248,7 +254,8 @@ impl CopySource {
             RecoveryPoint::Entry { timeline: wanted, index } if is_own(wanted) => Some(*index),
             _ => None,
         };
-        // Without a recent past or an archive, a recovery point would be gone with the next checkpoint.
+        // The node's own files are used only if it keeps a recent past or an archive. Otherwise a recovery point would
+        // work now, but disappear with the next checkpoint.
         let has_recent_past = self.store.time_travel().has_recent_past();
         if let Some(index) = index.filter(|_| has_recent_past || has_begun(&timeline)) {
             let _replaying = cache.recent_lock.lock().await;
@@ -306,8 +313,9 @@ impl CopySource {
         Error::TooOld(format!("{time} ({RECENT}/{index})"))
     }
 
-    /// Returns a recovery point with the same state in this cluster's own timelines, and its timeline; other clusters may use the same
-    /// location. `index` is the entry of the recovery point, if it is known to be in the current `timeline`.
+    /// Finds a recovery point with the same state as `wanted`, and returns it with its timeline. Only this cluster's
+    /// own timelines are searched, unless the point has a name, because other clusters may use the same location.
+    /// `index` is the entry of the recovery point, if it is known to be in the current `timeline`.
     async fn find(
         &self,
         location: &Location,
@@ -316,12 +324,14 @@ impl CopySource {
         index: Option<u64>,
     ) -> Result<(Arc<dyn Bucket>, Range, RecoveryPoint), Error> {
         let mut candidates = vec![wanted.clone()];
-        // The last writes may not be in the archive yet. A time is only known there once something was written after it.
+        // The last writes may not be in the archive yet. The archive also covers a time only once something was written
+        // after it, so the entry is looked up by its index.
         if let Some(index) = index {
             let Some(changed) = self.store.archive().wait_until_archived(index, ARCHIVE_TIMEOUT).await else {
                 return Err(failed("the log archive doesn't have the last writes yet"));
             };
-            // The two have the same state, but a base backup may lie between them.
+            // The database is the same after `index` and after `changed`, but a base backup may lie between them, so
+            // the archive may have only one of the two.
             candidates
                 .splice(..0, [index, changed].map(|index| RecoveryPoint::Entry { timeline: timeline.into(), index }));
         }
@@ -333,7 +343,8 @@ impl CopySource {
             if let Some(range) = own.iter().find(|range| range.has(candidate)) {
                 return Ok((bucket.into(), (*range).clone(), candidate.clone()));
             }
-            // The first base backup of a timeline may contain entries after its last change. They all have the same state.
+            // The first base backup of a timeline may end with entries that changed nothing. It therefore also holds
+            // the state after each entry since its last change.
             if let RecoveryPoint::Entry { timeline, index } = candidate
                 && let Some(range) = own.iter().find(|range| range.timeline.name == *timeline)
                 && (range.base.changed..range.first.0).contains(index)

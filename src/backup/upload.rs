@@ -26,8 +26,8 @@ use rqlite_store::backup::{Backup, DatabaseState, Options, SealedBackup};
 /// Label of a copy: the version of the object that was copied.
 pub(crate) const COPY_OF: &str = "rqlite-copy-of";
 
-/// In how many rounds the store must forbid a copy before the backup is replaced without one. That can't be undone, so one burst of
-/// refusals isn't enough.
+/// Number of rounds in which the object store must forbid copying the old backup before it is replaced without a copy.
+/// Replacing it can't be undone, and a short burst of 403 responses doesn't prove that a permission is missing.
 const COPY_ROUNDS: u32 = 3;
 
 /// A backup that holds the current state, or one that is recent enough.
@@ -53,7 +53,7 @@ pub(crate) struct Upload<'a> {
     now: Duration,
 }
 
-/// The state of the cluster, and the newest backup in the store.
+/// The state of the cluster, and the newest backup in the object store.
 struct Comparison {
     state: DatabaseState,
     /// Whether the cluster's database was loaded from a file.
@@ -94,11 +94,12 @@ impl<'a> Upload<'a> {
         let compared = self.compare().await;
         let store = &self.backups.store;
         let settings = &self.backups.job.settings;
-        // Other members would notice a copy of this node.
+        // Only a single-node cluster has to watch for a twin. In a larger cluster, the other members would notice a
+        // copy of this node.
         if store.members().is_alone().await == Ok(true) {
             let interval = prefix::heartbeat_interval(settings.interval);
             match self.memory.prefix.wait_for_twin(self.bucket, &self.heartbeat, interval).await {
-                // Report the other failure instead of waiting silently.
+                // If the comparison has failed, report that failure instead of waiting silently.
                 Err(Failure::Early) if compared.is_err() => {}
                 waited => waited?,
             }
@@ -134,8 +135,8 @@ impl<'a> Upload<'a> {
         }
         self.claim().await?;
         let replaced = found.as_ref().map_or(0, |found| identity::number(&found.labels));
-        // An account that may not list objects doesn't know the numbers of other backups. Within one cluster, the log index exceeds
-        // them.
+        // An account that may not list objects doesn't know the numbers of other backups. The log index is therefore a
+        // lower bound: within one cluster, it exceeds the earlier numbers.
         let number = self.memory.catalogue.next_number().max(replaced + 1).max(sealed.state.changed.1);
         let mut labels = identity::labels(&settings.location, &sealed.state, &sealed.seal, number, self.now);
         labels.extend(settings_labels);
@@ -179,8 +180,8 @@ impl<'a> Upload<'a> {
         };
         let Capabilities { is_conditional, may_read } = backups.capabilities();
         let found = match found {
-            // S3 also answers this if there is no object and the account may not list objects. If there is an object
-            // after all, the conditional write fails.
+            // S3 also answers "forbidden" if there is no object and the account may not list objects. It is safe to
+            // assume that there is none: if there is an object after all, the conditional write fails.
             Err(Error::Forbidden(_)) if is_conditional || !may_read => None,
             found => found.map_err(Failure::Head)?,
         };
@@ -196,7 +197,8 @@ impl<'a> Upload<'a> {
             let owner = |found: &ObjectInfo| identity::owner(location, &found.labels, &state.cluster_id, &origin);
             (name.clone(), found.as_ref().map(owner))
         };
-        // This node never replaces a backup that was once newer than its data: its log has diverged since then.
+        // This node never replaces a backup that was once newer than its data. Even if its index has caught up since,
+        // its log has diverged from the backup's log.
         if let Some(Owner::Ours(there)) = &owner
             && (is_ahead(there, &state) || memory.ahead.as_ref() == Some(there))
         {
@@ -205,8 +207,8 @@ impl<'a> Upload<'a> {
         Ok(Some(Comparison { state, is_loaded: !origin.is_empty(), name, owner, found }))
     }
 
-    /// Fails if the old backup must not be replaced. Otherwise copies it, unless this cluster made it: the other cluster may only be
-    /// down, and have no other backup.
+    /// Fails if the old backup must not be replaced. Otherwise copies it to another name, unless this cluster has made
+    /// it. The cluster that has made it may only be down temporarily, and may have no other backup.
     async fn prepare_replacement(
         &mut self,
         found: &ObjectInfo,
@@ -237,7 +239,8 @@ impl<'a> Upload<'a> {
                  or choose another name"
             ))),
             Owner::Rqlite => match self.keep_copy(found, "rqlite").await {
-                // An earlier cluster has made that copy, and the operator has gone back to rqlite since.
+                // A copy named `NAME.rqlite` exists already: an earlier cluster has made it, and the operator has gone
+                // back to rqlite since.
                 Err(Failure::Refused(_)) if is_loaded => {
                     self.keep_copy(found, &format!("rqlite.{}", state.cluster_id)).await
                 }
@@ -258,12 +261,14 @@ impl<'a> Upload<'a> {
         let mut labels = found.labels.clone();
         labels.insert(COPY_OF.into(), found.version.trim_matches('"').into());
         let there = match self.bucket.head(&copy).await {
-            // S3 also answers this if there is no such object and the account may not list objects. The write has a condition.
+            // S3 also answers "forbidden" if there is no such object and the account may not list objects. It is safe
+            // to assume that there is none, because the write is conditional.
             Err(Error::Forbidden(_)) if self.backups.capabilities().is_conditional => None,
             there => there?,
         };
         if let Some(there) = &there {
-            // An earlier attempt has made the copy, or that cluster has come back and made a newer backup there.
+            // An earlier attempt has made the copy, or the other cluster has come back and uploaded a newer backup
+            // under that name.
             if there.labels == labels || is_newer(&there.labels, &labels) {
                 return Ok(());
             }
@@ -346,7 +351,7 @@ mod tests {
             (copy("c", 5), false, true),
             (copy("c", 9), true, true),
             (copy("d", 5), false, false),
-            // The cluster itself has made these.
+            // The cluster itself has uploaded these, so they aren't copies.
             (backup("c", 5), false, false),
             (backup("c", 9), true, false),
             (Labels::new(), false, false),

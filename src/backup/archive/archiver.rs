@@ -1,4 +1,4 @@
-//! Writes the archive while this node leads.
+//! Writes the log archive while this node leads.
 //!
 //! ```text
 //! find the timeline's end ─► same entry in the log? ─┬─ yes ► segments, and now and then a base backup
@@ -37,17 +37,18 @@ const UPLOADS_PER_CHECK: u32 = 3;
 /// How often to check whether a segment is full.
 const SIZE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// After a base backup has failed, the next attempt waits this many times as long as the failed one took. The first base backup of a
-/// timeline waits less, because nothing can be restored without it.
+/// After a base backup has failed, the next attempt waits this many times as long as the failed attempt took. The first
+/// base backup of a timeline is retried sooner, because nothing can be restored without it.
 const BACKOFF_FACTOR: u32 = 10;
 pub const FIRST_BACKOFF_FACTOR: u32 = 1;
 
-/// A base backup of pages is due before its time after entries that took this many seconds to apply, or had this many bytes. A
-/// time-travel query has to replay them.
+/// A base backup of pages is made early once the entries since the last one took this many seconds to apply, or had
+/// this many bytes. This limits how much a time-travel query has to replay.
 const APPLYING_MAX: f64 = 60.0;
 const COMMAND_BYTES_MAX: u64 = 256 << 20;
 
-/// A whole base backup is due after this time if the database has changed, or after entries that took this many seconds to apply.
+/// A whole base backup (a single object, as before format version 6) is due after this time if the database has
+/// changed, or after entries that took this many seconds to apply.
 const WHOLE_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
 const WHOLE_APPLYING_MAX: f64 = 3600.0;
 
@@ -59,7 +60,7 @@ pub struct LogArchive {
     pub(crate) settings: Settings,
     /// Requests to check the newest base backup, and the segments after it.
     pub(crate) checks: Requests,
-    /// A base backup is due at once unless the newest one has the change with this index.
+    /// A base backup is due at once, unless the newest one contains the change with this index.
     wanted_change: AtomicU64,
     archive_status: Mutex<ArchiveStatus>,
 }
@@ -72,14 +73,16 @@ struct ArchiveStatus {
     index: u64,
     base_index: u64,
     base_name: String,
-    /// Why named recovery points can't be restored.
+    /// For each named recovery point that is lost, why it can't be restored.
     lost_names: Vec<String>,
-    /// The first and the last recovery point that can be restored, and the last one that was proved.
+    /// The times of the first and the last recovery point that can be restored, and of the last one that `-prove` has
+    /// verified.
     first: Option<Duration>,
     last: Option<Duration>,
     proved: Option<Duration>,
     gaps: Gaps,
-    /// When the upload of a base backup began. The upload owns the value.
+    /// When the running upload of a base backup began. The upload holds the strong reference, so this expires when it
+    /// ends.
     base_upload: Weak<Instant>,
 }
 
@@ -96,13 +99,14 @@ impl ArchiveStatus {
 pub(crate) struct Gaps {
     /// Why recovery points can't be restored, oldest first.
     pub(crate) reasons: Vec<String>,
-    /// If the last gap comes after the newest base backup: that backup's index, and the last time that can be restored.
+    /// Set if the last gap comes after the newest base backup, so that no base backup has healed it yet. It has the
+    /// index of the newest base backup, and the last time that can be restored.
     pub(crate) open_gap: Option<(u64, Option<Duration>)>,
-    /// The time from which on there is no gap, except for an unhealed one.
+    /// The time after which there is no gap, except for `open_gap`.
     pub(crate) unbroken_from: Option<Duration>,
     /// The objects of pages that are lost or damaged.
     pub(crate) unsound: BTreeSet<ObjectId>,
-    /// See `Line::scrubbed`.
+    /// How far the weekly scrub has come; see `Line::scrubbed`.
     pub(crate) scrubbed: Option<String>,
 }
 
@@ -137,7 +141,7 @@ pub(super) struct LastPages {
 pub(crate) struct Position {
     pub timeline: String,
     pub directory: String,
-    /// The first entry that isn't in the archive, and when the one before it was proposed.
+    /// The first entry that isn't in the archive, and when the entry before it was proposed.
     pub next: u64,
     pub time: Duration,
     /// The latest time of an entry since the newest base backup.
@@ -147,17 +151,17 @@ pub(crate) struct Position {
     /// Index of the newest base backup, and when it was made, as Unix time.
     pub base: (u64, Duration),
     pub(crate) base_name: String,
-    /// What this process had applied when that was made.
+    /// How much this process had applied when the newest base backup was made.
     pub(crate) work: Work,
     /// When the end of the timeline was last compared with this node's log, as Unix time.
     pub(crate) compared: Duration,
     /// First entry of the newest segment, if there is one.
     pub(crate) segment: Option<u64>,
-    /// Number of the next segment.
+    /// Sequence number of the next segment (see [`super::spans`]).
     pub number: u64,
 }
 
-/// How much a process has applied.
+/// How much a process has applied since it started. The difference between two values estimates the cost of a replay.
 #[derive(Clone, Copy)]
 pub(crate) struct Work {
     seconds: f64,
@@ -263,7 +267,7 @@ impl Archiver {
         self.job.settings.every
     }
 
-    /// Returns why the newest recovery points can't be restored, as long as no base backup has healed that.
+    /// Returns why the newest recovery points can't be restored, if there is a gap that no base backup has healed yet.
     pub(crate) fn open_gap(&self) -> Option<String> {
         let status = self.archive_status();
         status.gaps.open_gap.and(status.gaps.reasons.last().cloned())
@@ -295,8 +299,8 @@ impl Archiver {
             iter::once(base).chain(segment.map(|first| timelines::segment_name(&at.directory, first))).collect();
     }
 
-    /// Archives what is new. `progress` was read after the time `now`. After a failure, the next round finds the end of the timeline
-    /// again.
+    /// Archives what is new. `progress` was read after the time `now`, so it covers all writes up to then. After a
+    /// failure, the remembered position is gone, and the next round finds the end of the timeline again.
     async fn archive(
         &self,
         progress: &ArchiveProgress,
@@ -319,16 +323,18 @@ impl Archiver {
         };
         self.keeper.note_timeline(OwnTimeline { name: at.timeline.clone(), from: at.next, ..OwnTimeline::default() });
         if self.keeper.is_due(at.next <= progress.changed) {
-            // The writes matter more than their record, so the round goes on after a failure.
+            // Archiving the writes matters more than the manifest, so the round continues if this fails.
             self.keeper.try_update().await;
         }
         if progress.fingerprint_since > at.base.0 {
-            // What follows can't be applied to the base backups of this timeline.
+            // The SQLite fingerprint has changed. Later entries can't be replayed on the base backups of this timeline,
+            // so the timeline is completed up to the change, and a new one begins.
             self.upload_log(&*bucket, &mut at, progress.fingerprint_since).await?;
             at = self.begin(&*bucket, progress, (at.timeline, at.next - 1), memory).await?;
         }
         if at.next > progress.changed && progress.archived < progress.changed {
-            // The answer to the last upload was lost, so the cluster doesn't know of it. Time-travel queries wait for that.
+            // The archive has these entries, but the cluster hasn't recorded that, because the response to the last
+            // upload was lost. Time-travel queries wait for this record.
             self.store.archive().set_archived(None, at.next - 1).await?;
         }
         self.upload_log(&*bucket, &mut at, progress.changed).await?;
@@ -348,7 +354,7 @@ impl Archiver {
 
     fn needs_base(&self, at: &Position, progress: &ArchiveProgress) -> bool {
         if self.store.damage().is_damaged() {
-            // The last base backup and the log lead to a sound database.
+            // Don't back up a damaged database: the last base backup and the log still restore an intact one.
             return false;
         }
         if self.archive_status().gaps.open_gap.is_some() {
@@ -358,12 +364,12 @@ impl Archiver {
         if wanted > 0 && self.base_with(wanted).is_none() {
             return true;
         }
-        // After a change of keys, the newest state must not depend on the old ones.
+        // After a change of keys, the newest state must be restorable without the old keys.
         let keys_from = self.keeper.known().and_then(|known| Some(known.line()?.keys.last()?.from));
         if keys_from.is_some_and(|from| from > at.base.0) {
             return true;
         }
-        // If the clock was wrong, an extra base backup does no harm.
+        // The clock may have jumped in either direction. An extra base backup does no harm then.
         let age = self.world.clock.unix_now().abs_diff(at.base.1);
         let work = self.work();
         let (seconds, bytes) = (work.seconds - at.work.seconds, work.command_bytes - at.work.command_bytes);
@@ -379,7 +385,8 @@ impl Archiver {
         Work { seconds: self.metrics.times.apply.times.sum(), command_bytes: self.store.archive().command_bytes() }
     }
 
-    /// Returns the Unix times of the first and the last recovery point, and up to which the archive was proved. 0: not known.
+    /// Returns the Unix times of the first and the last recovery point, and the time up to which `-prove` has verified
+    /// the archive. A time is 0 if it isn't known.
     pub fn restorable(&self) -> [Duration; 3] {
         let status = self.archive_status();
         let [first, last] = status.unbroken();

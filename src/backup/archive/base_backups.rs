@@ -1,7 +1,8 @@
 //! Uploads the base backups: the first one of a timeline, and later ones.
 //!
-//! A base backup takes minutes, in which leadership may change. The old leader still completes its upload. The new leader can't know
-//! whether it will, so it begins one too, and abandons it if the other one finishes first.
+//! A base backup takes minutes, and leadership may change during that time. The old leader still completes its upload.
+//! The new leader can't know whether the old one will succeed, so it begins an upload too, and abandons it if the old
+//! leader finishes first.
 
 use std::collections::BTreeSet;
 use std::mem;
@@ -33,10 +34,11 @@ const UPLOAD: &str = "rqlite-upload";
 /// How often an upload checks whether an earlier leader has completed its base backup.
 const OVERTAKEN_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// All pages are hashed this often, in case one was changed without the node's knowledge.
+/// All pages are hashed this often, in case a page has changed without being in the checkpoints' list of changed pages.
 const FULL_HASH_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
-/// When an upload has last seen to its other duties.
+/// When the upload of a base backup has last done its periodic duties: uploading new log entries (`logged`), and
+/// checking that the base backup is still needed (`checked`).
 struct Attended {
     logged: Instant,
     checked: Instant,
@@ -73,7 +75,9 @@ impl Archiver {
         };
         let recording = async {
             self.record_first(&name, &object, &base).await?;
-            // The cluster learns the name only now, so any copy of this node's disk that continues the timeline has its base backup too.
+            // The timeline's name is committed only after its base backup is complete. Any copy of this node's disk
+            // that knows the name, and so could continue the timeline, therefore has all the writes in that base
+            // backup.
             Ok::<_, Failure>(self.store.archive().set_archived(Some(name.clone()), base.index).await?)
         };
         recording.await.inspect_err(|_| self.keeper.forget_timeline())?;
@@ -113,7 +117,8 @@ impl Archiver {
             // A cluster that has begun empty has nothing in common with the others.
             None => own.map(|own| &manifest.lines[own]).or(manifest.current().filter(|_| !base.origin().is_empty())),
         };
-        // The retention of an earlier release would remove pages that are shared.
+        // If only earlier releases have written the timeline, its pages aren't shared, because the retention of those
+        // releases would remove them.
         let Some(line) = line.filter(|line| !line.writer.is_empty()) else { return Ok(None) };
         let timeline = line.recorded(&timelines::root(&self.location));
         let roots = || timeline.kept.iter().chain(&timeline.bases).filter(|(_, root)| timelines::is_paged(&root.name));
@@ -133,7 +138,9 @@ impl Archiver {
         if began < memory.first_base_after {
             return Err(Failure::Early);
         }
-        // The base backup of an earlier leader needs the log after it. But the log must not grow for ever while uploads fail.
+        // An earlier leader may still complete its first base backup, which needs the log after it, so this leader's
+        // first attempt keeps that log. Later attempts release it, because the log must not grow forever while uploads
+        // fail.
         let keeps_log = !mem::replace(&mut memory.has_tried, true) && may_follow(progress);
         let archived = if keeps_log { progress.archived } else { progress.changed.max(progress.fingerprint_since) };
         let progress = ArchiveProgress { timeline: placeholder(&previous), archived, ..progress.clone() };
@@ -152,22 +159,23 @@ impl Archiver {
         Ok(FirstBase { timeline: name, object, base })
     }
 
-    /// Returns the name for a timeline whose first base backup ends with the entry at `index`. Each command has a random seed, so only
-    /// a cluster with the same log up to there gets the same name. `None`: the entry has no command, or isn't in the log.
+    /// Returns the name for a timeline whose first base backup ends with the entry at `index`. The name is a checksum
+    /// of that entry. Each command has a random seed, so only a cluster with the same log up to that entry computes the
+    /// same name. Returns `None` if the entry has no command, or isn't in the log.
     async fn name_after(&self, index: u64) -> Option<String> {
         let last = self.store.log().entries_before(index + 1).await.ok()?.pop().filter(|entry| entry.index == index)?;
-        // The seed is near the beginning, and a large command is cut off.
+        // Only the beginning is hashed, which contains the seed, because `entries_before` truncates large commands.
         let start = last.command.as_deref()?.chunks(64).next()?;
         let digest = Sha256::new().chain_update(index.to_be_bytes()).chain_update(start).finalize();
         Some(format!("{:016x}", u64::from_be_bytes(*digest.first_chunk()?)))
     }
 
-    /// Looks for a first base backup that is complete, but whose timeline the cluster doesn't know.
+    /// Looks for a first base backup that an earlier attempt has completed without committing the name of its timeline.
     async fn first_base(&self, bucket: &dyn Bucket, progress: &ArchiveProgress) -> Option<FirstBase> {
         if !may_follow(progress) {
             return None;
         }
-        // If the store fails, an extra base backup does no harm.
+        // An error counts as "not found", because an extra base backup does no harm.
         let all = timelines::list(bucket, &format!("{}{}/", timelines::root(&self.location), progress.cluster_id))
             .await
             .ok()?;
@@ -178,7 +186,7 @@ impl Archiver {
                 && self.name_after(*index).await.as_ref() == Some(&timeline.name)
                 && let base = timelines::describe(bucket, &object.name).await.ok()?
                 && base.fits(progress)
-                // A copy of this cluster may have continued it.
+                // If the timeline has segments, a copy of this cluster has continued it, so it can't be used.
                 && timeline.newest_segments(bucket).await.ok()?.is_empty()
             {
                 return Some(FirstBase { object: object.name.clone(), timeline: timeline.name, base });
@@ -210,7 +218,8 @@ impl Archiver {
         // A recovery also finds a base backup that isn't recorded yet.
         self.keeper.try_update().await;
         let now = self.world.clock.unix_now();
-        // After an upload that took long, the next one waits at least as long.
+        // If the upload took more than half of the interval, the next interval counts from its end, so that uploads
+        // don't follow each other without a pause.
         let made = if now.abs_diff(began) > self.job.settings.base_every / 2 { now } else { began };
         (at.base, at.work) = ((base.index, made), work);
         Ok(true)
@@ -218,7 +227,8 @@ impl Archiver {
 
     /// Uploads a base backup, and returns its name.
     ///
-    /// Errors: [`Failure::Early`] if it isn't needed any more. The next round finds the one that is there.
+    /// Errors: [`Failure::Early`] if the base backup isn't needed any more, for example because another leader has
+    /// completed one. The next round finds that base backup.
     async fn upload_base(
         &self,
         bucket: &dyn Bucket,
@@ -229,7 +239,8 @@ impl Archiver {
         memory: &mut PagesMemory,
     ) -> Result<String, Failure> {
         let _upload = self.note_base_upload();
-        // A crash may have left a part of a base backup, also of one that was to begin a timeline.
+        // A crash may have left an unfinished upload of a base backup, also in the directory of a timeline that was
+        // never begun. All timelines of this cluster are therefore swept.
         let all = directory.trim_end_matches('/').rsplit_once('/').map_or(directory, |(all, _)| all);
         sweep(bucket, &format!("{all}/"), self.world.clock.unix_now()).await;
         match content {
@@ -281,7 +292,8 @@ impl Archiver {
             Purpose::Later(at) => Some(at.base_name.clone()).filter(|name| timelines::is_paged(name)),
         };
         let (page_size, page_count) = (image.page_size() as u32, image.page_count());
-        // The image ends if very much is written while it is open. The pin costs more, but lasts.
+        // The image is cheaper, but becomes invalid if very much is written while it is open. The pin stays valid, so
+        // it is used for long uploads and after a failure.
         let read_page: ReadPage = if matches!(purpose, Purpose::First(_)) || before.is_none() || memory.has_failed {
             drop(image);
             Box::new(move |number, page| {
@@ -340,7 +352,8 @@ impl Archiver {
                 goes_on = self.attend_during(upload.step(), bucket, base, purpose, &mut attended).await??;
             }
             if let Purpose::First(_) = purpose {
-                // An earlier leader may have finished its own just now, and a second one would begin a timeline for nothing.
+                // An earlier leader may have finished its first base backup just now, and completing this one would
+                // begin a needless timeline.
                 self.check_wanted(bucket, base, purpose).await?;
             }
             self.check_timeline(base).await
@@ -358,15 +371,17 @@ impl Archiver {
                 memory.last =
                     Some(LastPages { name: name.clone(), base: predecessor, changes: changes.until, hashed_at })
             }
-            // Only the answer was lost, or another leader has stored the same state with other objects.
+            // The root exists despite the error: only the response was lost, or another leader has stored the same
+            // state with other objects.
             Err(_) if objects.head(&name).await.is_ok_and(|found| found.is_some()) => {}
             Err(error) => return Err(error.into()),
         }
         Ok(name)
     }
 
-    /// Runs a `step` of a base backup, and [attends](Self::attend) to the other duties whenever they are due. With a slow store or a
-    /// limited bandwidth, one step can take much longer than the interval of the segments.
+    /// Runs a `step` of a base backup, and meanwhile does the [periodic duties](Self::attend) whenever they are due.
+    /// With a slow object store or a limited bandwidth, one step can take much longer than the upload interval of the
+    /// segments.
     async fn attend_during<T>(
         &self,
         step: impl Future<Output = T>,
@@ -389,7 +404,8 @@ impl Archiver {
         }
     }
 
-    /// Does what can't wait for the end of a base backup. Fails if that isn't needed any more.
+    /// Does the periodic duties that can't wait for the end of a base backup: checks that the base backup is still
+    /// needed, and uploads new log entries. Fails if the base backup isn't needed any more.
     async fn attend(
         &self,
         bucket: &dyn Bucket,
@@ -407,7 +423,8 @@ impl Archiver {
             match self.upload_log_meanwhile(bucket, at).await {
                 // The next leader uploads these entries.
                 Err(Failure::Node(Error::LeaderNotFound | Error::QuorumLost | Error::LeadershipLost)) => {}
-                // The base backup may have taken hours so far, and doesn't depend on this segment.
+                // The base backup continues despite this failure. It may have taken hours so far, and doesn't depend on
+                // this segment.
                 Err(Failure::Store(error)) => {
                     self.report(&error.to_string());
                     self.skip_if_uploaded(bucket, at).await?;
@@ -470,7 +487,8 @@ impl Archiver {
     }
 }
 
-/// Describes the base backup with this `name` for the manifest. `segment` is the one that leads on from it.
+/// Describes the base backup with this `name` for the manifest. `segment` is the first entry of the segment with which
+/// a replay from this base backup begins.
 fn own_base(name: &str, base: &BaseBackup, segment: Option<u64>) -> OwnBase {
     OwnBase {
         root: name[timelines::directory_of(name).len()..].into(),
@@ -479,7 +497,7 @@ fn own_base(name: &str, base: &BaseBackup, segment: Option<u64>) -> OwnBase {
     }
 }
 
-/// Whether an earlier attempt has begun a timeline that this one could continue.
+/// Whether an earlier attempt has started to upload a first base backup that this attempt could still use.
 fn may_follow(progress: &ArchiveProgress) -> bool {
     predecessor(&progress.timeline).is_some() && progress.archived >= progress.fingerprint_since
 }

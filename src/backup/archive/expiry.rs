@@ -1,10 +1,12 @@
 //! Decides which base backups are older than `keep`, although any one clock may be wrong by years.
 //!
-//! There are two ways to know the age of a base backup:
+//! There are two ways to know that a base backup is old enough:
 //!
-//! - This process has watched it for that long, by its monotonic clock. That needs no later upload, and nobody can set that clock.
-//! - The later base backups show it. The steps between their times are added up, each limited to an eighth of `keep`. A step backwards
-//!   counts too, so a clock that is wrong for a while adds nothing once it is right again. The store's clock has to agree.
+//! - This process has known the base backup for that long, by its monotonic clock. This works without any later upload,
+//!   and nobody can set that clock.
+//! - The later base backups show its age. The differences between the times of consecutive base backups are added up,
+//!   each capped at an eighth of `keep`. Negative differences count too, so the jump of a wrong clock and its later
+//!   correction cancel out. The object store's clock has to confirm the age.
 
 use std::time::Duration;
 
@@ -13,14 +15,15 @@ use std::time::Duration;
 pub(super) struct Age {
     /// The time of its last entry, by the clock of a leader.
     pub time: Duration,
-    /// When it was written, by the clock of the store. 0 if no listing has shown it yet.
+    /// When it was written, by the clock of the object store. 0 if no listing has shown it yet.
     pub written: Duration,
     /// For how long this process has known it.
     pub watched: Duration,
 }
 
-/// Returns the position of the second newest of the `bases` that are older than `keep`. No recovery point since then needs anything before
-/// it, even if one base backup is damaged. The oldest one comes first, whatever its times say.
+/// Returns the position of the oldest base backup to keep: the second newest of the `bases` that are older than `keep`.
+/// No recovery point within `keep` needs anything before it, even if one base backup is damaged. `bases` are in the
+/// order in which they were made, whatever their times say.
 pub(super) fn first_kept(bases: &[Age], keep: Duration) -> Option<usize> {
     let millis = |time: Duration| time.as_millis() as i128;
     let step_max = millis(keep) / 8;
@@ -30,7 +33,8 @@ pub(super) fn first_kept(bases: &[Age], keep: Duration) -> Option<usize> {
     let newest_old = bases.iter().rposition(|base| {
         let time = millis(base.time);
         elapsed += later.replace(time).map_or(0, |later| (later - time).clamp(-step_max, step_max));
-        // A base backup that was made while the clock was behind seems older by one step.
+        // A base backup that was made while the clock was behind seems older by one capped difference, so that much is
+        // added as a margin.
         let is_old_by_times = elapsed >= millis(keep) + step_max && store_now.saturating_sub(base.written) >= keep;
         is_old_by_times || base.watched >= keep
     });
@@ -44,7 +48,8 @@ mod tests {
     const DAY: i64 = 24 * 3600;
     const YEAR: i64 = 365 * DAY;
 
-    /// Returns how many of 20 daily base backups go with a `keep` of eight days. The arguments return the errors of the two clocks.
+    /// Returns how many of 20 daily base backups are removed with a `keep` of eight days. The arguments return, for
+    /// each day, by how much the node's clock and the object store's clock are wrong.
     fn removed(node_error: impl Fn(i64) -> i64, store_error: impl Fn(i64) -> i64) -> usize {
         let time = |day, error| Duration::from_secs((50 * YEAR + day * DAY + error) as u64);
         let age = |day| Age {
@@ -60,12 +65,12 @@ mod tests {
         assert_eq!(removed(|_| 0, |_| 0), 9);
         for error in [YEAR, -YEAR] {
             for from in 0..20 {
-                // One spell, a spell that hasn't ended, and one on every other day.
+                // The clock is wrong for three days, or from some day on, or on every other day.
                 let spells: [&dyn Fn(i64) -> bool; 3] =
                     [&|day| (from..from + 3).contains(&day), &|day| day >= from, &|day| day >= from && day % 2 == 0];
                 for is_wrong in spells {
                     let clock = |day| if is_wrong(day) { error } else { 0 };
-                    // If the store is a directory, it has the same clock.
+                    // If the object store is a directory, it has the same clock.
                     assert!(
                         removed(clock, clock).max(removed(clock, |_| 0)).max(removed(|_| 0, clock)) <= 10,
                         "{error} {from}"

@@ -1,5 +1,7 @@
-//! Watches the whole timeline that this leader writes, because lifecycle rules and people remove objects. Reports each gap, and asks
-//! for a new base backup if the newest recovery points come after one.
+//! Checks the whole timeline that this leader writes for gaps, because lifecycle rules and people remove objects.
+//! Reports each gap. If the newest recovery points come after a gap, asks for a new base backup, which heals the gap.
+//!
+//! The timeline is checked in *spans*: a span is a base backup with the segments up to the next base backup.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -22,22 +24,27 @@ use crate::pace::Pace;
 use rqlite_base::go::time::rfc3339;
 use rqlite_net::objects::{self, Bucket};
 
-/// Time between two checks: this many uploads, within a limit that leaves the check some seconds of the minute that the guide promises.
+/// The time between two checks is this many upload intervals, but at most `CHECK_INTERVAL_MAX`. The guide promises that
+/// a gap is found within a minute, and this limit leaves some seconds for the check itself.
 const CHECK_UPLOADS: u32 = 30;
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(45);
 
-/// Each check looks at the newest span. The older ones are checked too if the timeline has at most this many segments, and otherwise in
-/// each [`FULL_CHECK_INTERVAL`]: stores charge for each thousand names.
+/// Every check covers the newest span. It also covers the older spans if the timeline has at most this many segments.
+/// In a longer timeline, these are checked only once in each [`FULL_CHECK_INTERVAL`], because object stores charge for
+/// each thousand listed names.
 const SEGMENTS_SHORT_MAX: usize = 1_000;
 const FULL_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// Such a check ends with the span that reaches this many segments. The next one goes on from there.
+/// A check of older spans ends with the span in which it reaches this many segments. The next check continues from
+/// there.
 const SEGMENTS_LISTED_MAX: usize = 10_000;
 
-/// While nobody writes, the older spans are checked whenever the cluster has been idle this many times as long, but at least daily.
+/// While nobody writes, the older spans are checked less and less often: again when the idle time has grown by this
+/// factor since the last check, but at least daily.
 const IDLE_FACTOR: u32 = 8;
 
-/// With a limited bandwidth, a check reads the pages that the limit allows in this time, because `POST /auto-backup` waits for its end.
+/// With a limited bandwidth, a check reads only as many pages as the limit allows in this time, because `POST
+/// /auto-backup` waits for the end of the check.
 const READING_SECONDS: u64 = 20;
 
 /// What the leader remembers from check to check.
@@ -64,7 +71,7 @@ struct Checked {
     /// See [`fingerprint`].
     listing: u64,
     extent: Extent,
-    /// Whether the gap is a fault of a base backup of pages.
+    /// Whether the gap is caused by a base backup of pages that can't be restored, and not by a segment.
     is_faulty: bool,
 }
 
@@ -102,7 +109,8 @@ impl Archiver {
         }
     }
 
-    /// Returns the first index from which on this node has the keys for the timeline. An operator may keep older ones only in a safe.
+    /// Returns the index from which on this node can decrypt the timeline. After a change of keys, an operator may keep
+    /// the older keys only in a safe, and that must not be reported as a gap.
     fn readable_from(&self) -> u64 {
         let Some(line) = self.keeper.known().and_then(|known| known.line().cloned()) else { return 0 };
         let locked =
@@ -110,13 +118,14 @@ impl Archiver {
         locked.and_then(|locked| line.keys.get(locked + 1)).map_or(0, |next| next.from)
     }
 
-    /// Checks the newest span, and older ones too if the check `is_full`.
+    /// Checks the newest span, and older spans too if `is_full` is set.
     async fn check(&self, watch: &mut GapWatch, is_full: bool) -> Result<(), Error> {
         let bucket: Arc<dyn Bucket> = self.background_bucket()?.into();
         let mut timeline = self.open_timeline(&*bucket, &watch.directory).await?;
         let readable_from = self.readable_from();
         timeline.kept.retain(|(index, _)| *index >= readable_from);
-        // The segments before a base backup that the listing doesn't show yet may not be listed either.
+        // Base backups that the listing doesn't show yet are left out. The segments before them may not be listed yet
+        // either, which would look like a gap.
         timeline.bases.retain(|(index, base)| *index >= readable_from && !base.written.is_zero());
         let has_base = |index: &u64| timeline.bases.iter().any(|(base, _)| base == index);
         if let Some((oldest, checked)) = watch.spans.first_key_value()
@@ -148,8 +157,8 @@ impl Archiver {
         Ok(())
     }
 
-    /// Checks the spans of `timeline` from the base backup at position `from` on, and shows the result. If it stops before the last
-    /// one, returns the index of the next base backup.
+    /// Checks the spans of `timeline` from the base backup at position `from` on, and records the result for /status.
+    /// If it stops before the last span, returns the index of the base backup at which to continue.
     async fn check_spans(
         &self,
         bucket: &Arc<dyn Bucket>,
@@ -166,7 +175,7 @@ impl Archiver {
             next = span.end;
             let before = watch.spans.get(&span.base.0);
             let fault = watch.faults.get(&span.base.0).cloned();
-            // Many base backups may share one object.
+            // Many base backups may share one lost object, which is reported only once.
             let is_known = |fault: &Error| watch.spans.values().any(|other| other.has_gap(fault));
             let (is_faulty, is_reported) = (fault.is_some(), fault.as_ref().is_some_and(is_known));
             let mut extent = match fault {
@@ -176,14 +185,16 @@ impl Archiver {
             if let Some(forbidden) =
                 extent.gap.take_if(|gap| !is_faulty && matches!(gap, Error::Store(objects::Error::Forbidden(_))))
             {
-                // An account that may not read a segment can't know whether it is sound.
+                // If the account may not read a segment, it is unknown whether the segment is intact. The check fails,
+                // instead of reporting a gap.
                 return Err(forbidden);
             }
             if let Some(gap) = &extent.gap
                 && before.is_none_or(|before| before.extent.gap.is_none())
                 && !is_reported
             {
-                // `keep` removes a base backup first, and then its segments.
+                // Retention removes a base backup first, and then its segments. If the base backup is gone too, the
+                // span has just expired, and this is no gap.
                 if bucket.head(&span.base.1.name).await?.is_none() {
                     continue;
                 }
@@ -215,7 +226,8 @@ impl Archiver {
         Ok(next)
     }
 
-    /// Reads only what is new in the span, unless something has changed that was checked `before`.
+    /// Checks one span. If it was checked `before`, reads only the new segments, unless something that was checked has
+    /// changed.
     async fn check_span(
         &self,
         bucket: &Arc<dyn Bucket>,
@@ -241,14 +253,16 @@ impl Archiver {
                 _ => return Ok(before.extent.clone()),
             }
         }
-        // Counting is quicker, and all that a new leader does with the older spans.
+        // Counting the segments is quicker than reading them. For older spans that this leader sees for the first time,
+        // counting is enough.
         let counted = span.count(bucket).await?;
         if counted.gap.is_some() || before.is_none() && !is_newest { Ok(counted) } else { span.read(bucket, 0).await }
     }
 }
 
 impl GapWatch {
-    /// Whether the older spans are due, if the cluster has been `idle` for so long. `interval` is the usual one between two checks.
+    /// Whether the older spans are due for a check. `idle` is how long the cluster has been idle, and `interval` is the
+    /// usual time between two checks.
     fn is_full_check_due(&self, idle: Duration, interval: Duration) -> bool {
         let Some(since) = self.fully_checked_at.map(|at| at.elapsed()) else { return true };
         let is_short = self.spans.values().map(|span| span.segments).sum::<usize>() <= SEGMENTS_SHORT_MAX;
@@ -290,7 +304,8 @@ impl GapWatch {
 }
 
 impl Checked {
-    /// Whether its result holds for as long as the listing is the same. An object may come back from cold storage without a change there.
+    /// Whether the result stays valid for as long as the listing is the same. That isn't so for an object in cold
+    /// storage, which can be restored without any change in the listing.
     fn is_settled(&self) -> bool {
         !self.is_faulty && !matches!(self.extent.gap, Some(Error::Store(objects::Error::Cold(_))))
     }

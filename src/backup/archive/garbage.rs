@@ -1,19 +1,23 @@
-//! Removes base backups that have expired, their log, and the pages that no other one needs.
+//! Garbage collection: removes base backups that have expired, their log, and the pages that no other base backup
+//! needs.
 //!
 //! ```text
 //! base/ ─► older than `keep` ─┬─► kept/, while a tier or a name wants it ─┐
-//!                             └───────────────────────────────────────────┴─► retired/ ─► after a day: its log, its pages, and the root itself
+//!                             └───────────────────────────────────────────┴─► retired/ ─► after a day: removed
 //! ```
 //!
-//! A retired root isn't offered any more, but protects its objects for those who have opened it before: a restore, or a deposed leader whose
-//! next root shares them. If the store is full, there is no room for such a copy, and everything goes at once.
+//! New restores don't use a retired root. But for a *grace period* it keeps its objects from being removed, for readers
+//! that have opened it before: a restore, or a deposed leader whose next root shares these objects. After that, its
+//! log, its pages and the root itself are removed. If the object store is full, there is no room to copy a root to
+//! `retired/`, and everything that has expired is removed at once.
 //!
-//! A store may refuse to remove an object that is locked. That is no failure: a locked root stays with all that it needs, and a later pass
-//! tries again.
+//! An object store may refuse to remove an object that is locked. That is no failure: a locked root stays with all that
+//! it needs, and a later pass tries again.
 //!
-//! The current timeline and its predecessors count as one sequence of base backups. What must stay is known from the manifest, so a
-//! listing that lags only delays the collection. A pass has two halves, between which the caller records the moves in the manifest:
-//! [`Collector::retire`] only adds objects, and [`Collector::remove`] only removes some.
+//! The current timeline and its predecessors count as one sequence of base backups. The manifest says which roots must
+//! stay, so a listing that lags only delays the collection. A pass has two halves: [`Collector::retire`] only adds
+//! objects, and [`Collector::remove`] only removes objects. Between the two, the caller records the new names of the
+//! roots in the manifest.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -33,10 +37,11 @@ use crate::fetch::Error;
 use crate::manifest::{Line, Manifest, Standing};
 use rqlite_net::objects::{self, Bucket, Condition, Labels, ListedObject, put, remove_unless_locked, split};
 
-/// How long a retired root stays, unless `keep` is shorter, and an object that no root has ever named.
+/// The grace period: how long a retired root stays, unless `keep` is shorter. An object that no root has ever referred
+/// to stays this long too.
 const GRACE: Duration = Duration::from_secs(24 * 3600);
 
-/// If the store refuses the writes of so many passes in a row, that is no accident.
+/// If the object store refuses the writes of this many passes in a row, the failure isn't considered temporary.
 const STUCK_PASSES: u32 = 5;
 
 /// A rival that is running renews its claim much more often than this.
@@ -45,16 +50,18 @@ const RIVAL_SILENCE: Duration = Duration::from_secs(3600);
 /// What a pass works with.
 pub(crate) struct Scope<'a> {
     pub bucket: &'a Arc<dyn Bucket>,
-    /// The same store without encryption. Roots are moved as they are, because the nodes may lack their keys.
+    /// The same bucket without encryption. Roots are moved without decrypting them, because the nodes may lack their
+    /// keys.
     pub plain: &'a dyn Bucket,
     /// The directory of the archive.
     pub archive: &'a str,
     pub manifest: &'a Manifest,
-    /// The position of this cluster's line in it.
+    /// The position of this cluster's line in the manifest.
     pub own: usize,
     /// Whether this cluster is responsible for the other lines too.
     pub tends_others: bool,
-    /// A new name is always that of the newest base backup, so it is long listed when that expires.
+    /// The base backups that have a name. They come from a listing, which is safe: only the newest base backup gets a
+    /// name, so the name is listed long before that base backup expires.
     pub names: &'a NamedBases,
     pub keep: Duration,
     pub tiers: Tiers,
@@ -62,34 +69,35 @@ pub(crate) struct Scope<'a> {
     pub now: Duration,
 }
 
-/// Applies the retention settings. It remembers what it has read, and since when it knows each root.
+/// Applies the retention settings. Between passes it remembers what it has read, and since when it has known each root.
 #[derive(Default)]
 pub(crate) struct Collector {
-    /// Roots that this process has removed, and that the manifest still names because a full store has refused it. They must not be taken
-    /// for lost ones, which protect all older pages.
+    /// Roots that this process has removed, but that the manifest still names because a full object store has refused
+    /// the update. They must not be mistaken for lost roots, which keep all older pages from being removed.
     removed: BTreeSet<String>,
-    /// The listings of the other timelines, each with the roots that the manifest had then.
+    /// Cached listings of the other timelines, each with the roots that the manifest had when it was listed.
     listings: BTreeMap<String, (BTreeSet<String>, Timeline)>,
     needed: Needed,
     watch: Watch,
-    /// For the directory of a timeline: the index before which its log is gone.
+    /// For the directory of each timeline: the index before which its log has been removed.
     log_cuts: BTreeMap<String, u64>,
     swept_at: Option<Instant>,
-    /// Since when, and in how many passes, the store has refused what retention has to write.
+    /// Since when, and in how many passes, the object store has refused what retention has to write.
     refusals: Option<(Instant, u32)>,
 }
 
-/// Since when this process knows of roots, and of the ends of lines. Forgets what a pass hasn't asked for.
+/// Since when this process has known each root, and the end of each line, by its monotonic clock. A key that a pass
+/// hasn't asked for is forgotten.
 #[derive(Default)]
 struct Watch {
     before: BTreeMap<String, Instant>,
     now: BTreeMap<String, Instant>,
 }
 
-/// A pass between its halves.
+/// The state of a pass between its two halves.
 pub(crate) struct Pass {
     lines: Vec<Surveyed>,
-    /// The time of the store, as far as its newest base backup shows it.
+    /// The object store's current time, estimated by the modification time of the newest base backup.
     store_now: Duration,
     /// Whether room is needed so urgently that nothing waits for its grace period.
     is_urgent: bool,
@@ -97,16 +105,18 @@ pub(crate) struct Pass {
     pub failure: Option<Error>,
 }
 
-/// A line that is collected, or that may share pages with one.
+/// A line of the manifest with the roots that were found for it. Either the pass collects its garbage, or it may share
+/// pages with a line whose garbage is collected.
 struct Surveyed {
     line: Line,
     /// The roots that exist, and stay in this pass.
     timeline: Timeline,
-    /// Roots that the manifest has, but the store doesn't seem to. They protect their pages for a while, in case the store is wrong.
+    /// Roots that the manifest names, but that the object store doesn't seem to have. Their pages are kept for a grace
+    /// period, in case the object store is wrong.
     missing: Vec<Indexed>,
     /// The names that moved roots had before.
     moved: Vec<Indexed>,
-    /// Roots that go in this pass, with their pages.
+    /// Roots that are removed in this pass, with the pages that only they need.
     due: Vec<Indexed>,
     /// The new value of [`Line::named`].
     named: BTreeSet<u64>,
@@ -117,7 +127,7 @@ struct Surveyed {
     first_kept: u64,
 }
 
-/// What has gone completely in a pass.
+/// What a pass has removed completely, so that the manifest can forget it.
 #[derive(Default)]
 pub(crate) struct Gone {
     /// Lines, by their clusters and timelines.
@@ -144,7 +154,7 @@ impl Scope<'_> {
 }
 
 impl Pass {
-    /// Makes the roots in the `manifest` those that stay.
+    /// Updates the `manifest` so that it names exactly the roots that stay after this pass.
     pub(crate) fn record(&self, manifest: &mut Manifest) {
         for surveyed in self.lines.iter().filter(|surveyed| surveyed.is_tended) {
             let Some(at) = manifest.position(&surveyed.line.cluster, &surveyed.line.timeline) else { continue };
@@ -160,14 +170,15 @@ impl Pass {
 }
 
 impl Collector {
-    /// Copies the base backups that have expired to `kept/` or `retired/`. `is_full`: the store has just refused an upload for lack of
-    /// room.
+    /// The first half of a pass: copies the base backups that have expired to `kept/` or `retired/`. `is_full` says
+    /// that the object store has just refused an upload for lack of room.
     pub(crate) async fn retire(&mut self, scope: &Scope<'_>, is_full: bool) -> Result<Pass, Error> {
         let mut lines = self.survey(scope).await?;
         let own = lines.iter().find(|surveyed| surveyed.line == scope.manifest.lines[scope.own]);
         let newest = own.and_then(|own| own.timeline.bases.iter().rev().find(|(_, base)| !base.written.is_zero()));
         let store_now = newest.map_or(Duration::ZERO, |(_, base)| base.written);
-        // Nothing has expired while the timeline that replaces it has no base backup.
+        // Nothing expires until the listing shows a base backup of this cluster's own timeline, which replaces the old
+        // ones.
         if newest.is_none() {
             lines.iter_mut().for_each(|surveyed| surveyed.is_tended = false);
         }
@@ -188,25 +199,28 @@ impl Collector {
         Ok(pass)
     }
 
-    /// Notes whether the store has taken all writes of a pass. Returns whether removals are to go on although it hasn't.
+    /// Notes whether the writes of a pass `have_failed`. Returns whether the removals are to go ahead even after failed
+    /// writes.
     pub(crate) fn note_writes(&mut self, scope: &Scope<'_>, pass: &Pass, have_failed: bool) -> bool {
         let (since, passes) = self.refusals.unwrap_or((Instant::now(), 0));
         self.refusals = have_failed.then_some((since, passes + 1));
         pass.is_urgent || self.is_stuck(scope)
     }
 
-    /// Whether the store has refused writes for a whole grace period. It may be full, and say so in unknown words.
+    /// Whether the object store has refused writes for a whole grace period. It may be full, and report that with an
+    /// error that we don't recognise.
     fn is_stuck(&self, scope: &Scope<'_>) -> bool {
         self.refusals.is_some_and(|(since, passes)| since.elapsed() >= scope.grace() && passes >= STUCK_PASSES)
     }
 
-    /// Whether a root has been in `kept/` or `retired/` for so long that no restore uses what it had in `base/`.
+    /// Whether a root has been in `kept/` or `retired/` for so long that no restore that found it in `base/` is still
+    /// running.
     fn has_had_grace(&mut self, scope: &Scope<'_>, root: &ListedObject, pass: &Pass) -> bool {
         let is_old_by_store = !root.written.is_zero() && root.written + scope.grace() <= pass.store_now;
         self.watch.elapsed(&root.name) >= scope.grace() || is_old_by_store || pass.is_urgent
     }
 
-    /// Finds the roots of the lines that matter.
+    /// Finds the roots of the lines whose garbage this cluster collects, and of the lines that share pages.
     async fn survey(&mut self, scope: &Scope<'_>) -> Result<Vec<Surveyed>, Error> {
         let all = &scope.manifest.lines;
         let mut listings = std::mem::take(&mut self.listings);
@@ -281,7 +295,8 @@ impl Collector {
                 && (watched >= scope.keep + margin || first.is_some_and(|first| ended + margin <= ages[first].time));
             let mut count = 0;
             if surveyed.is_in_lineage(scope) {
-                // A predecessor may have gone on writing after the next line had begun. That log needs its last base backups.
+                // A predecessor may have gone on writing after the next line had begun. Its last two base backups stay
+                // until the whole line has expired, because restoring those writes needs them.
                 count = expired.min(timeline.bases.len().saturating_sub(if is_own { 1 } else { 2 }));
                 expired = expired.saturating_sub(timeline.bases.len());
             }
@@ -291,8 +306,8 @@ impl Collector {
         }
     }
 
-    /// Copies the roots of a line that have to leave `base/` or `kept/`. Settings without any tier leave those alone that a tier has kept:
-    /// a node may have an older file.
+    /// Copies the roots of a line that have to leave `base/` or `kept/`. If the settings have no tiers at all, the
+    /// roots that a tier has kept earlier stay, because this node may have an outdated settings file.
     async fn move_roots(&self, scope: &Scope<'_>, surveyed: &mut Surveyed, chosen: &BTreeSet<String>, pass: &mut Pass) {
         let has_tiers = !scope.tiers.is_empty() && surveyed.is_in_lineage(scope);
         let Surveyed { line, timeline, first_kept, moved, due, named, .. } = surveyed;
@@ -302,7 +317,7 @@ impl Collector {
         let mut leaving: Vec<Indexed> = timeline.bases.extract_if(.., |(index, _)| index < first_kept).collect();
         let may_leave = |index: &u64| has_tiers || line.named.contains(index);
         leaving.extend(timeline.kept.extract_if(.., |(index, root)| may_leave(index) && !is_chosen(*index, root)));
-        // An earlier pass has missed the name, because a listing lagged.
+        // A retired root with a name is brought back. An earlier pass has missed the name, because a listing lagged.
         leaving.extend(timeline.retired.extract_if(.., |(index, _)| has_name(*index)));
         for (index, root) in leaving {
             let is_kept = is_chosen(index, &root);
@@ -334,7 +349,8 @@ impl Collector {
                 }
             }
         }
-        // A root that has left `kept/` may be locked there. So its index stays for as long as any copy of it does.
+        // The removal of a root from `kept/` may fail because it is locked. Its index therefore stays in `named` for as
+        // long as any copy of the root exists.
         let indexes = timeline.roots().chain(&*due).map(|(index, _)| *index);
         *named = indexes.filter(|index| has_name(*index) || line.named.contains(index)).collect();
     }
@@ -343,14 +359,15 @@ impl Collector {
     pub(crate) async fn remove(&mut self, scope: &Scope<'_>, pass: &Pass) -> Result<Gone, Error> {
         let bucket = &**scope.bucket;
         let tended = || pass.lines.iter().filter(|surveyed| surveyed.is_tended);
-        // The roots that are offered go first, so that none is left without its objects.
+        // Roots that restores can still find are removed first, so that no such root is ever left without its objects.
         let mut released = Vec::new();
         let mut locked: Vec<Indexed> = Vec::new();
         for surveyed in tended() {
             if !surveyed.moved.is_empty() || !surveyed.due.is_empty() {
                 self.listings.remove(&surveyed.timeline.directory);
             }
-            // If one of these can't be read, its objects go like those that no root has named.
+            // If one of these roots can't be read, `sweep` later removes its objects, like those that no root refers
+            // to.
             let mut inventory = Inventory::default();
             inventory.update(scope.bucket, &surveyed.due).await?;
             released.push(inventory);
@@ -410,8 +427,8 @@ impl Collector {
         Ok(gone)
     }
 
-    /// Removes the log, and the proofs, that only base backups lead to which have left `base/` a grace period ago. `first_offered`
-    /// is the index of the oldest one that is still there.
+    /// Removes the segments and proofs that belong only to base backups which left `base/` at least a grace period ago.
+    /// `first_offered` is the index of the oldest base backup that is still in `base/`.
     async fn expire_log(
         &mut self,
         scope: &Scope<'_>,
@@ -420,7 +437,8 @@ impl Collector {
         pass: &Pass,
     ) -> Result<(), Error> {
         let (bucket, timeline) = (&**scope.bucket, &surveyed.timeline);
-        // Base backups expire in their order, so the newest one that has had its grace speaks for all before it.
+        // Base backups expire in order. If one has had its grace period, so have all older ones, so only the newest
+        // such base backup matters.
         let kept = timeline.kept.iter().filter(|(_, root)| self.has_had_grace(scope, root, pass));
         let Some(newest) = kept.chain(&surveyed.due).map(|(index, _)| *index).max() else { return Ok(()) };
         let next = timeline.roots().map(|(index, _)| *index).filter(|index| *index > newest).min();
@@ -431,13 +449,14 @@ impl Collector {
         for (_, proof) in timeline.proofs.iter().filter(|(index, _)| *index < first) {
             remove_unless_locked(bucket, &proof.name).await?;
         }
-        // A segment ends where the next one begins.
+        // A segment ends where the next one begins, so it is removed only after the next one has been seen.
         let mut segments = timeline.segments(bucket, 0);
         let mut before = None::<ListedObject>;
         while let Some((begins, segment)) = segments.try_next().await?
             && begins <= first.saturating_add(1)
         {
-            // The later segments are locked for longer.
+            // If a segment is locked, the later segments are locked for even longer, so there is no point in trying
+            // them.
             if let Some(before) = before.replace(segment)
                 && !remove_unless_locked(bucket, &before.name).await?
             {
@@ -453,18 +472,20 @@ impl Collector {
         Ok(())
     }
 
-    /// Removes the pages that failed uploads have left. Returns the lines of which nothing is left.
+    /// Removes the pages that failed uploads have left. Returns the lines that have no objects left.
     async fn sweep(&mut self, scope: &Scope<'_>, pass: &Pass) -> Result<Vec<(String, String)>, Error> {
         let bucket = &**scope.bucket;
         let mut gone = Vec::new();
         for Surveyed { line, timeline, has_ended, .. } in pass.lines.iter().filter(|surveyed| surveyed.is_tended) {
             let directory = &timeline.directory;
-            // The objects of an upload that is still running have a higher index than all roots. Otherwise it is given up.
+            // The objects of an upload that is still running have a higher index than all roots. An upload with a lower
+            // index has been abandoned.
             let newest = if *has_ended { u64::MAX } else { timeline.bases.last().map_or(0, |(index, _)| *index) };
             let mut is_empty = *has_ended && timeline.roots().next().is_none();
             let listed =
                 if line.timeline.is_empty() { BTreeMap::new() } else { list_objects(bucket, directory, 0).await? };
-            // A full store gets no new base backups, so its time stands still. What is older than all that are offered has expired in any case.
+            // A full object store gets no new base backups, so `store_now` doesn't advance, and no object would ever
+            // seem old. But an object that is older than all roots in `base/` has expired in any case.
             let expired_before = timeline.bases.first().filter(|_| pass.is_urgent).map_or(0, |(index, _)| *index);
             for (id, object) in listed {
                 let is_old = object.written + GRACE <= pass.store_now || id.index < expired_before;
@@ -491,7 +512,8 @@ impl Collector {
                 first.name[scope.archive.len()..].match_indices('/').nth(1).map(|(at, _)| scope.archive.len() + at);
             // `0` sorts right after the slash, so this skips the whole timeline.
             after = end.map_or(first.name.clone(), |end| format!("{}0", &first.name[..end]));
-            // `base/`, `kept/` and `log/` would come first.
+            // Names in `base/`, `kept/` and `log/` sort before `pages/`. If the first object is one of pages, the
+            // timeline has none of them.
             let Some((directory, _)) = ObjectId::parse(&first.name) else { continue };
             if scope.manifest.lines.iter().any(|line| line.directory(scope.archive) == directory) {
                 continue;
@@ -508,13 +530,13 @@ impl Collector {
 }
 
 impl Surveyed {
-    /// Whether it is this cluster's line, or a predecessor that this cluster is responsible for.
+    /// Whether this is the cluster's own line, or a predecessor that this cluster is responsible for.
     fn is_in_lineage(&self, scope: &Scope<'_>) -> bool {
         self.is_tended && (self.line.standing == Standing::Former || self.line == scope.manifest.lines[scope.own])
     }
 }
 
-/// Returns a text that is the same for a root in `base/`, `kept/` and `retired/`.
+/// Returns a string that identifies a root, whether it is in `base/`, `kept/` or `retired/`.
 pub(super) fn identity_of(root: &str) -> String {
     format!("{}{}", timelines::directory_of(root), split(root).1)
 }
@@ -529,7 +551,8 @@ pub(super) fn chosen<'a>(tiers: Tiers, now: Duration, roots: impl Iterator<Item 
     for (_, root) in roots {
         let Some((time, _)) = timelines::times(&root.name) else { continue };
         if root.written.is_zero() {
-            // No listing has shown it yet. Without the store's time, it can neither displace another one nor be displaced.
+            // No listing has shown this root yet, so the object store's time for it is unknown. It is kept, but doesn't
+            // displace another root from a tier.
             chosen.extend((!tiers.is_empty()).then(|| identity_of(&root.name)));
             continue;
         }

@@ -1,8 +1,10 @@
 //! Named recovery points: base backups that stay until somebody removes their names.
 //!
-//! Each name is a small object, `NAME.history/names/POINT.point`, that says which base backup it stands for. So a name is found with one
-//! request, is created with a conditional write, and depends neither on a cluster nor on the manifest, either of which may be lost before
-//! the name is needed. The object isn't encrypted, because retention has to read it even after the keys were changed. It tells no more
+//! Each name is a small object, `NAME.history/names/POINT.point`, that says which base backup it stands for. A name can
+//! therefore be found with one request, and created with a conditional write. It depends neither on a cluster nor on
+//! the manifest, either of which may be lost before the name is needed.
+//!
+//! The object isn't encrypted, because retention has to read it even after the keys were changed. It reveals no more
 //! than the name of the base backup's root does.
 
 use std::collections::BTreeSet;
@@ -35,7 +37,7 @@ pub struct NamedPoint {
     pub timeline: String,
     /// The last log entry in the base backup.
     pub index: u64,
-    /// The last part of the name of its root, which is the same in `base/` and in `kept/`.
+    /// The file name of the base backup's root, which is the same in `base/` and in `kept/`.
     root: String,
 }
 
@@ -67,8 +69,9 @@ impl NamedPoint {
         format!("{archive}{}/{}/", self.cluster, self.timeline)
     }
 
-    /// Returns why its base backup can't be restored, if listings show that. It reads only the root, and says nothing if the keys for that
-    /// are missing: an operator may keep old ones in a safe.
+    /// Returns why the point's base backup can't be restored, if a listing shows that objects are lost. This reads only
+    /// the root. If the key for the root is missing, no loss is reported, because an operator may keep old keys in a
+    /// safe.
     pub(crate) async fn loss(&self, bucket: &Arc<dyn Bucket>, archive: &str) -> Result<Option<Error>, Error> {
         // Retention copies a root to `kept/` before it removes it from `base/`, so in this order one of the two is always found.
         let roots = ["base", "kept"].map(|kind| format!("{}{kind}/{}", self.directory(archive), self.root));
@@ -104,7 +107,7 @@ impl NamedBases {
 
 /// The names in one log archive.
 pub struct Names {
-    /// It doesn't encrypt.
+    /// The bucket without encryption.
     bucket: Box<dyn Bucket>,
     archive: String,
 }
@@ -156,7 +159,7 @@ impl Names {
 
     /// Adds a name unless it exists. Returns the point that has the name afterwards.
     pub(crate) async fn add(&self, point: &NamedPoint) -> Result<NamedPoint, Error> {
-        // Some stores ignore the condition.
+        // Some object stores ignore the condition of the write, so look for the name first.
         if let Some(existing) = self.find(&point.name).await? {
             return Ok(existing);
         }
@@ -179,7 +182,8 @@ impl Names {
     }
 }
 
-/// Returns the message for a `name` that no recovery point has. It may be a time that was mistyped.
+/// Returns the message for a `name` that no recovery point has. It also mentions times, because `name` may be a
+/// mistyped time.
 pub fn unknown(name: &str) -> String {
     format!(
         "{name} is neither a time such as {}, nor TIMELINE/INDEX, nor the name of a recovery point",

@@ -1,4 +1,4 @@
-//! Knows which objects of pages must stay, because a base backup of any timeline may need them.
+//! Determines which objects of pages must stay, because a base backup of any timeline may need them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ pub(super) struct Staying<'a> {
     pub shares: &'a BTreeSet<String>,
 }
 
-/// It remembers the roots that it has read.
+/// The objects of pages that must stay. It caches the roots that it has read.
 #[derive(Default)]
 pub(super) struct Needed {
     inventories: BTreeMap<String, Inventory>,
@@ -25,10 +25,11 @@ pub(super) struct Needed {
 }
 
 impl Needed {
-    /// Makes it describe these `timelines`.
+    /// Recomputes the needed objects from the roots of these `timelines`.
     ///
-    /// A root may be cold, or have a key that the nodes don't have any more. That must not stop the collection, or the store would grow
-    /// for as long as the root is kept. It can only need objects that are no newer than itself, so all of those stay.
+    /// A root may be unreadable, because it is in cold storage or the nodes don't have its key any more. That must not
+    /// stop the garbage collection, or the archive would grow for as long as the root is kept. Such a root can only
+    /// need objects that are no newer than itself, so all of those objects stay.
     pub(super) async fn update(&mut self, bucket: &Arc<dyn Bucket>, timelines: &[Staying<'_>]) -> Result<(), Error> {
         self.inventories.retain(|directory, _| timelines.iter().any(|timeline| timeline.directory == directory));
         self.bounds.clear();

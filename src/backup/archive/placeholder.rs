@@ -1,7 +1,8 @@
 //! The placeholder that the cluster records instead of a timeline's name while the first base backup is uploaded.
 
-/// Returns the placeholder for a timeline whose first base backup is being uploaded: the log is kept for it, but the archive has no
-/// such name. It encodes the predecessor (`BaseBackup::previous`), because another leader may have to restart the upload.
+/// Returns the placeholder for a timeline whose first base backup is being uploaded. It makes the cluster keep its log,
+/// although the archive has no timeline with this name. It encodes the previous timeline (`BaseBackup::previous`),
+/// because another leader may have to restart the upload.
 pub(super) fn placeholder((timeline, end): &(String, u64)) -> String {
     if timeline.is_empty() { "-".into() } else { format!("-{timeline}-{end}") }
 }

@@ -12,8 +12,9 @@ use crate::recovery::tail::TimelineEnd;
 use rqlite_net::objects::{Bucket, Error, ListedObject};
 use rqlite_store::archive::{ArchiveProgress, BaseBackup};
 
-/// Returns a number for the segment that begins at `first`, if the one before it has none. The number is far from all others, so the
-/// search for gaps never takes the two for consecutive.
+/// Returns a sequence number for the segment that begins at `first`, for the case that there is no previous number to
+/// continue from. The number is far from all others, so the search for gaps never mistakes this segment for the
+/// successor of another one.
 fn first_number(first: u64) -> u64 {
     first.wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
@@ -31,7 +32,8 @@ impl Archiver {
             return self.begin(bucket, progress, previous, memory).await;
         }
         if !timeline.is_empty() {
-            // Without the manifest, a listing that lags could hide the whole timeline. But the archive must go on if it can't be read.
+            // Read the manifest first, because a listing that lags could hide the whole timeline. An error is ignored,
+            // because archiving must go on even if the manifest can't be read.
             drop(self.keeper.read().await);
             let directory = timelines::directory(&self.location, cluster_id, timeline);
             let found = self.open_timeline(bucket, &directory).await?;
@@ -92,7 +94,7 @@ impl Archiver {
         let base = timelines::describe(bucket, &newest.name).await?;
         let mut at = self.position_after(found.name.clone(), newest.name.clone(), &base);
         let mut segments = found.newest_segments(bucket).await?;
-        // The listing may lag.
+        // The listing may lack the newest segments, so look for them by name.
         if let Some(end) = TimelineEnd::after(bucket, &progress.cluster_id, found, segments.last().cloned()).await? {
             let listed = segments.last().map(|(first, _)| *first);
             segments.extend(end.last_segment.filter(|(first, _)| Some(*first) > listed));
@@ -109,8 +111,8 @@ impl Archiver {
         Ok(if is_ours && !has_applied(bucket, found, &progress.skipped).await? { Some(at) } else { None })
     }
 
-    /// Moves `at` past the segment whose upload has just failed, if only the answer was lost. Fails if that segment comes from another
-    /// log.
+    /// Moves `at` past the segment whose upload has just failed, if the segment exists because only the response was
+    /// lost. Fails if that segment comes from another cluster's log.
     pub(super) async fn skip_if_uploaded(&self, bucket: &dyn Bucket, at: &mut Position) -> Result<(), Failure> {
         let name = timelines::segment_name(&at.directory, at.next);
         let Some(found) = bucket.head(&name).await? else { return Ok(()) };
@@ -121,7 +123,8 @@ impl Archiver {
 
     /// Moves `at` from the newest base backup past the last of `segments`. Returns whether this node's log has their last entry.
     async fn advance(&self, bucket: &dyn Bucket, segments: &[Indexed], at: &mut Position) -> Result<bool, Failure> {
-        // If the clock was put back since the newest base backup, any segment since then may have the latest time.
+        // Usually the last segment has the latest time. But if the clock was put back since the newest base backup, any
+        // segment since then may have it, so all of them are read.
         let first = if self.world.clock.unix_now() < at.time { 0 } else { segments.len() - 1 };
         let mut last = None;
         for (first, segment) in &segments[first..] {
@@ -139,7 +142,8 @@ impl Archiver {
     }
 }
 
-/// Whether the timeline has one of these entries as applied. They were skipped later, so the database lacks them now.
+/// Whether the timeline has one of the `skipped` entries as applied. The cluster has skipped these entries since
+/// (`-skip-entry`), so a replay of the timeline would differ from its database.
 async fn has_applied(bucket: &dyn Bucket, timeline: &Timeline, skipped: &[u64]) -> Result<bool, Failure> {
     for &index in skipped {
         let Some(segment) = timelines::segment_at(&mut timeline.segments(bucket, index), index).await? else {

@@ -1,5 +1,5 @@
-//! Downloads log segments ahead of their reader. A day has 8,640 of them, most of a few hundred bytes, so round trips decide how long it
-//! takes to read them.
+//! Downloads log segments ahead of their reader. A day has 8,640 segments, most of a few hundred bytes, so the time to
+//! read them is dominated by round trips.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -15,8 +15,8 @@ use crate::fetch::Error;
 use rqlite_base::world::spawn;
 use rqlite_net::objects::{self, Bucket};
 
-/// Most segments, and most bytes, that are being downloaded or wait for the reader. A larger segment is streamed when the reader
-/// reaches it.
+/// Maximum number of segments, and of bytes, that are being downloaded or wait for the reader. A larger segment is
+/// streamed when the reader reaches it.
 const SEGMENTS_MAX: usize = 64;
 const BYTES_MAX: u64 = 8 << 20;
 
@@ -28,7 +28,7 @@ pub(crate) struct Prefetch {
     bucket: Arc<dyn Bucket>,
     listing: Segments,
     downloads: VecDeque<(Indexed, Download)>,
-    /// Size of `downloads`.
+    /// Total size of the segments in `downloads`.
     bytes: u64,
 }
 
@@ -37,7 +37,7 @@ impl Prefetch {
         Self { bucket: bucket.clone(), listing: listing.peekable(), downloads: VecDeque::new(), bytes: 0 }
     }
 
-    /// Returns the next segment. The outer error is that of the listing.
+    /// Returns the next segment. The outer error comes from the listing, and the inner one from the segment.
     pub(crate) async fn next(&mut self) -> Result<Option<(Indexed, Result<SegmentReader, Error>)>, Error> {
         self.start_downloads().await;
         let Some((segment, download)) = self.downloads.pop_front() else {
@@ -59,7 +59,8 @@ impl Prefetch {
             let Some(Ok(segment)) = Pin::new(&mut self.listing).next_if(fits).await else { return };
             let (bucket, name) = (self.bucket.clone(), segment.1.name.clone());
             self.bytes += segment.1.size;
-            // A task keeps running while the reader is busy. A future would stall, and its request would time out.
+            // A spawned task keeps running while the reader is busy. A plain future wouldn't be polled meanwhile, and
+            // its request would time out.
             let download = spawn(async move { bucket.read(&name).await?.1.try_collect().await });
             self.downloads.push_back((segment, download));
         }

@@ -1,4 +1,4 @@
-//! `-prove`: shows that replaying the log archive has the same result as the cluster had.
+//! `-prove`: verifies that replaying the log archive produces the database that the cluster had.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -49,7 +49,9 @@ pub fn prove<'a>(
                     on_progress(&format!("timeline {name} is left out, because its replay may differ: {why}"));
                     return Ok(());
                 }
-                // What follows the last change may not be archived yet. A base backup that heals a gap may follow no change.
+                // Replay only up to the last change in the newest base backup, because the entries after it may not be
+                // archived yet. A base backup that heals a gap may have no change since the previous one, and then
+                // there is nothing to replay.
                 let end = timelines::describe(&*bucket, &newest.name).await?.changed.max(before.0);
                 let access = &Access::Whole;
                 let mut replaying =
@@ -69,15 +71,15 @@ pub fn prove<'a>(
             };
             let proved: Result<(), RestoreError> = proving.await;
             failed.extend(proved.err().map(|why| format!("timeline {name} can't be verified: {why}")));
-            // What can't be removed now goes with the whole directory.
+            // What can't be removed now is removed later, with the whole directory.
             let _ = remove_all(&*world.disk, &directory);
         }
         if failed.is_empty() { Ok(()) } else { Err(RestoreError::Unproved(failed)) }
     })
 }
 
-/// Opens the base backup `name` at `path`. Of one that consists of pages, only what it has added to the one `before` is downloaded. The
-/// other pages come from the `replayed` file, if their hashes match.
+/// Opens the base backup `name` at `path`. If it consists of pages, only the objects that it has added since the base
+/// backup `before` are downloaded. The other pages come from the `replayed` file, if their hashes match.
 async fn open_newest(
     world: &World,
     bucket: &Arc<dyn Bucket>,

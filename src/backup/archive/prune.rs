@@ -1,5 +1,5 @@
-//! `-prune`: removes the timelines that have ended more than `keep` ago, also those that retention leaves alone because earlier releases
-//! have begun them.
+//! `-prune`: removes the timelines that have ended more than `keep` ago. This includes the timelines that retention
+//! doesn't remove, because earlier releases have begun them.
 
 use std::collections::BTreeSet;
 use std::mem;
@@ -26,10 +26,11 @@ use rqlite_base::go::time::rfc3339;
 use rqlite_base::world::World;
 use rqlite_net::objects::{self, Bucket, Condition, Http, Location, remove_unless_locked};
 
-/// How often the manifest is read again because a leader has written it meanwhile.
+/// Maximum number of attempts to update the manifest. An attempt fails if a leader has written it meanwhile.
 const ATTEMPTS_MAX: usize = 5;
 
-/// Removes the old timelines beside the backups that `settings` name, or only says what it would remove if it `is_dry_run`.
+/// Removes the old timelines beside the backups that `settings` name. If `is_dry_run` is set, only reports what it
+/// would remove.
 pub fn prune<'a>(
     world: &'a World,
     settings: &'a config::Backup,
@@ -59,7 +60,8 @@ pub fn prune<'a>(
             let written = segments.iter().chain(&timeline.bases).map(|(_, object)| object.written).max();
             dated.push((timeline, written.unwrap_or_default()));
         }
-        // This machine's clock may be ahead, so the store has to agree. Its last write shows its time.
+        // This machine's clock may be ahead, so the object store's clock has to confirm the age. The latest
+        // modification time of an object serves as that clock.
         let owner: Vec<_> = bucket.list_under(&format!("{}.owner/", location.name()), "").try_collect().await?;
         let store_now =
             owner.iter().map(|object| object.written).chain(dated.iter().map(|(_, written)| *written)).max();
@@ -140,7 +142,8 @@ pub fn prune<'a>(
     })
 }
 
-/// Says why a timeline stays whose last object was `written` at that time. `line` is what the manifest has about it.
+/// Returns why a timeline must stay, or `None` if it may be removed. `written` is when its last object was written, and
+/// `line` is its record in the manifest.
 fn reason_to_stay(line: Option<&Line>, written: Duration, keep: Duration, now: Duration) -> Option<String> {
     let ended = written.max(Duration::from_millis(line.map_or(0, |line| line.ended_ms)));
     match line {
@@ -160,15 +163,15 @@ struct Removed {
     left: u64,
 }
 
-/// Removes the objects of `timeline`, except for the roots that it still has, and the pages that are `needed`. In the order of their names,
-/// the base backups go before their log and their pages.
+/// Removes the objects of `timeline`, except for the roots that it still has, and the pages that are `needed`. Objects
+/// are removed in the order of their names, so the base backups are gone before their log and their pages.
 async fn remove(bucket: &dyn Bucket, timeline: &Timeline, needed: &Needed, is_dry_run: bool) -> Result<Removed, Error> {
     let mut removed = Removed::default();
     let mut listing = bucket.list_under(&timeline.directory, "");
     while let Some(object) = listing.try_next().await? {
         let stays = match ObjectId::parse(&object.name) {
             Some((directory, id)) => needed.has(directory, &id),
-            // Somebody else may have put a file there.
+            // Objects with unknown names stay, because somebody else may have put a file there.
             None => !timelines::is_ours(&object.name) || timeline.roots().any(|(_, root)| root.name == object.name),
         };
         if stays {
@@ -176,7 +179,7 @@ async fn remove(bucket: &dyn Bucket, timeline: &Timeline, needed: &Needed, is_dr
             continue;
         }
         if !is_dry_run && !remove_unless_locked(bucket, &object.name).await? {
-            // What follows may be needed by this object.
+            // Stop here: the locked object may be a root that needs the objects that follow in the listing.
             let why =
                 format!("{} is locked, so its timeline stays; run -prune again when the lock has ended", object.name);
             return Err(objects::Error::Locked(why).into());
@@ -187,7 +190,8 @@ async fn remove(bucket: &dyn Bucket, timeline: &Timeline, needed: &Needed, is_dr
     Ok(removed)
 }
 
-/// Records what is left of the `pruned` timelines, and whether that is nothing. Retention takes care of the rest from now on.
+/// Records in the manifest what is left of the `pruned` timelines. The flag beside each timeline says that nothing is
+/// left of it. From now on, retention manages what is left.
 async fn record(
     bucket: &dyn Bucket,
     location: &Location,

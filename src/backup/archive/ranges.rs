@@ -19,24 +19,26 @@ pub struct Range {
     pub last: (u64, Duration),
     /// Describes the first base backup.
     pub base: BaseBackup,
-    /// Up to when the timeline was proved.
+    /// The time up to which `-prove` has verified the timeline.
     pub(crate) proved: Option<Duration>,
     /// Why the segments after `last` can't be read, if there are any.
     pub(crate) damage: Option<String>,
 }
 
-/// If two unrelated databases were written concurrently, a time may still refer to the one that ended up to this long before it.
+/// If two unrelated databases were written at the same time and one has ended, a time up to this long after its end may
+/// still refer to that database.
 const AMBIGUOUS_FOR: Duration = Duration::from_secs(24 * 3600);
 
 /// A timeline of which nothing can be read.
 #[derive(Clone, Debug)]
 pub struct Unreadable {
     pub(crate) why: String,
-    /// When its newest object was written, by the clock of the store.
+    /// When its newest object was written, by the clock of the object store.
     pub(crate) written: Duration,
 }
 
-/// Opens the store of the backups at `location`, and finds out where each timeline begins and ends. There may be gaps in between.
+/// Opens the object store of the backups at `location`, and finds out where each timeline begins and ends. There may be
+/// gaps in between.
 pub async fn ranges(
     world: &World,
     location: &Location,
@@ -72,12 +74,12 @@ pub(crate) async fn ranges_of(
     Ok((ranges, unreadable))
 }
 
-/// Returns where a timeline begins and ends, or `None` if it has no base backup. Base backups at the beginning, and segments at the
-/// end, that can't be read are left out. If no base backup is left, that is an error.
+/// Returns where a timeline begins and ends, or `None` if it has no base backup. Unreadable base backups at the
+/// beginning, and unreadable segments at the end, are left out. Fails if no base backup is readable.
 pub(crate) async fn range(bucket: &dyn Bucket, mut timeline: Timeline) -> Result<Option<Range>, Error> {
     let has_log = !timeline.bases.is_empty();
     if !has_log {
-        // Of an old timeline, only kept base backups may be left. The last one stands for its end.
+        // An old timeline may have only kept base backups left. The last of them then serves as its end.
         let Some(last) = timeline.kept.pop() else { return Ok(None) };
         timeline.bases.push(last);
     }
@@ -106,14 +108,15 @@ pub(crate) async fn range(bucket: &dyn Bucket, mut timeline: Timeline) -> Result
     Ok(Some(Range { timeline, first, last, base, proved, damage }))
 }
 
-/// Returns the first time that can be restored from `base`, in a timeline that reaches to `end`. If the previous leader's clock was
-/// ahead, the base backup has entries from after its own time. A time after the end is certainly wrong.
+/// Returns the first time that can be restored from `base`, in a timeline that reaches to `end`. If the previous
+/// leader's clock was ahead, the base backup contains entries that are dated later than the base backup itself, and the
+/// latest of these times counts. A time after `end` is certainly wrong, and is ignored.
 pub(super) fn first_time(base: &BaseBackup, end: Duration) -> Duration {
     if base.latest <= end { base.time.max(base.latest) } else { base.time }
 }
 
-/// Returns the timelines that `point` may refer to. A time that only one of them covers may still refer to another one, if that one's
-/// database was lost and a copy of it lives on.
+/// Returns the timelines that `point` may refer to. Even if only one timeline covers a time, the operator may mean
+/// another one that ended earlier: that one's database may have been lost, while a copy of it kept running.
 pub fn meant<'a>(ranges: &'a [Range], point: &RecoveryPoint) -> Vec<&'a Range> {
     let mut found: Vec<&Range> = ranges.iter().filter(|range| range.has(point)).collect();
     if let (RecoveryPoint::Time { timeline: None, time }, [only]) = (point, &found[..]) {
@@ -147,7 +150,7 @@ pub(super) fn describe_kept(timeline: &str, (index, time): (u64, Duration)) -> S
 }
 
 impl Range {
-    /// Returns the base backup before [`Range::first`] that has exactly this recovery point.
+    /// Returns the kept base backup, from before [`Range::first`], that is exactly this recovery point.
     pub(crate) fn kept_at(&self, point: &RecoveryPoint) -> Option<&Indexed> {
         let is_meant = |(index, time): (u64, Duration)| match point {
             RecoveryPoint::Time { timeline, time: wanted } => {

@@ -7,7 +7,7 @@ use chrono::{DateTime, Utc};
 
 use rqlite_base::typed_time;
 
-/// By how much the clocks of the nodes and of the store may differ.
+/// By how much the clocks of the nodes and of the object store may differ.
 pub(crate) const CLOCK_SKEW_MAX: Duration = Duration::from_secs(3600);
 
 /// Which state to restore.
@@ -29,7 +29,8 @@ impl FromStr for RecoveryPoint {
 }
 
 impl RecoveryPoint {
-    /// Also takes a time of day, and how long ago it was. `now` is the Unix time.
+    /// Parses a recovery point like `from_str`, but also accepts a time of day, and a relative time (how long ago).
+    /// `now` is the Unix time.
     pub fn parse(text: &str, now: Duration) -> Result<Self, String> {
         Self::parse_with(text, |time| typed_time::parse(time, &(DateTime::UNIX_EPOCH + now)), typed_time::EXAMPLES)
     }

@@ -1,5 +1,5 @@
-//! Finds out which recovery points of a timeline can really be restored: those that a readable base backup and the segments after it
-//! lead to.
+//! Finds out which recovery points of a timeline can really be restored. A recovery point needs a readable base backup,
+//! and all segments from there to the point.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -20,7 +20,8 @@ use rqlite_base::world::World;
 use rqlite_net::objects::{Bucket, ListedObject};
 use rqlite_store::archive::BaseBackup;
 
-/// Up to these sizes, a timeline's segments and a base backup are read completely. More would take minutes, while an operator waits.
+/// Up to these sizes, a timeline's segments and a base backup are read completely. Reading more would take minutes,
+/// while an operator waits.
 const SEGMENTS_READ_MAX: usize = 10_000;
 pub(super) const BYTES_READ_MAX: u64 = 256 << 20;
 
@@ -30,13 +31,16 @@ pub struct Restorable {
     pub stretches: Vec<Stretch>,
     /// Describes the older base backups that are kept without their log, oldest first.
     pub kept: Vec<String>,
-    /// Base backups that can't be read, although they are kept or a stretch would begin with them.
+    /// Errors of unreadable base backups that cost recovery points: kept base backups, and those with which a stretch
+    /// would begin.
     pub unreadable: Vec<String>,
-    /// Why other base backups can't be read. A restore begins with an older one instead, and takes longer.
+    /// Errors of the other unreadable base backups. A restore skips these and begins with an older one, which only
+    /// takes longer.
     pub passed_over: Vec<String>,
     /// Describes the timeline's objects for operators.
     pub content: String,
-    /// Whether everything was read that the stretches need. Otherwise it is there, but its content may be damaged.
+    /// Whether all objects that the stretches need were read. If not, they are known to exist, but their content may be
+    /// damaged.
     pub is_read: bool,
 }
 

@@ -25,7 +25,7 @@ use rqlite_storage::db::past::DatabaseFile;
 use rqlite_store::archive::{Archived, BaseBackup};
 use rqlite_store::replay::{self, PartOfEntry, Replay};
 
-/// Most base backups that are passed over, because they need an object that is lost.
+/// Maximum number of base backups that are skipped because they need an object that is lost.
 const PASSED_OVER_MAX: usize = 48;
 
 /// After this many entries, the progress is reported.
@@ -37,7 +37,7 @@ const BATCH_SIZE: usize = 16;
 /// Receives progress messages, one line at a time.
 pub type OnProgress<'a> = &'a mut (dyn FnMut(&str) + Send);
 
-/// Finds the timeline that has the recovery point. If other timelines are `unreadable`, they may have the same time.
+/// Finds the timeline that has the recovery point. Fails if one of the `unreadable` timelines may cover the same time.
 fn choose<'a>(
     ranges: &'a [Range],
     unreadable: &[Unreadable],
@@ -80,7 +80,7 @@ pub struct Restored {
     /// The last entry that it contains, and when that was proposed, as Unix time.
     pub index: u64,
     pub(crate) time: Duration,
-    /// Why the last base backup before it wasn't used, if it wasn't.
+    /// Why the last base backup before the recovery point was skipped, if it was.
     pub(crate) passed_over: Option<String>,
 }
 
@@ -99,8 +99,9 @@ impl Access {
     }
 }
 
-/// Restores `point` from the archive beside the backups at `location`. Works in `directory`, which is empty or doesn't exist
-/// yet. Reports progress to `on_progress`, and adds the number of bytes that came from the store to `received`.
+/// Restores `point` from the archive beside the backups at `location`. Works in `directory`, which is empty or doesn't
+/// exist yet. Reports progress to `on_progress`, and adds the number of bytes that came from the object store to
+/// `received`.
 pub async fn restore(
     world: &World,
     location: &Location,
@@ -140,7 +141,7 @@ pub(crate) struct Replaying<'a> {
 struct Opened {
     base: BaseBackup,
     file: DatabaseFile,
-    /// If its pages are fetched on demand.
+    /// Set if the base backup's pages are fetched on demand.
     on_demand: Option<(PagedBase, Arc<StoredImage>)>,
 }
 
@@ -185,7 +186,8 @@ impl Replaying<'_> {
         self.run(timeline, bases, (index, Duration::MAX), &point).await
     }
 
-    /// Returns those of `bases` that have nothing from after `point`, and the earliest time of what follows. `end`: see [`before`].
+    /// Returns those of `bases` that contain nothing from after `point`, and the earliest time of what comes after them
+    /// in the timeline. See [`before`], also for `end`.
     async fn bases_before<'a>(
         &mut self,
         bases: &'a [Indexed],
@@ -229,7 +231,8 @@ impl Replaying<'_> {
     ) -> Result<(Opened, Option<RestoreError>), RestoreError> {
         let mut failure = None;
         let lost = if let Access::OnDemand { lost, .. } = self.access { lost.clone() } else { LostObjects::default() };
-        // Those that need a lost object still have most of their pages, which may be enough on demand.
+        // Base backups that need a lost object are the last resort. They still have most of their pages, which may be
+        // enough if pages are fetched on demand.
         let mut incomplete = Vec::new();
         for name in names.iter().rev() {
             let opened = if timelines::is_paged(name) {
@@ -282,7 +285,7 @@ impl Replaying<'_> {
         Ok(())
     }
 
-    /// After the inner error, an older base backup may do.
+    /// Downloads a base backup that is a single object. After the inner error, the caller may try an older base backup.
     async fn download_whole(&mut self, name: &str, path: &Path) -> Result<Result<Opened, Error>, RestoreError> {
         let base = match timelines::describe(&**self.bucket, name).await {
             Ok(base) => base,
@@ -290,13 +293,15 @@ impl Replaying<'_> {
         };
         self.announce(name, &base)?;
         match fetch(self.world, &**self.bucket, name, Some(path), self.received).await {
-            // The base backup existed just now, and `keep` removes the older ones first.
+            // The base backup existed just now, so retention has removed it. Retention removes the older ones first, so
+            // there is no point in trying them.
             Err(error @ Error::Store(objects::Error::Missing(_))) => Err(unread(error)),
             fetched => Ok(fetched.map(|_| Opened { base, file: path.to_path_buf().into(), on_demand: None })),
         }
     }
 
-    /// After the inner error, an older base backup may do.
+    /// Downloads a base backup of pages, or opens it for access on demand. After the inner error, the caller may try an
+    /// older base backup.
     async fn open_pages(
         &mut self,
         name: &str,
@@ -313,15 +318,15 @@ impl Replaying<'_> {
             return Ok(Ok(Opened { base, file, on_demand: Some((paged, image)) }));
         }
         let downloaded = async {
-            // A missing object may be the last one of a long download.
+            // Check first that all objects exist, so that a long download doesn't fail at its last object.
             paged.check_listed().await?;
             paged.download(self.world, path, self.received).await
         };
         Ok(downloaded.await.map(|()| Opened { base, file: path.to_path_buf().into(), on_demand: None }))
     }
 
-    /// Applies the entries of `timeline` that follow the last one of `bases` before `point`, up to there. The last entry of the
-    /// timeline has the index and the time `end`.
+    /// Restores `point`: opens the last of `bases` before it, and applies the entries of `timeline` up to it. `end` is
+    /// the index and the time of the timeline's last entry.
     async fn run(
         &mut self,
         timeline: &Timeline,
@@ -332,14 +337,16 @@ impl Replaying<'_> {
         let (names, later) = self.bases_before(bases, end.1, point).await?;
         let mut tried = Vec::new();
         loop {
-            // The lane of an attempt that has failed may still be using its files.
+            // Each attempt gets a directory of its own, because the lane of a failed attempt may still be using its
+            // files.
             let directory =
                 if tried.is_empty() { self.directory.into() } else { self.directory.join(tried.len().to_string()) };
             self.world.disk.create_dir(&directory)?;
             let path = directory.join("base.sqlite");
             let (Opened { base, file, on_demand }, skipped) = self.fetch_base(timeline, &names, &path).await?;
             if let Some((paged, image)) = on_demand.as_ref().filter(|_| base.index < end.0) {
-                // After the newest base backup, its own list of changed pages is the best guess.
+                // The next base backup lists the pages that the replay will change. If there is no next one, this base
+                // backup's own list is the best guess.
                 image.expect_replay(Some(self.base_after(bases, base.index).await.as_ref().unwrap_or(paged)));
             }
             let replayed = async {
@@ -354,7 +361,8 @@ impl Replaying<'_> {
                     on_demand.inspect(|(_, image)| image.expect_replay(None));
                     return Ok(Restored { passed_over: skipped.map(|why| why.to_string()), ..restored });
                 }
-                // SQLite only knows that a page can't be read.
+                // SQLite only reports that a page can't be read, so the error of the image is preferred if there is
+                // one.
                 Err(error) => file.failure().map_or(error, |why| objects::Error::Failed(why).into()),
             };
             if let RestoreError::Read(Error::Damaged(why)) = &error
@@ -374,7 +382,8 @@ impl Replaying<'_> {
         }
     }
 
-    /// Returns the first of `bases` after the entry at `index` that lists what has changed up to there, if it can be read.
+    /// Returns the first base backup of pages among `bases` after the entry at `index`, if it can be read. Its root
+    /// lists the pages that have changed since the previous base backup.
     async fn base_after(&mut self, bases: &[Indexed], index: u64) -> Option<PagedBase> {
         let (_, next) = bases.iter().find(|(next, object)| *next > index && timelines::is_paged(&object.name))?;
         PagedBase::open(self.bucket, &next.name).await.ok()
@@ -412,7 +421,8 @@ impl Replaying<'_> {
         let mut expected = base + 1;
         let mut listed = None;
         while state.next.is_none() && state.last.0 < end {
-            // Then the next segment would only give the time of the next entry, so it may be missing or damaged.
+            // If the recovery point is reached exactly, the next segment would only give the time of the next entry. It
+            // then doesn't matter if that segment is missing or damaged.
             let has_all = match point {
                 RecoveryPoint::Entry { index, .. } => *index == state.last.0,
                 RecoveryPoint::Time { time, .. } => *time == state.last.1,
@@ -423,7 +433,7 @@ impl Replaying<'_> {
             let opened = match listed.take_if(|((first, _), _)| *first <= expected) {
                 Some((_, opened)) => opened.map_err(unread),
                 None if has_all => break,
-                // The listing may lag.
+                // The listing may lag, so request the expected segment by its name.
                 None => {
                     match SegmentReader::open(&**self.bucket, &timelines::segment_name(&timeline.directory, expected))
                         .await
@@ -466,7 +476,7 @@ struct Replayed<'a> {
     replay: Replay,
     timeline: &'a Timeline,
     point: &'a RecoveryPoint,
-    /// See [`before`].
+    /// The earliest time of what follows the usable base backups; see [`before`].
     later: Duration,
     /// Index and time of the last entry that was applied, and of the first one after the recovery point.
     last: (u64, Duration),
@@ -504,11 +514,13 @@ impl Replayed<'_> {
     }
 }
 
-/// Removes the base backups that contain something from after `time`, and returns the earliest time of what follows the remaining ones.
-/// `bases` has their `timelines::times`, the oldest one first, and `end` is the time of the timeline's last entry.
+/// Removes from `bases` the base backups that contain anything from after `time`. Returns the earliest time of what
+/// follows the remaining ones, with which the replay detects a clock that was ahead. `bases` has the `timelines::times`
+/// of each base backup, the oldest first. `end` is the time of the timeline's last entry.
 ///
-/// A leader's clock may have been wrong, so times can go backwards. A time before the timeline's first or after its last one is
-/// certainly wrong, and is ignored. But the clock may still be behind, so any time before `now` is possible.
+/// A leader's clock may have been wrong, so times can go backwards. A time before the timeline's first time or after
+/// its last one is certainly wrong, and is ignored. There is one exception: the leader's clock may still be behind, so
+/// the latest time in a base backup is believed as long as it is before `now`.
 fn before<T>(bases: &mut Vec<((Duration, Duration), T)>, (end, now): (Duration, Duration), time: Duration) -> Duration {
     let possible = bases.first().map_or(end, |((first, _), _)| *first)..=end;
     let sound =
@@ -551,7 +563,7 @@ mod tests {
         assert!(matches!(unread(Error::Damaged("x".into())), RestoreError::Read(Error::Damaged(_))));
     }
 
-    /// A clock that was wrong never lets a restore begin with what came later.
+    /// A wrong clock never makes a restore begin with a base backup that contains later writes.
     #[test]
     fn bases_before_a_time() {
         // The clock is put back from 100 to 50, and later from 100 to 150.
@@ -559,19 +571,19 @@ mod tests {
         check(&behind, 160, 90, (&[80], 98));
         check(&behind, 160, 99, (&[80], 98));
         check(&behind, 160, 155, (&[80, 50, 75, 98, 150], 160));
-        // Nobody has noticed yet.
+        // The clock is still behind at the end of the timeline.
         check(&behind[..3], 96, 90, (&[80], 96));
-        // From 30 to 80, and later from 95 to 45.
+        // The clock jumps ahead from 30 to 80, and is later corrected from 95 to 45.
         let ahead = [(0, 0), (80, 80), (45, 95), (69, 69), (93, 93), (117, 117)];
         check(&ahead, 126, 70, (&[0], 45));
         check(&ahead, 126, 94, (&[0, 80], 45));
         check(&ahead, 126, 100, (&[0, 80, 45, 69, 93], 117));
-        // From 30 to 1000, and later from 1015 to 45.
+        // The clock jumps ahead from 30 to 1000, and is later corrected from 1015 to 45.
         let far_ahead = [(0, 0), (1000, 1000), (45, 1015), (69, 69), (93, 93)];
         check(&far_ahead, 126, 40, (&[0], 45));
         check(&far_ahead, 126, 70, (&[0, 45, 69], 93));
 
-        /// The time of each base backup, and the latest one since the base backup before.
+        /// `bases` has the time of each base backup, and the latest time of an entry since the previous base backup.
         #[track_caller]
         fn check(bases: &[(u64, u64)], end: u64, time: u64, (want, later): (&[u64], u64)) {
             let hours = |hours| Duration::from_secs(hours * 3600);

@@ -21,7 +21,7 @@ use rqlite_net::objects::{Bucket, Error, remove_unless_locked};
 /// Longest time between two scans.
 const INTERVAL_MAX: Duration = Duration::from_secs(3600);
 
-/// A scan follows this soon if the last one has failed, or the store is full.
+/// A scan follows this soon if the last one has failed, or the object store is full.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
 impl Archiver {
@@ -33,7 +33,8 @@ impl Archiver {
             sleep(self.job.settings.every).await;
             let directory = self.directory();
             let has_failed = self.failure().is_some();
-            // If the store is full, this leader may never have got as far as an upload.
+            // Scan after failed uploads too. If the object store is full, this leader may never have completed an
+            // upload, and only a scan makes room.
             if directory.is_none() && !has_failed {
                 continue;
             }
@@ -56,8 +57,9 @@ impl Archiver {
         }
     }
 
-    /// Returns the time between two scans. If a cluster from a copy of this disk continues the timeline, this one notices before
-    /// retention removes the evidence.
+    /// Returns the time between two scans, which is also how often the end of the timeline is compared with the log. It
+    /// is much shorter than `keep`. If a cluster from a copy of this disk continues the timeline, this node therefore
+    /// notices before retention removes that cluster's segments.
     pub(super) fn scan_interval(&self) -> Duration {
         self.job.settings.keep.map_or(INTERVAL_MAX, |keep| INTERVAL_MAX.min(keep / 10))
     }
@@ -107,7 +109,7 @@ impl Archiver {
                 line.scrubbed.clone_from(scrubbed);
             }
         };
-        // A failure shows in health by itself.
+        // The error is ignored here, because the keeper reports it as a health problem.
         drop(self.keeper.update(&edit).await);
         Ok(())
     }
@@ -126,7 +128,8 @@ impl Archiver {
             archive: &timelines::root(&self.location),
             manifest: &manifest,
             own,
-            // A copy for tests is current for a moment too, and may have other settings. It never owns the prefix.
+            // Being current isn't enough to remove other lines: a test copy is current for a moment too, and may have a
+            // shorter `keep`. But a test copy never owns the prefix.
             tends_others: is_stored && manifest.lines[own].standing == Standing::Current && self.keeper.owns_prefix(),
             names: &NamedBases::new(named, &timelines::root(&self.location)),
             keep,
@@ -171,8 +174,9 @@ impl Archiver {
     }
 }
 
-/// Returns the name of the copy of the last full backup that `cluster` had made as `name`, if there is one. If the cluster has come back, the
-/// object is its own upload instead.
+/// Returns the name and the size of the copy that was made of `cluster`'s last full backup when another cluster took
+/// over `name`. Returns `None` if there is no such copy, or if `cluster` has come back and replaced the copy with its
+/// own upload.
 pub(super) async fn find_copy(bucket: &dyn Bucket, name: &str, cluster: &str) -> Result<Option<(String, u64)>, Error> {
     let copy = format!("{name}.{cluster}");
     Ok(bucket.head(&copy).await?.filter(|found| found.labels.contains_key(COPY_OF)).map(|found| (copy, found.size)))

@@ -20,7 +20,8 @@ use rqlite_store::archive::Archived;
 /// Bytes that are sent at once.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// The cluster records the archive's progress after this many segments, and at the end. Until then, it keeps the log.
+/// The cluster records the archive's progress after this many segments, and at the end. The nodes keep the uploaded
+/// entries in their logs until then.
 const SEGMENTS_PER_REPORT: u32 = 16;
 
 impl Archiver {
@@ -56,7 +57,8 @@ impl Archiver {
             let mut bytes = 0;
             let mut last = None;
             let mut latest = Duration::ZERO;
-            // Every command has a random seed. So if a segment ends with a command, no other log has the same last entry.
+            // A segment ends only after an entry with a command. Every command has a random seed, so no other log has
+            // the same last entry, and a new leader can recognise its own timeline by it.
             let mut is_complete = false;
             while !is_complete && let Some(entry) = entries.next().await {
                 let entry = entry?;

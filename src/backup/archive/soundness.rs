@@ -1,7 +1,9 @@
-//! Finds lost and damaged objects of pages. All later base backups would share them, so the next one has to send their pages again.
+//! Finds lost and damaged objects of pages. All later base backups would share such an object, so the next base backup
+//! has to upload its pages again.
 //!
-//! A listing shows objects that are missing, replaced or cold. A new object is read back once, and all of them in turn, once a week. The
-//! manifest has the position of that tour, so the next leader goes on from there.
+//! A listing shows objects that are missing, replaced or in cold storage. To detect corruption, each new object is read
+//! back once, and a *scrub* rereads all objects in turn in the course of a week. The manifest records how far the scrub
+//! has come, so the next leader continues from there.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,9 +25,10 @@ const REREAD_PERIOD: Duration = Duration::from_secs(7 * 24 * 3600);
 pub(super) struct Soundness {
     inventory: Inventory,
     seen: BTreeMap<ObjectId, Seen>,
-    /// Index of the newest base backup when the leader began to watch. Its objects and older ones aren't new, unless they are few.
+    /// Index of the newest base backup when the leader began to watch. Objects up to this index aren't read back as new
+    /// objects. If all objects together are small, it is 0, so that they are all read.
     first: Option<u64>,
-    /// The object that was read again last, and when the next one is due.
+    /// The last object that the scrub has chosen, and when the next one is due.
     last_reread: Option<ObjectId>,
     reread_at: Option<Instant>,
     /// The roots that can't be read.
@@ -33,27 +36,28 @@ pub(super) struct Soundness {
 }
 
 struct Seen {
-    /// Its size and time in the listing. `None`: it is missing.
+    /// The object's size and time in the listing. `None` if it is missing.
     listed: Option<(u64, Duration)>,
     is_read: bool,
     fault: Option<Error>,
 }
 
 impl Soundness {
-    /// Continues the tour after the object with the name `scrubbed`, if that is one.
+    /// Continues the scrub after the object with the name `scrubbed`. If that isn't the name of an object of pages, the
+    /// scrub starts at the beginning.
     pub(super) fn after(scrubbed: &str) -> Self {
         let last = ObjectId::parse(scrubbed).map(|(_, id)| id);
         Self { last_reread: last, ..Self::default() }
     }
 
-    /// Returns the name of the object that the tour has reached.
+    /// Returns the name of the object that the scrub has reached.
     pub(super) fn scrubbed(&self) -> Option<String> {
         let (object, _) = self.inventory.objects().find(|(object, _)| Some(object.id) == self.last_reread)?;
         Some(object.name())
     }
 
-    /// Checks the objects that the base backups of `timeline` need. Unless the check `is_full`, only those of the newest one. It reads
-    /// about `bytes_max` of them, and leaves the rest to the next check.
+    /// Checks the objects that the base backups of `timeline` need. Unless `is_full` is set, only the objects of the
+    /// newest base backup are checked. Reads about `bytes_max` bytes at most, and leaves the rest to the next check.
     pub(super) async fn check(
         &mut self,
         bucket: &Arc<dyn Bucket>,
@@ -75,10 +79,12 @@ impl Soundness {
         for object in objects.iter().rev() {
             let fault = object.check_listed(&listed).err();
             let listed = listed.get(&object.id).map(|listed| (listed.size, listed.written));
-            // The indexes of another timeline say nothing about this one.
+            // An object that is shared from another timeline counts as old, because its index can't be compared with
+            // the indexes of this timeline.
             let is_old = object.id.index <= first || first > 0 && *object.directory != *timeline.directory;
             let seen = self.seen.entry(object.id).or_insert(Seen { listed, is_read: is_old, fault: None });
-            // Somebody may have restored the object from cold storage, or have given the account its right back.
+            // After an error of the object store, read the object again. Somebody may have restored it from cold
+            // storage, or have given the account its permission back.
             seen.is_read &= !matches!(seen.fault, Some(Error::Store(_)));
             if seen.listed != listed || fault.is_some() {
                 *seen = Seen { listed, is_read: fault.is_some(), fault: fault.or(seen.fault.take()) };
@@ -96,7 +102,7 @@ impl Soundness {
         Ok(())
     }
 
-    /// Marks the objects whose turn has come as unread.
+    /// Marks the objects that are due for the scrub as unread.
     fn choose_reread(&mut self) {
         let pause = REREAD_PERIOD / self.seen.len().max(1) as u32;
         let due = self.reread_at.get_or_insert(Instant::now() + pause);

@@ -1,8 +1,9 @@
-//! Finds gaps in a timeline. A *span* is a base backup with the log segments that lead from it to the next one. Whatever follows a missing
-//! or damaged segment in its span can't be restored.
+//! Finds gaps in a timeline. A *span* is a base backup with the log segments from it up to the next base backup. If a
+//! segment is missing or damaged, the rest of its span can't be restored.
 //!
-//! The name of a segment only gives its first entry, so a listing shows no gap. But the leader numbers the segments in their headers. If
-//! the numbers of two segments differ by as much as their positions in the listing, none is missing between them.
+//! The name of a segment only gives its first entry, so a listing shows no gap. But the leader puts a sequence number
+//! into the header of each segment. If the numbers of two segments differ by as much as their positions in the listing,
+//! no segment is missing between them.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -31,10 +32,10 @@ pub(crate) struct Span<'a> {
     pub end: Option<u64>,
 }
 
-/// How far the segments of a span lead.
+/// How far a replay gets with the segments of a span.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Extent {
-    /// `None`: no further than the base backup.
+    /// The last entry that can be restored. `None` if the replay gets no further than the base backup.
     pub last: Option<LastEntry>,
     /// Names the object that ends the span too early, if one does.
     pub gap: Option<Error>,
@@ -66,7 +67,8 @@ impl<'a> Spans<'a> {
 }
 
 impl Span<'_> {
-    /// Finds a segment that is missing, with a few requests. Only segments without numbers, which older versions wrote, are all read.
+    /// Finds a missing segment with a few requests, by a binary search over the sequence numbers. Only segments without
+    /// numbers, which older releases wrote, are all read.
     pub(crate) async fn count(&self, bucket: &Arc<dyn Bucket>) -> Result<Extent, Error> {
         let number = async |at: usize| match timelines::number(&**bucket, &self.segments[at].1.name).await {
             Err(error) if error.affects_one_object() => Ok(None),
@@ -88,16 +90,19 @@ impl Span<'_> {
                 at = good.midpoint(bad);
             }
         }
-        // If that segment turns out to be damaged, the one before it is the end.
+        // Reading starts one segment before `good`. If the segment `good` turns out to be damaged, the one before it is
+        // the end.
         self.read(bucket, good).await
     }
 
-    /// Finds a segment that is missing or damaged, by reading all but the first `sound` ones, which are known to follow on each other.
+    /// Finds a segment that is missing or damaged, by reading the segments. The first `sound` segments are known to be
+    /// intact and without a gap, and needn't be checked again.
     pub(crate) async fn read(&self, bucket: &Arc<dyn Bucket>, sound: usize) -> Result<Extent, Error> {
         // The last sound segment shows where the next one has to begin.
         let from = sound.saturating_sub(1);
         let missing = |first: u64| Some(Error::Damaged(timelines::missing(self.directory, first)));
-        // A listing that lags may lack a segment although it has later ones. Those are checked the next time.
+        // A listing that lags may lack a segment although it has later ones. If the segment exists after all, this
+        // check fails without reporting a gap, and the next check covers the later segments.
         let unless_there = async |first: u64| {
             let is_there = bucket.head(&timelines::segment_name(self.directory, first)).await?.is_some();
             if is_there {

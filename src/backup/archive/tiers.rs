@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use chrono::{DateTime, Datelike};
 
-/// Of each of the last so many hours, days, weeks, months and years that have a base backup, the newest one is kept. Periods are those of UTC,
-/// and a week begins on Monday.
+/// The retention tiers. With `daily: N`, for example, the newest base backup of each of the last N days that have a
+/// base backup is kept. The periods are in UTC, and a week begins on Monday.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Tiers {
     pub hourly: u32,
@@ -20,9 +20,9 @@ pub(crate) struct Tiers {
 #[derive(Clone, Copy)]
 pub(super) struct Dated {
     pub time: Duration,
-    /// Whether that is later than this node's clock is now.
+    /// Whether `time` is later than this node's clock is now.
     pub is_from_future: bool,
-    /// Whether it is later than the store's clock was when it got the base backup.
+    /// Whether `time` is later than the object store's clock was when it received the base backup.
     pub is_ahead_of_store: bool,
 }
 
@@ -45,9 +45,13 @@ impl Tiers {
 
     /// Returns the positions of the base backups that are kept.
     ///
-    /// The periods are ordered by their dates, and not by the order of the base backups. So what was made while a clock was behind comes
-    /// last. What was made while a clock was ahead of the store's is counted separately, and takes no other's place. All periods of the
-    /// future are kept, because it may be this node's clock that is behind.
+    /// Three rules protect against wrong clocks:
+    ///
+    /// - The periods are ordered by their dates, and not by the order of the base backups. A base backup that was made
+    ///   while a clock was behind therefore counts as old, and displaces no other.
+    /// - Base backups that were made while a clock was ahead of the object store's clock are counted separately, so
+    ///   they displace no others either.
+    /// - All periods in the future are kept, because it may be this node's clock that is behind.
     pub(super) fn choose(self, bases: &[Dated]) -> BTreeSet<usize> {
         let mut chosen = BTreeSet::new();
         let periods: [fn(u64) -> u64; 5] = [|seconds| seconds / 3600, day, week, month, |seconds| month(seconds) / 12];

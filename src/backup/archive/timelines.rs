@@ -23,10 +23,11 @@ use rqlite_store::writes::{Outcome, READ_BYTES_MAX};
 /// Marks our data in the header of a gzip file.
 const GZIP_FIELD_ID: [u8; 2] = *b"rq";
 
-/// Most bytes of a base backup that are read to find its header.
+/// Maximum number of bytes of a base backup that are read to find its header.
 const HEADER_BYTES_MAX: usize = 1 << 20;
 
-/// Compressed bytes that are inflated at once if large commands are truncated. They can become a thousand times as many.
+/// Number of compressed bytes that are inflated at once by a reader that truncates large commands. It is small, because
+/// the output can be a thousand times as large.
 const INFLATE_BYTES: usize = 4 << 10;
 
 /// An object, and the index in its name.
@@ -40,7 +41,8 @@ pub type Segments = Peekable<BoxStream<'static, Result<Indexed, objects::Error>>
 pub(crate) struct LastEntry {
     pub term: u64,
     pub index: u64,
-    /// When it, or the last entry before it with a command, was proposed, as Unix time.
+    /// When the entry was proposed, as Unix time. An entry without a command has the time of the last entry with a
+    /// command.
     pub time: Duration,
 }
 
@@ -54,9 +56,9 @@ pub struct Timeline {
     pub bases: Vec<Indexed>,
     /// Older base backups that are kept without their log, oldest first.
     pub kept: Vec<Indexed>,
-    /// Markers of the base backups that a replay has reproduced.
+    /// Markers of the base backups that `-prove` has reproduced by a replay.
     pub(crate) proofs: Vec<Indexed>,
-    /// Base backups that are no longer offered. Only retention lists them.
+    /// Expired base backups in their grace period, which new restores don't use. Only retention lists them.
     pub(crate) retired: Vec<Indexed>,
     /// The first entry of a segment that is known to exist, even if listings don't show it yet.
     pub(crate) known_segment: Option<u64>,
@@ -81,12 +83,14 @@ pub(crate) fn base_name(directory: &str, index: u64) -> String {
     format!("{directory}base/{index:020}.sqlite.gz")
 }
 
-/// Returns the name of the root of a base backup of pages. It has the times, so that a restore finds its base backup with a listing.
+/// Returns the name of the root of a base backup of pages. The name contains the times, so that a restore can choose
+/// its base backup from a listing alone.
 pub(crate) fn root_name(directory: &str, base: &BaseBackup) -> String {
     format!("{directory}base/{:020}.{}.{}.root.gz", base.index, base.time.as_millis(), base.latest.as_millis())
 }
 
-/// Returns [`BaseBackup::time`] and [`BaseBackup::latest`] from the name of a root. `None`: it names something else.
+/// Returns [`BaseBackup::time`] and [`BaseBackup::latest`] from the name of a root, or `None` if `name` isn't the name
+/// of a root.
 pub(crate) fn times(name: &str) -> Option<(Duration, Duration)> {
     let (time, latest) = objects::split(name).1.strip_suffix(".root.gz")?.split_once('.')?.1.split_once('.')?;
     Some((Duration::from_millis(time.parse().ok()?), Duration::from_millis(latest.parse().ok()?)))
@@ -102,12 +106,12 @@ pub(crate) fn directory_of(name: &str) -> &str {
     objects::split(objects::split(name).0.trim_end_matches('/')).0
 }
 
-/// Splits the directory of a timeline into that of the archive, and `CLUSTER/TIMELINE/`.
+/// Splits the directory of a timeline into the directory of the archive, and `CLUSTER/TIMELINE/`.
 pub(crate) fn split_directory(directory: &str) -> (&str, &str) {
     directory.split_at(directory.rmatch_indices('/').nth(2).map_or(0, |(at, _)| at + 1))
 }
 
-/// Whether a text can be the id of a cluster or of a timeline.
+/// Whether a string can be the id of a cluster or of a timeline.
 pub(crate) fn is_id(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric())
 }
@@ -184,7 +188,7 @@ impl Timeline {
         Self { directory: directory.into(), name, bases, kept, proofs, retired, known_segment: None }
     }
 
-    /// Looks up the timeline in `directory`. One that doesn't exist has no base backups.
+    /// Looks up the timeline in `directory`. If it doesn't exist, the result has no base backups.
     pub(crate) async fn open(bucket: &dyn Bucket, directory: &str) -> Result<Self, Error> {
         let list = |kind| list_kind(bucket, directory, kind);
         let (bases, kept, proofs) = try_join3(list("base"), list("kept"), list("proof")).await?;
@@ -196,7 +200,7 @@ impl Timeline {
         self.bases.iter().chain(&self.kept).chain(&self.retired)
     }
 
-    /// Returns their names, relative to the timeline's directory.
+    /// Returns the names of all its roots, relative to the timeline's directory.
     pub(crate) fn root_names(&self) -> impl Iterator<Item = String> {
         self.roots().map(|(_, root)| root.name[self.directory.len()..].into())
     }
@@ -222,8 +226,9 @@ impl Timeline {
         }
     }
 
-    /// Adds the base backups that the manifest has `recorded`, but a listing hasn't shown. A kept one is added even if it is missing,
-    /// so that its loss is reported: unlike the others, no log leads to its state.
+    /// Adds the base backups that the manifest has `recorded`, but a listing hasn't shown. A kept base backup is added
+    /// even if it is missing, so that its loss is reported. Unlike the others, its state can't be reached by replaying
+    /// the log from an older base backup.
     pub(crate) async fn add_recorded(&mut self, bucket: &dyn Bucket, recorded: Self) -> Result<(), Error> {
         self.known_segment = recorded.known_segment;
         let is_listed = |index: &u64| self.bases.iter().chain(&self.kept).any(|(listed, _)| listed == index);
@@ -246,10 +251,11 @@ impl Timeline {
         older.filter_map(|base| Some((base, (base.0, times(&base.1.name)?.0))))
     }
 
-    /// Returns the segments that have the entries from `index` on. Some others may come before them.
+    /// Returns the segments that have the entries from `index` on. The stream may begin with some earlier segments.
     pub fn segments(&self, bucket: &dyn Bucket, index: u64) -> Segments {
-        // A segment is closed before each base backup is uploaded. So an entry after two base backups is in a segment that begins after
-        // the older one.
+        // The listing starts at the second base backup before `index`. That is early enough: a segment is closed before
+        // each base backup is uploaded, so an entry after two base backups is in a segment that begins after the older
+        // of the two.
         let before = self.bases.iter().rev().filter(|(base, _)| *base < index).nth(1).map_or(0, |(base, _)| *base);
         let listed = bucket.list_under(&format!("{}log/", self.directory), &segment_name(&self.directory, before));
         indexed(listed).peekable()
@@ -272,7 +278,7 @@ impl Timeline {
         found
     }
 
-    /// Returns the time up to which the timeline was proved.
+    /// Returns the time up to which `-prove` has verified the timeline.
     pub(crate) async fn proved(&self, bucket: &dyn Bucket) -> Option<Duration> {
         let (proved, _) = self.proofs.last()?;
         let (_, base) = self.bases.iter().find(|(base, _)| base == proved)?;
@@ -298,13 +304,14 @@ pub(crate) fn indexed(listing: Listing) -> BoxStream<'static, Result<Indexed, ob
     listing.try_filter_map(indexed).boxed()
 }
 
-/// Returns the first bytes of a base backup: an empty gzip file with the description in its header. The database follows as a
-/// second gzip file, and programs that unpack both see only the database.
+/// Returns the first bytes of a whole base backup: an empty gzip member with the description in its header. The
+/// database follows as a second gzip member, so programs that decompress the object see only the database.
 pub(crate) fn head(base: &BaseBackup) -> Vec<u8> {
     encoder(&base.encode()).finish().expect("writing to memory can't fail")
 }
 
-/// Returns the encoder for a segment. `number` is one higher than that of the segment before (see [`super::spans`]).
+/// Returns the encoder for a segment. `number` is one higher than the number of the previous segment (see
+/// [`super::spans`]).
 pub(crate) fn segment_encoder(number: u64) -> GzEncoder<Vec<u8>> {
     encoder(&number.to_le_bytes())
 }
@@ -333,7 +340,7 @@ pub(crate) async fn times_of(bucket: &dyn Bucket, name: &str) -> Result<(Duratio
     }
 }
 
-/// Reads the number of a segment. Older versions gave none.
+/// Reads the sequence number of a segment. Returns `None` for segments of older releases, which have none.
 pub(crate) async fn number(bucket: &dyn Bucket, name: &str) -> Result<Option<u64>, Error> {
     Ok(read_header(bucket, name).await?.and_then(|number| Some(u64::from_le_bytes(*number.first_chunk()?))))
 }
@@ -372,7 +379,7 @@ pub(crate) struct SegmentReader {
     /// Downloaded bytes that aren't decompressed yet, and how many of them are decompressed at once.
     compressed: Bytes,
     step_bytes: usize,
-    /// `None` after the end.
+    /// `None` after the end of the segment.
     gunzip: Option<MultiGzDecoder<Vec<u8>>>,
     decoder: Decoder,
 }
@@ -404,7 +411,8 @@ impl SegmentReader {
         self.decoder.outcome()
     }
 
-    /// Reads the whole segment, and returns its last entry. `before` is that of an earlier segment.
+    /// Reads the whole segment, and returns its last entry. `before` is the last entry of an earlier segment, whose
+    /// time is used if no entry of this segment has a time.
     pub(crate) async fn last(mut self, before: Option<LastEntry>) -> Result<LastEntry, Error> {
         let mut last = None;
         while let Some(entry) = self.next().await? {

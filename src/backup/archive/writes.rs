@@ -13,10 +13,11 @@ use rqlite_net::objects::{Bucket, ListedObject, Location};
 use rqlite_store::archive::Archived;
 use rqlite_store::writes::Outcome;
 
-/// Number of segment names that are cached, so that not each segment needs a new listing.
+/// Number of segment names that are cached, so that one listing serves many segments.
 const SEGMENTS_MAX: usize = 256;
 
-/// By how much the clocks of two leaders may differ. Entries that are a little out of order are found all the same.
+/// By how much the clocks of two leaders may differ. Entries whose times are out of order by less than this are still
+/// found.
 pub const LEADER_CLOCK_SKEW: Duration = Duration::from_secs(60);
 
 /// A cursor that moves backwards through the archive.
@@ -25,7 +26,7 @@ pub struct ArchiveCursor {
     location: Location,
     cluster_id: String,
     timeline: Timeline,
-    /// Segments before this entry are still to come.
+    /// The segments before this entry haven't been returned yet.
     end: u64,
     /// If set, only entries from before this time are wanted.
     until: Option<Duration>,
@@ -34,7 +35,7 @@ pub struct ArchiveCursor {
 }
 
 impl ArchiveCursor {
-    /// Begins before the entry at `end` of the timeline `name`. May leave out what is from after `until`.
+    /// Opens a cursor just before the entry at `end` of the timeline `name`. It may skip entries from after `until`.
     pub async fn open(
         archiver: &Archiver,
         cluster_id: &str,
@@ -100,7 +101,8 @@ impl ArchiveCursor {
     /// Moves `end` to the first segment that has only entries from after `until`, without reading all segments.
     async fn skip(&mut self) -> Result<(), Error> {
         let Some(until) = self.until else { return Ok(()) };
-        // What was in the store before that time was also written before it.
+        // An object that the object store received before `until` contains only entries from before `until`, so the
+        // search starts at the newest such base backup.
         let is_before = |(_, object): &&Indexed| object.written < until;
         let base = self.timeline.bases.iter().rev().find(is_before).map_or(0, |(index, _)| *index);
         let mut segments = self.timeline.segments(&*self.bucket, base + 1);
@@ -120,7 +122,7 @@ impl ArchiveCursor {
     }
 }
 
-/// Reads the entries of a segment. Large commands are cut off.
+/// Reads the entries of a segment. Large commands are truncated.
 pub struct TruncatedEntries {
     reader: SegmentReader,
     /// What follows from this entry on is left out.

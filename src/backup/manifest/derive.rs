@@ -1,11 +1,12 @@
-//! Makes a manifest for a store that has none, from its listings, its metadata and the times in its objects.
+//! Derives a manifest for an object store that has none, from its listings, its metadata and the times in its objects.
 //!
-//! Every cluster that ever had these settings has left its log archive there: predecessors, copies for tests, and the successor of a lost
-//! cluster, which makes its first full backup only after five minutes. The newest full backup identifies the current cluster. Another one
-//! replaces it only if it was recovered from that cluster's very last state. Whatever is doubtful becomes an open claim, so that a
-//! recovery asks the operator.
+//! Every cluster that ever had these settings has left its log archive there: predecessors, test copies, and the
+//! successor of a lost cluster, which makes its first full backup only after five minutes. The newest full backup
+//! identifies the current cluster. Another cluster counts as current instead only if it was recovered from that
+//! cluster's very last state. Every doubtful case becomes an open claim, so that a recovery asks the operator.
 //!
-//! Times come from the nodes' clocks wherever possible. Those of the store say when an object was copied there, in any order.
+//! Times come from the nodes' clocks wherever possible. The object store's times are less reliable: in a copy of a
+//! bucket, they only say when each object was copied, which happens in any order.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,15 +26,16 @@ use crate::recovery::tail::{self, TimelineEnd};
 use rqlite_net::objects::{self, Bucket, split};
 use rqlite_store::archive::BaseBackup;
 
-/// A cluster that has left something in the store. Its objects may be unreadable.
+/// A cluster that has left something in the object store. Its objects may be unreadable.
 struct Cluster {
     id: String,
     timelines: Vec<Timeline>,
-    /// The timelines that may be its newest one. There are several if copies of one disk have run side by side.
+    /// The ends of the timelines that may be the cluster's newest. There are several if copies of one disk have run
+    /// side by side.
     ends: Vec<TimelineEnd>,
     /// Whether another cluster owns the prefix, so that this one's full backups go to `NAME.CLUSTER`.
     has_moved: bool,
-    /// The oldest readable base backup in its first timeline, which shows what it started from.
+    /// The oldest readable base backup in the cluster's first timeline, which shows what the cluster started from.
     first_base: Result<BaseBackup, Error>,
 }
 
@@ -41,7 +43,7 @@ struct Cluster {
 pub(crate) async fn derive(bucket: &dyn Bucket, settings: &Restore) -> Result<Manifest, RestoreError> {
     let name = settings.location.name();
     let backup = match full_backup::find(bucket, settings).await {
-        // A recovery reports these itself.
+        // The recovery reports these errors itself, when it looks for the full backup.
         Err(RestoreError::Ambiguous(_) | RestoreError::Read(Error::Store(objects::Error::Forbidden(_)))) => None,
         backup => backup?,
     };
@@ -57,7 +59,8 @@ pub(crate) async fn derive(bucket: &dyn Bucket, settings: &Restore) -> Result<Ma
     let has_archive = |id: &String| clusters.iter().any(|cluster| cluster.id == *id);
     let owner = maker.clone().or(heartbeat.cluster.clone().filter(has_archive));
     if let Some((owner, backup)) = owner.as_ref().zip(backup.as_ref()) {
-        // If the object names no cluster, the record doesn't fit it. A recovery then sees that it was replaced.
+        // If the object's labels name no cluster, the record is left empty, so that it doesn't match the object. A
+        // recovery then concludes that the backup was replaced.
         let record = if maker.is_some() {
             backup.record()
         } else {
@@ -77,7 +80,7 @@ pub(crate) async fn derive(bucket: &dyn Bucket, settings: &Restore) -> Result<Ma
     let newest = loop {
         let last = lineage.last().expect("it begins with one");
         let newest = Newest::of(backup.clone(), last.ends.last().cloned());
-        // A cluster that began while the one before was still running is a copy for tests.
+        // A cluster that began while the previous cluster was still running is a test copy, and not a successor.
         let succeeds = |other: &Cluster| {
             let base = other.first_base.as_ref().ok().filter(|_| !other.has_moved);
             base.is_some_and(|base| base.time >= heartbeat.of(&last.id) && newest.is_origin(base.origin()))
@@ -114,7 +117,8 @@ impl Cluster {
         Self { id, timelines: Vec::new(), ends: Vec::new(), has_moved: false, first_base }
     }
 
-    /// Returns the clusters that have written the `listed` timelines, the oldest first. `name` is that of the full backups.
+    /// Returns the clusters that have written the `listed` timelines, the oldest first. `name` is the name of the full
+    /// backups.
     async fn all(
         bucket: &dyn Bucket,
         name: &str,
@@ -151,7 +155,7 @@ impl Cluster {
         self.ends.iter().map(TimelineEnd::ended).max().unwrap_or_default()
     }
 
-    /// Returns when its last object was written, by the store's clock.
+    /// Returns when its last object was written, by the object store's clock.
     fn written(&self) -> Duration {
         self.ends.iter().map(|end| end.written).max().unwrap_or_default()
     }
@@ -160,13 +164,14 @@ impl Cluster {
         self.first_base.as_ref().map_or("", BaseBackup::origin)
     }
 
-    /// Decides whether this cluster may have replaced the `current` one, which ran until `alive`, and whose last object was `written` at
-    /// that time of the store.
+    /// Decides whether this cluster may have replaced the `current` one. `alive` is the last time at which the current
+    /// cluster is known to have run, and `written` is when its last object was written, by the object store's clock.
     fn standing(&self, current: &Self, alive: Duration, written: Duration) -> Standing {
         let ended = self.ended();
         let fork = Origin::parse(current.origin()).end;
         if let Some((timeline, index)) = fork.filter(|(name, _)| self.timelines.iter().any(|own| own.name == *name)) {
-            // The predecessor may only have been down, and have outlived what was recovered from it.
+            // This cluster is the predecessor of the current one. It may only have been down temporarily, and have kept
+            // running after the cluster that was recovered from it had ended.
             let has_gone_on = self.ends.iter().any(|end| end.timeline.name != timeline || end.highest > index);
             return if has_gone_on && ended > alive { Standing::Claiming } else { Standing::Former };
         }
@@ -220,7 +225,7 @@ impl Cluster {
 pub(crate) struct StoredHeartbeat {
     pub cluster: Option<String>,
     pub timeline: Option<String>,
-    /// Differs each time that it is written.
+    /// Differs each time that the heartbeat is written.
     pub nonce: Option<String>,
     time: Option<Duration>,
 }
@@ -241,14 +246,14 @@ impl StoredHeartbeat {
 
     async fn read(bucket: &dyn Bucket, name: &str) -> Result<Self, Error> {
         let mut heartbeat = Self::head(bucket, name).await?;
-        // Older versions note no time.
+        // Older releases put no time into the heartbeat, so the object store's time is used.
         if heartbeat.cluster.is_some() && heartbeat.time.is_none() {
             heartbeat.time = Self::written(bucket, name).await?;
         }
         Ok(heartbeat)
     }
 
-    /// Returns when the heartbeat was written, by the store's clock, if there is one.
+    /// Returns when the heartbeat was written, by the object store's clock, if there is one.
     async fn written(bucket: &dyn Bucket, name: &str) -> Result<Option<Duration>, Error> {
         let heartbeat = heartbeat_name(name);
         let listed: Vec<_> = match bucket.list_under(split(&heartbeat).0, "").try_collect().await {

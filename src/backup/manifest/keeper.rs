@@ -1,7 +1,8 @@
 //! Keeps the manifest up to date while this node leads.
 //!
-//! Every update reads the newest manifest, states all that this leader knows about its own line, and writes the result if that differs.
-//! So an update that was lost, or a manifest that somebody has removed, is made good by the next one.
+//! Every update reads the newest manifest, adds everything that this leader knows about its own line, and writes the
+//! result if it differs. The next update therefore repairs an update that was lost, and recreates a manifest that
+//! somebody has removed.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,25 +28,26 @@ use rqlite_base::world::World;
 use rqlite_net::objects::{Bucket, Condition, Error, Http};
 use rqlite_store::Store;
 
-/// How often an update begins again because another cluster has written the manifest meanwhile.
+/// Maximum number of attempts at an update. An attempt fails if another cluster has written the manifest meanwhile.
 const ATTEMPTS_MAX: usize = 5;
 
 /// Longest time between two reads of the manifest by an idle leader. A rival's claim must be answered well within [`LOST_AFTER`].
 const IDLE_INTERVAL_MAX: Duration = Duration::from_secs(180);
 
-/// A cluster that is running writes its heartbeat, and a rival its claim, at least once a minute. After this time without one, it has stopped.
+/// A running cluster writes its heartbeat, and a running rival its claim, at least once a minute. A cluster that has
+/// been silent for this long has stopped.
 const SILENCE: Duration = Duration::from_secs(90);
 
-/// After the account was refused a manifest, the leader does without one for this long.
+/// After the object store has denied access to the manifest, the leader works without a manifest for this long.
 const FORBIDDEN_PAUSE: Duration = Duration::from_secs(600);
 
-/// See the module documentation. Full backups and the log archive share one.
+/// Updates the manifest; see the module documentation. Full backups and the log archive share one `Keeper`.
 pub(crate) struct Keeper {
     world: World,
     store: Store,
     http: Http,
     settings: config::Backup,
-    /// That of the full backups, which knows who has the prefix.
+    /// The status of the full backups, which says whether this cluster owns the backup prefix.
     health: Arc<Mutex<Health>>,
     facts: Mutex<Facts>,
     /// Held during an update.
@@ -54,7 +56,7 @@ pub(crate) struct Keeper {
     pub(crate) twin_found: Notify,
 }
 
-/// What this process knows.
+/// What this process knows about its own line, and writes into the manifest.
 #[derive(Clone, Default)]
 struct Facts {
     timeline: Option<OwnTimeline>,
@@ -71,7 +73,7 @@ struct Facts {
 #[derive(Clone, Default)]
 pub(crate) struct OwnTimeline {
     pub name: String,
-    /// The first entry that this process has archived in it; 0 if it has begun the timeline.
+    /// The first entry that this process has archived in the timeline; 0 if this process has begun the timeline.
     pub from: u64,
     /// The timeline before it, and the last entry that the two share. Empty if there is none.
     pub previous: (String, u64),
@@ -83,7 +85,7 @@ pub(crate) struct OwnTimeline {
 
 #[derive(Clone)]
 pub(crate) struct OwnBase {
-    /// Its root, relative to the timeline's directory.
+    /// The base backup's root, relative to the timeline's directory.
     pub root: String,
     /// See [`Line::reached`] and [`Line::segment`].
     pub reached: u64,
@@ -96,31 +98,32 @@ pub(crate) struct Known {
     pub manifest: Arc<Manifest>,
     /// The position of this cluster's line, if it has one.
     pub own: Option<usize>,
-    /// Whether the store has this manifest. Otherwise only this process does.
+    /// Whether this manifest is in the object store. Otherwise it exists only in this process's memory.
     pub is_stored: bool,
 }
 
 #[derive(Default)]
 struct Source {
-    /// The manifest from which the next update begins, unless the store has another one.
+    /// The manifest from which the next update begins, unless the object store has another one.
     manifest: Option<Manifest>,
-    /// Its version in the store.
+    /// The version of that manifest in the object store.
     version: Option<String>,
     forbidden_at: Option<Instant>,
-    /// While this line isn't current: what the owner's heartbeat has shown.
+    /// What the owner's heartbeat has shown. It is watched until this line is current and has owned the prefix.
     watch: Option<OwnerWatch>,
-    /// While a line [contests](Manifest::contesting) this one: when it was last seen running, and this cluster's last change then.
+    /// While another line [contests](Manifest::contesting) this one: that line's `ended_ms`, when this node first saw
+    /// that value, and this cluster's last change at that time.
     contest: Option<(u64, Instant, (u64, u64))>,
 }
 
-/// When the current cluster was last known to be running, by both of this node's clocks. Either may show that a long time has passed:
-/// the monotonic one stands still while a machine is suspended.
+/// Tracks when the current cluster was last known to be running, by this node's monotonic clock and by its wall clock.
+/// Either clock may show that a long time has passed: the monotonic clock stands still while a machine is suspended.
 struct OwnerWatch {
     nonce: Option<String>,
     has_changed: bool,
     looked_at: (Instant, Duration),
     alive_at: (Instant, Duration),
-    /// When this node has last noticed a sign of life. That may be long after `alive_at`.
+    /// When this node has last noticed a new heartbeat or an answer. That may be long after `alive_at`.
     noticed_at: Instant,
 }
 
@@ -158,12 +161,12 @@ impl Keeper {
         }
     }
 
-    /// Notes that it doesn't any more.
+    /// Notes that this node's log no longer continues the timeline.
     pub(crate) fn forget_timeline(&self) {
         self.facts.lock().timeline = None;
     }
 
-    /// Notes a later base backup of that timeline.
+    /// Notes a new base backup in the timeline that this node continues.
     pub(crate) fn note_base(&self, base: OwnBase) {
         if let Some(timeline) = &mut self.facts.lock().timeline {
             timeline.base = Some(base);
@@ -174,9 +177,10 @@ impl Keeper {
         self.facts.lock().backup = Some(backup);
     }
 
-    /// Records that this leader stops. A rival that makes a claim after that has run last, which would otherwise take minutes to show.
+    /// Records in the manifest that this leader is shutting down. If a rival makes a claim after that, a recovery knows
+    /// at once that the rival has run last. Without this record, that would take minutes to show.
     ///
-    /// The manifest is read anew, because a rival may have appeared since this leader has last looked.
+    /// The manifest is read again, because a rival may have appeared since this leader has last read it.
     pub(crate) async fn record_stop(&self) {
         if self.store.is_leader() && self.standing().is_some() {
             self.facts.lock().is_stopping = true;
@@ -189,10 +193,11 @@ impl Keeper {
         self.facts.lock().known.clone()
     }
 
-    /// Whether this leader still has to record that it writes its timeline, or has to renew its claim because it `has_writes` to upload.
+    /// Whether the manifest should be updated before the next upload: this leader hasn't recorded yet that it writes
+    /// its timeline, or it `has_writes` to upload and must renew its claim.
     pub(crate) fn is_due(&self, has_writes: bool) -> bool {
         let facts = self.facts.lock().clone();
-        // After a failure, the attempts would delay each upload. They are left to `watch`.
+        // After a failed update, retrying here would delay each upload, so the retries are left to `watch`.
         let is_recorded = facts.recorded_in == Some(self.store.leadership().term()) || facts.error.is_some();
         // Until a line has owned the prefix, its predecessor can become current again at any time, and this leader wouldn't know.
         let is_settled = |line: &Line| line.standing == Standing::Current && line.has_owned;
@@ -212,7 +217,8 @@ impl Keeper {
         self.health.lock().heartbeat.as_ref().is_some_and(|heartbeat| heartbeat.name == self.settings.location.name())
     }
 
-    /// Reads the manifest in each `interval`, to answer claims or to renew its own. Never returns.
+    /// Updates the manifest in each `interval`, to answer the claims of rivals or to renew this cluster's own claim.
+    /// Never returns.
     pub(crate) async fn watch(&self, interval: Duration) {
         let mut pace = Pace::new(&self.store, interval, IDLE_INTERVAL_MAX);
         loop {
@@ -228,7 +234,7 @@ impl Keeper {
         }
     }
 
-    /// Updates the manifest. A failure only shows in health, and the update is repeated later.
+    /// Updates the manifest. A failure is only reported as a health problem, and the update is retried later.
     pub(crate) async fn try_update(&self) {
         drop(self.update(&|_| ()).await);
     }
@@ -281,7 +287,8 @@ impl Keeper {
         let condition = self.refresh(&*bucket, source).await?;
         let before = source.manifest.clone().unwrap_or_default();
         let mut manifest = before.clone();
-        // This confirms the leadership after the manifest was read. So a deposed leader's write either comes first, or fails its condition.
+        // This confirms the leadership after the manifest was read. A deposed leader's write therefore either comes
+        // before its successor's write, or fails its condition.
         let (state, origin) = self.store.backups().state(QUORUM_TIMEOUT).await?.ok_or(Failure::Early)?;
         let term = self.store.leadership().term();
         let facts = self.facts.lock().clone();
@@ -310,7 +317,7 @@ impl Keeper {
         let own = self.own_line(&manifest, &facts, &cluster);
         let mut now = self.facts.lock();
         if let Some(timeline) = now.timeline.as_mut().filter(|_| own.is_some() && is_stored) {
-            // Retention may move this root, so it must not be recorded again.
+            // The root is recorded now. Retention may move it later, so later updates must not add its old name again.
             let recorded = facts.timeline.as_ref().and_then(|timeline| timeline.base.as_ref());
             timeline.base.take_if(|base| recorded.is_some_and(|recorded| recorded.root == base.root));
         }
@@ -320,7 +327,8 @@ impl Keeper {
         Ok(Known { manifest: Arc::new(manifest), own, is_stored })
     }
 
-    /// Makes `source` the manifest that the store has. Returns the condition for replacing it, or `None` if none is to be written.
+    /// Brings `source` up to date with the stored manifest. Returns the condition for replacing the stored manifest, or
+    /// `None` if no manifest is to be written.
     async fn refresh(&self, bucket: &dyn Bucket, source: &mut Source) -> Result<Option<Condition>, Failure> {
         let is_forbidden = source.forbidden_at.is_some_and(|at| at.elapsed() < FORBIDDEN_PAUSE);
         let capabilities = self.health.lock().capabilities;
@@ -331,12 +339,13 @@ impl Keeper {
             source.manifest.get_or_insert_default();
             return Ok(None);
         }
-        // One that was only in memory lacks the other lines.
+        // A manifest that existed only in memory lacks the lines of other clusters, so it is discarded.
         source.manifest.take_if(|manifest| manifest.location.is_empty() && source.version.is_none());
         let name = self.settings.location.name();
         let found = match bucket.head(&manifest_name(name)).await {
             Err(Error::Forbidden(why)) if source.version.is_some() => return Err(Error::Forbidden(why).into()),
-            // S3 also answers this if there is no manifest and the account may not list objects. If there is one, the write fails.
+            // S3 also answers "forbidden" if there is no manifest and the account may not list objects. It is safe to
+            // assume that there is none: if there is one, the conditional write fails.
             Err(Error::Forbidden(_)) if capabilities.is_some_and(|found| found.is_conditional) => None,
             Err(Error::Forbidden(why)) => {
                 self.do_without(source, &why);
@@ -357,7 +366,8 @@ impl Keeper {
                 }
                 Ok(None) => condition = Condition::Absent,
                 Err(error @ (fetch::Error::Damaged(_) | fetch::Error::Store(Error::Cold(_)))) => {
-                    // It may be that of another cluster, which has other keys.
+                    // The manifest may belong to another cluster that uses other keys. Only the owner of the prefix
+                    // replaces it.
                     if !self.owns_prefix() {
                         source.manifest.get_or_insert_default();
                         return Ok(None);
@@ -395,7 +405,8 @@ impl Keeper {
         verified.or_else(|| manifest.last_of(cluster))
     }
 
-    /// Writes what this leader knows into the `manifest`. `own` is its cluster, and what that was loaded from.
+    /// Writes what this leader knows into the `manifest`. `cluster` is this leader's cluster, and `loaded` is the
+    /// [`Origin`] of its database.
     async fn state_facts(
         &self,
         bucket: &dyn Bucket,
@@ -408,7 +419,8 @@ impl Keeper {
         let last = manifest.last_of(cluster);
         let found = timeline.map_or(last, |timeline| manifest.position(cluster, &timeline.name));
         if found.is_none() && timeline.is_none() && facts.backup.is_none() {
-            // A recovery must not be sent to a line of which the store has nothing.
+            // No line is added before something was uploaded, because a recovery must not choose a line that has no
+            // objects.
             return Ok(());
         }
         let process = self.store.members().identity().hello().run;
@@ -420,7 +432,8 @@ impl Keeper {
             None => {
                 let previous = timeline.map(|timeline| timeline.previous.clone()).filter(|(name, _)| !name.is_empty());
                 let origin = match (previous, last.map(|last| &manifest.lines[last])) {
-                    // A rival differs from the current line in the same way as before.
+                    // A rival that begins a new timeline keeps its origin, because it still diverges from the current
+                    // line at the same point.
                     (_, Some(last)) if last.standing != Standing::Current && last.writer == process => {
                         last.origin.clone()
                     }
@@ -439,7 +452,8 @@ impl Keeper {
         if let Some(backup) = &facts.backup {
             manifest.record_backup(cluster, backup);
         }
-        // Without a rival this would mean nothing, and would cost two more writes of the manifest for each restart.
+        // Without a rival, a shutdown tells a recovery nothing, and recording it would cost two more writes of the
+        // manifest for each restart.
         let has_stopped =
             facts.is_stopping && (manifest.has_rival() || manifest.lines[own].standing != Standing::Current);
         manifest.lines[own].has_stopped = has_stopped;
@@ -479,7 +493,8 @@ impl Keeper {
         }
         let encrypt_to = self.settings.location.encrypt_to();
         if line.keys.last().map_or(&[][..], |last| &last.encrypt_to) != encrypt_to {
-            // Another leader, with other keys, may have come after this process began.
+            // If the last key period doesn't begin before this process's first entry, another leader with other keys
+            // has written in between. The new period then begins after what the timeline has reached.
             let is_first = line.keys.last().is_none_or(|last| last.from < timeline.from);
             let from = if is_first { timeline.from } else { line.reached + 1 };
             line.keys.push(KeyPeriod { from, encrypt_to });
@@ -501,7 +516,8 @@ impl Keeper {
         }
         let archive = timelines::root(&self.settings.location);
         let end = Newest::recorded(bucket, &archive, manifest, current).await?;
-        // An earlier leader may have recorded a first base backup, and have ended before the cluster learned of it.
+        // An earlier leader of this cluster may have recorded a first base backup, and have stopped before it committed
+        // the timeline's name. That line is continued if this node's log has its last entry.
         let only_base = end.tail.as_ref().filter(|tail| tail.cluster == cluster && tail.last_segment.is_none());
         Ok(match only_base.and_then(|tail| tail.last.as_ref().ok()) {
             Some(last) if self.store.archive().has_entry(last.term, last.index).await => true,
@@ -509,8 +525,9 @@ impl Keeper {
         })
     }
 
-    /// Looks at the ownership heartbeat for a `line` that isn't current, or is so only because it has continued another one. If that is
-    /// another cluster's, returns its id and the nonce.
+    /// Checks the ownership heartbeat, and adds the result to `evidence`. This is for a `line` that isn't current, or
+    /// is current only because it has continued another line. If the heartbeat belongs to another cluster, returns that
+    /// cluster's id and the nonce.
     async fn watch_owner(
         &self,
         bucket: &dyn Bucket,
@@ -520,7 +537,7 @@ impl Keeper {
     ) -> Result<Option<(String, String)>, Failure> {
         let heartbeat = StoredHeartbeat::head(bucket, self.settings.location.name()).await?;
         let is_foreign = heartbeat.cluster.as_ref().is_some_and(|owner| *owner != line.cluster);
-        // The prefix may have been taken over while this cluster couldn't reach the store.
+        // The prefix may have been taken over while this cluster couldn't reach the object store.
         evidence.owns_prefix &= !is_foreign;
         let now = (Instant::now(), self.world.clock.unix_now());
         let nonce = heartbeat.nonce;
@@ -533,7 +550,8 @@ impl Keeper {
         });
         let has_changed = nonce.is_some() && nonce != watch.nonce;
         if has_changed || line.standing == Standing::Answered {
-            // That has happened at some time since the last look.
+            // The current cluster was running at some time since the previous check, so only that earlier time is
+            // certain.
             watch.alive_at = watch.looked_at;
             watch.noticed_at = now.0;
         }
@@ -548,8 +566,9 @@ impl Keeper {
 }
 
 impl Source {
-    /// Ends the contest of a line that has fallen silent, once clients have written to the current cluster since. That shows which of the
-    /// two is production. `changed` is the term and index of the current cluster's last change.
+    /// Resolves the doubt about a contesting line once that line has been silent for a while and clients have written
+    /// to the current cluster since. These writes show that the current cluster is production. `changed` is the term
+    /// and index of the current cluster's last change.
     fn settle_contest(&mut self, manifest: &mut Manifest, changed: (u64, u64)) {
         let is_contesting = |line: &&mut Line| line.may_be_successor && line.standing != Standing::Current;
         let Some(line) = manifest.lines.iter_mut().find(is_contesting) else { return };

@@ -1,16 +1,18 @@
-//! The manifest: one small object that says which state in a store is the newest, and which backups exist.
+//! The manifest: one small object that says which state in an object store is the newest, and which backups exist.
 //!
-//! Listings can lag, clocks can be wrong, and a copy of a bucket may lose all metadata. So none of these decides what a recovery takes,
-//! or what retention may remove. The leaders record it instead, with conditional writes, after the objects that they name.
+//! Listings can lag, clocks can be wrong, and a copy of a bucket may lose all metadata. None of these can therefore
+//! decide what a recovery takes, or what retention may remove. Instead, the leaders record these facts in the manifest.
+//! They write it conditionally, and only after the objects that it names.
 //!
-//! A *line* is what one cluster has written without a break: a timeline of the log archive, or only full backups. Exactly one line is
-//! current. The others are its predecessors, or *rivals*: clusters that use the same settings at the same time.
+//! A *line* is the manifest's record of what one cluster has written without a break: a timeline of the log archive, or
+//! only full backups. Exactly one line is *current*, and a recovery takes that line. The others are its predecessors,
+//! or *rivals*: clusters that use the same settings at the same time.
 //!
 //! - [`standing`] has the rules by which a line becomes current, or a rival.
-//! - [`keeper`] applies them on the leader, and writes the manifest.
-//! - [`derive`] makes a manifest for a store that has none, because earlier releases have written it.
+//! - [`keeper`] applies these rules on the leader, and writes the manifest.
+//! - [`derive`] makes a manifest for an object store that has none, because only earlier releases have written to it.
 //!
-//! It is encrypted like all other objects. `docs/reference/archive-format.md` describes its fields.
+//! The manifest is encrypted like all other objects. `docs/reference/archive-format.md` describes its fields.
 
 pub(crate) mod derive;
 pub(crate) mod keeper;
@@ -39,9 +41,9 @@ const BYTES_MAX: u64 = 64 << 20;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Manifest {
     pub format: u32,
-    /// Where it was written. If it is read somewhere else, that store is a copy.
+    /// The location where the manifest was written. If it is read from another location, that bucket is a copy.
     pub location: String,
-    /// Those that have been current are in the order in which they became so.
+    /// The lines that are or have been current are in the order in which they became current.
     pub lines: Vec<Line>,
     /// The newest full backup of each cluster, by the cluster's id.
     pub backups: BTreeMap<String, BackupRecord>,
@@ -54,40 +56,47 @@ pub(crate) struct Line {
     /// Empty if the cluster makes only full backups.
     pub timeline: String,
     pub standing: Standing,
-    /// The state that it began with, as the text of an [`identity::Origin`]. Empty if it began without data.
+    /// The state that the line began with, as an [`identity::Origin`] formatted as a string. Empty if it began without
+    /// data.
     pub origin: String,
-    /// Whether it is or was current, and wasn't found to be a copy for tests afterwards.
+    /// Whether the line is or was current. This is reset if it later turns out to be a test copy.
     pub was_current: bool,
-    /// Whether its leader has ever owned the backup prefix.
+    /// Whether the line's leader has ever owned the backup prefix.
     pub has_owned: bool,
-    /// Whether it is known to have run at the same time as the current line.
+    /// Whether the line's cluster is known to have run at the same time as the current line's cluster.
     pub ran_beside: bool,
-    /// The nonce of the ownership heartbeat when it began, if another cluster had that.
+    /// The nonce of the ownership heartbeat when the line began, if another cluster was writing that heartbeat. If the
+    /// nonce changes later, that cluster is still running.
     pub heartbeat: String,
-    /// Whether its predecessor has come back, and may have been down when this line began. Then nobody knows which one is production.
+    /// Whether the line's predecessor has come back, but may have been down when this line began. This line may then be
+    /// its intended replacement, and it is unknown which of the two is production.
     pub may_be_successor: bool,
-    /// Whether its last leader was told to stop, and none has followed. It is recorded only while there is a rival.
+    /// Whether the line's last leader was shut down, and no other leader has followed. This is recorded only while
+    /// there is a rival.
     pub has_stopped: bool,
-    /// When another line has replaced it, or has last answered its claim, in milliseconds since 1970.
+    /// When another line has replaced this line, or has last answered its claim, in milliseconds since 1970.
     pub ended_ms: u64,
-    /// Whether it was recorded from its beginning. Otherwise only `-prune` removes it.
+    /// Whether the manifest has recorded the line from its beginning, so that retention may remove it. Otherwise only
+    /// `-prune` removes it.
     pub is_managed: bool,
-    /// The process that has continued the timeline last. Empty if only earlier releases have, which don't know of shared pages.
+    /// The last process that has written to the timeline. Empty if only earlier releases have written to it, which
+    /// don't know about shared pages.
     pub writer: String,
-    /// The timeline has at least the change with this index.
+    /// The timeline contains at least the change with this index. If its objects end earlier, some have been lost.
     pub reached: u64,
-    /// The first entry of the segment that leads on from the newest base backup, or 0.
+    /// The first entry of the segment with which a replay from the newest base backup begins, or 0.
     pub segment: u64,
-    /// The roots of its base backups, relative to its directory: in `base/`, `kept/` or `retired/`.
+    /// The roots of the line's base backups, relative to its directory: in `base/`, `kept/` or `retired/`.
     pub roots: BTreeSet<String>,
-    /// The indexes of the base backups in `kept/` that have had a name. They go when their names do, even if the settings have no tiers.
+    /// The indexes of the base backups in `kept/` that have or had a name. They are removed when their names are
+    /// removed, even if the settings have no tiers, which otherwise leaves `kept/` alone.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub named: BTreeSet<u64>,
     /// The other timelines whose pages its base backups may use, as `CLUSTER/TIMELINE/`.
     pub shares: BTreeSet<String>,
     /// The keys of its objects, the oldest first. Empty if none is known to be encrypted.
     pub keys: Vec<KeyPeriod>,
-    /// The object of pages that was last read again to find bit rot.
+    /// How far the weekly scrub has come: the last object of pages that was reread to detect bit rot.
     pub scrubbed: String,
 }
 
@@ -96,14 +105,15 @@ pub(crate) struct Line {
 pub(crate) enum Standing {
     /// A recovery takes this line.
     Current,
-    /// A later line has replaced it.
+    /// A later line has replaced this line.
     Former,
-    /// A rival that was running after the current line's leader had last read the manifest.
+    /// A rival with an open claim: it was running after the current line's leader had last read the manifest.
     #[default]
     Claiming,
     /// A rival whose claim has been open for so long that the current cluster must be lost.
     Outlived,
-    /// A rival whose last claim the current line's leader has answered. So that one was running later.
+    /// A rival whose last claim the current line's leader has answered, which proves that the current cluster was
+    /// running later than the rival.
     Answered,
 }
 
@@ -123,11 +133,11 @@ pub(crate) struct BackupRecord {
     /// Its metadata.
     pub labels: Labels,
     pub encrypt_to: Vec<String>,
-    /// Whether another cluster has set it aside under this name.
+    /// Whether another cluster has copied the backup to this name before replacing it.
     pub is_copy: bool,
 }
 
-/// A manifest as a store has it.
+/// A manifest that was read from the object store, with the version of its object.
 #[derive(Clone)]
 pub(crate) struct Stored {
     pub manifest: Manifest,
@@ -154,7 +164,7 @@ pub(crate) async fn read(bucket: &dyn Bucket, name: &str) -> Result<Option<Store
     Ok(Some(Stored { manifest: Manifest::decode(&name, &bytes)?, version: found.version }))
 }
 
-/// Writes the manifest beside the backups at `location`. Returns its new version, if the store tells it.
+/// Writes the manifest beside the backups at `location`. Returns its new version, if the object store tells it.
 pub(crate) async fn write(
     bucket: &dyn Bucket,
     location: &Location,
@@ -173,13 +183,15 @@ pub struct Described {
     pub notes: Vec<String>,
 }
 
-/// Returns all timelines beside the backups of `name`: those that the store lists, and those that the manifest names.
+/// Returns all timelines beside the backups of `name`: those that the object store lists, and those that the manifest
+/// names.
 pub async fn all_timelines(bucket: &dyn Bucket, name: &str) -> Result<Vec<Described>, Error> {
     let archive = timelines::root_of(name);
     let listed = timelines::list(bucket, &archive).await?;
     let mut all: Vec<Described> =
         listed.into_iter().map(|timeline| Described { timeline, notes: Vec::new() }).collect();
-    // A chosen recovery point can be restored without the manifest.
+    // An unreadable manifest is ignored, because a recovery point that the operator has chosen can be restored without
+    // it.
     let stored = match read(bucket, name).await {
         Err(error) if error.affects_one_object() => None,
         stored => stored?,
@@ -212,12 +224,13 @@ impl Manifest {
         }
         let Head { format } = serde_json::from_slice(bytes).map_err(|why| timelines::damaged(name, &why))?;
         if format > format_version::LATEST {
-            // It must not be taken for damaged, and be replaced.
+            // This error must not be `Damaged`, because a leader would then overwrite the manifest.
             let why = format!("{name} has format version {format}, which needs a later release of rqlited");
             return Err(objects::Error::Failed(why).into());
         }
         let manifest: Self = serde_json::from_slice(bytes).map_err(|why| timelines::damaged(name, &why))?;
-        // Retention removes objects by these names, so they must not lead out of the archive.
+        // Retention builds the names of the objects that it removes from these ids, so they must not point outside of
+        // the archive.
         let is_sound = |line: &Line| {
             timelines::is_id(&line.cluster) && (line.timeline.is_empty() || timelines::is_id(&line.timeline))
         };
@@ -254,7 +267,8 @@ impl Manifest {
         self.last_of(cluster).is_some() || self.backups.contains_key(cluster)
     }
 
-    /// Records the newest full backup of `cluster`. If that has replaced another cluster's, that one was copied to a name of its own.
+    /// Records the newest full backup of `cluster`. If it has replaced the backup of another cluster, that backup was
+    /// first copied to `NAME.CLUSTER`, so the other cluster's record is updated too.
     pub(crate) fn record_backup(&mut self, cluster: &str, record: &BackupRecord) {
         let number = |record: &BackupRecord| identity::number(&record.labels);
         if self.backups.get(cluster).is_some_and(|old| old.name == record.name && number(old) > number(record)) {
@@ -269,12 +283,12 @@ impl Manifest {
 }
 
 impl Line {
-    /// Returns its directory in the `archive`.
+    /// Returns the line's directory in the `archive`.
     pub(crate) fn directory(&self, archive: &str) -> String {
         format!("{archive}{}", self.path())
     }
 
-    /// Returns the same relative to the archive.
+    /// Returns the line's directory, relative to the archive.
     pub(crate) fn path(&self) -> String {
         format!("{}/{}/", self.cluster, self.timeline)
     }
@@ -287,7 +301,7 @@ impl Line {
         timeline
     }
 
-    /// Whether it is a rival that may have been running after the current line.
+    /// Whether this line is a rival that may have been running after the current line.
     pub(crate) fn is_claiming(&self) -> bool {
         matches!(self.standing, Standing::Claiming | Standing::Outlived)
     }

@@ -1,8 +1,10 @@
-//! The rules by which a line becomes current, or a rival. Each leader applies them to its own line whenever it reads the manifest.
+//! The rules by which a line becomes current, or a rival. Each leader applies them to its own line whenever it reads
+//! the manifest.
 //!
-//! The successor of a lost cluster and a test copy of a running one look the same when they begin. What tells them apart is which of the
-//! two clusters is still running later. The manifest records that without comparing clocks: a rival keeps making a *claim*, and the
-//! current cluster keeps answering it. A claim that is open after a disaster shows that the rival may have been running last.
+//! The successor of a lost cluster and a test copy of a running one look the same when they begin. What tells them
+//! apart is which of the two clusters is still running later. The manifest records that without comparing clocks. A
+//! rival keeps making a *claim*, by setting its standing to `Claiming`, and the current cluster keeps *answering*, by
+//! setting it to `Answered`. If a claim is still open after a disaster, the rival may have been running last.
 //!
 //! ```text
 //! new line ─┬─ continues the end of the current one, or owns the prefix ─► Current ─► Former
@@ -16,7 +18,7 @@ use crate::prefix::process_of;
 /// What a leader knows about its own line.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Evidence {
-    /// The line is new, and has all that the current one has.
+    /// The line is new, and has all the writes that the current line has.
     pub continues_current: bool,
     /// This cluster holds the ownership heartbeat.
     pub owns_prefix: bool,
@@ -49,8 +51,9 @@ impl Manifest {
         }
     }
 
-    /// Notes that `cluster` is running, as the given `process`. If other lines have followed it, and that process was running before they
-    /// began, they are copies. Otherwise the cluster was down, and they may have been meant to replace it.
+    /// Notes that `cluster` is running, as the given `process`. If other lines have followed that cluster, and the same
+    /// process was already running when they began, they are test copies. Otherwise the cluster was down in between,
+    /// and they may have been meant to replace it.
     pub(super) fn note_running(&mut self, cluster: &str, process: &str) {
         let Some(at) = self.last_of(cluster) else { return };
         if self.lines[at].standing == Standing::Former && self.lines[at].writer != process {
@@ -60,8 +63,9 @@ impl Manifest {
         }
     }
 
-    /// Takes into account that the ownership heartbeat is that of `owner`, and has this `nonce`. If it has changed since the current line
-    /// began, the owner is running, even if it hasn't read the manifest since.
+    /// Takes into account that `owner` has written the ownership heartbeat, with this `nonce`. If the nonce has changed
+    /// since the current line began, the owner is still running, even if it hasn't read the manifest since. The owner's
+    /// line then becomes current again.
     pub(crate) fn heed_heartbeat(&mut self, owner: &str, nonce: &str) {
         let Some(at) = self.lines.iter().position(|line| line.standing == Standing::Current) else { return };
         let Line { cluster, heartbeat, has_owned, .. } = &self.lines[at];
@@ -74,14 +78,16 @@ impl Manifest {
 
     fn may_lead(&self, own: usize, evidence: Evidence) -> bool {
         let line = &self.lines[own];
-        // A cluster that was only taken for lost is current again, unless one of its successors has taken over the prefix.
+        // A cluster that was wrongly considered lost becomes current again, unless one of its successors has taken over
+        // the prefix.
         let mut successors = self.lines[own + 1..].iter().filter(|later| later.was_current);
         let is_back = line.was_current && successors.all(|later| later.cluster != line.cluster && !later.has_owned);
         let continues = evidence.continues_current && !evidence.has_seen_owner;
         self.current().is_none() || evidence.owns_prefix || continues || is_back
     }
 
-    /// Makes the predecessor of the line at `own` current again, because it is still running. It may be unable to write the manifest.
+    /// Makes the predecessor of the line at `own` current again, because it is still running. The predecessor may be
+    /// unable to write the manifest itself.
     fn give_back(&mut self, own: usize) {
         if let Some(owner) =
             self.lines[..own].iter().rposition(|line| line.has_owned && line.standing == Standing::Former)
@@ -90,10 +96,10 @@ impl Manifest {
         }
     }
 
-    /// Returns the new position of the line at `own`.
+    /// Makes the line at `own` current, and returns its new position.
     fn make_current(&mut self, mut own: usize, now_ms: u64) -> usize {
         if self.lines[own].was_current {
-            // The lines that have followed it were no successors after all.
+            // The lines that have followed this line weren't its successors after all, so they become rivals.
             for later in self.lines[own + 1..].iter_mut().filter(|later| later.was_current) {
                 later.was_current = false;
                 later.standing = Standing::Claiming;
@@ -114,7 +120,8 @@ impl Manifest {
 
     fn answer_claims(&mut self, own: usize, was_current: bool, now_ms: u64) {
         let cluster = self.lines[own].cluster.clone();
-        // Two copies of a whole cluster both own the prefix, and take turns at being current. Neither may silence the other at once.
+        // Two copies of a whole cluster both own the prefix, and take turns at being current. A copy that has only just
+        // become current must not answer the other's claim, or a recovery wouldn't notice the conflict.
         let is_twin = |line: &Line| !was_current && line.cluster == cluster && line.has_owned;
         for line in self.lines.iter_mut().filter(|line| line.is_claiming()) {
             line.ran_beside = !is_twin(line);
@@ -141,7 +148,8 @@ mod tests {
     const OWNER: Evidence = Evidence { owns_prefix: true, ..NOTHING };
     const CONTINUES: Evidence = Evidence { continues_current: true, ..NOTHING };
 
-    /// Plays `steps`: a cluster's letter with the digit of its timeline, and its evidence. Returns the standings, sorted by these names.
+    /// Runs `steps`. Each has the name of a line (a letter for the cluster and a digit for the timeline) and its
+    /// leader's evidence. Returns the standings, sorted by these names.
     fn play(steps: &[(&str, Evidence)]) -> Vec<Standing> {
         let mut manifest = Manifest::default();
         for (name, evidence) in steps {
@@ -163,7 +171,7 @@ mod tests {
         assert_eq!(play(&[("a1", OWNER), ("b1", CONTINUES), ("a1", NOTHING)]), [Current, Answered]);
         let has_seen_owner = Evidence { has_seen_owner: true, ..NOTHING };
         assert_eq!(play(&[("a1", OWNER), ("b1", CONTINUES), ("b1", has_seen_owner)]), [Current, Claiming]);
-        // It comes back too late.
+        // The predecessor comes back too late: its successor owns the prefix already.
         assert_eq!(play(&[("a1", OWNER), ("b1", CONTINUES), ("b1", OWNER), ("a1", NOTHING)]), [Claiming, Current]);
     }
 

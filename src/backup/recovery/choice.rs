@@ -1,4 +1,4 @@
-//! Chooses the line that a recovery takes, and proves that its end is the newest state in the store.
+//! Chooses the line that a recovery takes, and proves that its end is the newest state in the object store.
 
 use super::full_backup::{self, FullBackup};
 use super::newest::Newest;
@@ -31,7 +31,8 @@ impl Newest {
             manifest.current()
         };
         let Some(mut line) = line else { return Ok(Self { warnings, ..Self::of(found, None) }) };
-        // A copy that was made while the cluster wrote may have a manifest that is newer than its other objects.
+        // If the bucket was copied while the cluster was writing, the copy's manifest may name objects that the copy
+        // lacks.
         let is_copy = !manifest.location.is_empty() && manifest.location != settings.location.to_string();
         let archive = timelines::root(&settings.location);
         let found = found.map(|found| found.with_recorded_labels(&manifest));
@@ -73,7 +74,8 @@ impl Newest {
         Ok(newest)
     }
 
-    /// Fails if another line may have replaced `line`, whose end this is. If the operator has chosen a cluster, only its lines count.
+    /// Fails if another line may have replaced `line`. `self` is the end of `line`. If the operator has chosen a
+    /// cluster, only the lines of that cluster count.
     async fn check_rivals(
         &self,
         bucket: &dyn Bucket,
@@ -87,7 +89,8 @@ impl Newest {
         for other in
             manifest.lines.iter().filter(|other| *other != line && (!is_chosen || other.cluster == line.cluster))
         {
-            // A copy for tests always has an open claim while it runs. It shows that it is one by having diverged from a running cluster.
+            // A running test copy has an open claim most of the time, which must not stop a recovery. It is recognised
+            // by having run at the same time as the current cluster, which has written more since the copy was made.
             let is_test_copy =
                 other.ran_beside && line.has_owned && !line.has_stopped && !self.is_origin(&other.origin);
             match other.standing {
@@ -103,7 +106,8 @@ impl Newest {
                 _ => {}
             }
         }
-        // A line that has only continued another one may be a copy whose original hasn't read the manifest since.
+        // A line that is current only because it has continued another line may be a test copy, if the original hasn't
+        // read the manifest since. The original is then a rival if its timeline goes on beyond the fork.
         let mut successor = line;
         while let Some((timeline, index)) =
             Origin::parse(&successor.origin).end.filter(|_| !is_chosen && !successor.has_owned)
@@ -119,7 +123,7 @@ impl Newest {
         if rivals.is_empty() { Ok(()) } else { Err(ambiguous(bucket, archive, line, rivals).await?) }
     }
 
-    /// Whether the store has anything that `line` has written itself.
+    /// Whether the object store has anything that `line` has written itself.
     fn has_state_of(&self, line: &Line) -> bool {
         self.tail.is_some()
             || self
@@ -128,7 +132,8 @@ impl Newest {
                 .is_some_and(|backup| backup.state().is_none_or(|state| state.cluster_id == line.cluster))
     }
 
-    /// Says what the store lacks, if it had a later state of `line` than this one.
+    /// Returns a message about the missing objects, if the manifest shows that `line` had reached a later state than
+    /// this one.
     fn shortfall(&self, archive: &str, manifest: &Manifest, line: &Line) -> Option<String> {
         let own = self.backup.as_ref().and_then(FullBackup::state).filter(|state| state.cluster_id == line.cluster);
         let last = self.tail.as_ref().and_then(|tail| tail.last.as_ref().ok());
@@ -151,8 +156,8 @@ impl Newest {
     }
 }
 
-/// If a copy of a store has nothing of `line`, returns the newest line before it of which it has a timeline. The `line` has begun while the
-/// copy was being made. `found` is the copy's full backup.
+/// If a copy of a bucket has nothing of `line`, returns the newest earlier line whose timeline the copy has. This
+/// happens if `line` began while the copy was being made. `found` is the copy's full backup.
 async fn last_copied<'a>(
     bucket: &dyn Bucket,
     archive: &str,
@@ -179,8 +184,8 @@ async fn last_copied<'a>(
     Ok(None)
 }
 
-/// Returns the settings under which the manifest and the log archive are. These keep the name that a cluster was configured with when its
-/// full backups move to `NAME.CLUSTER`.
+/// Returns the settings with which the manifest and the log archive are found. When a cluster's full backups move to
+/// `NAME.CLUSTER`, the manifest and the archive stay under `NAME`, so this removes the suffix.
 fn shared_settings(settings: &Restore, found: Option<&FullBackup>) -> Restore {
     let maker = found.and_then(FullBackup::state).map(|state| state.cluster_id).unwrap_or_default();
     match settings.location.name().strip_suffix(&format!(".{maker}")).filter(|_| !maker.is_empty()) {
@@ -189,7 +194,8 @@ fn shared_settings(settings: &Restore, found: Option<&FullBackup>) -> Restore {
     }
 }
 
-/// Returns the store's manifest, or derives one if there is none that is up to date. `found` is the newest full backup.
+/// Returns the object store's manifest, or derives one if there is none that is up to date. `found` is the newest full
+/// backup.
 async fn load(
     bucket: &dyn Bucket,
     settings: &Restore,
@@ -201,7 +207,9 @@ async fn load(
     let heartbeat = StoredHeartbeat::head(bucket, name).await?;
     let unread = match manifest::read(bucket, name).await {
         Ok(stored) => {
-            // An earlier release, or an account that may not write the manifest, may have used the prefix since.
+            // The manifest is out of date if an earlier release, or an account that may not write the manifest, has
+            // used the prefix since. The backup or the heartbeat then names a cluster or timeline that the manifest
+            // lacks.
             let knows_all = |manifest: &Manifest| {
                 maker.iter().chain(&heartbeat.cluster).all(|cluster| manifest.knows(cluster))
                     && heartbeat.timeline.iter().all(|name| manifest.lines.iter().any(|line| line.timeline == *name))
@@ -229,7 +237,8 @@ async fn load(
             Ok(derived)
         }
         Err(error) => {
-            // Full backups need neither the right to list objects, nor a store that can list them.
+            // A recovery from a full backup must work without the permission to list objects, and with an object store
+            // that can't list them.
             let is_forbidden = matches!(error, RestoreError::Read(Error::Store(objects::Error::Forbidden(_))));
             let is_optional = is_forbidden || labels.is_some() && maker.is_none();
             let is_continued = labels.and_then(identity::has_archive);

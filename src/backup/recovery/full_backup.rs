@@ -29,13 +29,15 @@ impl FullBackup {
         BackupRecord { name: self.name.clone(), size: self.size, labels, ..BackupRecord::default() }
     }
 
-    /// Takes the labels from the `manifest` if the object has lost them. Only a compressed backup has them in its body too.
+    /// Takes the labels from the `manifest` if the object has lost its metadata. This is needed for uncompressed
+    /// backups, because only a compressed backup has the labels in its body too.
     pub(crate) fn with_recorded_labels(self, manifest: &Manifest) -> Self {
         let record = manifest.backups.values().find(|record| record.name == self.name && record.size == self.size);
         record.filter(|_| self.labels.as_ref().is_some_and(Labels::is_empty)).map_or(self, Self::from)
     }
 
-    /// Whether the object isn't of any cluster, although the `manifest` has a backup with its name.
+    /// Whether somebody else has replaced the object: its labels name no cluster, although the `manifest` records a
+    /// backup with its name.
     pub(crate) fn was_replaced(&self, manifest: &Manifest) -> bool {
         self.labels.is_some()
             && self.state().is_none()
@@ -65,7 +67,7 @@ pub(crate) async fn find(bucket: &dyn Bucket, settings: &Restore) -> Result<Opti
         return Ok(Some(backup));
     }
     let timed = timed(bucket, settings).await;
-    // A backup without a time is from before `timestamp` was set.
+    // There is no timestamped backup yet, but there may be a backup from before `timestamp` was set.
     if !latest && *timestamp && matches!(timed, Ok(None)) { named(bucket, settings).await } else { timed }
 }
 
@@ -102,7 +104,7 @@ async fn named(
     match backup {
         Some(backup) if is_wanted(&backup) => Ok(Some(backup)),
         _ if cluster.is_empty() => Ok(None),
-        // The backups of a cluster are here if another one has its name.
+        // If another cluster owns the prefix `NAME`, the backup of the wanted cluster is `NAME.CLUSTER`.
         _ => Ok(head(bucket, &format!("{}.{cluster}", location.name())).await?.filter(is_wanted)),
     }
 }

@@ -1,12 +1,14 @@
-//! Recovers a database from an object store. `-auto-restore`, `-restore-from` and `-drill` all call [`recover`], so they can't disagree.
+//! Recovers a database from an object store. `-auto-restore`, `-restore-from` and `-drill` all call [`recover`], so
+//! they can't disagree.
 //!
 //! ```text
 //! manifest ─► its current line ─┬─► the end of its timeline ─┬─► whichever has the later log entry
 //!                               └─► its newest full backup ──┘
 //! ```
 //!
-//! A recovery never falls back to an older state by itself: a cluster that has accepted writes on top of it can't get the newer state
-//! back. It fails, names the object that it needs, and lists the [`alternatives`].
+//! A recovery never falls back to an older state by itself, because a cluster that has accepted writes on top of an
+//! older state can't get the newer state back. Instead, the recovery fails, names the object that it needs, and lists
+//! the [`alternatives`].
 
 mod choice;
 pub(crate) mod full_backup;
@@ -47,21 +49,22 @@ use tail::TimelineEnd;
 #[derive(Clone, Debug)]
 pub struct Recovered {
     pub path: PathBuf,
-    /// The same file for SQLite. After [`open`], the one at `path` may lack most pages.
+    /// The same file, as SQLite has to open it. After [`open`], the file at `path` may lack most pages.
     pub file: DatabaseFile,
     pub source: RecoverySource,
     /// Describes the state for operators.
     pub state: String,
     /// Unix time up to which the database has all writes. `None` for a backup made by rqlite.
     pub until: Option<Duration>,
-    /// The origin of a cluster that starts with this database. `None`: the file's own checksum.
+    /// The origin to record for a cluster that starts with this database. If `None`, the checksum of the file is used.
     pub(crate) origin: Option<Origin>,
-    /// Reasons why the store may have a newer state nevertheless, and damage that the recovery has got around.
+    /// Warnings for the operator: why the object store may have a newer state after all, and damage that the recovery
+    /// has worked around.
     pub warnings: Vec<String>,
 }
 
-/// Recovers the state that `settings` ask for. Works in `directory`, which is empty or doesn't exist yet. Reports progress to
-/// `on_progress`, and adds the number of bytes that came from the store to `received`.
+/// Recovers the state that `settings` ask for. Works in `directory`, which is empty or doesn't exist yet. Reports
+/// progress to `on_progress`, and adds the number of bytes that came from the object store to `received`.
 pub fn recover<'a>(
     world: &'a World,
     http: &'a Http,
@@ -114,7 +117,8 @@ fn recover_with<'a>(
         };
         let newest = Newest::find(&*bucket, settings, &mut *recovery.on_progress).await?;
         let Newest { backup, tail, .. } = &newest;
-        // A full backup has to be downloaded completely.
+        // If both sources have the same state, access on demand prefers the archive, because a full backup would have
+        // to be downloaded completely.
         let prefers_archive = newest.are_equal && matches!(access, Access::OnDemand { .. });
         let source = if prefers_archive { RecoverySource::Archive } else { newest.source };
         let recovered = match (only.unwrap_or(source), tail) {
@@ -143,14 +147,14 @@ fn recover_with<'a>(
     Box::pin(recovering.map_err(|error| store_errors::explain(world, &settings.location, error)))
 }
 
-/// Whether the store has a log archive that a recovery would consider.
+/// Whether the object store has a log archive that a recovery would consider.
 pub async fn has_archive(http: &Http, settings: &Restore) -> Result<bool, RestoreError> {
     let bucket = settings.location.open(http)?;
     Ok(Newest::find(&*bucket, settings, &mut |_| ()).await?.tail.is_some())
 }
 
-/// Whether the store is known to have nothing of the database that `settings` name. Fails if the store doesn't answer, or may be hiding
-/// objects from the account.
+/// Whether the object store is known to have nothing of the database that `settings` name. Fails if the object store
+/// doesn't answer, or may be hiding objects from the account.
 pub async fn is_empty(world: &World, http: &Http, settings: &Restore) -> Result<bool, RestoreError> {
     let (bucket, name) = (settings.location.open(http)?, settings.location.name());
     let looking = async {
@@ -168,7 +172,7 @@ pub async fn is_empty(world: &World, http: &Http, settings: &Restore) -> Result<
 /// An older state that may be recovered if the newest one can't.
 pub struct Alternative {
     pub(crate) target: Target,
-    /// The value of `at` that asks for it, and what it is.
+    /// The value of `at` that selects this state, and a description of the state.
     at: String,
     state: String,
 }
@@ -179,7 +183,8 @@ impl fmt::Display for Alternative {
     }
 }
 
-/// Returns what else the store has after a recovery of the newest state has failed, the newest first.
+/// Returns the older states that could be recovered after the recovery of the newest state has failed, the newest
+/// first.
 pub fn alternatives<'a>(world: &'a World, http: &'a Http, settings: &'a Restore) -> BoxFuture<'a, Vec<Alternative>> {
     Box::pin(async move {
         let (Target::Latest, Ok(bucket)) = (&settings.at, settings.location.open(http)) else { return Vec::new() };
@@ -246,7 +251,7 @@ async fn from_backup(
         Some(backup) => &backup.name,
         None if !cluster.is_empty() => return missing(&format!("of cluster {cluster}")),
         None if *latest => return missing("with a time in its name"),
-        // The store's own error follows.
+        // No backup was found. The download is tried anyway, so that the error includes the object store's own message.
         None => location.name(),
     };
     if let Some(labels) = backup.and_then(|backup| backup.labels.as_ref()) {
@@ -257,13 +262,13 @@ async fn from_backup(
     let fetched = fetch(recovery.world, &**recovery.bucket, name, Some(&path), recovery.received).await;
     let labels = fetched.map_err(|error| match (backup, location.unencrypted(), error) {
         (Some(_), _, error) => error.into(),
-        // A directory's error would only repeat this.
+        // For a directory, the underlying error would only repeat this message.
         (None, Location::Folder { .. }, fetch::Error::Store(objects::Error::Missing(_))) => {
             RestoreError::NotFound(no_backup)
         }
         (None, _, error) => RestoreError::context(no_backup, error),
     })?;
-    // The object may have lost its metadata.
+    // The object may have lost its metadata. Then the labels from its gzip header or from the manifest are used.
     let known = backup.and_then(|backup| backup.labels.clone()).filter(|_| identity::state(&labels).is_none());
     let labels = known.unwrap_or(labels);
     let state = format!("{name}, {}", identity::describe(location, &labels));

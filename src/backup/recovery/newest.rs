@@ -10,12 +10,12 @@ use rqlite_net::objects::Bucket;
 
 /// The end of a line.
 pub(crate) struct Newest {
-    /// It may be that of a predecessor.
+    /// The newest full backup. It may have been made by a predecessor of the line's cluster.
     pub backup: Option<FullBackup>,
     pub(crate) tail: Option<TimelineEnd>,
-    /// Which of the two has the newest state.
+    /// Whether the full backup or the timeline has the newest state.
     pub source: RecoverySource,
-    /// Whether both have it.
+    /// Whether both have the same state.
     pub(crate) are_equal: bool,
     /// See [`super::Recovered::warnings`].
     pub warnings: Vec<String>,
@@ -45,7 +45,8 @@ impl Newest {
                 // As in Raft, the later term wins: indexes may go back in a recovery with `peers.json`.
                 newest.are_equal || state.changed > (last.term, last.index)
             }
-            // The object that can't be read begins before the end of the full backup, and probably ends there too.
+            // The unreadable object begins before the last entry of the full backup, so it probably has no later
+            // writes.
             Err(why) if tail.highest <= state.changed.1 && why.affects_one_object() => {
                 if backup.labels.as_ref().and_then(identity::time).unwrap_or_default() < tail.written {
                     newest.warnings.push(format!("a few writes after {} may be lost: {why}", backup.name));
@@ -60,7 +61,7 @@ impl Newest {
         newest
     }
 
-    /// Whether a line with this `origin` has begun with this very state.
+    /// Whether a line with this `origin` has begun with exactly this state.
     pub(crate) fn is_origin(&self, origin: &str) -> bool {
         let Origin { sha256, end } = Origin::parse(origin);
         let has_backup = self.backup.as_ref().and_then(FullBackup::sha256) == Some(sha256);

@@ -1,4 +1,4 @@
-//! Finds the end of a timeline. For a store without a manifest, also finds the newest timeline of a cluster.
+//! Finds the end of a timeline. For an object store without a manifest, also finds the newest timeline of a cluster.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ pub(crate) struct TimelineEnd {
     pub timeline: Timeline,
     /// The highest index in the name of an object. The timeline reaches at least that far.
     pub(crate) highest: u64,
-    /// When its last object was written, by the store's clock.
+    /// When its last object was written, by the object store's clock.
     pub written: Duration,
     /// Its last entry, or why that can't be read.
     pub last: Result<LastEntry, Error>,
@@ -28,8 +28,9 @@ pub(crate) struct TimelineEnd {
     pub(crate) last_segment: Option<Indexed>,
 }
 
-/// Returns those of the `timelines` of `cluster` that may be the newest one. `announced` is the timeline that the cluster's leader has
-/// named last in its heartbeat. Names rule out most of the others, so their objects may be cold or damaged.
+/// Returns the ends of those `timelines` of `cluster` that may be the newest one. `announced` is the timeline that the
+/// cluster's leader has named last in its heartbeat. Most other timelines are ruled out by the names of their objects
+/// alone, so it doesn't matter if these objects are damaged or in cold storage.
 pub(crate) async fn newest(
     bucket: &dyn Bucket,
     cluster: &str,
@@ -44,7 +45,8 @@ pub(crate) async fn newest(
     let first = top.first().unwrap_or(top.highest);
     let written = top.written;
     let is_announced = |tail: &TimelineEnd| Some(tail.timeline.name.as_str()) == announced;
-    // Indexes go back only if a node runs from an old disk. What such a node wrote is newer by the store's clock.
+    // A timeline with lower indexes can only be newer if a node was started from an old disk. In that case its objects
+    // are newer by the object store's clock, so such timelines remain candidates.
     all.retain(|tail| tail.highest >= first || tail.written > written || is_announced(tail));
     for tail in &mut all {
         tail.complete(bucket).await?;
@@ -63,7 +65,8 @@ pub(crate) async fn newest(
             all.retain(|_| superseded.next() == Some(false));
         }
     }
-    // Two nodes have run from copies of one disk. The one that made the backups has the heartbeat.
+    // If several timelines remain, two nodes have run from copies of one disk. The heartbeat names the timeline of the
+    // node that made the backups.
     if all.iter().any(is_announced) {
         all.retain(is_announced);
     }
@@ -71,7 +74,8 @@ pub(crate) async fn newest(
 }
 
 impl TimelineEnd {
-    /// Returns the end of the timeline of `line`, if the store has anything of one. Only what follows its newest base backups is listed.
+    /// Returns the end of the timeline of `line`, or `None` if the object store has nothing of such a timeline. Only
+    /// the objects after its newest base backups are listed.
     pub(crate) async fn of_line(bucket: &dyn Bucket, archive: &str, line: &Line) -> Result<Option<Self>, Error> {
         if line.timeline.is_empty() {
             return Ok(None);
@@ -79,13 +83,13 @@ impl TimelineEnd {
         let mut timeline = line.recorded(archive);
         let newest = match timeline.bases.last() {
             Some((_, newest)) if bucket.head(&newest.name).await?.is_some() => newest.name.clone(),
-            // The store has other base backups than the manifest says.
+            // The manifest's newest base backup doesn't exist, so all base backups are listed instead.
             _ => {
                 timeline.bases.clear();
                 String::new()
             }
         };
-        // A leader may have ended before it had recorded its last base backup.
+        // A leader may have stopped before it had recorded its last base backup in the manifest.
         let later = timelines::indexed(bucket.list_under(&format!("{}base/", timeline.directory), &newest));
         timeline.bases.extend(later.try_collect::<Vec<_>>().await?);
         let last_segment = timeline.newest_segments(bucket).await?.pop();
@@ -115,7 +119,8 @@ impl TimelineEnd {
         Some(Self { cluster: cluster.into(), timeline, highest, written, last, state: None, last_segment })
     }
 
-    /// Reads the last entry. Fails only if the store does: an object that can't be read is noted in [`TimelineEnd::last`].
+    /// Reads the last entry. Fails only if the object store as a whole fails. If a single object can't be read, the
+    /// error is kept in [`TimelineEnd::last`].
     async fn complete(&mut self, bucket: &dyn Bucket) -> Result<(), Error> {
         self.last = match self.read_end(bucket).await {
             Err(error) if !error.affects_one_object() => return Err(error),
@@ -135,8 +140,9 @@ impl TimelineEnd {
         Ok(true)
     }
 
-    /// A listing may lag. But each segment is named after the entry that follows the one before. So the end is proved by looking for the
-    /// next name.
+    /// Finds the last entry of the timeline. A listing may lack the newest segments. But each segment is named after
+    /// the entry that follows the previous segment, so this requests the next name directly, until there is no such
+    /// object.
     async fn read_end(&mut self, bucket: &dyn Bucket) -> Result<LastEntry, Error> {
         let listed = self.last_segment.as_ref().map(|(first, _)| *first);
         if let Some(known) = self.timeline.known_segment.filter(|known| Some(*known) > listed) {
@@ -183,13 +189,15 @@ impl TimelineEnd {
     fn supersedes(&self, base: Option<&BaseBackup>, old: &Self) -> bool {
         let ended = old.ended();
         match base {
-            // If `old` continues beyond the fork, either a node was set back, or two copies of it have run side by side.
+            // If `old` continues beyond the fork, either a node was rolled back to an old disk, or two copies of it
+            // have run side by side. `old` is superseded only if it had ended before this timeline began.
             Some(BaseBackup { previous: (timeline, fork), time, .. }) if *timeline == old.timeline.name => {
                 old.end() <= *fork || ended <= *time
             }
-            // A leader has completed a first base backup, but the cluster has taken that of the next leader.
+            // `old` has only a first base backup: a leader has completed it, but the cluster has adopted the next
+            // leader's base backup instead.
             _ if old.last_segment.is_none() && self.last_segment.is_some() && old.end() <= self.end() => true,
-            // Nothing links two timelines across a boot.
+            // After a boot, the new timeline doesn't name its predecessor, so only indexes and times can be compared.
             _ => self.first() >= Some(old.end()) && self.last.as_ref().map_or(true, |last| last.time >= ended),
         }
     }

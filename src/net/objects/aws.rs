@@ -10,7 +10,8 @@ use rqlite_base::secret::Secret;
 use rqlite_base::world::World;
 use rqlite_base::world::disk::read_small;
 
-/// Credentials that the environment names, in AWS's order. The first variable of a group says whether the group is used.
+/// Groups of environment variables with credentials, in AWS's order of precedence. A group is used if its first
+/// variable is set.
 const CREDENTIALS: &[&[(&str, Key)]] = &[
     &[
         ("AWS_ACCESS_KEY_ID", Key::AccessKeyId),
@@ -33,11 +34,12 @@ const INSTANCE_CREDENTIALS: &[(&str, Key)] = &[
     ("AWS_EC2_METADATA_SERVICE_ENDPOINT", Key::MetadataEndpoint),
 ];
 
-/// Settings of a profile from which AWS's tools would get credentials, but this program can't. It ignores them.
+/// Settings of a profile from which AWS's tools would get credentials. This program doesn't support them, and ignores
+/// them.
 const UNSUPPORTED: &[&str] =
     &["role_arn", "source_profile", "credential_process", "sso_session", "sso_start_url", "web_identity_token_file"];
 
-/// Domains of the regions that have one of their own, by the beginning of their names.
+/// The domains of regions outside of `amazonaws.com`, by the beginning of the region's name.
 const PARTITIONS: &[(&str, &str)] = &[
     ("cn-", "amazonaws.com.cn"),
     ("eusc-", "amazonaws.eu"),
@@ -53,7 +55,7 @@ pub(crate) fn partition(region: &str) -> &'static str {
     PARTITIONS.iter().find(|(start, _)| region.starts_with(start)).map_or(AWS, |(_, domain)| domain)
 }
 
-/// Settings of the environment, and of a profile for what the environment doesn't set.
+/// The settings from the environment, with a profile as the fallback for what the environment doesn't set.
 pub(crate) struct Aws<'a> {
     world: &'a World,
     profile: Profile,
@@ -94,7 +96,7 @@ impl<'a> Aws<'a> {
         Ok(Self { world, profile })
     }
 
-    /// Returns the URL of the store, or `None` if it is AWS itself.
+    /// Returns the URL of the object store, or `None` if it is AWS itself.
     pub(crate) fn endpoint(&self) -> Option<String> {
         let given = |name| non_empty(self.world.host.env(name));
         given("AWS_ENDPOINT_URL_S3")
@@ -108,7 +110,7 @@ impl<'a> Aws<'a> {
     }
 
     /// Gives `builder` the credentials of the environment, or else those of the profile. If there are none, `builder`
-    /// asks the machine for them.
+    /// uses the credentials of the instance or container.
     pub(crate) fn credentials(&self, mut builder: AmazonS3Builder, region: &str) -> AmazonS3Builder {
         let given = |name: &str| non_empty(self.world.host.env(name));
         let add = |builder: AmazonS3Builder, group: &[(&str, Key)]| {

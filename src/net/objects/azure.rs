@@ -1,5 +1,5 @@
-//! Azure Blob Storage, through its REST API. `object_store` gets the credentials and signs the requests. Its own client isn't used,
-//! because it can't write large blobs conditionally, and its listings don't tell the access tier.
+//! Azure Blob Storage, through its REST API. The library `object_store` gets the credentials and signs the requests.
+//! Its own client isn't used, because it can't write large blobs conditionally, and its listings omit the access tier.
 
 mod client;
 mod upload;
@@ -121,7 +121,8 @@ impl Azure {
         })
     }
 
-    /// Returns the blobs whose names begin with `prefix`. `options` are more parameters, and `start` those of the first page alone.
+    /// Returns the blobs whose names begin with `prefix`. `options` are more query parameters for every page, and
+    /// `start` those for the first page only.
     fn list(&self, prefix: &str, options: &str, start: String) -> Listing {
         let url = format!("{}?restype=container&comp=list&prefix={}{options}", self.0.container, encoded(prefix));
         let pages = stream::try_unfold((self.0.clone(), Some(start)), move |(client, position)| {

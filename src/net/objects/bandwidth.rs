@@ -1,12 +1,14 @@
 //! Limits the bandwidth that backups use.
 //!
-//! All transfers of a node share one budget. It is kept as the time at which everything that has been transferred so far will be paid
-//! for. A transfer reserves its next small chunk at that time, and waits for it. Chunks are small, so the traffic is even on the wire,
-//! and concurrent transfers take turns.
+//! All transfers of a node share one budget. The budget is a single point in time: when everything that has been
+//! transferred so far would have been finished at the allowed rate. A transfer waits until that time before it sends
+//! its next chunk, and moves the time forward by what the chunk costs. Chunks are small, so the traffic is even on the
+//! wire, and concurrent transfers take turns.
 //!
-//! Uploads with [`Priority::First`], such as log segments, may run ahead of the budget by a few seconds, and background transfers then
-//! wait until that debt is paid. So a segment isn't delayed as long as the average rate of writes is below the limit. If the rate is
-//! higher, the limit still holds, and [`Bandwidth::last_overrun`] tells that it has delayed a segment.
+//! Urgent uploads ([`Priority::First`]), such as log segments, may use a few seconds of the budget in advance, which is
+//! called their *credit*. Background transfers then wait correspondingly longer. A segment therefore isn't delayed as
+//! long as the average rate of writes is below the limit. If the rate is higher, the limit still holds, and
+//! [`Bandwidth::last_overrun`] reports that it has delayed a segment.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -19,26 +21,27 @@ use object_store::client::{HttpError, HttpRequestBody};
 use parking_lot::Mutex;
 use tokio::time::{Instant, Sleep, sleep_until};
 
-/// A chunk is what the limit allows in this time, but at most [`CHUNK_BYTES_MAX`].
+/// A chunk has as many bytes as the limit allows in this time, but at most [`CHUNK_BYTES_MAX`].
 const CHUNK_TIME: Duration = Duration::from_millis(20);
 const CHUNK_BYTES_MAX: usize = 64 << 10;
 
 /// A transfer that wakes up late may catch up by this much. Otherwise each late timer would lower the rate.
 const CATCH_UP: Duration = Duration::from_millis(100);
 
-/// Bounds of the time by which urgent uploads may run ahead. A background request is silent for that long, and S3 closes a connection
-/// that is silent for 20 seconds.
+/// Bounds of the credit of urgent uploads. A background request may send nothing for that long, and S3 closes a
+/// connection that is silent for 20 seconds.
 const CREDIT_MIN: Duration = Duration::from_secs(1);
 const CREDIT_MAX: Duration = Duration::from_secs(10);
 
-/// Bounds of a range that a limited download asks for. Between them, it is what the limit allows in half a second.
+/// Bounds of the size of a range that a limited download requests. Within them, the size is what the limit allows in
+/// half a second.
 const RANGE_BYTES_MIN: u64 = 64 << 10;
 const RANGE_BYTES_MAX: u64 = 4 << 20;
 
 /// The budget of one node.
 pub struct Bandwidth {
     bytes_per_second: u64,
-    /// By how much urgent uploads may run ahead of the budget.
+    /// How much of the budget urgent uploads may use in advance.
     credit: Duration,
     state: Mutex<Budget>,
 }
@@ -50,14 +53,16 @@ struct Budget {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Priority {
-    /// For log segments and small records. Uploads go before all others, and downloads aren't limited, because a client may be waiting.
+    /// For log segments and small records. Their uploads go before all others. Their downloads aren't limited, because
+    /// a client may be waiting.
     First,
     /// For backups and their checks. Uploads and downloads get what is left.
     Background,
 }
 
 impl Bandwidth {
-    /// `interval` is the time between two urgent uploads. Each of them may use the budget of that time at once.
+    /// `interval` is the time between two urgent uploads. Each urgent upload may use the budget of a whole interval at
+    /// once.
     pub fn new(bytes_per_second: u64, interval: Duration) -> Self {
         let state = Mutex::new(Budget { paid_at: Instant::now(), last_overrun: None });
         Self { bytes_per_second, credit: interval.clamp(CREDIT_MIN, CREDIT_MAX), state }
@@ -145,7 +150,8 @@ pub(super) struct ThrottledBody {
     /// The rest of the frame that was last taken from `body`.
     frame: Bytes,
     waiting: Option<(Bytes, Pin<Box<Sleep>>)>,
-    /// The sum of all waits. They are no sign of a slow store, so they don't count for the timeout of the request.
+    /// The total time spent waiting for the throttle. These waits don't mean that the object store is slow, so they
+    /// don't count towards the timeout of the request.
     pub(super) delay: Arc<Mutex<Duration>>,
 }
 

@@ -8,8 +8,8 @@ use object_store::PutPayload;
 /// Smallest size of a part, except for the last one. S3 wants at least 5 MiB.
 const PART_BYTES_MIN: u64 = 8 << 20;
 
-/// Largest number of parts to plan for. S3 allows 10,000, but gzip may make data a little larger if it can't compress
-/// it.
+/// Largest number of parts to plan for. S3 allows 10,000, but a margin is needed because gzip makes incompressible data
+/// a little larger.
 const PARTS_MAX: u64 = 9_000;
 
 pub(super) const PARTS_IN_FLIGHT: usize = 2;

@@ -1,5 +1,5 @@
-//! The library's clients for one S3 bucket. They differ in the headers that they add, because stores disagree on which requests may have
-//! checksums and the header for server-side encryption.
+//! The library's clients for one S3 bucket. They differ in the headers that they add, because object stores disagree on
+//! which requests may have checksums and the header for server-side encryption.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,7 +18,8 @@ pub(super) const ENCRYPTION_HEADER: &str = "x-amz-server-side-encryption";
 pub(super) struct Clients {
     /// For all requests that write nothing. S3 refuses the headers of server-side encryption in those.
     pub plain: AmazonS3,
-    /// Has the same credentials, and the settings for new objects.
+    /// The builder of the clients that write. It has the same credentials as `plain`, and also the settings for new
+    /// objects.
     pub writing: AmazonS3Builder,
     /// The value of [`ENCRYPTION_HEADER`], if objects are to be encrypted.
     pub encryption: Option<HeaderValue>,
@@ -26,13 +27,15 @@ pub(super) struct Clients {
 
 /// Sends the parts of a multipart upload, and the request that completes it.
 ///
-/// Amazon takes the header for encryption from the request that has created the upload, and refuses it in the later ones. MinIO checks
-/// its policies against each request by itself, so if one demands encryption, the later requests need the header too.
+/// Amazon takes the encryption header from the request that has created the upload, and refuses it in the later
+/// requests. MinIO checks its policies against each request separately, so if a policy demands encryption, the later
+/// requests need the header too.
 #[derive(Clone)]
 pub(super) struct PartClient {
-    /// It creates the upload. All parts must have checksums or none, so it is chosen once.
+    /// The client that creates the upload. Either all parts have checksums or none, so the client is built once for the
+    /// whole upload.
     pub usual: AmazonS3,
-    /// The same with the header in each request.
+    /// The same client, but with the encryption header in each request.
     repeating: Option<AmazonS3>,
     must_repeat: Arc<AtomicBool>,
 }
@@ -60,7 +63,7 @@ impl Clients {
         })
     }
 
-    /// Uploads have checksums once the store has asked for them.
+    /// Uploads have checksums once the object store has asked for them.
     fn builder(&self, http: &Http) -> AmazonS3Builder {
         let builder = self.writing.clone();
         if http.wants_checksums() { builder.with_checksum_algorithm(Checksum::SHA256) } else { builder }
@@ -68,7 +71,8 @@ impl Clients {
 }
 
 impl PartClient {
-    /// Makes one attempt at a `request`. If the store forbids it, tries it with the header, and remembers if that helps.
+    /// Makes one attempt at a `request`. If the object store forbids it, tries again with the encryption header. If
+    /// that helps, later requests have the header from the start.
     pub(super) async fn send<'a, T, F>(&'a self, request: impl Fn(&'a AmazonS3) -> F) -> Result<T, AttemptError>
     where
         F: Future<Output = object_store::Result<T>>,

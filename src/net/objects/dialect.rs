@@ -1,20 +1,23 @@
-//! Learns in which form an S3 store takes the conditions of writes.
+//! Learns in which form an S3-compatible object store accepts the conditions of writes.
 //!
-//! R2 wants the ETag of `If-Match` in quotes, as HTTP says. Ceph answers 412 to that, and wants it bare. Others answer 501 or 400 to any
-//! condition, or 412 although it holds. A store may also treat uploads in parts differently. So each [`WriteKind`] of write goes through
-//! the forms until one succeeds:
+//! R2 wants the ETag of `If-Match` in quotes, as HTTP says. Ceph answers 412 to that, and wants the ETag without
+//! quotes. Others answer 501 or 400 to any condition, or 412 although the condition holds. An object store may also
+//! treat multipart uploads differently. For each [`WriteKind`], the client therefore tries the forms in this order
+//! until one succeeds:
 //!
 //! ```text
-//! Standard ─► Bare (only If-Match) ─► Omitted
+//! Standard ─► Unquoted (only If-Match) ─► Omitted
 //! ```
 //!
-//! The probe of a store does this with its test object. If the account may not write that object, the backups do it.
+//! Usually the dialect is learned while the leader examines the object store with its test object. If the account may
+//! not write that object, it is learned from the uploads of the backups.
 
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
 
-/// A form is given up after this many wrong refusals. A single one may come from a stale read, or from a proxy.
+/// A form is given up after this many refusals of a condition that holds. A single refusal may come from a stale read,
+/// or from a proxy.
 const REFUSALS_MAX: u32 = 5;
 
 /// A kind of conditional write.
@@ -35,15 +38,15 @@ pub enum ConditionForm {
     Omitted,
 }
 
-/// What is known about one store.
+/// What is known about one object store.
 #[derive(Default)]
 pub struct Dialect(Mutex<BTreeMap<WriteKind, Learned>>);
 
 #[derive(Clone, Copy, Default)]
 struct Learned {
     form: ConditionForm,
-    /// Whether a write in this form has succeeded. From then on, a refusal fails the write, and only a series of them
-    /// puts the form in doubt again.
+    /// Whether a write in this form has succeeded. If so, a refusal fails the write instead of trying other forms. Only
+    /// [`REFUSALS_MAX`] refusals in a row reset this flag.
     is_proven: bool,
     refusals: u32,
 }
@@ -66,7 +69,7 @@ impl Dialect {
         self.update(kind, form, |learned| *learned = Learned { form, is_proven: true, refusals: 0 });
     }
 
-    /// Notes that the store has refused a condition that holds, or doesn't understand it.
+    /// Notes that the object store has refused a condition that holds, or doesn't understand it.
     pub(super) fn note_refusal(&self, kind: WriteKind, form: ConditionForm) {
         self.update(kind, form, |learned| {
             learned.refusals += 1;
@@ -76,12 +79,13 @@ impl Dialect {
         });
     }
 
-    /// Notes that the store has said that it doesn't implement this form.
+    /// Notes that the object store has said that it doesn't implement this form.
     pub(super) fn note_unsupported(&self, kind: WriteKind, form: ConditionForm) {
         self.update(kind, form, |learned| *learned = next(kind, form));
     }
 
-    /// Notes that a write without its condition was refused too. If no such write has succeeded, the condition wasn't the cause.
+    /// Notes that a write was refused even without its condition. Unless such a write has succeeded before, the
+    /// condition wasn't the cause of the earlier refusals, so the search starts over with the standard form.
     pub(super) fn note_other_cause(&self, kind: WriteKind) {
         self.update(kind, ConditionForm::Omitted, |learned| {
             if !learned.is_proven {
@@ -94,7 +98,7 @@ impl Dialect {
         self.0.lock().get(&kind).copied().unwrap_or_default()
     }
 
-    /// Changes what is known, unless another write has gone on to another form meanwhile.
+    /// Applies `change` to what is known about `form`, unless another write has moved on to another form meanwhile.
     fn update(&self, kind: WriteKind, form: ConditionForm, change: impl FnOnce(&mut Learned)) {
         let mut all = self.0.lock();
         let learned = all.entry(kind).or_default();

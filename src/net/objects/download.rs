@@ -1,11 +1,12 @@
-//! Downloads an object: resumes after a broken connection, and reads a large one in parallel ranges.
+//! Downloads an object: resumes after a broken connection, and reads a large object in parallel ranges.
 //!
 //! ```text
 //! first connection  ████······················  stays open, in case ranges fail
 //! ranges                ████ ████ ████ …        RANGES_IN_FLIGHT ahead of the reader
 //! ```
 //!
-//! Ranges begin only when the reader has taken the first bytes, because many readers want no more than the head of an object.
+//! Ranges are requested only after the reader has consumed the first bytes, because many readers want no more than the
+//! beginning of an object.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -19,7 +20,8 @@ use futures::{StreamExt, TryFutureExt, stream};
 use super::retry::{AttemptError, Backoff, InFlight, Retries, Transfer};
 use super::{Content, Error};
 
-/// Size of a range, and the number of ranges in flight. With the one that the reader has, a download holds 28 MiB.
+/// Size of a range, and the number of ranges in flight. Together with the range that is being consumed, a download
+/// holds 28 MiB.
 const RANGE_BYTES: u64 = 4 << 20;
 const RANGES_IN_FLIGHT: usize = 6;
 
@@ -32,10 +34,11 @@ const CHUNK_BYTES: usize = 256 << 10;
 /// Makes one attempt to read a range of the same version of the object. Fails with [`Error::Changed`] if that version is gone.
 pub(super) type OpenRange = Arc<dyn Fn(Range<u64>) -> BoxFuture<'static, Result<Content, AttemptError>> + Send + Sync>;
 
-/// Returns the `size` bytes of an object, of which `content` has the first ones at least.
+/// Returns the `size` bytes of an object. `content` is the response to the first request, which may break off early.
 ///
-/// `is_serial` forbids ranges. It is set if the object is replaced meanwhile: one connection keeps its version, but ranges would never
-/// get to the end of an object that is replaced faster than it is read.
+/// If `is_serial` is set, no ranges are used. The download sets it if the object is replaced while it is read. A single
+/// connection keeps delivering the old version, but ranges would never get to the end of an object that is replaced
+/// faster than it is read.
 pub(super) fn download(
     size: u64,
     content: Content,
@@ -102,7 +105,7 @@ impl Download {
         Ok(Some(bytes))
     }
 
-    /// Waits for the next range. If the store refuses it, the first connection has to bring the rest.
+    /// Waits for the next range. If the object store refuses the range, the rest is read through the first connection.
     async fn take_range(&mut self) -> Result<(), Error> {
         self.requested = self.requested.max(self.remaining.start);
         while self.ranges.len() < RANGES_IN_FLIGHT && self.requested < self.remaining.end {
@@ -142,7 +145,7 @@ impl Connection {
         Ok(bytes.freeze())
     }
 
-    /// Returns the next bytes. Some must be left.
+    /// Returns the next bytes. The caller must ensure that `remaining` isn't empty.
     async fn next(&mut self) -> Result<Bytes, AttemptError> {
         loop {
             match self.attempt().await {
@@ -184,7 +187,7 @@ mod tests {
         (0..=250).collect::<Vec<u8>>().repeat(200_000).into()
     }
 
-    /// A connection that brings up to `most` of these bytes, and breaks.
+    /// A connection that delivers up to `most` of these bytes, and then breaks.
     fn connection(bytes: &Bytes, most: usize) -> Content {
         let sent = bytes.slice(..most.min(bytes.len()));
         let pieces: Vec<_> = sent.chunks(700_001).map(|piece| Ok(sent.slice_ref(piece))).collect();

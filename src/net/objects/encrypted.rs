@@ -1,5 +1,5 @@
-//! Encryption with age. What is written to a store is encrypted, and what is read from there is decrypted again, so the
-//! rest of the program doesn't notice it. Objects that aren't encrypted are read as they are.
+//! Encryption with age. What is written to an object store is encrypted, and what is read from there is decrypted
+//! again, so the rest of the program doesn't notice it. Objects that aren't encrypted are read as they are.
 
 mod part;
 
@@ -33,7 +33,7 @@ pub const NO_KEY: &str = "it is encrypted, and decrypt_with isn't set";
 
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// Upper limit of what each key adds to the header.
+/// Upper limit for the number of bytes that each key adds to the header.
 const HEADER_BYTES_PER_KEY: u64 = 1 << 10;
 
 /// Number of objects whose headers are remembered, for [`Bucket::read_part`].
@@ -47,29 +47,30 @@ pub fn is_encrypted(head: &[u8]) -> bool {
 /// The keys, as a configuration file names them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Keys {
-    /// Public keys. Each of their owners can read what is written.
+    /// Public keys. The owner of any one of them can read what is written.
     pub encrypt_to: Vec<String>,
     /// File with the secret key that belongs to one of them.
     pub decrypt_with: PathBuf,
 }
 
-/// A store whose objects are encrypted.
+/// An object store whose objects are encrypted.
 pub struct Encrypted {
     disk: Arc<dyn Disk>,
     bucket: Box<dyn Bucket>,
     keys: Keys,
-    /// The first bytes of objects, up to the first chunk. Empty for one that isn't encrypted.
+    /// The cached age headers of objects: their first bytes, up to the first chunk. Empty for an object that isn't
+    /// encrypted.
     headers: Mutex<LruCache<String, Bytes>>,
 }
 
 struct EncryptedUpload {
     upload: Box<dyn Upload>,
-    /// `None` after the end.
+    /// `None` after the upload was finished.
     writer: Option<StreamWriter<Output>>,
     encrypted: Receiver<Bytes>,
 }
 
-/// Passes on what is encrypted.
+/// Receives the encrypted bytes from age, and passes them on to the upload.
 struct Output(Sender<Bytes>);
 
 impl Write for Output {
@@ -103,7 +104,7 @@ impl Encrypted {
     }
 
     fn recipients(&self) -> Result<Vec<Recipient>, Error> {
-        // The text must not show the key, which may be a secret one by mistake.
+        // The error message must not show the key, because it may be a secret key that was put there by mistake.
         let parse = |(at, key): (usize, &String)| {
             let wrong = || format!("encrypt_to: key {} is no public key of age, such as age1…", at + 1);
             key.parse().map_err(|_| Error::Failed(wrong()))
@@ -136,13 +137,13 @@ impl Keys {
 fn header_error(error: DecryptError) -> io::Error {
     match error {
         DecryptError::Io(error) => error,
-        // age's own text has two lines, and advises an upgrade.
+        // age's own message has two lines, and misleadingly advises an upgrade.
         DecryptError::UnknownFormat => io::Error::other("its header is damaged"),
         error => io::Error::other(error.to_string()),
     }
 }
 
-/// Returns the error of the store behind `error`. Otherwise the object is damaged.
+/// Returns the object store's error if `error` wraps one. Any other error means that the object is damaged.
 fn stream_error(name: &str, error: io::Error) -> Error {
     error.downcast().unwrap_or_else(|error| Error::Damaged(format!("{name} can't be decrypted: {error}")))
 }
@@ -198,7 +199,8 @@ impl Bucket for Encrypted {
         let stored = part::stored(&header, &range);
         let chunks = self.bucket.read_part(name, stored.clone()).await?;
         part::decrypt(header, (stored.start, chunks), &self.identities()?, range).map_err(|error| {
-            // Somebody may put the object back, encrypted anew.
+            // Forget the cached header: somebody may replace the damaged object with a newly encrypted one, which has
+            // another header.
             self.headers.lock().remove(name);
             stream_error(name, error)
         })

@@ -1,7 +1,8 @@
 //! A directory that serves as an object store, on another disk or shared by several machines.
 //!
-//! Labels are in `METADATA.json`, a file that rqlite writes too, but only for a single object. A file system has no
-//! conditional writes, so a condition is checked right before a file is renamed into place, while the directory is locked.
+//! Labels are kept in `METADATA.json`. rqlite writes this file too, but describes only a single object in it. A file
+//! system has no conditional writes, so a condition is checked right before a file is renamed into place, while the
+//! directory is locked.
 
 use std::any::Any;
 use std::io;
@@ -84,7 +85,7 @@ impl Folder {
         let touch = path.join(".touch");
         let tried = create(disk, path, &missing(disk, path)).and_then(|()| disk.open(&touch, Open::Create)).map(drop);
         let removed = tried.and_then(|()| match disk.remove(&touch) {
-            // Another node makes the same check, and was faster.
+            // Another node is running the same check, and has already removed the file.
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
         });
@@ -100,7 +101,8 @@ impl Folder {
         self.lane.call(move |()| work(&disk, &path)).await.map_err(|error| failed(&self.path, &error))
     }
 
-    /// Keeps others from changing this directory until the returned value is dropped. Returns `None` if this node can never lock it.
+    /// Keeps other writers from changing this directory until the returned value is dropped. Returns `None` if locking
+    /// is impossible (see [`has_no_locks`]), and the caller then goes on without a lock.
     async fn lock(&self) -> Result<Option<Box<dyn Any + Send + Sync>>, Error> {
         for _ in 0..LOCK_TRIES {
             match self.on_disk(|disk, path| Ok(disk.lock(&path.join(LOCK)))).await? {
@@ -136,7 +138,7 @@ fn missing(disk: &dyn Disk, directory: &Path) -> Vec<PathBuf> {
     missing.map(Path::to_path_buf).collect()
 }
 
-/// Creates `directory`, and makes the names of those durable that were `missing`.
+/// Creates `directory`, and makes the directories that were `missing` durable by syncing their parents.
 fn create(disk: &dyn Disk, directory: &Path, missing: &[PathBuf]) -> io::Result<()> {
     disk.create_dir(directory)?;
     let mut parents = missing.iter().filter_map(|path| path.parent()).filter(|parent| !parent.as_os_str().is_empty());
@@ -152,7 +154,8 @@ fn open(disk: &dyn Disk, directory: &Path, name: &str) -> io::Result<Option<(Obj
             Err(error) if error.kind() == io::ErrorKind::NotFound => break,
             file => file?,
         };
-        // If it was replaced meanwhile, the checksum in these labels is that of another file.
+        // Read the labels again. If the file was replaced meanwhile, the checksum in the first labels belongs to
+        // another file than the one that is open.
         info = head_file(disk, directory, name)?;
         if info.as_ref() == Some(&found) || tries == OPEN_TRIES {
             return Ok(Some((found, file)));
@@ -162,7 +165,8 @@ fn open(disk: &dyn Disk, directory: &Path, name: &str) -> io::Result<Option<(Obj
     Ok(None)
 }
 
-/// Removes directories that were created for a file that isn't there. One that has another file by now stays.
+/// Removes the directories that were created for an upload that has failed. A directory that contains another file by
+/// now stays.
 fn remove_empty(disk: &dyn Disk, created_dirs: &[PathBuf]) {
     for directory in created_dirs {
         if disk.remove_dir(directory).is_err() {
@@ -330,7 +334,7 @@ impl Bucket for Folder {
         removed.await
     }
 
-    /// Removes only old files: their names don't tell which object they belong to.
+    /// Removes only old temporary files, because their names don't tell which object they belong to.
     async fn remove_unfinished(&self, name: &str, now: Duration) -> Result<(), Error> {
         let (folder, _) = self.find(&format!("{name}_"))?;
         let is_deep = name.ends_with('/');
@@ -392,9 +396,10 @@ fn list_some(
             names => names?,
         };
         names.retain(|name| is_object(name));
-        // As if each was a directory: `a.b/` comes before `a/`.
+        // Sort each name as if it were a directory, to get the order of the full names: `a.b/` comes before `a/`.
         names.sort_by(|one, other| other.bytes().chain([b'/']).cmp(one.bytes().chain([b'/'])));
-        // `0` follows the slash, so it comes after everything in a directory.
+        // `0` sorts right after the slash, so `NAME0` comes after everything in the directory `NAME`. Entries that are
+        // completely before `after` are skipped.
         let names = names.into_iter().map(|inside| format!("{name}/{inside}"));
         pending.extend(names.filter(|name| format!("{name}0").as_str() > after));
     }
@@ -409,7 +414,8 @@ impl Upload for FileUpload {
             let chunk = self.folder.throttle.next_chunk(&mut bytes).await;
             let written = self.lane.call(move |output| {
                 output.file.write_at(&chunk, output.length)?;
-                // Otherwise the whole file would be synced at once in the end, and other syncs would wait for it.
+                // Start writing to the disk now. Otherwise the whole file would be synced at once in the end, and other
+                // syncs would wait for it.
                 output.file.begin_write(output.length, chunk.len() as u64);
                 output.length += chunk.len() as u64;
                 Ok(())
@@ -457,8 +463,8 @@ impl Upload for FileUpload {
             metadata.write(disk, path)?;
             disk.rename(&temporary, &path.join(&name))?;
             disk.sync_dir(path)?;
-            // From now on only the new entry is right. In a copy of the directory the inodes wouldn't tell which one to
-            // use.
+            // The rename is durable, so remove the old entry. In a copy of the directory the inodes differ, and
+            // couldn't tell which of two entries is right.
             metadata.objects.insert(name, vec![written]);
             metadata.write(disk, path)?;
             Ok(Ok(()))

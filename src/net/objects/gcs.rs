@@ -1,5 +1,5 @@
-//! Google Cloud Storage, through its JSON API. `object_store` only gets the credentials: it uses the XML API, which
-//! can't write large objects conditionally.
+//! Google Cloud Storage, through its JSON API. The library `object_store` is used only to get the credentials, because
+//! it speaks the XML API, which can't write large objects conditionally.
 
 use std::any::Any;
 use std::ops::Range;
@@ -44,7 +44,7 @@ const INCOMPLETE: StatusCode = StatusCode::PERMANENT_REDIRECT;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub struct Settings {
-    /// URL of the store. Empty for Google's own.
+    /// URL of the object store. Empty for Google's own.
     pub endpoint: Secret,
     pub project_id: String,
     pub bucket: String,
@@ -52,7 +52,7 @@ pub struct Settings {
     pub name: String,
     /// File with the key of a service account. If empty, the machine's own credentials are used.
     pub credentials_path: PathBuf,
-    /// `timeout` of the file, if the store is opened for a restore.
+    /// The `timeout` in the configuration file, if the object store is opened for a restore.
     #[serde(skip)]
     pub restore_timeout: Option<Duration>,
 }
@@ -70,10 +70,10 @@ struct ResumableUpload {
     gcs: Gcs,
     /// URL that the bytes are sent to.
     session: String,
-    /// Number of bytes that the store has taken.
+    /// Number of bytes that the object store has taken.
     sent: u64,
     buffered: BytesMut,
-    /// `None` as long as the upload is small.
+    /// Makes the requests wait for the end of an outage. `None` as long as the upload is small.
     transfer: Option<Transfer>,
 }
 
@@ -112,7 +112,8 @@ impl Gcs {
         let store = if settings.credentials_path != Path::new("") {
             with_key(&settings.credentials_path)?
         } else {
-            // The variable may be there for other programs, which can use more kinds of files.
+            // An unusable file is only a warning, because the variable may be set for other programs, which support
+            // more kinds of credentials.
             let ignored = |error: &Error| {
                 warn_once(format!(
                     "GOOGLE_APPLICATION_CREDENTIALS is ignored, and the account of the machine is used instead: {error}"
@@ -138,7 +139,7 @@ impl Gcs {
         format!("{}/storage/v1/b/{}/o/{}", self.endpoint, self.bucket, encoded(name))
     }
 
-    /// Sends a request. Tries again if the store doesn't answer, or answers that it has a temporary problem.
+    /// Sends a request. Tries again if the object store doesn't answer, or answers that it has a temporary problem.
     async fn request(
         &self,
         method: Method,
@@ -149,7 +150,7 @@ impl Gcs {
         Ok(self.http.retries.run(|| self.attempt(method.clone(), url, headers, body.clone())).await?)
     }
 
-    /// Sends a request once. Fails only for an error that may pass; the caller checks all other statuses.
+    /// Sends a request once. Fails only for an error that may be temporary; the caller checks all other statuses.
     async fn attempt(
         &self,
         method: Method,
@@ -204,7 +205,7 @@ impl Gcs {
         })
     }
 
-    /// Returns all objects whose names begin with `prefix`. `options` are more parameters for the store.
+    /// Returns all objects whose names begin with `prefix`. `options` are more parameters for the object store.
     fn list(&self, prefix: &str, options: &str) -> Listing {
         let prefix = encoded(prefix);
         let url = format!("{}/storage/v1/b/{}/o?prefix={prefix}{options}", self.endpoint, self.bucket);
@@ -222,13 +223,13 @@ impl Gcs {
             name: object.name,
             size: object.size.parse().unwrap_or(0),
             written: object.time_created.signed_duration_since(DateTime::UNIX_EPOCH).to_std().unwrap_or_default(),
-            // All of Google's storage classes can be read at once.
+            // None of Google's storage classes needs a restore before it can be read.
             is_cold: false,
         });
         listed.boxed()
     }
 
-    /// Gets JSON. Returns `None` if the store answers 404.
+    /// Gets JSON. Returns `None` if the object store answers 404.
     async fn get<T: for<'a> Deserialize<'a>>(&self, url: &str) -> Result<Option<T>, Error> {
         let response = self.request(Method::GET, url, &[], Bytes::new()).await?;
         if response.status() == StatusCode::NOT_FOUND {
@@ -370,7 +371,7 @@ impl Bucket for Gcs {
         if response.status() == StatusCode::NOT_FOUND { Ok(()) } else { check_status(response).await.map(drop) }
     }
 
-    /// Does nothing, because the store removes unfinished uploads itself.
+    /// Does nothing, because the object store removes unfinished uploads itself.
     async fn remove_unfinished(&self, _name: &str, _now: Duration) -> Result<(), Error> {
         Ok(())
     }
@@ -393,13 +394,13 @@ impl ResumableUpload {
                 self.sent += chunk.len() as u64;
                 return check_status(response).await.map(drop);
             }
-            // The store may have taken only a part of the chunk.
+            // The object store may have taken only a part of the chunk.
             let taken = response.headers().get(RANGE).and_then(|range| range.to_str().ok()?.rsplit_once('-'));
             let taken = taken.and_then(|(_, last)| last.parse::<u64>().ok()).map_or(0, |last| last + 1);
             let new = taken.checked_sub(self.sent).filter(|new| *new <= chunk.len() as u64 && tries < ATTEMPTS_MIN);
             let new = new.ok_or_else(|| Error::Failed("the store has lost a part of the upload".into()))?;
             if new == 0 {
-                // It has taken nothing, and wants all of it again.
+                // The object store has accepted nothing, and wants the whole chunk again.
                 tries += 1;
                 sleep(BACKOFF_MIN * 2_u32.pow(tries)).await;
                 continue;
@@ -432,7 +433,7 @@ impl Upload for ResumableUpload {
 
     async fn abort(&mut self) {
         let retries = self.gcs.http.retries.separate();
-        // If this fails, the store removes the upload after a week.
+        // If this fails, the object store removes the upload after a week.
         let _ = retries.run(|| self.gcs.attempt(Method::DELETE, &self.session, &[], Bytes::new())).await;
     }
 }

@@ -50,19 +50,21 @@ pub struct Http {
     world: World,
     client: web::Client<ThrottledBody>,
     pub(super) throttle: Throttle,
-    /// Caches the tokens of an identity, because stores are opened again every few seconds, and Azure limits the requests for tokens.
+    /// Caches the tokens of an identity, because object stores are opened again every few seconds, and Azure limits the
+    /// requests for tokens.
     pub(super) azure_identity: Arc<Mutex<Option<AzureCredentialProvider>>>,
     /// Header that makes the end of a multipart upload conditional. `object_store` has no option for it.
     condition: Arc<Mutex<Option<(HeaderName, HeaderValue)>>>,
-    /// Whether a store has asked for checksums.
+    /// Whether an object store has demanded checksums with writes.
     checksums: Arc<AtomicBool>,
-    /// Whether a store has wanted the header for server-side encryption with each part of an upload.
+    /// Whether an object store has demanded the header for server-side encryption with each part of an upload.
     pub(super) repeats_encryption: Arc<AtomicBool>,
     dialect: Arc<Dialect>,
     /// Whether downloads use only one connection; see [`download`].
     is_serial: Arc<AtomicBool>,
     pub(super) retries: Retries,
-    /// For a restore, all its objects together are one transfer, which begins with the first download.
+    /// Set for a restore. All objects of a restore together count as one large transfer, which begins with the first
+    /// download, so every request waits for the end of an outage.
     restore: Option<Arc<OnceLock<Transfer>>>,
 }
 
@@ -112,20 +114,22 @@ impl Http {
         self.throttle.0.as_ref().map(|(bandwidth, _)| &**bandwidth)
     }
 
-    /// Returns the client for requests for tokens. It has no limit, and doesn't refer to the cache that holds it.
+    /// Returns the client that requests tokens. Its bandwidth isn't limited. It doesn't refer to the cache of tokens,
+    /// because that cache holds this client, which would make a reference cycle.
     pub(super) fn for_tokens(&self) -> Self {
         Self { throttle: Throttle::default(), azure_identity: Arc::default(), ..self.with_policy(Arc::new(RETRY_FOR)) }
     }
 
-    /// Returns a client for one bucket. It shares the connections and what is known about the store, but not the condition and
-    /// the transfers.
+    /// Returns a client for one bucket. It shares the connections and what is known about the object store, but not the
+    /// condition and the transfers.
     pub(super) fn for_bucket(&self, restore_timeout: Option<Duration>) -> Self {
         let retries = restore_timeout
             .map_or_else(|| self.retries.separate(), |timeout| self.retries.with_policy(Arc::new(timeout)));
         Self { condition: Arc::default(), retries, restore: restore_timeout.map(|_| Arc::default()), ..self.clone() }
     }
 
-    /// Returns the `size` bytes of an object, of which `content` has the first ones at least.
+    /// Returns the `size` bytes of an object. `content` is the response to the first request, which may break off
+    /// early.
     pub(super) fn download(&self, size: u64, content: Content, open: OpenRange) -> Content {
         if let Some(restore) = &self.restore {
             restore.get_or_init(|| self.retries.begin_transfer());
@@ -133,8 +137,8 @@ impl Http {
         download(size, content, open, &self.retries, &self.is_serial)
     }
 
-    /// Reads a large object of `bucket` in small ranges, if this client's downloads are limited. Otherwise returns `None`, and the caller
-    /// reads it as usual. `ranges` gets the version of the object.
+    /// Reads a large object of `bucket` in small ranges, if this client's downloads are limited. Otherwise returns
+    /// `None`, and the caller reads the object as usual. `ranges` is called with the version of the object.
     pub(super) async fn read_limited(
         &self,
         bucket: &dyn Bucket,
@@ -156,12 +160,13 @@ impl Http {
         &self.world
     }
 
-    /// Whether writes need checksums. Buckets whose objects are locked want them, but some stores refuse them.
+    /// Whether writes need checksums. Buckets with object lock require them, but some object stores refuse them, so
+    /// they are sent only on demand.
     pub(super) fn wants_checksums(&self) -> bool {
         self.checksums.load(Ordering::Relaxed)
     }
 
-    /// Notes that a store has refused a write because it had no checksum.
+    /// Notes that an object store has refused a write because it had no checksum.
     pub(crate) fn want_checksums(&self) {
         self.checksums.store(true, Ordering::Relaxed);
     }
@@ -240,7 +245,7 @@ impl std::fmt::Debug for Http {
     }
 }
 
-/// Returns the HTTP status behind an error. `object_store` only has it in the error's text.
+/// Returns the HTTP status behind an error. The library `object_store` exposes it only in the error's message.
 pub(super) fn status(error: &(dyn StdError + 'static)) -> Option<u16> {
     web::root_cause(error).split_once(STATUS_PREFIX)?.1.get(..3)?.parse().ok()
 }
@@ -258,7 +263,7 @@ const STATUS_PREFIX: &str = "status code: ";
 pub(super) fn describe(error: &(dyn StdError + 'static)) -> String {
     let text = web::root_cause(error);
     if text.contains("InvalidContentType") {
-        // The text of the TLS library: `received corrupt message of type InvalidContentType`.
+        // The TLS library's message is `received corrupt message of type InvalidContentType`.
         return "the store doesn't speak TLS; if it is meant to be without encryption, begin the endpoint with http://"
             .into();
     }
@@ -278,7 +283,7 @@ pub(super) fn describe_refusal(status: &str, body: &str) -> String {
     parts.into_iter().flatten().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(": ")
 }
 
-/// Escapes a text for a path or a query.
+/// Escapes a string for a path or a query.
 pub(super) fn encoded(text: &str) -> String {
     utf8_percent_encode(text, ENCODED).to_string()
 }

@@ -13,7 +13,7 @@ use super::s3::{self, S3};
 use super::{Bucket, Error, Http};
 use rqlite_base::world::Disk;
 
-/// A location in an object store: the store, and the name of one object.
+/// A location in an object store: the object store, and the name of one object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Location {
     S3(s3::Settings),
@@ -39,7 +39,7 @@ impl Location {
         }
     }
 
-    /// Returns the location of another object in the same store.
+    /// Returns the location of another object in the same object store.
     pub fn with_name(&self, name: &str) -> Self {
         match self.clone() {
             Self::S3(settings) => Self::S3(s3::Settings { path: name.into(), ..settings }),
@@ -66,7 +66,7 @@ impl Location {
         if let Self::Encrypted(inner, _) = self { inner } else { self }
     }
 
-    /// Returns the location for a restore, which gives up when the store has been unavailable for `timeout`.
+    /// Returns the location for a restore, which gives up when the object store has been unavailable for `timeout`.
     pub fn for_restore(self, timeout: Duration) -> Self {
         let restore_timeout = Some(timeout);
         match self {
@@ -78,8 +78,8 @@ impl Location {
         }
     }
 
-    /// Opens the store. Settings and credentials that come from the environment or from other files are read again each
-    /// time.
+    /// Opens the object store. Settings and credentials that come from the environment or from other files are read
+    /// again each time.
     pub fn open(&self, http: &Http) -> Result<Box<dyn Bucket>, Error> {
         Ok(match self {
             Self::S3(settings) => Box::new(S3::open(http, settings)?),

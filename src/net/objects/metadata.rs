@@ -38,8 +38,8 @@ impl Metadata {
         Ok(serde_json::from_slice(&bytes).unwrap_or_default())
     }
 
-    /// Copies what the first three fields say about an object of rqlite to `objects`, because these fields will soon
-    /// describe another object.
+    /// Copies the labels of an object that rqlite has written from the first three fields to `objects`, because these
+    /// fields will soon describe another object.
     pub(crate) fn keep_first(&mut self, disk: &dyn Disk, directory: &Path) -> io::Result<()> {
         let Some(name) = Path::new(&self.name).file_name().map(|name| name.to_string_lossy().into_owned()) else {
             return Ok(());

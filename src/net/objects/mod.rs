@@ -1,4 +1,4 @@
-//! Object stores: S3, Google Cloud Storage, Azure Blob Storage, and directories that serve as one.
+//! Object stores: S3, Google Cloud Storage, Azure Blob Storage, and directories that serve as an object store.
 //!
 //! ```text
 //! Bucket ─┬─ s3 ──────► object_store ──┐
@@ -9,8 +9,9 @@
 //!
 //! [`encrypted`] can wrap each of them.
 //!
-//! An object is replaced atomically, by a conditional write. Stores differ in how they expect conditions ([`dialect`]).
-//! Large uploads and downloads are retried through outages ([`retry`]). All stores can be limited in their [`bandwidth`].
+//! An object is replaced atomically, by a conditional write. Object stores differ in the form in which they expect
+//! conditions ([`dialect`]). Large uploads and downloads are retried until an outage ends ([`retry`]). The
+//! [`bandwidth`] can be limited for all kinds of object stores.
 
 pub(crate) mod aws;
 pub mod azure;
@@ -50,7 +51,7 @@ use rules::Rules;
 
 use rqlite_base::secret;
 
-/// Metadata of an object, by name.
+/// The labels of an object: its user-defined metadata, by name.
 pub type Labels = BTreeMap<String, String>;
 
 /// An unfinished upload that was begun this long ago will never be finished.
@@ -82,7 +83,7 @@ pub fn has_time(name: &str, found: &str) -> bool {
     })
 }
 
-/// Completes the address of a store. Without a scheme, it gets `https://`.
+/// Completes the address of an object store. Without a scheme, it gets `https://`.
 pub fn with_scheme(endpoint: &str) -> Result<String, Error> {
     let endpoint = endpoint.trim_end_matches('/');
     let Some((scheme, rest)) = endpoint.split_once("://") else { return Ok(format!("https://{endpoint}")) };
@@ -95,7 +96,8 @@ pub fn with_scheme(endpoint: &str) -> Result<String, Error> {
     }
 }
 
-/// Logs a warning about the settings of a store, but only once: stores are opened again for each backup.
+/// Logs a warning about the settings of an object store, but only once, because the object store is opened again for
+/// each backup.
 fn warn_once(text: String) {
     static LOGGED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
     if LOGGED.lock().insert(text.clone()) {
@@ -117,13 +119,13 @@ pub struct ObjectInfo {
 pub struct ListedObject {
     pub name: String,
     pub size: u64,
-    /// When the object was written, by the store's clock, as time since 1970.
+    /// When the object was written, by the object store's clock, as time since 1970.
     pub written: Duration,
-    /// Whether its storage class is one that can't be read; see [`Error::Cold`].
+    /// Whether the object is in a storage class that can't be read without restoring it first; see [`Error::Cold`].
     pub is_cold: bool,
 }
 
-/// Condition for writing an object. Some stores ignore it, or don't support it.
+/// Condition for writing an object. Some object stores ignore it, or don't support it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Condition {
     /// No object has this name.
@@ -141,23 +143,24 @@ impl Condition {
     }
 }
 
-/// Why a store has refused a request or failed. The texts are for operators.
+/// Why an object store has refused a request or failed. The messages are written for operators.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// The condition of a write isn't met.
     #[error("another program has changed the object meanwhile")]
     Changed,
-    /// The store denies access, and has kept doing so when the request was repeated. S3 also answers this if an object doesn't exist and
-    /// the account may not list objects.
+    /// The object store denies access, and has kept doing so when the request was repeated. S3 also answers this if an
+    /// object doesn't exist and the account may not list objects.
     #[error("{0}")]
     Forbidden(String),
     /// The object is in cold storage, from where an operator has to restore it before it can be read.
     #[error("{0}")]
     Cold(String),
-    /// The store takes no more data, because of a quota or a full disk.
+    /// The object store takes no more data, because of a quota or a full disk.
     #[error("{0}")]
     Full(String),
-    /// The store refuses to remove or replace the object, because it is under a retention period or a legal hold.
+    /// The object store refuses to remove or replace the object, because it is under a retention period or a legal
+    /// hold.
     #[error("{0}")]
     Locked(String),
     /// The object that is to be read doesn't exist.
@@ -190,8 +193,8 @@ pub trait Bucket: Send + Sync {
     /// Reads an object. Also returns the properties of the version that is read.
     async fn read(&self, name: &str) -> Result<(ObjectInfo, Content), Error>;
 
-    /// Reads a range of this `version` as downloads do, but without decrypting it. Returns `None` if the store doesn't
-    /// use ranges. Fails with [`Error::Changed`] if the version is gone.
+    /// Reads a range of this `version` as downloads do, but without decrypting it. Returns `None` if the object store
+    /// doesn't use ranges. Fails with [`Error::Changed`] if the version is gone.
     async fn read_range(&self, _name: &str, _version: &str, _range: Range<u64>) -> Result<Option<Content>, Error> {
         Ok(None)
     }
@@ -201,18 +204,20 @@ pub trait Bucket: Send + Sync {
         cut(self.read(name).await?.1, range).await
     }
 
-    /// Begins a large transfer that consists of many objects. Until the result is dropped, requests outlast an outage ([`retry`]).
+    /// Begins a large transfer that consists of many objects. Until the returned guard is dropped, failed requests are
+    /// retried until an outage ends ([`retry`]).
     fn begin_transfer(&self) -> Box<dyn Any + Send + Sync> {
         Box::new(())
     }
 
-    /// Returns the bucket's versioning and lifecycle rules, or `None` if the store has no such settings.
+    /// Returns the bucket's versioning and lifecycle rules, or `None` if the object store has no such settings.
     async fn rules(&self) -> Option<Rules> {
         None
     }
 
-    /// Checks that the store has applied the settings for new objects, such as server-side encryption, to the object `name`. Some stores
-    /// ignore headers that they don't know. Returns a description of each setting that was confirmed.
+    /// Checks that the object store has applied the settings for new objects, such as server-side encryption, to the
+    /// object `name`. Some object stores ignore headers that they don't know. Returns a description of each setting
+    /// that was confirmed.
     async fn confirm_settings(&self, _name: &str) -> Result<Vec<String>, Error> {
         Ok(Vec::new())
     }
@@ -235,8 +240,9 @@ pub trait Bucket: Send + Sync {
     /// Removes an object. Succeeds if it doesn't exist.
     async fn remove(&self, name: &str) -> Result<(), Error>;
 
-    /// Removes unfinished uploads to `name`, and those older than a day to `name` with a timestamp. If `name` ends with
-    /// a slash, removes all below it that are older than a day. `now` is the time since 1970.
+    /// Removes the unfinished uploads to `name`. Unfinished uploads to timestamped variants of `name` are removed if
+    /// they are older than a day. If `name` ends with a slash, all unfinished uploads below it are removed that are
+    /// older than a day. `now` is the time since 1970.
     async fn remove_unfinished(&self, name: &str, now: Duration) -> Result<(), Error>;
 }
 
@@ -306,26 +312,28 @@ pub trait Upload: Send {
     /// replaced.
     async fn finish(&mut self) -> Result<(), Error>;
 
-    /// Returns the [version](ObjectInfo::version) of the finished object, if the store has told it.
+    /// Returns the [version](ObjectInfo::version) of the finished object, if the object store has told it.
     fn version(&self) -> Option<String> {
         None
     }
 
-    /// Waits after [`Upload::finish`] has failed. Returns whether to call it again, because the store has an outage. The caller
-    /// may check first that nobody else has written the object meanwhile.
+    /// Waits after [`Upload::finish`] has failed. Returns whether to call `finish` again, because the failure was an
+    /// outage of the object store. Before that, the caller may check that nobody else has written the object meanwhile.
     async fn wait_for_retry(&mut self) -> bool {
         false
     }
 
-    /// Makes [`Upload::finish`] check the condition itself before it sends its request again, in case the store ignores conditions.
+    /// Makes [`Upload::finish`] check the condition itself before it sends its request again, in case the object store
+    /// ignores conditions.
     fn compare_before_retries(&mut self) {}
 
-    /// Forces a multipart upload whatever the size, to test it. Returns false if the store has only one kind of upload.
+    /// Forces a multipart upload whatever the size, to test it. Returns false if the object store has only one kind of
+    /// upload.
     fn force_multipart(&mut self) -> bool {
         false
     }
 
-    /// Aborts the upload, and removes what the store has received.
+    /// Aborts the upload, and removes what the object store has received.
     async fn abort(&mut self);
 }
 

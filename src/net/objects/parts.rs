@@ -23,7 +23,7 @@ use super::{Bucket, Condition, Error, Upload};
 pub(crate) struct S3Upload {
     http: Http,
     clients: Clients,
-    /// Used to check the object after the store has refused the condition.
+    /// Used to check the object after the object store has refused the condition.
     bucket: Box<dyn Bucket>,
     name: Path,
     attributes: Attributes,
@@ -34,7 +34,7 @@ pub(crate) struct S3Upload {
     buffer: Buffer,
     is_multipart: bool,
     multipart: Option<Multipart>,
-    /// Why the last call of `finish` has failed, if the store has an outage.
+    /// Why the last call of `finish` has failed, if the object store has an outage.
     outage: Option<AttemptError>,
     backoff: Backoff,
     version: Option<String>,
@@ -91,7 +91,7 @@ impl S3Upload {
     async fn begin(&self) -> Result<Multipart, AttemptError> {
         let (http, client) = (&self.http, self.clients.for_parts(&self.http)?);
         let store = &client.usual;
-        // A forced multipart upload only tests the store, so it doesn't wait through outages.
+        // A forced multipart upload only tests the object store, so it doesn't wait through outages.
         let transfer = (self.buffer.length() >= self.part_bytes).then(|| http.retries.begin_transfer());
         let options = PutMultipartOptions { attributes: self.attributes.clone(), ..PutMultipartOptions::default() };
         let id = http.retries.run(|| store.create_multipart_opts(&self.name, options.clone()).err_into()).await?;
@@ -127,7 +127,8 @@ impl S3Upload {
         }
     }
 
-    /// Makes the object visible, with its condition in a form that the store takes.
+    /// Makes the object visible. If the object store refuses the form of the condition, tries the other forms (see
+    /// [`super::dialect`]).
     async fn publish(&self) -> Result<PutResult, AttemptError> {
         if self.condition == Condition::None {
             return self.commit(ConditionForm::Omitted).await;
@@ -180,8 +181,9 @@ impl S3Upload {
         found.is_ok_and(|found| Condition::unchanged(found.as_ref()) == self.condition)
     }
 
-    /// Sends the request that makes the object visible. It doesn't wait for the end of an outage: a store that ignores the
-    /// condition could get a newer object meanwhile.
+    /// Sends the request that makes the object visible. It doesn't wait for the end of an outage. Another leader could
+    /// write a newer object during the wait, which this request would overwrite if the object store ignores the
+    /// condition.
     async fn commit(&self, form: ConditionForm) -> Result<PutResult, AttemptError> {
         let http = &self.http;
         let condition = match (&self.condition, form) {
@@ -226,7 +228,8 @@ impl S3Upload {
         completed
     }
 
-    /// Makes a few attempts to commit. One that gets no answer leaves others half a minute to write the object.
+    /// Makes a few attempts to commit. An attempt that times out gives other writers half a minute to replace the
+    /// object, so if `compares` is set, the object is checked before the next attempt.
     async fn repeat<T, F>(&self, attempt: impl Fn() -> F) -> Result<T, AttemptError>
     where
         F: Future<Output = Result<T, AttemptError>>,
@@ -249,7 +252,7 @@ impl S3Upload {
         }
     }
 
-    /// Returns the error of a write. If the store wants a checksum, the next write has one.
+    /// Returns the error of a write. If the object store has demanded a checksum, later writes get one.
     fn refused(&self, failed: AttemptError) -> Error {
         if wants_checksum(&failed) {
             self.http.want_checksums();

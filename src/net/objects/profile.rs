@@ -19,7 +19,7 @@ impl Sections {
                 continue;
             }
             if let Some((name, _)) = content.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
-                // The space in `[profile  me]` may be any.
+                // Any amount of white space is allowed, as in `[profile me]`.
                 section = Some(name.split_whitespace().collect::<Vec<_>>().join(" "));
                 continue;
             }
@@ -42,7 +42,8 @@ impl Sections {
     }
 }
 
-/// A comment behind a value begins with a space, because keys may contain a `#`.
+/// Removes a trailing comment from a value. Such a comment must follow white space, because secret keys may contain a
+/// `#`.
 fn without_comment(value: &str) -> &str {
     let end = [" #", " ;", "\t#", "\t;"].into_iter().filter_map(|start| value.find(start)).min();
     end.map_or(value, |end| &value[..end])

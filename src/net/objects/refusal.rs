@@ -1,16 +1,20 @@
-//! Decides what a store means when it refuses a request. No other code looks at the statuses and error codes of refusals.
+//! Classifies the responses with which an object store refuses a request. No other code looks at the statuses and error
+//! codes of refusals.
 //!
-//! The status 403 has several causes. An error code tells some of them: the object is in cold storage, the bucket is full, or the keys
-//! are wrong. Otherwise the account may lack a right, or the refusal comes from a proxy or from credentials that are being renewed, and
-//! will pass. Only time tells these apart, so [`super::retry`] repeats such a request, and callers see only refusals that have lasted.
+//! The status 403 has several causes. An error code identifies some of them: the object is in cold storage, the bucket
+//! is full, or the keys are wrong. Without such a code, the account may lack a permission, or the refusal may be
+//! temporary, because it comes from a proxy or from credentials that are being renewed. The only way to tell these
+//! apart is to see whether the refusal persists. [`super::retry`] therefore retries such a request, and callers see
+//! only persistent refusals.
 
 use super::Error;
 
-/// Parts of error codes and messages that say that the store has no room, in lower case. They are those of Ceph, MinIO, Backblaze and
-/// Google, among others.
+/// Substrings of error codes and messages that say that the object store is full, in lower case. They come from Ceph,
+/// MinIO, Backblaze and Google, among others.
 const FULL: [&str; 6] = ["quota", "storagefull", "insufficientstorage", "cap exceeded", "cap_exceeded", "storagelimit"];
 
-/// Parts of error codes and messages that say that an object is locked, in lower case. They are those of S3, MinIO, Google and Azure.
+/// Substrings of error codes and messages that say that an object is locked, in lower case. They come from S3, MinIO,
+/// Google and Azure.
 const LOCKED: [&str; 6] = [
     "protected by object lock",
     "objectlocked",
@@ -26,12 +30,13 @@ const LASTING: [&str; 3] = ["SignatureDoesNotMatch", "InvalidAccessKeyId", "Auth
 /// Storage classes whose objects have to be restored before they can be read.
 const COLD_CLASSES: [&str; 2] = ["GLACIER", "DEEP_ARCHIVE"];
 
-/// Returns the error for a response with this `status`. `text` has the store's error code and message, if it has sent any.
+/// Returns the error for a response with this `status`. `text` has the object store's error code and message, if it has
+/// sent any.
 pub(super) fn classify(status: Option<u16>, text: String) -> Error {
     let has_one_of = |parts: &[&str]| parts.iter().any(|part| text.to_lowercase().contains(part));
     match status {
         Some(507) => Error::Full(text),
-        // With 429 and 503, "quota" means a rate of requests.
+        // 429 and 503 aren't in this list, because with them "quota" means a limit on the rate of requests.
         Some(400 | 403 | 409 | 413) if has_one_of(&FULL) => Error::Full(text),
         Some(400 | 403 | 409) if has_one_of(&LOCKED) => Error::Locked(text),
         Some(403) if text.contains("InvalidObjectState") => Error::Cold(text),
@@ -41,12 +46,12 @@ pub(super) fn classify(status: Option<u16>, text: String) -> Error {
     }
 }
 
-/// Whether a refusal may end by itself within seconds.
+/// Whether a refusal may be temporary, and end by itself within seconds.
 pub(super) fn may_pass(error: &Error) -> bool {
     matches!(error, Error::Forbidden(text) if !LASTING.iter().any(|code| text.contains(code)))
 }
 
-/// Whether the objects of a storage class can't be read.
+/// Whether the objects of a storage class have to be restored before they can be read.
 pub(super) fn is_cold(class: &str) -> bool {
     COLD_CLASSES.iter().any(|cold| class.eq_ignore_ascii_case(cold))
 }

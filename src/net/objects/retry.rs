@@ -1,9 +1,11 @@
 //! Decides whether a failed request is sent again.
 //!
 //! A request is retried for a few seconds; after that it is cheaper for the caller to start again. But while a large
-//! transfer is in progress, every request to that bucket is retried for as long as the [`RetryPolicy`] says.
+//! transfer is in progress, starting again would be expensive, so every request to that bucket is retried for as long
+//! as the [`RetryPolicy`] says.
 //!
-//! A [refusal that may pass](super::refusal) is retried for about two seconds, also during a transfer.
+//! A [refusal that may be temporary](super::refusal) is retried for about two seconds, whether or not a transfer is in
+//! progress.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
@@ -22,21 +24,22 @@ pub(super) const ATTEMPTS_MIN: u32 = 5;
 pub(super) const BACKOFF_MIN: Duration = Duration::from_millis(200);
 const BACKOFF_MAX: Duration = Duration::from_secs(4);
 
-/// How often a refused request is repeated. The pause before that doubles from the minimum to the maximum.
+/// Number of retries of a refused request. The pause before each retry doubles from the minimum to the maximum.
 const REFUSAL_RETRIES: u32 = 8;
 const REFUSAL_PAUSE_MIN: Duration = Duration::from_millis(25);
 const REFUSAL_PAUSE_MAX: Duration = Duration::from_millis(500);
 
-/// After a refusal has outlasted its retries, the account evidently lacks a right. Such accounts are refused all the time, for example
-/// whenever they look for an object that doesn't exist. So for this long, a refused request is repeated only once.
+/// If a request is still refused after all its retries, the account evidently lacks a permission. Such accounts are
+/// refused all the time, for example whenever they look for an object that doesn't exist. To keep them from being slow,
+/// refused requests are retried only once for this long.
 const REFUSALS_EXPECTED_FOR: Duration = Duration::from_secs(600);
 
 /// Failures that last this long are an outage.
 const OUTAGE_AFTER: Duration = Duration::from_secs(3);
 
-/// How long a transfer is retried during an outage of the store, and who is told about it.
+/// How long a transfer is retried during an outage of the object store, and who is told about it.
 pub trait RetryPolicy: Send + Sync {
-    /// Returns for how long one request may fail.
+    /// Returns for how long one request is retried.
     fn limit(&self) -> Duration;
 
     /// Whether the transfer is still wanted.
@@ -75,17 +78,17 @@ impl AttemptError {
         Self { error: Error::Failed(why), status: None }
     }
 
-    /// Returns an error that is never retried, whatever status the store has sent.
+    /// Returns an error that is never retried, whatever status the object store has sent.
     pub(crate) fn permanent(error: Error) -> Self {
         Self { error, status: Some(200) }
     }
 
-    /// Whether the request is worth repeating.
+    /// Whether the failure may be temporary, so that the request is worth retrying.
     pub(crate) fn may_pass(&self) -> bool {
         self.is_transient() || refusal::may_pass(&self.error)
     }
 
-    /// Whether the failure is one of those that an outage consists of.
+    /// Whether the failure is typical of an outage, such as a timeout or an error of the server.
     pub(crate) fn is_transient(&self) -> bool {
         // S3 answers 400 if the body of a request stalls.
         let has_stalled = self.status == Some(400) && self.error.to_string().contains("RequestTimeout");
@@ -103,18 +106,19 @@ pub(super) fn is_transient(status: u16) -> bool {
     matches!(status, 408 | 429 | 500 | 502..)
 }
 
-/// The retries of one bucket. Clones know of each other's transfers.
+/// The retry state of one bucket. Clones share the count of running transfers.
 #[derive(Clone)]
 pub(super) struct Retries {
     policy: Arc<dyn RetryPolicy>,
     transfers: Arc<AtomicUsize>,
-    /// Lives as long as a request waits for the end of an outage.
+    /// Can be upgraded as long as any request waits for the end of an outage, so that one outage is reported once.
     outage: Arc<Mutex<Weak<()>>>,
-    /// When a refusal has last outlasted all its retries.
+    /// The last time at which a request was still refused after all its retries.
     refused_at: Arc<Mutex<Option<Instant>>>,
 }
 
-/// A transfer that would be lost if a request failed. It ends when this is dropped.
+/// A guard for a large transfer, whose progress would be lost if a request failed. While it exists, requests are
+/// retried through outages.
 pub(super) struct Transfer(Arc<AtomicUsize>);
 
 impl Drop for Transfer {
@@ -128,17 +132,18 @@ impl Retries {
         Self { policy, transfers: Arc::default(), outage: Arc::default(), refused_at: Arc::default() }
     }
 
-    /// Returns retries for the same account that have this `policy`, and know of no transfer.
+    /// Returns a retry state for the same account, with this `policy` and without running transfers.
     pub(crate) fn with_policy(&self, policy: Arc<dyn RetryPolicy>) -> Self {
         Self { refused_at: self.refused_at.clone(), ..Self::new(policy) }
     }
 
-    /// Returns retries with the same policy that know of no transfer.
+    /// Returns a retry state with the same policy, and without running transfers.
     pub(crate) fn separate(&self) -> Self {
         self.with_policy(self.policy.clone())
     }
 
-    /// Does the same for the request that makes an object visible. Refused reads say nothing about the right to write.
+    /// Like [`Retries::separate`], for the request that makes an object visible. Earlier refusals are forgotten too,
+    /// because refused reads say nothing about the permission to write.
     pub(crate) fn for_commit(&self) -> Self {
         Self::new(self.policy.clone())
     }
@@ -175,13 +180,13 @@ pub(super) struct Backoff {
     retries: Retries,
     tries: u32,
     refusals: u32,
-    /// When the first one failed.
+    /// When the first attempt failed.
     since: Option<Instant>,
     outage: Option<Arc<()>>,
 }
 
 impl Backoff {
-    /// Waits until the next attempt is due. Returns the failure if there is none.
+    /// Waits until the next attempt is due. Returns the failure if no further attempt is to be made.
     pub(crate) async fn wait(&mut self, failed: AttemptError) -> Result<(), AttemptError> {
         if !failed.is_transient() {
             return self.wait_after_refusal(failed).await;
@@ -219,13 +224,13 @@ impl Backoff {
         Ok(())
     }
 
-    /// Does the same as [`Backoff::wait`] for a request that has had its first [`ATTEMPTS_MIN`] elsewhere.
+    /// Like [`Backoff::wait`], for a request whose first [`ATTEMPTS_MIN`] attempts were made by another retry loop.
     pub(crate) async fn wait_longer(&mut self, failed: AttemptError) -> Result<(), AttemptError> {
         self.tries = self.tries.max(ATTEMPTS_MIN);
         self.wait(failed).await
     }
 
-    /// Notes that the store has answered. The outage is over when it has answered all requests that waited.
+    /// Notes that the object store has answered. The outage is over when it has answered all requests that waited.
     pub(crate) fn reset(&mut self) {
         if self.outage.take().and_then(Arc::into_inner).is_some() {
             self.retries.policy.recovered();

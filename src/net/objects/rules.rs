@@ -3,7 +3,8 @@
 use serde::Deserialize;
 use serde_json::Value;
 
-/// The settings of a bucket that matter for backups. `None`: the store doesn't tell this account.
+/// The settings of a bucket that matter for backups. A field is `None` if the object store doesn't show it to this
+/// account.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rules {
     /// Whether replaced and removed objects stay as noncurrent versions.
@@ -101,7 +102,7 @@ pub(super) fn parse_gcs(bucket: &Value) -> Rules {
     for (index, rule) in bucket["lifecycle"]["rule"].as_array().into_iter().flatten().enumerate() {
         let condition = &rule["condition"];
         let has = |name: &str| !condition[name].is_null();
-        // These objects have no custom time.
+        // Our objects have no custom time, so rules that depend on it don't apply to them.
         if rule["action"]["type"] != "Delete" || has("daysSinceCustomTime") || has("customTimeBefore") {
             continue;
         }

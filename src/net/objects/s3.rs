@@ -1,4 +1,4 @@
-//! Amazon S3, and the many stores that have the same API.
+//! Amazon S3, and the many object stores that have the same API.
 
 use std::any::Any;
 use std::ops::Range;
@@ -44,7 +44,7 @@ const SSE_KMS: &str = "aws:kms";
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub struct Settings {
-    /// URL of the store. Empty for AWS.
+    /// URL of the object store. Empty for AWS.
     pub endpoint: Secret,
     pub region: String,
     /// If both keys are empty, they come from where AWS's own tools look for them.
@@ -58,7 +58,7 @@ pub struct Settings {
     pub server_side_encryption: String,
     pub kms_key_id: String,
     pub storage_class: String,
-    /// `timeout` of the file, if the store is opened for a restore.
+    /// The `timeout` in the configuration file, if the object store is opened for a restore.
     #[serde(skip)]
     pub restore_timeout: Option<Duration>,
 }
@@ -119,7 +119,7 @@ struct Page {
     contents: Vec<ListEntry>,
     is_truncated: bool,
     next_continuation_token: Option<String>,
-    /// A store that knows only the first version of ListObjects may send this instead of the token.
+    /// An object store that knows only the first version of ListObjects may send this instead of the token.
     next_marker: Option<String>,
 }
 
@@ -135,7 +135,7 @@ enum Continuation {
 impl Page {
     /// Returns where the next page begins, if there is one. This page began at `asked`.
     fn next(&self, asked: &Continuation) -> Result<Option<Continuation>, Error> {
-        // Some stores end with an empty token.
+        // Some object stores end with an empty token.
         if let Some(token) = self.next_continuation_token.clone().filter(|token| !token.is_empty()) {
             return Ok(Some(Continuation::Token(token)));
         }
@@ -175,7 +175,8 @@ struct UnfinishedUpload {
 
 impl S3 {
     pub fn open(http: &Http, settings: &Settings) -> Result<Self, Error> {
-        // Uploads to two objects may end at the same time, each with its own condition.
+        // Each opened bucket gets a client of its own, because uploads to two objects may end at the same time, each
+        // with its own condition.
         let http = &http.for_bucket(settings.restore_timeout);
         let aws = Aws::read(http.world())?;
         let region = Some(settings.region.clone()).filter(|region| !region.is_empty());
@@ -190,7 +191,7 @@ impl S3 {
             .with_virtual_hosted_style_request(true)
             .with_endpoint(&url)
             .with_allow_http(true)
-            // Some stores can't remove several objects with one request.
+            // Some object stores can't remove several objects with one request.
             .with_config(AmazonS3ConfigKey::DisableBulkDelete, "true")
             // The module `retry` does the retries.
             .with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() })
@@ -201,7 +202,7 @@ impl S3 {
         };
         let plain = builder.clone().build().map_err(|error| failed(&error))?;
         let mut writing = builder.with_credentials(plain.credentials().clone());
-        // The library doesn't export the type of these keys.
+        // The keys are parsed from strings, because the library doesn't export their type.
         for (key, value) in [
             ("aws_server_side_encryption", &settings.server_side_encryption),
             ("aws_sse_kms_key_id", &settings.kms_key_id),
@@ -216,8 +217,8 @@ impl S3 {
         Ok(Self { http: http.clone(), clients: Clients { plain, writing, encryption }, settings, region, url })
     }
 
-    /// Asks the store for a list, with these parameters. `object_store` has no call for some lists, and its others end at the first
-    /// name that it doesn't understand, such as `a//b`.
+    /// Requests a list, with these parameters. The library `object_store` isn't used for this: it has no call for some
+    /// lists, and its other lists end at the first name that it doesn't understand, such as `a//b`.
     async fn list<T: DeserializeOwned>(&self, parameters: &str) -> Result<T, Error> {
         self.request(parameters).await.map_err(|failed| match failed.error {
             Error::Forbidden(why) => Error::Forbidden(format!("{why}: the account may not list objects")),
@@ -255,7 +256,7 @@ impl S3 {
         Ok(self.http.retries.run(|| self.attempt(Method::HEAD, &target)).await?)
     }
 
-    /// Whether the store says that an object is under a legal hold, or that its retention period hasn't ended.
+    /// Whether the object store says that an object is under a legal hold, or that its retention period hasn't ended.
     async fn is_locked(&self, name: &str) -> bool {
         let Ok(response) = self.describe_object(name).await else { return false };
         let until = DateTime::parse_from_rfc3339(header(&response, "x-amz-object-lock-retain-until-date"));
@@ -264,7 +265,7 @@ impl S3 {
     }
 
     /// Returns a function that reads ranges of one `version` of an object. It compares the ETag of each response,
-    /// because stores differ in how they want `If-Match`, and some ignore it.
+    /// because object stores differ in how they want `If-Match`, and some ignore it.
     fn ranges(&self, path: Path, version: &str) -> OpenRange {
         let store = self.clients.plain.clone();
         let version = unquoted(version).to_string();
@@ -277,7 +278,7 @@ impl S3 {
                     Ok(_) | Err(AttemptError { status: Some(404 | 416), .. }) => {
                         Err(AttemptError::permanent(Error::Changed))
                     }
-                    // `object_store` says so only in its text.
+                    // The library `object_store` reports this case only in the error's message.
                     Err(failed) if failed.error.to_string().contains("non-partial response") => {
                         Err(AttemptError::permanent(Error::Failed("the store can't send a part of an object".into())))
                     }
@@ -288,8 +289,8 @@ impl S3 {
         })
     }
 
-    /// Returns the objects whose names begin with `prefix` and come after `after`, in the order of the store. `options` are more
-    /// parameters.
+    /// Returns the objects whose names begin with `prefix` and come after `after`, in the order of the object store.
+    /// `options` are more parameters.
     fn objects(&self, prefix: &str, after: &str, options: &str) -> Listing {
         let parameters = format!("list-type=2&prefix={}{options}", encoded(prefix));
         let start = if after.is_empty() { String::new() } else { format!("&start-after={}", encoded(after)) };
@@ -401,7 +402,7 @@ impl Bucket for S3 {
             let options = GetOptions { range: Some(GetRange::Bounded(range.clone())), ..GetOptions::default() };
             let content = match self.clients.plain.get_opts(&path, options).await.map_err(AttemptError::from) {
                 Ok(response) => cut(stream_of(response), 0..u64::MAX).await,
-                // The store has no ranges.
+                // The object store doesn't support ranges, so the part is cut out of the whole object.
                 Err(failed) if failed.error.to_string().contains("non-partial response") => {
                     cut(stream_of(self.clients.plain.get(&path).await?), range.clone()).await
                 }
@@ -440,7 +441,8 @@ impl Bucket for S3 {
             ("kms_key_id", kms_key_id, header(&response, "x-amz-server-side-encryption-aws-kms-key-id")),
             ("storage_class", storage_class, class.unwrap_or("STANDARD")),
         ] {
-            // The store answers with the ARN of a key, which ends with its id, but doesn't show its alias.
+            // The object store answers with the ARN of the key. The ARN ends with the key's id, but doesn't contain its
+            // alias, so for an alias any key is accepted.
             let is_same_key =
                 key == "kms_key_id" && (found.ends_with(wanted) || wanted.contains("alias/") && !found.is_empty());
             if wanted.is_empty() {
@@ -486,7 +488,7 @@ impl Bucket for S3 {
         let after = after.to_string();
         let mut last = String::new();
         let listed = self.objects(directory, &after, "");
-        // Some stores ignore `start-after`.
+        // Some object stores ignore `start-after`.
         let listed = listed.try_filter(move |object| ready(object.name > after));
         let listed = listed.map(move |object| {
             let object = object?;
@@ -502,7 +504,8 @@ impl Bucket for S3 {
     async fn remove(&self, name: &str) -> Result<(), Error> {
         let path = path(name)?;
         match self.http.retries.run(|| self.clients.plain.delete(&path).err_into()).await {
-            // Some stores don't say why they refuse. And a policy that forbids deletions does no harm while the lock would forbid them too.
+            // Some object stores don't say why they refuse, so check whether the object is locked. If it is, it doesn't
+            // matter whether a policy forbids the deletion too.
             Err(AttemptError { error: Error::Forbidden(why), .. }) if self.is_locked(name).await => {
                 Err(Error::Locked(why))
             }
@@ -516,7 +519,8 @@ impl Bucket for S3 {
         let Unfinished { uploads } = self.list(&format!("prefix={prefix}&uploads=")).await?;
         for UnfinishedUpload { key, upload_id, initiated } in uploads {
             let is_old = (now.as_secs() as i64) > initiated.timestamp() + ABANDONED_AFTER.as_secs() as i64;
-            // Anything else belongs to other programs. `name` may be a directory of ours.
+            // Other uploads belong to other programs, and must stay. If `name` ends with a slash, it is a directory of
+            // ours, and all uploads below it are ours.
             let is_ours = has_time(name, &key) || name.ends_with('/') && key.starts_with(name);
             if key == name || is_old && is_ours {
                 let path = path(&key)?;

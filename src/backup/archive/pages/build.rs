@@ -1,10 +1,12 @@
-//! Makes the next root of a timeline, level by level from the pages upwards. This runs on lanes.
+//! Builds the tree of the next base backup, level by level from the pages upwards. [`super::tree`] explains the terms.
+//! This code runs on lanes.
 //!
 //! ```text
 //! examine: which items differ? ─► pack: compress them ─► place: fill objects, update the links
 //! ```
 //!
-//! Hashes decide what has changed. The list of changed pages only saves reading the others.
+//! An item has changed if its hash differs from the previous base backup's. The list of changed pages is only an
+//! optimisation, which saves reading the other pages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -20,28 +22,29 @@ use rqlite_storage::db::page_set::PageSet;
 /// Bytes that are examined in one job.
 const BATCH_BYTES: usize = 1 << 20;
 
-/// Most changed pages that a root lists.
+/// Maximum number of changed pages that a root lists.
 const CHANGED_MAX: usize = 16_384;
 
-/// An object is small if it has less than this part of the usual size. If there are too many, the smaller half of them is merged.
+/// An object counts as small if it is smaller than the usual size divided by `SMALL_PART`. If there are more than
+/// `SMALL_MAX` small objects, the smaller half of them is merged.
 const SMALL_PART: usize = 16;
 const SMALL_MAX: usize = 256;
 
 /// Fills a buffer with the page of this number, counted from 0. Pages are read in ascending order.
 pub(crate) type ReadPage = Box<dyn FnMut(u32, &mut [u8]) -> io::Result<()> + Send>;
 
-/// What a new base backup is to be.
+/// The parameters for building a new base backup.
 pub(super) struct Plan {
     pub page_count: u32,
     /// The pages that may have changed, counted from 0. `None`: all.
     pub changed: Option<PageSet>,
-    /// Whether the others are compared too.
+    /// Whether the pages that aren't in `changed` are read and compared too.
     pub reads_all: bool,
-    /// Keys of the objects that it must not use.
+    /// Keys of the old objects that the new base backup must not use. Their items are uploaded again.
     pub evacuated: BTreeSet<u32>,
-    /// The new objects are numbered from this one on.
+    /// The id from which the ids of the new objects are derived.
     pub id: ObjectId,
-    /// The directory of their timeline.
+    /// The directory of the timeline that gets the new objects.
     pub directory: Arc<str>,
     pub now: Duration,
     /// An object ends with the frame that reaches this size.
@@ -49,11 +52,12 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    /// Adds the objects of `old` that are mostly unused, too small, or too old for `renew_after`. Their pages come from the local file, so
-    /// nothing is downloaded.
+    /// Adds to `evacuated` the objects of `old` that are mostly unused, too small, or older than `renew_after`. Their
+    /// pages are read from the local file, so nothing is downloaded.
     pub(super) fn compact(&mut self, old: &Root, renew_after: Duration) {
         for (key, object) in &old.objects {
-            // The objects of a first base backup would otherwise all be sent again at once.
+            // The hash spreads the maximum age between half and all of `renew_after`. Otherwise the objects of a first
+            // base backup would all be uploaded again at once.
             let age_max = renew_after.mul_f64(1.0 - f64::from(object.hash[0]) / 512.0);
             if object.live < object.size.div_ceil(2) || self.now.abs_diff(object.made) >= age_max {
                 self.evacuated.insert(*key);
@@ -70,13 +74,13 @@ impl Plan {
 
 pub(super) struct Builder {
     plan: Plan,
-    /// `None` after level 0.
+    /// Reads the pages of the database. `None` once level 0 is done.
     read_page: Option<ReadPage>,
     map: Map,
     old: Root,
     new: Root,
     level: usize,
-    /// The items of this level that may have changed, and those of the next level that have.
+    /// The items of this level that may have changed, and the items of the next level that are known to have changed.
     wanted: PageSet,
     wanted_above: PageSet,
     /// Whether all groups of this level are examined, and the first one that hasn't been.
@@ -92,7 +96,7 @@ pub(super) struct Batch(Vec<Group>);
 
 struct Group {
     number: u32,
-    /// The old links, as far as there are any.
+    /// The group's links in the previous base backup, as far as it had them.
     links: Vec<Link>,
     is_resized: bool,
     items: Vec<Item>,
@@ -101,11 +105,11 @@ struct Group {
 struct Item {
     number: u32,
     hash: Hash,
-    /// The item, and after [`Batch::pack`] its frame.
+    /// The item's bytes. [`Batch::pack`] replaces them with the frame.
     bytes: Vec<u8>,
 }
 
-/// An object that is ready for the store.
+/// An object that is ready for the object store.
 pub(super) type Filled = (ObjectId, Vec<u8>);
 
 impl Batch {
@@ -118,7 +122,8 @@ impl Batch {
 }
 
 impl Builder {
-    /// `map` has the links of `old`. It is changed in place, so it is worthless if the base backup isn't completed.
+    /// `map` has the links of `old`. The builder changes `map` in place, so it can't be reused if the base backup isn't
+    /// completed.
     pub(super) fn new(old: Root, mut map: Map, mut plan: Plan, read_page: ReadPage) -> io::Result<Self> {
         let shape = Shape { page_count: plan.page_count, ..old.shape };
         map.grow(shape.top())?;
@@ -168,7 +173,7 @@ impl Builder {
         Ok((bytes > 0).then_some(batch))
     }
 
-    /// Adds to `bytes` how many it has read.
+    /// Finds the items of a group that have to be written. Adds the number of bytes that it has read to `bytes`.
     fn examine_group(&mut self, number: u32, bytes: &mut usize) -> io::Result<Group> {
         let (level, shape) = (self.level, self.new.shape);
         let members = shape.group(level, number);
@@ -208,7 +213,8 @@ impl Builder {
         read_page(number, &mut page).map(|()| page)
     }
 
-    /// Adds a batch that is packed. Batches come in the order in which they were examined.
+    /// Appends the frames of a packed batch to the new objects, and updates their links. Returns the objects that have
+    /// become full. Batches must come in the order in which they were examined.
     pub(super) fn place(&mut self, batch: Batch) -> io::Result<Vec<Filled>> {
         let mut filled = Vec::new();
         for Group { number, mut links, items, .. } in batch.0 {
@@ -251,7 +257,7 @@ impl Builder {
         let filled = self.close_object();
         self.read_page = None;
         let is_top = self.level == self.new.shape.top();
-        // The tree may have shrunk.
+        // If the tree has shrunk, the links of the groups that no longer exist are released.
         for level in self.level..=if is_top { self.old.shape.top() } else { self.level } {
             for group in self.new.shape.groups(level)..self.old.shape.groups(level) {
                 self.map

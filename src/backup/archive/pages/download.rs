@@ -22,20 +22,20 @@ use rqlite_net::objects::encrypted::{NO_KEY, is_encrypted};
 use rqlite_net::objects::{self, Bucket, ListedObject};
 use rqlite_store::archive::BaseBackup;
 
-/// Most objects, and most bytes, that are downloaded or unpacked at the same time.
+/// Maximum number of objects, and of bytes, that are being downloaded or unpacked at the same time.
 const DOWNLOADS_MAX: usize = 32;
 const BYTES_MAX: u32 = 16 << 20;
 
 /// From this size on, a download first checks that all its objects exist.
 const LONG_DOWNLOAD_BYTES: u64 = 64 << 20;
 
-/// Most lanes that unpack.
+/// Maximum number of lanes that unpack.
 const UNPACKERS_MAX: usize = 4;
 
-/// Most bytes of neighbouring items that are written at once.
+/// Maximum number of bytes of neighbouring items that are written at once.
 const WRITE_BYTES: usize = 1 << 20;
 
-/// Most lost objects that are remembered.
+/// Maximum number of lost objects that are remembered.
 const LOST_MAX: usize = 1024;
 
 pub(super) const MISMATCH: &str = "its content doesn't match its checksum";
@@ -65,7 +65,7 @@ impl LostObjects {
     }
 }
 
-/// Where the items of a level go. It takes the number of the first one, and their bytes.
+/// Receives the items of a level. Its arguments are the number of the first item, and the bytes of consecutive items.
 type Output = Arc<dyn Fn(u32, &[u8]) -> io::Result<()> + Send + Sync>;
 
 impl PagedBase {
@@ -84,29 +84,31 @@ impl PagedBase {
         })
     }
 
-    /// Returns the objects that it needs.
+    /// Returns the objects that this base backup needs.
     pub(crate) fn objects(&self) -> impl Iterator<Item = &Object> {
         self.root.objects.values()
     }
 
-    /// Whether one of them is known to be [lost](PagedBase::lost).
+    /// Whether an object that this base backup needs is known to be [lost](PagedBase::lost).
     pub(crate) fn is_incomplete(&self) -> bool {
         let lost = self.lost.0.lock();
         self.objects().any(|object| lost.contains(&object.id))
     }
 
-    /// Fails if the download would take long, and a listing shows that one of its objects can't be read. That may be the last one.
+    /// Before a long download, checks with a listing that all objects can be read. Otherwise a missing object might
+    /// only be noticed at the very end.
     pub(crate) async fn check_listed(&self) -> Result<(), Error> {
         if self.objects().map(|object| u64::from(object.size)).sum::<u64>() < LONG_DOWNLOAD_BYTES {
             return Ok(());
         }
         let listed = list_needed(&*self.bucket, self.objects().collect()).await?;
-        // Somebody may have restored a cold object for this download, which a listing doesn't show.
+        // Objects in cold storage aren't checked. Somebody may have restored them for this download, which a listing
+        // doesn't show.
         let warm = self.objects().filter(|object| listed.get(&object.id).is_none_or(|listed| !listed.is_cold));
         warm.into_iter().try_for_each(|object| object.check_listed(&listed).inspect_err(|_| self.lost.add(object.id)))
     }
 
-    /// Downloads the nodes. Adds the number of bytes that came from the store to `received`.
+    /// Downloads the nodes of the tree into a local [`Map`]. Adds the number of downloaded bytes to `received`.
     pub(super) async fn load_map(&self, world: &World, new_path: NewPath, received: &mut u64) -> Result<Map, Error> {
         let (shape, top) = (self.root.shape, Link::encode_all(&self.root.top));
         let mut map = Map::new(world.disk.clone(), new_path);
@@ -125,7 +127,7 @@ impl PagedBase {
         Ok(Arc::into_inner(map).expect("all jobs have ended"))
     }
 
-    /// Writes the database to the new file `target`, and uses its directory meanwhile.
+    /// Writes the database to the new file `target`. Temporary files are created in the same directory.
     pub(crate) async fn download(&self, world: &World, target: &Path, received: &mut u64) -> Result<(), Error> {
         let (path, count) = (target.to_path_buf(), AtomicUsize::new(0));
         let random = world.entropy.next_u64();
@@ -238,7 +240,8 @@ impl PagedBase {
 }
 
 impl Object {
-    /// Fails if the result of [`list_needed`] shows that the object can't be read. Encryption makes it longer.
+    /// Fails if the result of [`list_needed`] shows that the object can't be read. A larger size than expected is
+    /// accepted, because encryption makes the object longer.
     pub(crate) fn check_listed(&self, listed: &BTreeMap<ObjectId, ListedObject>) -> Result<(), Error> {
         match listed.get(&self.id) {
             None => Err(self.missing()),
@@ -268,7 +271,8 @@ pub(crate) async fn verify(bucket: &dyn Bucket, object: &Object) -> Result<(), E
     if shorten(hasher.finalize()) == object.hash { Ok(()) } else { Err(damaged(&name, &MISMATCH)) }
 }
 
-/// Returns the content of an object. Of one that has more than `size` bytes, a part may be missing.
+/// Returns the content of an object. Stops reading once it has more than `size` bytes, so a larger object may be
+/// truncated.
 async fn read(bucket: &dyn Bucket, name: &str, size: u64) -> Result<Vec<u8>, Error> {
     let unread = |error| Error::from(error).naming(name);
     let (found, mut content) = bucket.read(name).await.map_err(unread)?;
@@ -281,7 +285,8 @@ async fn read(bucket: &dyn Bucket, name: &str, size: u64) -> Result<Vec<u8>, Err
     Ok(bytes)
 }
 
-/// Returns those of the `needed` objects that exist, and perhaps others. A listing may lag, so an object that it lacks is looked up.
+/// Returns those of the `needed` objects that exist, and perhaps other objects too. A listing may lag, so each object
+/// that it lacks is looked up with a request of its own.
 pub(crate) async fn list_needed(
     bucket: &dyn Bucket,
     needed: Vec<&Object>,

@@ -1,4 +1,4 @@
-//! A base backup as a database file that isn't downloaded: a page is fetched when SQLite reads it.
+//! Presents a base backup as a database file without downloading it: a page is fetched when SQLite reads it.
 //!
 //! ```text
 //! page ─► its link ─┬─ the local file has a page with this hash
@@ -31,40 +31,42 @@ use rqlite_base::world::{Disk, spawn};
 use rqlite_net::objects::{self, Bucket};
 use rqlite_storage::db::image::Image;
 
-/// Bytes in the cache. Each item counts a little more than its size.
+/// Size of the cache in bytes. Each item counts as `ITEM_OVERHEAD` more than its size.
 const CACHE_BYTES: usize = 16 << 20;
 const ITEM_OVERHEAD: usize = 100;
 
-/// Most bytes of pages that are fetched at once.
+/// Maximum number of bytes of pages that are fetched at once.
 const FETCH_BYTES: u32 = 4 << 20;
 
-/// Most bytes of pages that are fetched because a replay is likely to read them.
+/// Maximum number of bytes of pages that are prefetched because a replay is likely to read them.
 const EXPECTED_BYTES: u32 = 64 << 20;
 
-/// A reader that has waited for this many pages gets those that it is likely to read.
+/// Once a reader has waited for this many fetches, the pages that it is likely to read are prefetched.
 const EXPECTED_AFTER: u32 = 8;
 
-/// After this many waits, pages come in blocks of this many bytes, and are kept on the disk. A round trip takes as long as these.
+/// Once a reader has waited for `SPILL_AFTER` fetches, pages are fetched in blocks of `BLOCK_BYTES`, and kept on the
+/// disk. Transferring such a block takes about as long as a round trip.
 const SPILL_AFTER: u32 = 100;
 const BLOCK_BYTES: u32 = 1 << 20;
 
 /// Longest wait for a part of an object, with all retries. SQLite can't be interrupted meanwhile.
 const READ_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Reads count as a scan while they skip at most this many pages. A scan reads as far ahead as it has come.
+/// Reads count as a sequential scan while they skip at most this many pages. A scan reads ahead by as many pages as it
+/// has read so far.
 const SCAN_GAP_MAX: u32 = 64;
 
-/// Number of requests at the same time.
+/// Maximum number of concurrent requests.
 const REQUESTS_MAX: usize = 128;
 
-/// One request reads frames that are at most this far apart, up to this many bytes.
+/// Frames that are at most `GAP_BYTES_MAX` apart are read with one request, of at most `REQUEST_BYTES_MAX`.
 const GAP_BYTES_MAX: u64 = 4 << 10;
 const REQUEST_BYTES_MAX: u64 = 512 << 10;
 
-/// Fills a buffer with what a local database file has at an offset. Returns whether there is anything.
+/// Fills a buffer with the bytes that a local database file has at an offset. Returns whether the file has any.
 pub type LocalPages = Arc<dyn Fn(&mut [u8], u64) -> bool + Send + Sync>;
 
-/// Where an image is read.
+/// The local resources that an image uses.
 pub(crate) struct Place {
     /// The lanes of its readers.
     pub lanes: Arc<dyn Lanes>,
@@ -90,7 +92,8 @@ struct State {
     expected: Vec<u32>,
     waits: u32,
     families: Families,
-    /// The page that the current scan has read last, and how many it has read. The pages above it in the b-tree interrupt a scan.
+    /// The page that the current scan has read last, and how many pages it has read. This is kept apart from
+    /// `previous`, because reads of the b-tree's interior pages interrupt a scan.
     scan: (u32, u32),
     previous: u32,
 }
@@ -125,7 +128,8 @@ impl StoredImage {
         Self { base, place, requests, state: Mutex::new(state) }
     }
 
-    /// Announces a replay that changes about the same pages as `similar` has changed. `None`: it has ended.
+    /// Announces a replay that will change about the same pages as the base backup `similar` lists as changed, so that
+    /// they can be prefetched. `None` announces that the replay has ended.
     pub(crate) fn expect_replay(&self, similar: Option<&PagedBase>) {
         let shape = self.base.root.shape;
         let pages = similar.into_iter().flat_map(|base| &base.root.changed).filter(|page| **page < shape.page_count);
@@ -173,7 +177,7 @@ impl StoredImage {
         self.unpack(&frame, &link, out).inspect_err(|_| self.state.lock().remove((0, number)))
     }
 
-    /// Returns the pages that are to be fetched first, and whether pages are to come in blocks.
+    /// Counts a wait for a page. Returns the pages to prefetch now, and whether pages are to be fetched in blocks.
     fn note_wait(&self) -> (Vec<u32>, bool) {
         let mut state = self.state.lock();
         state.waits = state.waits.saturating_add(1);
@@ -194,7 +198,7 @@ impl StoredImage {
         self.place.local.as_ref().is_some_and(|read| read(out, offset)) && hash(out) == link.hash
     }
 
-    /// Returns the link to an item. If that needs the store, also fetches the links to `ahead` more items.
+    /// Returns the link to an item. If that needs the object store, also fetches the links to `ahead` more items.
     fn link(&self, level: usize, number: u32, ahead: u32) -> Result<Link, Error> {
         if let Some(link) = self.known_link(level, number) {
             return Ok(link);
@@ -228,7 +232,8 @@ impl StoredImage {
         self.fetch(level, &others, Some((number, link))).unwrap_or_else(|| Err(stopping()))
     }
 
-    /// Brings the `optional` items, which ascend, into the cache as far as that is possible. Returns the `needed` one.
+    /// Fetches the `optional` items into the cache, ignoring failures. Their numbers must be in ascending order. Also
+    /// fetches the `needed` item, and returns it.
     fn fetch(&self, level: usize, optional: &[u32], needed: Option<(u32, Link)>) -> Option<Result<Bytes, Error>> {
         let (root, shape) = (&self.base.root, self.base.root.shape);
         let optional: Vec<u32> =
@@ -395,7 +400,8 @@ async fn answer(bucket: Arc<dyn Bucket>, Request { parts, answer, _done }: Reque
     let reads = stream::iter(parts).map(move |(name, range)| {
         let (bucket, failure) = (bucket.clone(), failure.clone());
         async move {
-            // Otherwise each of the requests would be retried in turn while the store is away.
+            // After a failure of the whole object store, the remaining requests fail at once. Otherwise each of them
+            // would be retried in turn during the outage.
             failure.lock().clone().map_or(Ok(()), Err)?;
             let silent = |_| Err(objects::Error::Failed(format!("the store hasn't answered within {READ_TIMEOUT:?}")));
             let read = timeout(READ_TIMEOUT, bucket.read_part(&name, range)).await.unwrap_or_else(silent);

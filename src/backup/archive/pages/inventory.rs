@@ -19,13 +19,14 @@ const READS_MAX: usize = 8;
 pub(crate) struct Inventory {
     /// The roots that were read, by name.
     roots: BTreeMap<String, ListedObject>,
-    /// The objects, with the indexes of the first and the last root that use them. Those in between use them too, unless they come from a
-    /// leader that was deposed meanwhile.
+    /// The objects, each with the indexes of the first and the last root that use it. The roots in between use the
+    /// object too, unless they come from a leader that had been deposed.
     objects: BTreeMap<ObjectId, (Object, RangeInclusive<u64>)>,
 }
 
 impl Inventory {
-    /// Makes it that of the base backups of pages among `bases`. Returns the indexes of those that can't be read, and why.
+    /// Updates the inventory to cover the base backups of pages among `bases`. Returns the index of each one that can't
+    /// be read, with the error.
     pub(crate) async fn update(
         &mut self,
         bucket: &Arc<dyn Bucket>,

@@ -13,7 +13,7 @@ use rqlite_storage::db::temporary::TemporaryFile;
 /// Returns a new path for a file of a map.
 pub(crate) type NewPath = Arc<dyn Fn() -> io::Result<PathBuf> + Send + Sync>;
 
-/// Its files are removed when it is dropped.
+/// A local copy of the links of a base backup. Its files are removed when it is dropped.
 pub(super) struct Map {
     disk: Arc<dyn Disk>,
     new_path: NewPath,

@@ -1,15 +1,18 @@
-//! Base backups that consist of pages. Each one is complete, but shares the pages that haven't changed with earlier ones.
+//! Base backups that consist of pages. Each one describes the complete database, but shares the pages that haven't
+//! changed with earlier base backups.
 //!
 //! ```text
 //! base/INDEX.TIME.LATEST.root.gz root ─► at most 256 links ─► node ─► 32 links ─► … ─► page
 //! pages/INDEX-RANDOM             pages, or nodes of one level, that the base backup at INDEX has added
 //! ```
 //!
-//! The first base backup of a timeline may share pages with the timeline before it, also if another cluster has written that one.
+//! A base backup is a hash tree. A *link* has the location and the hash of a page, or of a *node* with further links,
+//! so everything is verified when it is read. The *root* has the links of the top level, and is written last.
 //!
-//! A link has the place and the hash of what it leads to, so everything is checked when it is read. The root is written last.
+//! The first base backup of a timeline may share pages with the previous timeline, even if another cluster has written
+//! that timeline.
 //!
-//! - [`tree`] and [`root`] are the format, and [`map`] is a copy of the links on the local disk.
+//! - [`tree`] and [`root`] define the format, and [`map`] is a copy of the links on the local disk.
 //! - [`build`] finds and packs what has changed, and [`upload`] sends it.
 //! - [`download`] restores the whole file, and [`image`] fetches only the pages that SQLite reads.
 //! - [`inventory`] knows which objects the roots of a timeline need.
@@ -54,7 +57,8 @@ fn stopping() -> Error {
     objects::Error::Failed("the node is stopping".into()).into()
 }
 
-/// Work with the store that goes on while its owner is busy, and ends when it is dropped.
+/// A background task that uses the object store. It keeps running while its owner is busy, and is aborted when it is
+/// dropped.
 struct Task<T>(JoinHandle<Result<T, Error>>);
 
 impl<T: Send + 'static> Task<T> {

@@ -12,11 +12,11 @@ use flate2::read::GzDecoder;
 use super::tree::{Hash, LINK_BYTES, Link, Shape, hash};
 use crate::archive::timelines;
 
-/// Largest root that is read. That of a database of a terabyte has about 10 MB.
+/// Size of the largest root that is read. The root of a database of a terabyte has about 10 MB.
 pub(super) const ROOT_BYTES_MAX: u64 = 256 << 20;
 
-/// Stands in place of the page size if the root uses objects of other timelines. Older releases reject it, instead of looking for the
-/// objects in the wrong directory.
+/// A marker that is written where the page size would be, if the root uses objects of other timelines. Older releases
+/// reject it as an invalid page size, instead of looking for the objects in the wrong directory.
 const SHARES: u32 = 0;
 
 /// Names an object of pages within its timeline.
@@ -49,7 +49,7 @@ pub(crate) struct Object {
     pub directory: Arc<str>,
     pub(super) level: usize,
     pub size: u32,
-    /// Bytes of the frames that the root's links lead to.
+    /// How many bytes of the object this root still uses: the total size of the frames that its links lead to.
     pub(super) live: u32,
     /// When it was made, as Unix time.
     pub(super) made: Duration,
@@ -70,7 +70,8 @@ pub(super) struct Root {
     pub top: Vec<Link>,
     pub objects: BTreeMap<u32, Object>,
     pub next_object: u32,
-    /// The pages that differ from those of the base backup before, if they are few. A replay between the two will read them.
+    /// The pages that differ from the previous base backup, or nothing if there are too many. A replay between the two
+    /// base backups will read these pages, so it prefetches them.
     pub changed: Vec<u32>,
 }
 
@@ -81,7 +82,7 @@ impl Root {
         Self { keys, shape, top: Vec::new(), objects: BTreeMap::new(), next_object: 0, changed: Vec::new() }
     }
 
-    /// Encodes it for the timeline in `directory`.
+    /// Encodes the root for the timeline in `directory`.
     pub(super) fn encode(&self, description: &[u8], directory: &str) -> Vec<u8> {
         let mut body = [hash(description), self.keys].concat();
         let others: BTreeSet<&str> = self.objects.values().map(|object| &*object.directory).collect();
@@ -152,7 +153,8 @@ fn decode_directories(body: &mut &[u8], own: &str) -> Option<Vec<Arc<str>>> {
         let length = body.try_get_u32_le().ok()? as usize;
         let path = str::from_utf8(body.split_off(..length)?).ok()?;
         let (cluster, timeline) = path.strip_suffix('/')?.split_once('/')?;
-        // Retention removes objects by these names, so they must not lead out of the archive.
+        // Retention builds the names of the objects that it removes from these ids, so they must not point outside of
+        // the archive.
         if !timelines::is_id(cluster) || !timelines::is_id(timeline) {
             return None;
         }

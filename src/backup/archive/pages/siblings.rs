@@ -1,9 +1,9 @@
-//! Finds the siblings of a b-tree's inner page. Reads all over a table need most inner pages, and a replay seldom changes them, so no
-//! root lists them.
+//! Finds the siblings of an inner (interior) page of a b-tree, so that they can be prefetched. Reads all over a table
+//! need most inner pages. But a replay seldom changes these pages, so they aren't in any root's list of changed pages.
 
 use std::collections::VecDeque;
 
-/// Most children that are remembered.
+/// Maximum number of children that are remembered.
 const CHILDREN_MAX: usize = 1 << 18;
 
 /// The children of the inner pages that were read last. Pages are counted from 0.
@@ -14,7 +14,8 @@ pub(super) struct Families {
 }
 
 impl Families {
-    /// Notes a page that was read. If it is an inner page, so are its siblings: returns them in ascending order, but only once.
+    /// Notes a page that was read. If it is an inner page, its siblings are inner pages too. If `wants_siblings` is
+    /// set, returns them in ascending order, but only once for each parent.
     pub(super) fn note(&mut self, number: u32, page: &[u8], wants_siblings: bool) -> Vec<u32> {
         let Some(children) = children(page) else { return Vec::new() };
         let family = wants_siblings.then(|| self.children.iter().rposition(|all| all.binary_search(&number).is_ok()));
@@ -28,13 +29,13 @@ impl Families {
     }
 }
 
-/// `None`: it doesn't look like an inner page.
+/// Returns the children of an inner page in ascending order, or `None` if `page` doesn't look like an inner page.
 fn children(page: &[u8]) -> Option<Vec<u32>> {
     let ([2 | 5, _, _, high, low, ..], pointers) = page.split_at_checked(12)? else { return None };
     let pointers = pointers.get(..2 * usize::from(u16::from_be_bytes([*high, *low])))?;
     let cells = pointers.chunks(2).map(|pointer| usize::from(u16::from_be_bytes([pointer[0], pointer[1]])));
     let child = |at: usize| u32::from_be_bytes(*page.get(at..)?.first_chunk()?).checked_sub(1);
-    // The header has the right child.
+    // The pointer to the rightmost child is in the page header, at offset 8.
     let mut children = cells.chain([8]).map(child).collect::<Option<Vec<u32>>>()?;
     children.sort_unstable();
     Some(children)

@@ -1,5 +1,5 @@
-//! Keeps the pages of an image on the disk, for a query that reads much of the database in no order. The cache in memory would lose each
-//! page before it is read again.
+//! Keeps the pages of an image on the disk, for a query that reads much of the database in random order. The cache in
+//! memory would evict each page before it is read again.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -8,11 +8,12 @@ use rqlite_base::world::{Disk, File, Open};
 use rqlite_storage::db::page_set::PageSet;
 use rqlite_storage::db::temporary::TemporaryFile;
 
-/// It takes at most this many bytes, and this part of the space that is free when it begins.
+/// A spill file takes at most `BYTES_MAX`, and at most the free space at its creation divided by `FREE_PART`.
 const BYTES_MAX: u64 = 4 << 30;
 const FREE_PART: u64 = 10;
 
-/// A sparse file with each page at its place. Its failures only make it smaller.
+/// A sparse file with each page at its offset in the database. A failed write is no error: the file just takes no more
+/// pages.
 pub(super) struct Spill {
     file: Box<dyn File>,
     pages: PageSet,
@@ -37,7 +38,7 @@ impl Spill {
         self.pages.contains(number)
     }
 
-    /// Returns whether it has the page now.
+    /// Adds a page. Returns whether that has succeeded.
     pub(super) fn add(&mut self, number: u32, page: &[u8]) -> bool {
         let size = page.len() as u64;
         let is_added = self.room >= size && self.file.write_at(page, u64::from(number) * size).is_ok();
@@ -46,7 +47,7 @@ impl Spill {
         is_added
     }
 
-    /// The caller checks what it gets.
+    /// Reads a page, and returns whether the file has it. The caller verifies the page's hash.
     pub(super) fn read(&self, number: u32, out: &mut [u8]) -> bool {
         self.has(number) && self.file.read_at(out, u64::from(number) * out.len() as u64).is_ok()
     }

@@ -39,7 +39,7 @@ impl Chaos for SmallObjects {
     }
 }
 
-/// A file, and a store with its base backups.
+/// A file, and an object store with its base backups.
 struct Site {
     world: World,
     directory: TempDir,
@@ -51,7 +51,7 @@ struct Site {
     predecessor: Option<Predecessor>,
     renew_after: Duration,
     keys: Vec<String>,
-    /// The names of the roots, each with the file.
+    /// The names of the roots, each with the content that the file had when the base backup was made.
     bases: Vec<(String, Vec<u8>)>,
 }
 
@@ -198,7 +198,8 @@ impl Site {
         downloaded.await.map(|()| fs::read(&target).unwrap()).map_err(|error| error.to_string())
     }
 
-    /// Reads all pages on demand, every `step`th one first. The present file is the local one, if it `is_local`.
+    /// Reads all pages on demand, every `step`th one first. If `is_local` is set, the present file serves as the local
+    /// database file.
     async fn read_on_demand(&self, base: PagedBase, step: usize, is_local: bool) -> Result<Vec<u8>, String> {
         let (lanes, file) = (self.world.lanes.waiting().unwrap(), self.file.clone());
         let local: LocalPages = Arc::new(move |page, offset| {
@@ -367,7 +368,7 @@ fn garbage_goes_when_nobody_can_need_it() {
         }
         assert_eq!(site.files("pages"), Vec::from_iter(needed));
 
-        // Settings without tiers leave those alone that others have kept.
+        // Settings without any tiers don't remove the base backups that earlier settings have kept.
         site.collect(keep, Tiers::default()).await.unwrap();
         assert_eq!(site.files("kept").len(), 1);
     });
@@ -380,7 +381,7 @@ fn objects_without_a_root_stay_while_their_upload_may_run() {
         site.resize(5);
         site.back_up().await;
         let name = |directory: &str, index, random| ObjectId { index, random }.name(directory);
-        // Each with its age in hours, and whether it stays.
+        // Each object with its age in hours, and whether it stays.
         let objects = [
             (name(TIMELINE, 9, 1), 25, false),
             (name(TIMELINE, 9, 2), 23, true),

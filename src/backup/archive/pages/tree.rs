@@ -12,16 +12,17 @@ use std::ops::Range;
 use bytes::{Buf, BufMut};
 use flate2::{Compress, Compression, Decompress, FlushCompress, FlushDecompress, Status};
 
-/// Links in a node. Each changed page also changes its node, so a node has to be small beside a page.
+/// Number of links in a node. For each changed page, its node is uploaded too, so a node has to be small compared with
+/// a page.
 pub(super) const FAN_OUT: u32 = 32;
 
-/// The root has at most this many groups of links. Each level that it saves is a round trip less.
+/// The root has at most this many groups of links. A larger root saves a level of the tree, and thereby a round trip.
 const TOP_GROUPS: u32 = 8;
 
 pub(super) const LINK_BYTES: usize = 28;
 const PREFIX_BYTES: usize = 8;
 
-/// Level 1 only has fixed codes, which do badly on single pages.
+/// Compression level 1 uses only fixed Huffman codes, which compress single pages badly.
 const COMPRESSION: Compression = Compression::new(2);
 
 pub(super) type Hash = [u8; 16];
@@ -35,7 +36,7 @@ pub(super) fn hash(bytes: &[u8]) -> Hash {
     shorten(blake3::hash(bytes))
 }
 
-/// Leads to the frame of an item.
+/// The hash of an item, and the location of its frame.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Link {
     pub hash: Hash,
@@ -121,7 +122,7 @@ impl Packer {
     }
 
     pub(super) fn pack(&mut self, number: u32, item: &[u8]) -> Vec<u8> {
-        // With less space, the compressor would stop half way.
+        // The buffer must have room for the whole output, or the compressor would stop halfway.
         let mut packed = Vec::with_capacity(item.len() * 2 + 64);
         self.0.reset();
         let is_complete =
@@ -147,7 +148,7 @@ impl Unpacker {
             out.copy_from_slice(content);
         } else {
             self.0.reset(false);
-            // The hash decides.
+            // An error can be ignored here, because the comparison of the hash detects it.
             let _ = self.0.decompress(content, out, FlushDecompress::Finish);
         }
         hash(out) == link.hash

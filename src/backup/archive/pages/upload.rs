@@ -21,16 +21,17 @@ use rqlite_net::objects::{Bucket, Condition, Labels};
 use rqlite_storage::db::page_set::PageSet;
 use rqlite_store::archive::BaseBackup;
 
-/// Size of an object. It is sent in one request, also if it is encrypted.
+/// Size of an object. An object of this size is sent in one request, even after encryption has made it larger.
 const OBJECT_BYTES: usize = 4 << 20;
 
 /// Number of objects that are sent at the same time.
 const UPLOADS_MAX: usize = 4;
 
-/// Most lanes that compress.
+/// Maximum number of lanes that compress.
 const PACKERS_MAX: usize = 4;
 
-/// The simulation's databases are small. With these, their trees still have several levels and objects.
+/// Smaller values for the simulation. Its databases are small, but with these values their trees still have several
+/// levels and objects.
 const SMALL_FAN_OUT: u32 = 2;
 const SMALL_OBJECT_BYTES: usize = 32 << 10;
 
@@ -60,18 +61,19 @@ pub(crate) struct Source {
     pub page_count: u32,
     /// The pages that may differ from those of the predecessor, counted from 0. `None`: all.
     pub changed: Option<PageSet>,
-    /// Whether the others are compared too.
+    /// Whether the pages that aren't in `changed` are read and compared too.
     pub reads_all: bool,
     pub read_page: ReadPage,
 }
 
-/// What else a base backup depends on.
+/// The inputs of a base backup other than the database.
 pub(crate) struct Request<'a> {
     /// The directory of the timeline.
     pub directory: &'a str,
     pub index: u64,
     pub predecessor: Option<Predecessor>,
-    /// The public keys for new objects. Nothing is shared with a base backup for others: these keys alone must open it.
+    /// The public keys for new objects. Nothing is shared with a base backup that was encrypted for other keys, because
+    /// these keys alone must be enough to restore the new one.
     pub encrypt_to: &'a [String],
     /// Objects that are known to be damaged.
     pub unsound: BTreeSet<ObjectId>,
@@ -93,7 +95,8 @@ struct Sender {
     running: VecDeque<Task<()>>,
     begun: Vec<ObjectId>,
     bytes: usize,
-    /// Lets the requests outlast an outage, once much would be lost.
+    /// Makes the requests wait for the end of an outage. It is set once so much was sent that starting over would be
+    /// expensive.
     transfer: Option<Box<dyn Any + Send + Sync>>,
 }
 
@@ -146,7 +149,7 @@ impl Upload {
         self.builder.call(|builder| job(builder.as_mut().expect("it is there until the end"))).await
     }
 
-    /// Does a small part of the work. Returns false once the store has all objects.
+    /// Does a small part of the work. Returns false once the object store has all objects.
     pub(crate) async fn step(&mut self) -> Result<bool, Error> {
         while self.packing.len() <= self.packers.len()
             && let Some(batch) = self.build(Builder::examine).await?
@@ -170,8 +173,8 @@ impl Upload {
         Ok(goes_on)
     }
 
-    /// Returns the bytes of the root, which the caller has to write, and what the next base backup needs. The result also keeps the
-    /// requests going through an outage.
+    /// Returns the bytes of the root, which the caller has to write, and what the next base backup needs. The third
+    /// value is a guard: while the caller holds it, requests keep waiting for the end of an outage.
     pub(crate) async fn finish(
         mut self,
         base: &BaseBackup,

@@ -16,10 +16,12 @@ use crate::objects::retry::AttemptError;
 use crate::objects::{Error, Http};
 use rqlite_base::secret::Secret;
 
-/// Begins the header of a label. Azure allows no hyphen in the rest of the name, so labels have an underscore there.
+/// Prefix of the header that carries a label. Azure allows no hyphen in the rest of the name, so hyphens are sent as
+/// underscores.
 pub(super) const LABEL_PREFIX: &str = "x-ms-meta-";
 
-/// The environment variables that describe an identity. With a token file it is a workload identity, and otherwise a managed one.
+/// The environment variables that describe an identity. With a token file it is a workload identity, and otherwise a
+/// managed identity.
 const IDENTITY: [(&str, Key); 5] = [
     ("AZURE_CLIENT_ID", Key::ClientId),
     ("AZURE_TENANT_ID", Key::AuthorityId),
@@ -41,7 +43,7 @@ pub struct Settings {
     /// If both of these are empty, the identity of the workload or of the machine is used.
     pub account_key: Secret,
     pub sas_token: Secret,
-    /// `timeout` of the file, if the store is opened for a restore.
+    /// The `timeout` in the configuration file, if the object store is opened for a restore.
     #[serde(skip)]
     pub restore_timeout: Option<Duration>,
 }
@@ -81,7 +83,7 @@ impl Client {
         format!("{}/{}", self.container, name.split('/').map(encoded).collect::<Vec<_>>().join("/"))
     }
 
-    /// Sends a request. Tries again if the store doesn't answer, or answers that it has a temporary problem.
+    /// Sends a request. Tries again if the object store doesn't answer, or answers that it has a temporary problem.
     pub(super) async fn request(
         &self,
         method: Method,
@@ -98,7 +100,7 @@ impl Client {
         self.attempt(Method::GET, &self.blob(name), &headers, None).await
     }
 
-    /// Sends a request once. Fails unless the store answers with a success.
+    /// Sends a request once. Fails unless the object store answers with a success.
     pub(super) async fn attempt(
         &self,
         method: Method,
@@ -150,7 +152,7 @@ fn credentials(http: &Http, settings: &Settings) -> Result<AzureCredentialProvid
         // The module `retry` does the retries.
         .with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() })
         .with_http_connector(http.for_tokens());
-    // The library's own message could show the secret.
+    // The library's error is replaced, because its message could show the secret.
     let build = |builder: MicrosoftAzureBuilder, why: &str| match builder.build() {
         Ok(store) => Ok(store.credentials().clone()),
         Err(_) => Err(Error::Failed(why.into())),
@@ -167,7 +169,7 @@ fn credentials(http: &Http, settings: &Settings) -> Result<AzureCredentialProvid
         return Ok(identity.clone());
     }
     let given = |name: &str| http.world().host.env(name).filter(|value| !value.is_empty());
-    // Otherwise the library would silently use the machine's identity instead.
+    // Without these two variables, the library would silently use the machine's identity instead.
     if given("AZURE_FEDERATED_TOKEN_FILE").is_some() && given("AZURE_CLIENT_ID").and(given("AZURE_TENANT_ID")).is_none()
     {
         return Err(Error::Failed("AZURE_FEDERATED_TOKEN_FILE needs AZURE_CLIENT_ID and AZURE_TENANT_ID".into()));

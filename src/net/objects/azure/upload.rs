@@ -22,7 +22,8 @@ pub(super) struct BlobUpload {
     buffer: Buffer,
     block_bytes: usize,
     is_multipart: bool,
-    /// Azure keeps the uncommitted blocks of all writers of a blob together. This number in the ids keeps those of two leaders apart.
+    /// A random number in the ids of the blocks. Azure keeps the uncommitted blocks of all writers of a blob together,
+    /// so without it the blocks of two leaders would overwrite each other.
     nonce: u64,
     blocks: usize,
     in_flight: VecDeque<InFlight<()>>,
@@ -54,7 +55,8 @@ impl BlobUpload {
         }
     }
 
-    /// Returns the id of a block. All ids of a blob must be base64 of the same length, which these 24 hexadecimal digits are.
+    /// Returns the id of a block. All ids of a blob must be valid base64, and have the same length. 24 hexadecimal
+    /// digits meet both requirements.
     fn block_id(&self, number: usize) -> String {
         format!("{:016x}{number:08x}", self.nonce)
     }
@@ -125,7 +127,8 @@ impl Upload for BlobUpload {
         true
     }
 
-    /// Azure has no request for this. It discards the blocks after a week, or when the blob is written the next time.
+    /// Azure has no request to abort an upload. It discards the blocks after a week, or when the blob is written the
+    /// next time.
     async fn abort(&mut self) {
         self.in_flight.clear();
     }

@@ -1,4 +1,5 @@
-//! Decrypts a part of an object. age encrypts chunks of 64 KiB each by itself, so that takes only the header and these chunks.
+//! Decrypts a part of an object. age encrypts each chunk of 64 KiB separately, so only the header and the chunks that
+//! contain the part are needed.
 //!
 //! Source: <https://age-encryption.org/v1>.
 
@@ -12,7 +13,8 @@ use bytes::Bytes;
 use super::{CHUNK_BYTES, MAGIC, header_error};
 use crate::objects::{Bucket, Error};
 
-/// Bytes that are read in search of the header's end: first for a few keys, then for thousands.
+/// Number of bytes that are read to find the end of the header. The first attempt is enough for a few keys, and the
+/// second for thousands.
 const HEADER_BYTES: [u64; 2] = [1 << 10, 1 << 20];
 
 /// The header's last line begins like this, and a nonce follows it.
@@ -38,12 +40,13 @@ pub(super) async fn read_header(bucket: &dyn Bucket, name: &str) -> Result<Bytes
     Err(Error::Damaged(format!("{name} can't be decrypted: its header has no end")))
 }
 
-/// Returns where to seek for `range`. At the very beginning of a chunk, age would read the end of the object too.
+/// Returns the offset to seek to before reading `range`. It is never the very beginning of a later chunk, because age
+/// would then read the end of the object too.
 fn seek_target(range: &Range<u64>) -> u64 {
     if range.start.is_multiple_of(CHUNK_BYTES as u64) { range.start.saturating_sub(1) } else { range.start }
 }
 
-/// Returns where the object has the chunks that [`decrypt`] needs for `range`.
+/// Returns the range of the encrypted object that holds the chunks which [`decrypt`] needs for `range`.
 pub(super) fn stored(header: &[u8], range: &Range<u64>) -> Range<u64> {
     let offset = |chunk: u64| header.len() as u64 + chunk * STORED_CHUNK_BYTES;
     offset(seek_target(range) / CHUNK_BYTES as u64)..offset(range.end.div_ceil(CHUNK_BYTES as u64))
@@ -67,7 +70,7 @@ pub(super) fn decrypt(
     Ok(Bytes::from(bytes).slice(skipped..))
 }
 
-/// An object of which only two pieces are here, each with its offset.
+/// An object of which only two pieces were downloaded, each with its offset.
 struct Sparse {
     pieces: [(u64, Bytes); 2],
     at: u64,
