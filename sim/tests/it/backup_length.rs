@@ -1,4 +1,5 @@
-//! Finding the length of a backup before its first byte is sent, as a client with HTTP/1.0 needs it. No backup ends short of its length.
+//! A client with HTTP/1.0 needs the length of a backup before its first byte is sent. These tests check that the length
+//! can be measured, and that a backup never ends successfully with fewer bytes.
 
 use std::io;
 use std::time::Duration;
@@ -49,7 +50,8 @@ fn the_backup_of_an_older_leader_is_stored_whole_or_not_at_all() {
     });
 }
 
-/// A valid gzip file with half a database in it would pass every check of the client.
+/// The backup must end with an error. If the server just finished the gzip stream, the client would get a valid gzip
+/// file with half a database in it, and could not notice.
 #[test]
 fn a_compressed_backup_that_loses_its_file_fails() {
     serve(PLENTY, |served| async move {
@@ -58,7 +60,8 @@ fn a_compressed_backup_that_loses_its_file_fails() {
             Options { format: Format::Binary, compress: true, noleader: false, timeout: Duration::from_secs(30) };
         let backup = served.store.backups().backup(options).await.unwrap();
         let written = served.insert(50).await;
-        // The checkpoint has to move the rest of the backup to a spool file first.
+        // Before the checkpoint can overwrite the main file, it has to copy the unread rest of the backup to a spool
+        // file. Make that copy fail.
         let path = "tmp/lease-0".into();
         served.disk.arm(Failure { counted: Counted::Writes, path, after: 0, error: Error::NoSpace });
         assert!(served.checkpoint().await >= written);

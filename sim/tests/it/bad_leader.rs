@@ -1,4 +1,5 @@
-//! One bad node never stops two good ones, even if it leads. Health names what is wrong with it.
+//! One faulty node never blocks two healthy nodes, even if it is the leader. The health report names the faulty node's
+//! problem.
 
 use std::time::Duration;
 
@@ -77,7 +78,8 @@ fn a_leader_that_a_backup_stalls_on_its_slow_disk_gives_way() {
 #[test]
 fn a_leader_whose_answers_come_too_late_gives_way() {
     script::three_nodes("0..1", Conditions::default(), async |mut nodes| {
-        // Its heartbeats still arrive often enough to keep the others from asking for votes.
+        // The leader's heartbeats still arrive often enough to keep the followers from starting an election, so it has
+        // to step down by itself.
         replace_leader(&mut nodes, LastingFault::SlowLinks(Duration::from_millis(950)), 6).await;
         let leader = nodes.iter_mut().find(|node| node.leads()).unwrap();
         let problems = problems(leader).await;
@@ -103,7 +105,7 @@ fn a_read_does_not_wait_for_a_frozen_leader() {
     });
 }
 
-/// The write has reached the leader, so it may yet happen.
+/// The write has reached the frozen leader, so it may still be committed. Sending it again could apply it twice.
 #[test]
 fn a_write_to_a_frozen_leader_fails_soon_and_is_not_sent_again() {
     script::three_nodes("0..1", Conditions::default(), async |mut nodes| {

@@ -28,7 +28,8 @@ fn a_base_backup_keeps_to_the_limit_and_delays_no_segment() {
         node.write().await;
         node.wait_for_archive().await;
         sleep(Duration::from_secs(10)).await;
-        // The entry is short, but its pages take a minute, in one request.
+        // The log entry is short, but at the limit, the pages that it writes take a minute to upload, in a single
+        // request.
         insert(&mut node, 60 * LIMIT).await;
         let base = async |node: &mut Node| node.status("auto_backups").await["history"]["base_index"].clone();
         let before = base(&mut node).await;
@@ -47,7 +48,7 @@ fn a_base_backup_keeps_to_the_limit_and_delays_no_segment() {
         let rate = traffic.uploaded as f64 / began.elapsed().as_secs_f64();
         println!("{rate:.0} B/s with a limit of {LIMIT}; the longest lag was {longest_lag:?}");
         assert!((0.9..1.1).contains(&(rate / LIMIT as f64)), "{rate} B/s");
-        // The rest is the time for the upload itself.
+        // The extra second allows for the upload of the segment itself.
         assert!(longest_lag < EVERY + Duration::from_secs(1), "{longest_lag:?}");
         assert!(!is_called_too_low(&mut node).await);
     });
@@ -65,7 +66,8 @@ fn health_says_when_the_limit_is_too_low_for_the_writes() {
             scene.start_first(&json!({"interval": null, "bandwidth": 10_000, "history": {"every": "1s"}})).await;
         node.write().await;
         node.wait_for_archive().await;
-        // Unlike `randomblob`, a literal is in the log. This one can be compressed to about half.
+        // Use a literal, because its bytes are in the log, unlike those of `randomblob`. This literal compresses to
+        // about half its size.
         let numbers = (1..20_000_u64)
             .map(|number| format!("{:016x}", number.wrapping_pow(7).wrapping_mul(0x9e37_79b9_7f4a_7c15)));
         let statement = format!("CREATE TABLE large AS SELECT '{}'", numbers.collect::<String>());

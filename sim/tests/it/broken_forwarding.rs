@@ -9,14 +9,16 @@ use crate::script::{
     rows,
 };
 
-/// The follower hears nothing any more. When it gives up, it knows no leader. But it doesn't say that the write was refused.
+/// The follower forwards a write, and then receives nothing from the leader. When it gives up, it knows no leader. It
+/// must not answer `leader not found`, which would promise that nothing was written.
 #[test]
 fn a_write_whose_answer_is_lost_is_not_called_refused() {
     script::cluster(1, &NODES, &[], async |mut nodes, _| {
         execute(&mut nodes[0], CREATE).await;
         let leader = leader_position(&mut nodes).await;
         let follower = (leader + 1) % NODES.len();
-        // A connection that was just used takes the next request without a test.
+        // Use the connection to the leader once, so that the follower sends the next request on it without first
+        // testing it.
         execute(&mut nodes[follower], CREATE).await;
         turmoil::partition_oneway(NODES[leader], NODES[follower]);
 
@@ -29,14 +31,16 @@ fn a_write_whose_answer_is_lost_is_not_called_refused() {
     });
 }
 
-/// The node that forwards can't reach the old leader, and then hears of the new one. It still has the body, also that of a load.
+/// The forwarding node can't reach the old leader, and then hears of the new leader. It must still have the request's
+/// body to send there, even for a load.
 #[test]
 fn a_request_goes_on_to_a_new_leader_with_its_body() {
     script::cluster(1, &["n1", VOTER, NON_VOTER], &[], async |[mut old, mut new, mut replica], _| {
         for (path, body, count) in [("/db/execute", INSERT, 1), ("/db/load", "INSERT INTO t VALUES(2);", 2)] {
             hand_over(&mut old, "n1").await;
             execute(&mut replica, CREATE).await;
-            // A connection that was idle is tested first, so nothing is sent to the old leader.
+            // Let the connection become idle. An idle connection is tested before it is used, so the request is never
+            // sent to the old leader.
             tokio::time::sleep(Duration::from_secs(2)).await;
             turmoil::hold("n1", NON_VOTER);
             let sent = replica.post(path, body, CALL_TIMEOUT);
@@ -48,8 +52,9 @@ fn a_request_goes_on_to_a_new_leader_with_its_body() {
     });
 }
 
-/// The leader hands over while the text arrives. The follower has kept the beginning of a short one, but not that of a long one, which
-/// must be refused whole.
+/// The leader transfers leadership while the SQL text of a load is arriving. If the text is short, the follower has
+/// kept its beginning and can send it again. If the text is long, the follower hasn't, and the whole load must be
+/// refused.
 #[test]
 fn a_load_that_was_partly_forwarded_goes_on_only_if_it_is_short() {
     script::cluster(1, &["n1", VOTER, NON_VOTER], &[], async |[mut old, mut new, mut replica], _| {
@@ -68,14 +73,14 @@ fn a_load_that_was_partly_forwarded_goes_on_only_if_it_is_short() {
     });
 }
 
-/// What has arrived is a valid text by itself.
+/// The part that has arrived is valid SQL by itself, but it must not be loaded.
 #[test]
 fn a_text_that_breaks_off_between_two_statements_is_not_loaded() {
     script::pair(VOTER, async |Pair { mut leader, mut follower, .. }| {
         execute(&mut follower, CREATE).await;
         hand_over(&mut leader, "n1").await;
         retry_get(&mut follower, "/readyz?sync").await;
-        // Each part that the client sends ends with a line.
+        // Pad the lines so that each chunk that the client sends ends with a complete line.
         let text = format!("{:1023}\n", "INSERT INTO t VALUES(1);").repeat(64);
         let disconnecting = CallOptions::new(CALL_TIMEOUT)
             .slow(Duration::from_millis(500))

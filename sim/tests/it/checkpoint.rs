@@ -35,7 +35,8 @@ enum Form {
     Frames,
     /// A background checkpoint: the node applies entries while it runs.
     Background,
-    /// A checkpoint in steps, as `store` makes it. It copies twice in the background, and then shortens the WAL.
+    /// A checkpoint in steps, as `src/store` makes it. It copies the WAL twice in the background, and then shortens the
+    /// WAL.
     Steps,
 }
 
@@ -177,8 +178,9 @@ fn a_failed_operation_stops_the_node_and_loses_nothing() {
     at_every_operation(&model, &script, 5, Interruption::Fails(Counted::Changes, Error::NoSpace, PowerFailure::Random));
 }
 
-/// The next sync would succeed without the pages that the failed one has dropped. That does harm only if there were such pages and
-/// the power fails, so this test asks for the fault itself.
+/// After a failed fsync, the next fsync would succeed without writing the pages that the failed one has dropped.
+/// Ignoring the failure loses data only if there were such pages and the power then fails. This test doesn't wait for
+/// that coincidence, but requires the checkpoint to report a fault.
 #[test]
 fn no_failed_sync_of_a_checkpoint_is_passed_over() {
     let model = Model::new(entries(8, 10));
@@ -200,15 +202,15 @@ fn no_failed_sync_of_a_checkpoint_is_passed_over() {
     }
 }
 
-/// Returns a node that lost its power while `db.state` said `checkpointing`, with the whole WAL on the disk, and the
-/// number of frames in that WAL.
+/// Returns a host that lost its power while `db.state` said `checkpointing`, with the whole WAL on its disk. Also
+/// returns the model, and the number of frames in that WAL.
 fn in_checkpointing(seed: u64) -> (Model, Host, u64) {
     let model = Model::new(entries(seed, 12));
     for nth in 0.. {
         let host = Host::new(seed);
         let mut node = host.start_at(&model, model.last());
-        // Cuts the power at the `nth` change to a database file. The first of them come before `db.state` says
-        // `checkpointing`.
+        // Cut the power at the `nth` change to a database file. The first few changes come before `db.state` says
+        // `checkpointing`, so the loop tries later and later ones.
         let failure = Failure { counted: Counted::Changes, path: ".sqlite".into(), after: nth, error: Error::PowerCut };
         host.disk.arm(failure);
         node.machine.checkpoint().expect_err("the power fails");
@@ -236,7 +238,7 @@ fn a_damaged_wal_in_checkpointing_is_not_used() {
             let file = host.disk.open(&wal, Open::Write).expect("the WAL is there");
             file.set_len(random.between(1, length)).expect("the disk doesn't fail");
         } else {
-            // Every bit counts: what is neither a salt nor a checksum is covered by a checksum.
+            // A flip of any bit must be detected: each byte of a WAL is a salt, a checksum, or covered by a checksum.
             assert!(host.disk.flip_bit(&wal, random.below(length * 8)));
         }
         let why = host.start().map(drop).expect_err("damage was accepted");
@@ -244,8 +246,8 @@ fn a_damaged_wal_in_checkpointing_is_not_used() {
     }
 }
 
-/// Without damage, the node completes the checkpoint. So the damage is the only reason why it refuses the WAL in the
-/// test above.
+/// The control for the previous test: without the corruption, the node completes the checkpoint. This shows that the
+/// corruption is the only reason why the node refuses the WAL there.
 #[test]
 fn an_undamaged_wal_in_checkpointing_is_completed() {
     for seed in 0..20 {

@@ -1,4 +1,5 @@
-//! Nothing is given up too early: neither a queued write while there is no leader, nor a node that is away.
+//! During an outage, the cluster gives nothing up too early. It doesn't drop a queued write while there is no leader,
+//! and it doesn't reap an unreachable node before the timeout.
 
 use std::time::Duration;
 
@@ -29,13 +30,14 @@ fn a_queued_write_waits_for_a_leader_however_long() {
     });
 }
 
-/// The leader refuses all writes for a while, those from its own queue and those from the queue of its follower.
+/// The leader's disk is so full that it refuses all writes for a while, both from its own queue and from the queue of
+/// its follower.
 #[test]
 fn a_queued_write_waits_until_the_leader_has_disk_space() {
     script::cluster(1, &["n1", VOTER], &[], async |[mut leader, mut follower], [disk, _]| {
         execute(&mut follower, CREATE).await;
         hand_over(&mut leader, "n1").await;
-        // This is less than the reserve.
+        // Leave less free space than the node's reserve.
         disk.set_size(Some(disk.used() + (20 << 20)));
         sleep(Duration::from_secs(2)).await;
         for node in [&mut leader, &mut follower] {
@@ -50,7 +52,7 @@ fn a_queued_write_waits_until_the_leader_has_disk_space() {
     });
 }
 
-/// The first write holds up the queue, so the second one is still in it when its client gives up.
+/// The first write blocks the queue, so the second write is still queued when its client gives up.
 #[test]
 fn a_queued_write_happens_although_nobody_waits_any_more() {
     script::pair(VOTER, async |Pair { mut leader, .. }| {
@@ -83,7 +85,8 @@ fn a_forwarded_queued_write_is_not_sent_again_if_it_may_still_happen() {
     });
 }
 
-/// A leader hands over, and is elected again at once. In its new term, it has never heard from the node without a vote.
+/// A leader transfers leadership, and is elected again at once. In its new term, it has never heard from the read
+/// replica, but it must wait for the whole timeout before it reaps the replica.
 #[test]
 fn a_node_that_leads_again_waits_before_it_reaps() {
     async fn members(node: &mut Client) -> usize {
@@ -96,7 +99,8 @@ fn a_node_that_leads_again_waits_before_it_reaps() {
         }
         hand_over(&mut n1, "n1").await;
         sleep(Duration::from_secs(12)).await;
-        // The leader checks once a second. In some of these rounds, it never sees that it doesn't lead.
+        // The leader checks for members to reap once a second. In some of these rounds, both transfers fall between two
+        // checks, so the check never sees that the node had stopped leading.
         for _ in 0..4 {
             ["n1", "n2"].into_iter().for_each(|node| turmoil::partition(node, NON_VOTER));
             hand_over(&mut n1, "n2").await;

@@ -16,7 +16,8 @@ fn trace(seed: u64, directory: &Path) -> Vec<u8> {
 #[test]
 fn a_seed_gives_the_same_trace_in_every_process() {
     let directory = tempfile::tempdir().unwrap();
-    // The libraries for encryption have their own ways to get randomness.
+    // Choose a seed with TLS and encrypted backups, because the cryptographic libraries have their own ways to get
+    // randomness.
     let encrypts = |run: Options| run.cluster.is_encrypted && run.storage.is_some_and(|storage| storage.is_encrypted);
     let seed = (0..).find(|seed| encrypts(Options::draw(*seed))).unwrap();
     let [first, second, other] = [seed, seed, seed + 1].map(|seed| trace(seed, directory.path()));

@@ -1,4 +1,5 @@
-//! The default flags work with long links and slow disks, and a failover is quick without them.
+//! The default flags work with high-latency links and slow disks. On a fast network with fast disks, a failover is
+//! quick.
 //!
 //! Source: `docs/guide/clusters.md#clusters-across-zones-and-regions`.
 
@@ -16,7 +17,8 @@ const FAR_AND_SLOW: Conditions = Conditions { sync_ms: SLOW.sync_ms, ..FAR };
 
 const WRITE: &str = r#"["REPLACE INTO t VALUES(2)"]"#;
 
-/// Kills the leader. The others must take a write within `time_max`, and need only one term for that.
+/// Kills the leader. The other nodes must accept a write within `time_max`, and must need only one new term to elect a
+/// leader.
 async fn fail_over([leader, mut follower, _other]: [Node; 3], time_max: Duration) {
     let terms = leader.terms();
     leader.kill().await;
@@ -56,7 +58,7 @@ fn distant_nodes_with_slow_disks_answer_every_request_and_keep_their_leader() {
     });
 }
 
-/// The announcement of a commit doesn't hold up the next write.
+/// The message that tells the followers of a commit must not delay the next write by another round trip.
 #[test]
 fn a_write_takes_one_round_trip() {
     script::three_nodes("0..2", FAR, async |[mut leader, _second, _third]| {
@@ -79,7 +81,7 @@ fn a_purge_on_a_slow_disk_costs_no_leadership() {
             r#"["CREATE TABLE IF NOT EXISTS large(v)", "INSERT INTO large VALUES('{}')"]"#,
             "x".repeat(200_000)
         );
-        // Together these are more than a segment of the log.
+        // Together these writes fill more than one segment of the log, so there is a segment to purge.
         for _ in 0..45 {
             expect_success(&mut leader.client, "/db/execute", &large).await;
         }

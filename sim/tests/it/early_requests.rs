@@ -1,4 +1,4 @@
-//! A node accepts requests before its store is open.
+//! Requests that arrive while a node is starting. A node accepts requests before its store is open.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use crate::script::{self, CALL_TIMEOUT, retry_get};
 
-/// Some clients check only the status, and would take `store not open` for a success.
+/// Some clients check only the status, so they would mistake `store not open` with status 200 for a success.
 #[test]
 fn no_statement_fails_with_status_200_while_a_node_starts() {
     script::cluster(1, &["n1"], &[], async |[mut node], [disk]| {
@@ -28,8 +28,8 @@ fn no_statement_fails_with_status_200_while_a_node_starts() {
     });
 }
 
-/// An upgraded cluster is ready before its new format version is in the log. BEGIN must wait for that, and not say that a member
-/// is too old.
+/// An upgraded cluster reports that it is ready before its new format version is in the log. BEGIN must wait for the
+/// new version, instead of failing with the error that a member is too old.
 #[test]
 fn an_upgraded_cluster_has_transactions_as_soon_as_it_is_ready() {
     script::machines(["n1"], async |[mut node]| {

@@ -1,4 +1,5 @@
-//! The object store fails for a while, just when a node draws a conclusion from its answer. That only causes a delay.
+//! The object store fails for a while, at exactly the request from whose answer a node draws a conclusion. Such a
+//! failure may delay the node, but must not lead it to a wrong conclusion.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +20,8 @@ fn the_log_is_kept_for_the_rest_of_a_backlog() {
     script::with_store("0..1", fail_within_a_backlog);
 }
 
-/// A store that ignores conditions would let the second attempt replace what another leader has written.
+/// The node must not retry the upload blindly: an object store that ignores conditions would let the retry replace the
+/// segment that another leader has written.
 #[test]
 fn a_segment_is_not_sent_again_after_somebody_else_has_written_it() {
     script::with_store("0..1", async |scene: Scene| {
@@ -48,7 +50,8 @@ fn a_late_segment_is_not_taken_for_a_longer_one() {
     script::with_store("0..2", delay_a_pack);
 }
 
-/// No HEAD of the probe object succeeds until the node has decided whether it may read, however often it tries.
+/// Every HEAD request for the probe object fails, however often the node retries, until the node has decided whether
+/// its account may read. It must not conclude that the account is write-only.
 #[test]
 fn backups_are_checked_although_the_first_reads_fail() {
     script::with_store("0..2", async |scene| {
@@ -72,7 +75,8 @@ fn backups_are_checked_although_the_first_reads_fail() {
     });
 }
 
-/// Another node ends its own probe before the second request of this one, or before the third.
+/// Another node finishes its own probe of the object store, and removes the shared test object. That happens before the
+/// second request of this node's probe, or before the third.
 #[test]
 fn conditions_are_used_although_another_node_removes_the_test_object() {
     script::with_store("0..2", async |scene| {
@@ -84,7 +88,7 @@ fn conditions_are_used_although_another_node_removes_the_test_object() {
     });
 }
 
-/// An operator removes the backup while the next one is on its way.
+/// An operator removes the backup while the next backup is being uploaded.
 #[test]
 fn an_account_may_still_read_after_its_backup_was_removed() {
     script::with_store("0..2", async |scene| {
@@ -99,8 +103,8 @@ fn an_account_may_still_read_after_its_backup_was_removed() {
     });
 }
 
-/// Removes the object `name` once, right before an `operation` would meet it. The account may not list objects, so the store
-/// doesn't tell it that the object is missing.
+/// Removes the object `name` once, right before the request `operation` reaches it. The account may not list objects,
+/// so the object store answers 403 instead of 404 for the missing object.
 fn remove_before(scene: &Scene, name: String, operation: &'static str) {
     let (objects, mut is_due) = (scene.objects.clone(), true);
     scene.decide(move |what, key| {
@@ -135,7 +139,8 @@ fn a_damaged_backup_is_replaced_although_uploads_fail() {
     });
 }
 
-/// Without the full backup's metadata, the end of the log archive would pass for the newest state.
+/// The HEAD request for the full backup gets a 403 twice. If the restore gave up on that backup, it would mistake the
+/// end of the log archive for the newest state.
 #[test]
 fn a_restore_asks_again_for_a_backup_that_was_forbidden() {
     script::with_store("0..2", async |scene| {
@@ -167,12 +172,13 @@ fn a_restore_waits_for_the_newest_segment() {
         cluster.lose().await;
         // Without a full backup, a cluster starts from the end of the log archive.
         scene.clean_up(&[NAME]);
-        // The simulation adds base backups at random. Without them, only the log segments have the last writes.
+        // The simulation adds base backups at random. Remove them, so that only the log segments have the last writes.
         let bases = scene.objects.names().into_iter().filter(|(_, key)| key.contains("/base/"));
         for (bucket, key) in bases.skip(1) {
             scene.objects.remove(&bucket, &key);
         }
-        // A request is repeated after 503 until the store is back. After 403 it fails, and the whole restore begins again.
+        // After a 503, the request is retried until the object store is back. After a 403, the request fails, and the
+        // whole restore starts over.
         let status = [403, 503][scene.seed as usize % 2];
         let (newest, until) = (segments(&scene.objects).pop().unwrap(), clock::elapsed() + Duration::from_secs(60));
         scene.decide(move |_, key| {
@@ -183,7 +189,7 @@ fn a_restore_waits_for_the_newest_segment() {
 }
 
 async fn fail_within_a_backlog(scene: Scene) {
-    /// After this many log segments, the leader tells the cluster how far it has got.
+    /// After uploading this many log segments, the leader reports its progress to the cluster.
     const SEGMENTS: usize = 16;
     let mut cluster = scene.start_first(&json!({"interval": "1h", "history": {"every": "1s"}})).await;
     cluster.write().await;
@@ -198,7 +204,7 @@ async fn fail_within_a_backlog(scene: Scene) {
     }
     cluster.write().await;
     cluster.write().await;
-    // An attempt that began before these writes fails meanwhile.
+    // Wait until any upload attempt that began before these writes has failed.
     sleep(Duration::from_secs(10)).await;
 
     limit_segments(&scene, before + SEGMENTS);
@@ -213,7 +219,8 @@ async fn fail_within_a_backlog(scene: Scene) {
     assert_eq!(ended.split('/').next(), began.split('/').next(), "the log archive has a gap");
 }
 
-/// An upload that has failed arrives after all, just before the next one of the same name, which has more entries.
+/// The upload of a log segment seems to have failed, but arrives late after all. It arrives just before the next upload
+/// under the same name, which has more entries.
 async fn delay_a_pack(scene: Scene) {
     let mut cluster = scene.start_first(&json!({"interval": "1h", "history": {"every": "1s"}})).await;
     cluster.write().await;
@@ -232,7 +239,7 @@ async fn delay_a_pack(scene: Scene) {
     let late = scene.objects.get(BUCKET, &name).unwrap();
     scene.objects.remove(BUCKET, &name);
     cluster.write().await;
-    // An attempt that began before this write fails meanwhile.
+    // Wait until any upload attempt that began before this write has failed.
     sleep(Duration::from_secs(20)).await;
 
     let objects = scene.objects.clone();
@@ -246,7 +253,8 @@ async fn delay_a_pack(scene: Scene) {
     assert_eq!(scene.restored(NAME, &json!({"at": point})).await, cluster.rows);
 }
 
-/// Lets the store fail before each further log segment once it has `most`, and at no other time.
+/// Once the object store has `most` log segments, makes it refuse the request that precedes each further segment. No
+/// other request fails.
 fn limit_segments(scene: &Scene, most: usize) {
     let objects = scene.objects.clone();
     scene.decide(move |what, key| {

@@ -1,5 +1,5 @@
-//! Interrupts the first start of a node at each change to the disk. The next start must go on from what is there, and
-//! not refuse the directory as damaged or as somebody else's.
+//! Interrupts the first start of a node at each change to the disk. The next start must continue from whatever it
+//! finds. It must not refuse the directory as corrupt, or as belonging to another program or node.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -52,7 +52,8 @@ fn every_interruption_of_a_first_start_starts_again() {
     }
 }
 
-/// The first leader needs an entry of its own to make `-fk` count.
+/// `-fk` takes effect only once the first leader has committed an entry with this setting. The node must not report
+/// that it is ready before that.
 #[test]
 fn a_new_cluster_is_ready_only_with_its_settings() {
     script::machines(["n1"], |[mut node]| async move {

@@ -26,7 +26,7 @@ async fn write(folder: &Folder, content: String) -> bool {
         .is_ok()
 }
 
-/// Returns the content, which must be what its label says.
+/// Returns the content of the object, and checks that it matches the object's label.
 async fn read(folder: &Folder) -> Option<String> {
     let (found, content) = folder.read(NAME).await.ok()?;
     let content = String::from_utf8(content.try_collect::<Vec<_>>().await.unwrap().concat()).unwrap();
@@ -39,7 +39,8 @@ async fn content(bucket: &dyn Bucket) -> Result<Vec<u8>, objects::Error> {
     Ok(content.try_collect::<Vec<_>>().await?.concat())
 }
 
-/// No failed operation is ignored, not even that for the lock.
+/// A write must fail if any of its disk operations fails, even the operation that takes the lock. A write that succeeds
+/// must survive a power failure.
 #[tokio::test]
 async fn an_object_that_was_written_outlives_the_power() {
     for after in 0.. {
@@ -96,7 +97,7 @@ async fn a_replacement_that_fails_leaves_an_object_with_its_own_labels() {
     }
 }
 
-/// The two run on threads of their own.
+/// The writer and the reader run concurrently, on separate threads.
 #[tokio::test]
 async fn an_object_that_is_replaced_is_read_with_its_own_labels() {
     let disk = SimDisk::new(1);
@@ -110,7 +111,8 @@ async fn an_object_that_is_replaced_is_read_with_its_own_labels() {
     tokio::join!(writes, async { while read(&reader).await.unwrap() != "2000" {} });
 }
 
-/// A reader gives up on a damaged object, but retries after a failure of the store.
+/// The two errors must not be confused, because a reader gives up on a corrupt object, but retries after a failure of
+/// the object store.
 #[tokio::test]
 async fn an_encrypted_object_is_not_damaged_because_a_read_fails() {
     // This pair of keys is only for this test.
@@ -120,7 +122,7 @@ async fn an_encrypted_object_is_not_damaged_because_a_read_fails() {
     let keys = Keys { encrypt_to: vec![PUBLIC.into()], decrypt_with: "/key".into() };
     replace_small(&disk, &keys.decrypt_with, SECRET.as_bytes()).unwrap();
     let bucket = Encrypted::new(Arc::new(disk.clone()), Box::new(open(&disk)), &keys);
-    // This takes several reads.
+    // The object is large enough to need several disk reads.
     let written = vec![7; 600_000];
     put(&bucket, NAME, &Labels::new(), Condition::None, written.clone().into()).await.unwrap();
     for after in 0.. {
@@ -138,7 +140,8 @@ async fn an_encrypted_object_is_not_damaged_because_a_read_fails() {
     assert!(matches!(found, Err(objects::Error::Damaged(_))), "{found:?}");
 }
 
-/// A writer may be paused at any step. Nobody else may write between its check of the old object and its last rename.
+/// A writer may be paused at any step, so it must hold the lock throughout. No other program may write between the
+/// writer's check of the old object and its last rename.
 #[tokio::test]
 async fn a_writer_keeps_others_out_until_it_is_done() {
     let disk = Arc::new(Contested { disk: SimDisk::new(1), steps: Mutex::default() });
@@ -153,7 +156,7 @@ async fn a_writer_keeps_others_out_until_it_is_done() {
 /// rename.
 struct Contested {
     disk: SimDisk,
-    /// These steps, and whether the directory was locked.
+    /// Each `stat` and rename so far, and whether the directory was locked at that time.
     steps: Mutex<Vec<(String, bool)>>,
 }
 

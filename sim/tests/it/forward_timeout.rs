@@ -7,8 +7,9 @@ use tokio::time::{Instant, sleep};
 
 use crate::script::{self, CREATE, INSERT, Pair, VOTER, execute, hand_over, retry_get};
 
-/// The leader needs the follower's disk for each write. While that is slow, writes take longer than the 30 seconds that a
-/// client's `timeout` has by default. Without a `timeout`, the client still gets the answer that the leader would give it.
+/// The leader needs the follower for its quorum, so each write waits for the follower's disk. While that disk is slow,
+/// a write takes longer than 30 seconds, which is the default of the parameter `timeout`. A client that sets no
+/// `timeout` must still get the same answer through the follower as it would get from the leader.
 #[test]
 fn a_follower_waits_as_long_as_its_leader_works() {
     script::pair(VOTER, async |Pair { mut leader, mut follower, disk }| {

@@ -12,9 +12,10 @@ use crate::script::{
 /// How much longer each job takes on the follower's slow disk.
 const SLOW: Duration = Duration::from_secs(2);
 
-/// A follower's state is as old as the last message from its leader. Here the follower's disk takes two seconds for
-/// such a message, and meanwhile the leader is cut off. If the follower counted from the moment when it answers the
-/// message, as rqlite does, it would serve rows that are [`SLOW`] older than the client allows.
+/// A follower's state is as old as the last message from its leader. Here the follower's disk takes two seconds to
+/// store such a message, and meanwhile the leader is cut off. The follower must count the age from the message's
+/// arrival. If it counted from its own answer, as rqlite does, it would serve rows that are [`SLOW`] older than the
+/// client allows.
 #[test]
 fn a_slow_disk_does_not_make_old_rows_fresh() {
     script::pair(NON_VOTER, async |Pair { mut leader, mut follower, disk }| {
@@ -32,15 +33,15 @@ fn a_slow_disk_does_not_make_old_rows_fresh() {
     });
 }
 
-/// The follower got its last entry late, and the next one is on its way. Heartbeats overtake that entry, and tell the
-/// follower that it is committed.
+/// The follower got its last entry late, and the next entry is still in flight. Heartbeats overtake that entry, and
+/// tell the follower that the entry is committed.
 #[test]
 fn a_follower_that_lacks_committed_entries_refuses_strict_reads() {
     const STRICT: &str = "level=none&freshness=300ms&freshness_strict";
     script::cluster(1, &["n1", NON_VOTER], &[], async |mut nodes, mut disks| {
         begin_with_table(&mut nodes, &mut disks).await;
         let [mut leader, mut follower] = nodes;
-        // The first comparison of the databases is over by then.
+        // Wait until the first comparison of the nodes' databases (attestation) is over.
         tokio::time::sleep(Duration::from_secs(3)).await;
         turmoil::partition("n1", NON_VOTER);
         execute(&mut leader, INSERT).await;

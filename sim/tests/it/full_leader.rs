@@ -30,7 +30,8 @@ fn a_leader_with_a_full_disk_shows_nothing_old() {
     });
 }
 
-/// The entry is in the log, and the disk fills up while it is applied. A 507 would say that it never will be.
+/// The entry is in the log, and the disk fills up while the entry is applied. The write must not get status 507, which
+/// would promise that it will never be applied.
 #[test]
 fn a_write_that_a_full_disk_interrupts_is_not_called_refused() {
     script::cluster(1, &["n1"], &[], async |[mut node], [disk]| {

@@ -1,5 +1,5 @@
-//! A fault in the middle of an entry leaves half a request in the database. No read may show that in the time until the
-//! process ends.
+//! A fault in the middle of an entry leaves half a request in the database. The process then ends, and until it has
+//! ended, no read may show the half-applied request.
 
 use rqlite::command::{Execute, Statement};
 use sim::world::disk::{Counted, Error, Failure};
@@ -12,10 +12,12 @@ fn no_read_shows_half_a_request() {
         served.insert(20).await;
         let before = served.query(&["SELECT id FROM t"]).await.unwrap();
         let taken = take(&before, 1).await;
-        // Writes that follow a read in a request don't share a transaction, so the first INSERT is already committed.
+        // Writes that follow a read in a request don't share a transaction. The first INSERT is therefore already
+        // committed when the second one fails.
         let statements = ["SELECT 1", "INSERT INTO t(b) VALUES(1)", "INSERT INTO t(b) VALUES(2)"];
         let statements = statements.map(|sql| Statement { sql: sql.into(), parameters: Vec::new() }).into();
-        // The first INSERT writes one frame to the WAL, in two disk writes. The second INSERT meets the failure.
+        // The first INSERT writes one frame to the WAL, which takes two disk writes. The third disk write, which fails,
+        // belongs to the second INSERT.
         let (path, error) = (".sqlite-wal".into(), Error::Io);
         served.disk.arm(Failure { counted: Counted::Writes, path, after: 2, error });
         let failed = served.store.execute(Execute { statements, transaction: false }, None).await;

@@ -11,7 +11,8 @@ use sim::world::disk::SimDisk;
 /// The environment variable that tells a child process its seed.
 const SEED: &str = "SIM_TEST_SEED";
 
-/// Returns the real world, for tests that replace parts of it many thousand times. Making a new one reads files of the system.
+/// Returns a cached copy of the real [`World`], for tests that replace parts of it many thousand times. Creating a new
+/// one each time would be slow, because that reads system files.
 pub fn real_world() -> World {
     static WORLD: LazyLock<World> = LazyLock::new(os::world);
     WORLD.clone()
@@ -25,8 +26,8 @@ pub fn run_sim(arguments: &[&str]) -> String {
     stdout.into()
 }
 
-/// Runs the calling test again in a child process, where this function calls `run`. Two simulations can't share a
-/// process.
+/// Calls `run` in a process of its own, because two simulations can't share a process. To do so, runs the calling test
+/// again in a child process. There this function is reached again, and calls `run`.
 pub fn in_child_process(seed: u64, run: impl FnOnce()) {
     if std::env::var_os(SEED).is_some() {
         return run();
@@ -41,7 +42,8 @@ pub fn in_child_process(seed: u64, run: impl FnOnce()) {
     print!("{stdout}");
 }
 
-/// Calls `run` with each seed of `$SEEDS`, or else of `default`, each time in a child process.
+/// Calls `run` with each seed in the range `$SEEDS`, or in the range `default` if that variable isn't set. Each call is
+/// in a child process.
 pub fn for_each_seed(default: &str, run: impl FnOnce(u64)) {
     if let Ok(seed) = std::env::var(SEED) {
         return run(seed.parse().expect("a seed is a number"));

@@ -2,8 +2,8 @@
 //! or the operation returns EIO or ENOSPC. (`docs/design/hazards.md#h18`, `docs/design/hazards.md#s1`,
 //! `docs/design/hazards.md#s2`, `docs/design/hazards.md#s51`)
 //!
-//! Afterwards the node must have either the state before or the snapshot, each with its own index. A failure before the
-//! swap must change nothing.
+//! Afterwards the node must have either its previous state or the snapshot, each with the matching index. A failure
+//! before the snapshot replaces the database must change nothing.
 
 use std::path::PathBuf;
 
@@ -28,10 +28,10 @@ struct Snapshot {
 }
 
 struct Story {
-    /// The snapshots, each with the index at which the node is when it arrives.
+    /// The snapshots, each with the node's applied index at the time when the snapshot arrives.
     installs: Vec<(u64, Snapshot)>,
     checkpoints: Vec<u64>,
-    /// At these indexes the file is pinned. The pin is read to its end after everything else.
+    /// At these indexes the main file is pinned. Each pin is read to its end only after the last entry.
     pins: Vec<u64>,
     /// At these indexes a background checkpoint begins. It ends after the next snapshot.
     backgrounds: Vec<u64>,
@@ -178,8 +178,8 @@ fn a_failed_read_is_a_fault_or_no_harm() {
     at_every_operation(&model, &story, 5, Interruption::Fails(Counted::Reads, Error::Io, PowerFailure::DropAll));
 }
 
-/// A large snapshot is also synced while it arrives. If that fails, the sync at its end succeeds without the lost pages.
-/// So the node must not install this file.
+/// A large snapshot is fsynced several times while it arrives. If one of these fsyncs fails, the final fsync succeeds
+/// without writing the lost pages. The node must therefore not install this file.
 #[test]
 fn a_large_snapshot_is_sent_again_after_a_failed_sync() {
     const FLAGS: &[&str] = &["-raft-snap=10000", "-raft-snap-wal-size=0", "-attest-int=0s"];
@@ -198,7 +198,8 @@ fn a_large_snapshot_is_sent_again_after_a_failed_sync() {
         let rows = get(&mut follower, "/db/query?level=none&q=SELECT%20count(*)%20FROM%20t").await;
         assert_eq!(rows["results"][0]["values"][0][0], 2);
         assert!(!disk.is_armed(), "no sync has failed");
-        // Two snapshots arrive, and SQLite creates a WAL for the one that is installed.
+        // Two of the temporary files are the received snapshots. The third is the WAL that SQLite creates for the
+        // installed snapshot.
         assert_eq!(disk.temporaries("snapshot"), 2 + 1, "the follower didn't receive the snapshot exactly twice");
     });
 }

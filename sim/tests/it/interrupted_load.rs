@@ -1,5 +1,5 @@
-//! A leader can lose its quorum for a moment, and go on leading in the same term. What it gave up meanwhile must not
-//! block anything later.
+//! A leader can lose its quorum for a moment, and continue to lead in the same term. A load that it abandoned during
+//! that moment must not block any later request.
 
 use std::time::Duration;
 
@@ -8,8 +8,8 @@ use crate::script::{self, CALL_TIMEOUT, Pair, VOTER, execute, hand_over, leader_
 const SHORT_TIMEOUT: Duration = Duration::from_secs(5);
 const TEXT: &str = "CREATE TABLE IF NOT EXISTS t(id);";
 
-/// The entry that begins the load waits for the quorum until the request fails, and is committed later all the same.
-/// Nobody sends the data of this load any more. If the leader didn't abort it, no other load and no backup would be
+/// The entry that begins the load waits for a quorum until the request fails, but is still committed later. By then,
+/// nobody will send the data of this load. If the leader didn't abort the load, no other load and no backup would be
 /// possible until the leader changes.
 #[test]
 fn a_load_that_begins_late_is_ended() {
@@ -43,8 +43,8 @@ fn a_load_that_begins_late_is_ended() {
     });
 }
 
-/// The quorum goes away a little later in each round, until the load is faster. A client that is refused sends its text
-/// again, so the text must not have run.
+/// The quorum is lost a little later in each round, until the load finishes first. A client whose load is refused may
+/// send its SQL again, so a refused load must not have run.
 #[test]
 fn a_load_that_may_still_happen_is_not_called_refused() {
     script::pair(VOTER, async |Pair { mut leader, .. }| {
@@ -73,7 +73,7 @@ fn a_load_that_may_still_happen_is_not_called_refused() {
     });
 }
 
-/// The client has sent the whole load, and is gone while its data go through the log.
+/// The client has sent the whole load, and disconnects while the data is being replicated through the log.
 #[test]
 fn a_load_whose_client_is_gone_runs_to_its_end() {
     script::pair(VOTER, async |Pair { mut leader, disk, .. }| {

@@ -1,4 +1,4 @@
-//! A node is behind, and can't know it from what it has received. It doesn't pass its data off as the newest.
+//! A node is behind, and can't tell so from the messages that it has received. It must not present its data as current.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ fn a_node_that_has_missed_an_entry_is_not_in_sync() {
     });
 }
 
-/// The leader hears nothing of its successor, and its lease would still last.
+/// The old leader hears nothing from its successor, and its lease would not have expired yet.
 #[test]
 fn a_leader_that_has_handed_over_shows_nothing_old() {
     const FLAGS: &[&str] =
@@ -38,7 +38,8 @@ fn a_leader_that_has_handed_over_shows_nothing_old() {
         let others = [(old + 1) % 3, (old + 2) % 3];
         assert_eq!(rows_at_once(&mut nodes[old], "level=weak").await, Some(0));
 
-        // The successor needs a while to write its vote, and asks the others only after that.
+        // Delay the successor's write of its vote. It asks the others for their votes only after that write, which
+        // leaves time to cut the old leader off.
         others.iter().for_each(|node| disks[*node].hold_up("raft-log", Duration::from_millis(500)));
         retry_post(&mut nodes[old], "/leader", "").await;
         sleep(Duration::from_millis(300)).await;
@@ -55,8 +56,9 @@ fn a_leader_that_has_handed_over_shows_nothing_old() {
     });
 }
 
-/// The old leader acknowledges a write, and is cut off before it tells anybody of the commit. Its successor can commit
-/// the write only after the third node has caught up, but that node answers heartbeats at once.
+/// The old leader acknowledges a write, and is cut off before it tells any follower of the commit. Its successor can
+/// commit the write only after the third node has caught up. But the third node answers heartbeats at once, so the
+/// successor's leadership is confirmed before the write is applied.
 #[test]
 fn the_backup_of_a_new_leader_has_all_acknowledged_writes() {
     script::cluster(1, &NODES, &[], async |mut nodes, mut disks| {
@@ -101,8 +103,9 @@ fn a_late_backup_shows_nothing_that_the_next_leader_lacks() {
     overtake("checkpoint", "/db/backup?fmt=sql");
 }
 
-/// A quorum confirms the leader for a request, which then waits for `lane`. Meanwhile the leader becomes a follower, and applies a
-/// write before its successor does. A client that has seen this write must see it again.
+/// A quorum confirms the leader for a read of `path`, which then waits for the slow `lane`. Meanwhile the leader
+/// becomes a follower, and applies a write before its successor does. If the delayed read shows this write, the
+/// client's next read must show it too.
 fn overtake(lane: &'static str, path: &'static str) {
     script::cluster(1, &NODES, &[], async move |mut nodes, mut disks| {
         let [_, successor, _] = begin_with_table(&mut nodes, &mut disks).await;
@@ -133,7 +136,7 @@ fn overtake(lane: &'static str, path: &'static str) {
     });
 }
 
-/// The new node's disk is slow, so it is behind, and doesn't have its vote yet.
+/// The new node's disk is slow, so the node is behind, and hasn't been promoted to a voter yet.
 #[test]
 fn a_node_that_waits_for_its_vote_is_no_read_replica() {
     script::machines(["n1", "n2"], async |[mut leader, mut joiner]| {

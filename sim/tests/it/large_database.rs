@@ -1,4 +1,5 @@
-//! Work that takes long with a large database makes nothing else fail. Slow disks and a slow network stand for the size.
+//! Work that takes long on a large database must not make anything else fail. The tests imitate a large database with
+//! slow disks and a slow network.
 
 use std::time::Duration;
 
@@ -8,7 +9,8 @@ use crate::script::{self, CREATE, INSERT, VOTER, execute, leader_id};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A load keeps the nodes from answering for longer than the leader's lease. Nobody else can be elected so soon.
+/// A load can keep the nodes from answering for longer than the leader's lease. No other node can be elected in so
+/// short a time, so a pending write must wait instead of failing.
 #[test]
 fn a_write_outlasts_a_moment_without_a_quorum() {
     const FLAGS: &[&str] =
@@ -29,13 +31,15 @@ fn a_write_outlasts_a_moment_without_a_quorum() {
     });
 }
 
-/// The checkpoint ends by itself, so the time for which a backup waits for other clients doesn't count.
+/// A backup's `timeout` limits how long it waits for other clients. It doesn't apply to the wait for a checkpoint,
+/// which ends by itself.
 #[test]
 fn a_backup_waits_for_a_long_checkpoint() {
     script::cluster(1, &["n1"], &[], async |[mut node], [disk]| {
         execute(&mut node, CREATE).await;
         disk.slow_down("checkpoint", Duration::from_secs(4));
-        // The checkpoint first syncs the WAL, and then copies it.
+        // A checkpoint first syncs the WAL, and then copies it. The two rounds request the backup during each of these
+        // steps.
         for seconds in [1, 5] {
             execute(&mut node, r#"["INSERT INTO t VALUES(zeroblob(1500000))"]"#).await;
             let left = node.post("/snapshot", "", Duration::from_secs(seconds)).await;

@@ -1,5 +1,5 @@
-//! A client has no answer to its COMMIT, and sends it again. The second answer stays true, whatever becomes of its
-//! first request.
+//! A client gets no answer to its COMMIT, and sends the COMMIT again. The answer to the second request must stay true,
+//! whatever happens to the first request later.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ async fn send(node: &mut Client, baton: &Value, sql: &str) -> (Value, Option<Str
     send_all(node, baton, &[&json!({"type": "execute", "stmt": {"sql": sql}})]).await
 }
 
-/// Does the same with several requests at once. The error is that of the last one.
+/// Like [`send`], but sends several requests in one pipeline. The returned error is that of the last request.
 async fn send_all(node: &mut Client, baton: &Value, requests: &[&Value]) -> (Value, Option<String>) {
     let body = json!({"baton": baton, "requests": requests}).to_string();
     loop {
@@ -42,7 +42,7 @@ async fn insert(leader: &mut Client, follower: &mut Client) -> Value {
     baton
 }
 
-/// The first request is held up in the network until its node leads once more.
+/// The first COMMIT is delayed in the network, and arrives when its node has become the leader again.
 #[test]
 fn what_another_leader_has_refused_is_never_committed() {
     script::pair(VOTER, async |Pair { mut leader, mut follower, .. }| {
@@ -82,7 +82,7 @@ fn nothing_of_a_lost_transaction_runs_by_itself() {
     });
 }
 
-/// The leader has a quorum again before its entry is committed.
+/// The leader regains its quorum before the transaction's entry is committed.
 #[test]
 fn an_entry_that_is_still_on_its_way_counts() {
     script::pair(VOTER, async |Pair { mut leader, mut follower, disk }| {
@@ -120,7 +120,8 @@ fn an_entry_that_is_in_the_log_during_an_election_counts() {
     });
 }
 
-/// The COMMIT is a stored text, which the next leader doesn't have when the request arrives.
+/// The COMMIT refers to SQL that was stored with `store_sql`. The next leader doesn't have the stored SQL when the
+/// request arrives.
 #[test]
 fn a_commit_by_a_stored_text_is_not_denied() {
     script::pair(VOTER, async |Pair { mut leader, mut follower, .. }| {
@@ -135,7 +136,7 @@ fn a_commit_by_a_stored_text_is_not_denied() {
             assert_eq!(rows(&mut follower).await, count);
         }
 
-        // An earlier request has stored the text, so the client has to store it again.
+        // Here the SQL was stored by an earlier request, so the client has to store it again on the next leader.
         let baton = insert(&mut leader, &mut follower).await;
         let (baton, _) = send_all(&mut leader, &baton, &[&store]).await;
         assert_eq!(send_all(&mut leader, &baton, &[&execute]).await.1, None);
@@ -147,7 +148,8 @@ fn a_commit_by_a_stored_text_is_not_denied() {
     });
 }
 
-/// The second request has other bytes, and comes through another node while the first one still checks its transaction.
+/// The second COMMIT is spelled differently, and comes through another node while the first COMMIT is still checking
+/// its transaction.
 #[test]
 fn another_request_waits_for_the_first_one() {
     script::cluster(1, &["n1", VOTER], &[], async |[mut leader, mut follower], [disk, _]| {
@@ -163,7 +165,7 @@ fn another_request_waits_for_the_first_one() {
     });
 }
 
-/// The answer is lost, and the client asks again only when the entry has left the log.
+/// The answer is lost, and the client asks again only after the entry has been purged from the log.
 #[test]
 fn a_commit_that_is_not_in_the_log_any_more_is_not_denied() {
     script::pair(VOTER, async |Pair { mut leader, mut follower, .. }| {
@@ -193,10 +195,10 @@ fn a_write_in_a_snapshot_is_not_repeated() {
         for _ in 0..4 {
             execute(leader, r#"["UPDATE t SET a = a + 1"]"#).await;
         }
-        // A leader keeps its log for a follower that it has heard lately.
+        // A leader keeps its log for a follower that it has heard from recently, so wait until that time is over.
         sleep(Duration::from_secs(40)).await;
         assert_eq!(leader.post("/snapshot?trailing_logs=1", "", CALL_TIMEOUT).await.unwrap().status, 200);
-        // It purges its log only after its last attempt to send these entries has failed.
+        // The leader purges its log only after its last attempt to send these entries has failed.
         sleep(Duration::from_secs(5)).await;
         [first, second].into_iter().for_each(|node| turmoil::repair(node, away));
         retry_get(successor, "/db/query?level=strong&q=SELECT%201").await;
@@ -242,7 +244,7 @@ fn a_write_that_the_next_leader_has_not_applied_is_not_denied() {
     });
 }
 
-/// The client sends its request once, as a program for SQLite would.
+/// The client sends its request only once and doesn't retry, like a program that was written for SQLite.
 #[test]
 fn a_request_waits_for_the_end_of_an_election() {
     script::cluster(1, &script::NODES, &[], async |mut nodes, mut disks| {
@@ -256,7 +258,8 @@ fn a_request_waits_for_the_end_of_an_election() {
     });
 }
 
-/// The read replica still hears a leader that has no quorum. That leader finds out so only while it prepares the write.
+/// The read replica still hears from a leader that has lost its quorum. That leader notices the loss only while it
+/// prepares the write.
 #[test]
 fn a_request_waits_for_a_leader_that_loses_its_quorum() {
     script::cluster(1, &["n1", VOTER, script::NON_VOTER], &[], async |mut nodes, mut disks| {

@@ -1,9 +1,11 @@
-//! A leader transfers leadership while it uses the object store:
+//! A leader transfers leadership while it uses the object store. The tests cover these cases:
 //!
-//! - it uploads a base backup. Its upload is completed all the same, and the next leader goes on with it;
-//! - it watches the newest backup, and does so again when it leads for the second time;
-//! - it downloads the backup that the cluster starts from. The next leader is faster, and what it has acknowledged stays;
-//! - it has no backup to start from, and another node has one.
+//! - The leader is uploading a base backup. The upload is still completed, and the next leader builds on that base
+//!   backup.
+//! - The leader watches that the newest backup still exists. It must do so again when it leads for the second time.
+//! - The leader is downloading the backup that the cluster starts from. The next leader finishes its download first,
+//!   and the writes that it acknowledges must not be overwritten.
+//! - The leader has no backup to start from, but another node has one.
 
 use std::time::Duration;
 
@@ -55,7 +57,8 @@ fn a_base_backup_outlives_its_leader() {
         call(&mut nodes[0], Method::POST, "/db/execute", json!(first)).await;
         assert!(change_leader(&scene, &mut nodes).await, "the log archive has no base backup");
 
-        // A base backup that has begun late must not end while the next one is watched.
+        // Let any base backup that has begun late finish now. Otherwise it could end while the test watches for the
+        // next one.
         nodes.iter().for_each(Node::speed_up);
         sleep(Duration::from_secs(10)).await;
         nodes.iter().for_each(|node| node.slow_down("backup", Duration::from_secs(3)));
@@ -66,8 +69,8 @@ fn a_base_backup_outlives_its_leader() {
     });
 }
 
-/// Transfers leadership while a base backup is being uploaded. Returns whether a base backup follows, which must be
-/// that one.
+/// Transfers leadership while a base backup is being uploaded. Returns whether a new base backup appears, and checks
+/// that it is the one that the old leader had begun.
 async fn change_leader(scene: &Scene, nodes: &mut [Node; 3]) -> bool {
     let before = scene.bases();
     sleep(Duration::from_secs(15)).await;
@@ -81,7 +84,8 @@ async fn change_leader(scene: &Scene, nodes: &mut [Node; 3]) -> bool {
     call(new, Method::GET, "/readyz?sync", Value::Null).await;
     let written = call(new, Method::GET, "/db/log?limit=1", Value::Null).await["writes"][0]["index"].as_u64().unwrap();
     lead(new).await;
-    // Its tree may have more levels than that of the next leader, which would then be first.
+    // Speed the old leader up. The tree of its base backup may have more levels than that of the next leader, which
+    // would otherwise finish first.
     nodes[old].slow_down("backup", Duration::from_millis(200));
     let new = &mut nodes[(old + 1) % 3];
     new.write().await;
@@ -124,7 +128,8 @@ const STEP: Duration = Duration::from_secs(10);
 
 const RESTORE: &[&str] = &["-auto-restore=/backup.json"];
 
-/// Loses a cluster that has made a backup. Returns the settings of the backup, and its rows.
+/// Starts a cluster, lets it make a backup, and then loses the cluster. Returns the backup settings, and the rows in
+/// the backup.
 async fn leave_a_backup(scene: &Scene) -> (Value, Vec<String>) {
     let settings = scene.settings(true, NAME, &json!({}));
     let mut lost = scene.start("lost", settings.clone(), BACKUP, 0).await;
@@ -168,7 +173,7 @@ async fn download_slowly(scene: Scene) {
     assert_eq!(slow.read("strong").await, Some(Ok(fast.rows.clone())));
 }
 
-/// A read replica still hears a leader that has lost its quorum, and sends it queued writes.
+/// A read replica still hears from a leader that has lost its quorum, and forwards queued writes to that leader.
 #[test]
 fn a_leader_without_a_quorum_takes_no_write_before_the_backup() {
     script::with_store("0..1", async |scene| {
@@ -191,7 +196,7 @@ fn a_leader_without_a_quorum_takes_no_write_before_the_backup() {
     });
 }
 
-/// With slow logs, a follower knows its leader before the leader has heard from a quorum.
+/// With slow writes to the log, a follower knows its leader before the leader has heard from a quorum.
 #[test]
 fn a_leader_hands_over_for_the_backup_once_it_has_a_quorum() {
     script::with_store("0..2", async |scene| {

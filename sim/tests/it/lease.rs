@@ -1,5 +1,6 @@
-//! A leader that is cut off still answers weak reads, because a follower has promised to elect nobody else for a while.
-//! The follower keeps this promise although it restarts, and the leader relies on it no longer than it lasts.
+//! The read lease. A leader that is cut off still answers weak reads for a while, because its followers have promised
+//! not to elect another leader during that time. A follower must keep this promise even if it restarts, and the leader
+//! must not rely on the promise for longer than it lasts.
 
 use std::time::Duration;
 
@@ -29,7 +30,7 @@ fn a_leader_that_is_cut_off_shows_nothing_old() {
             let [restarted, other] = [(leader + 1) % 3, (leader + 2) % 3];
             let name = |node: usize| ["n1", "n2", "n3"][node];
 
-            // This node has everything, hears nothing more, and wants to lead.
+            // Cut `other` off from the leader. It has the whole log, and starts to ask for votes.
             turmoil::partition(name(leader), name(other));
             sleep(Duration::from_millis(random.between(2_500, 5_000))).await;
             nodes[restarted].lose().await;
@@ -46,8 +47,8 @@ fn a_leader_that_is_cut_off_shows_nothing_old() {
     });
 }
 
-/// The followers come back with the default timeouts, one after the other. The leader is cut off before its own
-/// restart.
+/// The followers restart with the shorter default timeouts, one after the other. The leader, which still has the long
+/// timeouts, is then cut off.
 #[test]
 fn a_lease_gets_shorter_with_the_timeouts_of_the_followers() {
     script::with_store(SEEDS, async |scene| {
@@ -74,8 +75,9 @@ fn a_lease_gets_shorter_with_the_timeouts_of_the_followers() {
     });
 }
 
-/// The followers' answers to a heartbeat are under way for almost the whole lease, and nothing gets through after them.
-/// The lease counts from when that heartbeat was sent, although later ones have been waiting.
+/// The followers' answers to a heartbeat are delayed for almost the whole lease, and no message gets through after
+/// them. The lease must count from when that heartbeat was sent, and not from its answer or from the later heartbeats
+/// that were waiting.
 #[test]
 fn a_late_answer_does_not_renew_the_lease() {
     const LONG: &[&str] = &[
@@ -86,7 +88,8 @@ fn a_late_answer_does_not_renew_the_lease() {
     ];
     script::cluster(1, &NODES, LONG, async |mut nodes, mut disks| {
         let [leader, followers @ ..] = begin_with_table(&mut nodes, &mut disks).await;
-        // The first comparison of the databases is over by then, and only heartbeats are sent.
+        // Wait until the first comparison of the nodes' databases (attestation) is over, so that only heartbeats are
+        // sent.
         sleep(Duration::from_secs(3)).await;
         // First the next heartbeat is held back and delivered, and then its answer.
         for held_ms in [120, 3_500] {

@@ -1,4 +1,5 @@
-//! No node applies the entries before a load again. So the changes of rows that they have made must be durable by then.
+//! Entries before a load are never replayed. The changes that these entries have captured must therefore be durable
+//! when the load is committed.
 
 use sim::world::disk::PowerFailure;
 

@@ -31,8 +31,8 @@ struct Story {
     checkpoints: Vec<u64>,
     /// Checkpoints that must be refused, because a load is open.
     refused_checkpoints: Vec<u64>,
-    /// A checkpoint begins in the background at the first of these indexes. At the second one it can't end, because a
-    /// load has begun.
+    /// A background checkpoint begins at the first of these indexes. It tries to end at the second index, and must be
+    /// refused because a load has begun.
     background: (u64, u64),
     pins: Vec<u64>,
     /// Files that this node has received from a client. The next entry begins their load.
@@ -44,8 +44,9 @@ struct Story {
 }
 
 impl Story {
-    /// Loads of a file that comes only through the log, and of one that this node has received itself; pins that
-    /// outlive checkpoints and swaps; and loads that are refused.
+    /// Builds a story with these parts: the load of a file that comes only through the log; the load of a file that
+    /// this node has received from the client itself; pins that outlive checkpoints and swaps; and loads that are
+    /// refused.
     fn new(seed: u64) -> Self {
         let mut random = Random::new(seed).fork("story");
         let (staged, received) = (file(&mut random), file(&mut random));
@@ -149,7 +150,7 @@ impl Script for Story {
             if index == self.background.0 {
                 background = Some(node.machine.begin_background()?.expect("there is something to copy"));
             }
-            // There is none if the node was restarted in between.
+            // There is no background checkpoint to end if the node was restarted since it began.
             if let Some(begun) = background.take_if(|_| index == self.background.1) {
                 assert_eq!(node.machine.end_background(begun), Ok(Checkpoint::LoadOpen));
             }
@@ -235,7 +236,7 @@ fn a_full_disk_or_a_failed_sync_is_a_fault_or_no_harm() {
     every_failure(4, &[full, failed_sync]);
 }
 
-/// A failed read loses nothing, but it must not be mistaken for a missing or damaged file.
+/// A failed read loses nothing, but the node must not mistake it for a missing or corrupt file.
 #[test]
 fn a_failed_read_is_a_fault_or_no_harm() {
     every_failure(5, &[Interruption::Fails(Counted::Reads, Error::Io, PowerFailure::DropAll)]);

@@ -1,4 +1,5 @@
-//! A disk may take seconds for each sync, and most syncs of a load come one after the other. So there must be few of them.
+//! A load must need only a few fsyncs. A disk may take seconds for each fsync, and most fsyncs of a load happen one
+//! after the other.
 
 use std::time::Duration;
 
@@ -13,7 +14,8 @@ const SEED: u64 = 1;
 /// Megabytes of the loaded file.
 const MEGABYTES: u32 = 40;
 
-/// How many syncs a node may need for it, with those of the checkpoints that are due meanwhile.
+/// Maximum number of fsyncs that a node may need for the load, including those of the checkpoints that are due
+/// meanwhile.
 const SYNCS_MAX: u64 = 32;
 
 #[test]

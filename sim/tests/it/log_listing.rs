@@ -14,7 +14,7 @@ async fn list(client: &mut Client) -> String {
     answer.text()
 }
 
-/// Without its quorum, a leader has a write in its log that may never happen.
+/// A leader without a quorum has a write in its log that may never be committed. That write must not be listed.
 #[test]
 fn a_write_is_listed_once_it_is_committed() {
     script::pair(VOTER, async |Pair { mut leader, mut follower, .. }| {

@@ -1,6 +1,6 @@
-//! Readers and checkpoints. A checkpoint must come to its end although reads overlap all the time, and although clients
-//! stop reading. It must not hold up writes. If the disk has no space for the old pages that a slow client needs, only
-//! that client loses its result. (`docs/design/hazards.md#h15`, `docs/design/hazards.md#s7`,
+//! Readers and checkpoints. A checkpoint must finish even if reads overlap all the time, and even if clients stop
+//! reading their results. It must not block writes. If the disk has no space for the old pages that a slow client
+//! needs, only that client loses its result. (`docs/design/hazards.md#h15`, `docs/design/hazards.md#s7`,
 //! `docs/design/hazards.md#s31`)
 
 use std::sync::Arc;
@@ -41,7 +41,7 @@ fn s07_overlapping_short_reads_cannot_starve_a_checkpoint() {
         served.insert(20).await;
         // Each job takes a while, so that there is always a reader that holds an older state.
         served.disk.set_slowness(Duration::from_millis(3));
-        // New reads come sooner than the next step of the checkpoint.
+        // Slow the writer's lane down, so that new reads begin between any two steps of the checkpoint.
         served.disk.slow_down("writer", Duration::from_millis(12));
         let is_over = Arc::new(AtomicBool::new(false));
         let reads = Arc::new(AtomicU64::new(0));
@@ -92,7 +92,8 @@ fn a_client_that_stops_reading_a_query_stops_nobody() {
         assert!(backup.index >= written, "a backup misses a write");
         assert_eq!(count(&all(backup).await.unwrap()), 300);
 
-        // The first statement had begun, and returns the rows of that time. The other two run only now.
+        // The first statement had already begun, so it returns the rows from that time. The other two statements run
+        // only now.
         let all = rest(stalled, taken).await;
         assert_eq!((all.rows, all.first, all.ended), (201, Some(1), 2));
         assert_eq!(all.errors, [r#"near "nonsense": syntax error"#]);
@@ -113,7 +114,7 @@ fn a_stalled_query_doesnt_stop_a_backup() {
     });
 }
 
-/// So many rows that their pages don't fit into the memory for old pages, which has 4 MiB.
+/// A number of rows whose pages don't fit into the 4 MiB of memory for old pages.
 const MANY: u64 = 6000;
 
 /// Changes every page of the table, and checks that a checkpoint succeeds.
@@ -122,7 +123,7 @@ async fn overwrite(served: &SingleStore) {
     assert!(served.checkpoint().await >= written, "a slow client held up the checkpoint");
 }
 
-/// Checks that a read has ended early, for this reason.
+/// Checks that a read has ended early, with an error that contains `why`.
 async fn assert_lost((reading, taken): (Reading, Rows), why: &str) {
     let all = rest(reading, taken).await;
     assert!(all.ended == 0 && matches!(&all.errors[..], [error] if error.contains(why)), "{all:?}");
@@ -160,7 +161,8 @@ fn a_state_that_cant_be_kept_costs_only_its_read() {
 
 #[test]
 fn slow_clients_share_their_old_pages_up_to_a_limit() {
-    // With the memory, there is room for one copy of the table, but not for two.
+    // This limit on disk space, together with the memory for old pages, is enough for one copy of the table, but not
+    // for two.
     serve(4 << 20, |served| async move {
         served.insert(MANY).await;
         let (oldest, shared, shared_too) =
@@ -170,7 +172,7 @@ fn slow_clients_share_their_old_pages_up_to_a_limit() {
             assert_eq!(rest(reading, taken).await.rows as u64, MANY);
         }
         let (younger, taken) = stalled_query(&served).await;
-        // The read that has kept most makes room.
+        // To make room, the read that has kept the most old pages is ended.
         overwrite(&served).await;
         assert_lost(oldest, "more than 4 MiB have changed").await;
         assert_eq!(rest(younger, taken).await.rows as u64, MANY);
@@ -261,7 +263,8 @@ fn backups_share_a_copy_and_idle_ones_end_when_space_is_short() {
     });
 }
 
-/// Otherwise the last checkpoint of a node would first copy the whole database for them.
+/// If a stop didn't end running backups, the node's last checkpoint would first have to copy the whole database for
+/// them.
 #[test]
 fn a_stop_ends_backups_and_leaves_no_copies() {
     serve(PLENTY, |served| async move {
@@ -294,15 +297,16 @@ fn a_backup_that_cant_be_kept_is_lost_alone() {
     });
 }
 
-/// These backups are made from a copy of the database. Once, after a disk error, this copy stayed in WAL mode, and what
-/// VACUUM wrote was missing in the backup.
+/// Vacuumed backups are made from a copy of the database. If a disk error left this copy in WAL mode, the pages that
+/// VACUUM writes would go to the WAL, and be missing from the backup.
 #[test]
 fn a_copy_that_the_disk_fails_is_no_backup() {
     serve(PLENTY, |served| async move {
         served.insert(300).await;
         served.execute("DELETE FROM t WHERE id > 100").await;
         let mut all_broken = 0;
-        // Changes to the journal fail too, because one of them is its removal.
+        // Let all kinds of changes to the journal fail, and not only writes, because removing the journal is a change
+        // too.
         let counted = [Counted::Writes, Counted::Syncs, Counted::Reads].map(|counted| (counted, "tmp/"));
         for (counted, path) in counted.into_iter().chain([(Counted::Changes, "-journal")]) {
             let (mut broken, mut whole) = (0, 0);

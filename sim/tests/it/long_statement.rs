@@ -8,7 +8,8 @@ use crate::script::{self, CREATE, INSERT, VOTER, execute, retry_get};
 
 const STATEMENT: Duration = Duration::from_secs(120);
 
-/// What has to be answered at once. A strong read isn't among these, because it is a write for the log.
+/// Requests that must be answered at once. A strong read isn't among them, because it goes through the log like a
+/// write.
 const REQUESTS: &[&str] = &[
     "/readyz",
     "/readyz?sync",
@@ -20,9 +21,11 @@ const REQUESTS: &[&str] = &[
     "/db/query?level=linearizable&q=SELECT%20*%20FROM%20t",
 ];
 
-/// With the first flag, the nodes have something to tell each other on each new connection. That mustn't need the writer's lane:
-/// otherwise the leader would lose its follower as soon as a connection breaks during the statement. The others keep the
-/// follower from asking for votes in that moment: a new leader would have to wait for the end of the statement.
+/// With `-skip-entry`, the nodes have information to exchange on each new connection. That exchange mustn't need the
+/// writer's lane: otherwise the leader would lose its follower as soon as a connection breaks during the statement.
+///
+/// The long timeouts keep the follower from starting an election while the connection is broken. A new leader would
+/// have to wait for the end of the statement.
 const FLAGS: &[&str] = &["-skip-entry=1000000", "-raft-heartbeat-timeout=4s", "-raft-election-timeout=4s"];
 
 #[test]

@@ -12,7 +12,8 @@ use crate::script::{self, form, give_peers};
 /// Long enough for several elections.
 const ELECTIONS: Duration = Duration::from_secs(8);
 
-/// Only the leader has the last write then. A vote of the empty node would make a leader of the node that lacks it.
+/// After one follower has lost its data, only the leader has the last write. If the empty node voted, it could elect
+/// the other follower, which lacks that write.
 #[test]
 fn a_node_that_comes_back_empty_does_not_vote_in_its_old_place() {
     script::machines(["n1", "n2", "n3"], |mut nodes| async move {
@@ -51,7 +52,7 @@ fn a_second_recovery_with_the_same_file_keeps_out_the_nodes_of_the_first() {
         give_peers(&[n1]).await;
         n1.start().await;
         n1.insert(3).await;
-        // These two elect a leader in a higher term, which still takes `n1` for a member.
+        // These two nodes elect a leader in a higher term, which still considers `n1` a member.
         n2.start().await;
         n3.start().await;
         n2.insert(4).await;
@@ -63,7 +64,7 @@ fn a_second_recovery_with_the_same_file_keeps_out_the_nodes_of_the_first() {
 }
 
 /// A start with `peers.json` is interrupted at each change of `db.state` and of the directory `raft`. The node must
-/// still end up in the same cluster as the one that has recovered without trouble.
+/// still end up in the same cluster as the other node, whose recovery wasn't interrupted.
 #[test]
 fn a_recovery_that_is_interrupted_ends_like_that_of_the_others() {
     script::machines(["n1", "n2"], |mut nodes| async move {
@@ -101,7 +102,7 @@ fn a_recovery_that_is_interrupted_ends_like_that_of_the_others() {
     });
 }
 
-/// The change is in the log of the node that is left, but was never committed. It names a node that is lost.
+/// The membership change is in the log of the surviving node, but was never committed. It names a node that is lost.
 #[test]
 fn a_recovery_overrides_a_change_of_the_members_that_was_under_way() {
     script::machines(["n1", "n2", "n3"], |mut nodes| async move {

@@ -1,4 +1,5 @@
-//! A run in which too little happens fails. The faults of the run itself must not be the reason.
+//! A run fails if it has too few writes. But a run must not fail that way only because its own faults leave no time for
+//! writes.
 
 use sim::plan::cluster::Cluster;
 use sim::plan::faults::Fault;

@@ -1,4 +1,4 @@
-//! Recovery points that are kept on purpose, in stores whose listings lag.
+//! Named recovery points, which retention must keep. The tests use an object store whose listings lag.
 
 use std::time::Duration;
 
@@ -12,7 +12,8 @@ use tokio::time::sleep;
 use crate::retention::{FLAGS, work};
 use crate::script::{self, NAME, Node, Scene, page};
 
-/// Names the present state, and returns its rows. The request is repeated until it succeeds, or until an earlier attempt has.
+/// Gives the current state a name, and returns its rows. The request is retried until it succeeds, or until the answer
+/// shows that an earlier attempt has succeeded.
 async fn name(node: &mut Node, name: &str) -> Vec<String> {
     let path = format!("/recovery-points?name={name}");
     node.wait_for(name, async |client| {
@@ -89,7 +90,7 @@ fn a_named_point_outlasts_retention_failovers_and_a_recovery() {
         sleep(Duration::from_secs(30)).await;
         assert_eq!(count(&scene, "/kept/"), 1);
 
-        // A name doesn't depend on the manifest.
+        // A named recovery point must survive the loss of the manifest.
         successor.kill().await;
         scene.objects.remove(BUCKET, &format!("{NAME}.owner/manifest.json"));
         successor.start().await;

@@ -33,7 +33,8 @@ use sim::world::entropy::SimEntropy;
 use sim::world::trace::Trace;
 use sim::world::vfs::{self, Registered};
 
-/// The data directory. Two levels above it don't exist on a new disk.
+/// The data directory. Its two parent directories don't exist on a new disk, so the node has to create them and make
+/// them durable.
 pub const DATA: &str = "/srv/rqlite/node.1";
 
 /// A computer. It outlives the processes of its node.
@@ -255,7 +256,7 @@ fn state(node: &Node, answer: String) -> ExpectedState {
     ExpectedState { content, applied: node.machine.applied().clone(), answer }
 }
 
-/// The answer as text, without the counters, which depend on what the connection did before.
+/// Returns the answer as a string, without the change counters, which depend on what the connection did before.
 fn answer(response: &Response) -> String {
     let Response::Executed(executed) = response else {
         return format!("{response:?}");
@@ -286,14 +287,15 @@ pub fn survives(model: &Model, script: &impl Script, seed: u64, nth: u64, interr
         return false;
     }
     if let (Ok(()), Interruption::Power(_) | Interruption::Killed(_)) = (&ended, interruption) {
-        // The script is done: the failure hit an operation that comes when the node is dropped.
+        // The script has succeeded, so the failure must have hit an operation after its end, while the node was
+        // dropped.
         assert_eq!(trial.bounds.applied, model.last());
     }
     match interruption {
         Interruption::Power(mode) => host.disk.power_fail(mode),
         Interruption::Killed(_) | Interruption::Fails(..) => host.disk.kill(),
     }
-    // The restart may be interrupted too, up to twice. If it isn't, the power fails after it.
+    // Restart twice. Each restart may be interrupted too. Whether it is or not, the power fails after it.
     for _ in 0..2 {
         let is_hit = trial.random.chance(1, 2);
         if is_hit {
@@ -328,7 +330,7 @@ fn run_process(script: &impl Script, trial: &mut Trial<'_>) -> Result<(), String
     match &played {
         Ok(()) => trial.model.check(trial.host, &node),
         Err(_) => {
-            // Jobs that are queued behind the fault must make nothing durable.
+            // A checkpoint may already be queued when a fault happens. It must not make anything durable.
             let outcome = node.machine.checkpoint();
             assert!(!matches!(outcome, Ok(Checkpoint::Clean(_))), "a checkpoint after a fault");
             // The process has ended: dropping the node must write nothing more.

@@ -1,4 +1,5 @@
-//! A planned restart or transfer of leadership costs clients nothing, and a request waits for a leader only while one can be expected.
+//! A planned restart or a leadership transfer makes no client request fail. A request waits for a new leader only as
+//! long as one can be expected.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -76,7 +77,8 @@ impl Work {
     }
 }
 
-/// Lets a client for each of `works` call `node` during `event`. Each write must then have happened exactly once.
+/// While `event` happens, runs one client of `node` for each of `works`. Afterwards, each write must have been applied
+/// exactly once.
 async fn work_during(node: &Node, works: &[Work], event: impl Future<Output = ()>) {
     let mut checker = node.another_client();
     let reset = r#"["CREATE TABLE IF NOT EXISTS counter(n)", "DELETE FROM counter", "INSERT INTO counter VALUES(0)"]"#;
@@ -199,7 +201,7 @@ fn a_transaction_that_has_seen_nothing_goes_on_under_the_next_leader() {
         }
         run(&mut reader, "SELECT * FROM t").await.unwrap();
         run(&mut holder, "INSERT INTO t VALUES(9)").await.unwrap();
-        // The holder keeps the lock busy for longer than the transfer waits.
+        // The holder keeps using the write lock for longer than the leadership transfer waits for it.
         let hold = async {
             while leader.leads() {
                 let _ = run(&mut holder, "SELECT 1").await;

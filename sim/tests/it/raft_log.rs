@@ -62,8 +62,8 @@ fn survives(script: &[Step], seed: u64, nth: u64, interruption: Interruption) ->
     }
 
     // The power may fail during the restart too. The restart must not act on a vote file that is visible but not
-    // durable yet: after the power failure the older vote file is back, and some of the entries that it needs have been
-    // removed.
+    // durable yet. If it did, the power failure would bring back the older vote file, after some of the entries which
+    // that file needs have been removed.
     let mode = interruption.mode();
     disk.arm(Failure { counted: Counted::Changes, path: "/raft".into(), after: seed % 16, error: Error::PowerCut });
     let mut run = Run::new(&disk, &sizes);
@@ -74,14 +74,15 @@ fn survives(script: &[Step], seed: u64, nth: u64, interruption: Interruption) ->
     }
     run.found_in(&mut model);
     if let Interruption::Fails(..) = interruption {
-        // What a restarted node has found counts as acknowledged, because the node votes and answers by it.
+        // Whatever a restarted node has found counts as acknowledged, because the node bases its votes and answers on
+        // it. It must therefore survive a power failure.
         run.end();
         disk.power_fail(mode);
         run = Run::new(&disk, &sizes);
         run.found_in(&mut model);
     }
-    // The log must still work. The script would hide what the restart has left undone, by doing it again, so sometimes only an
-    // entry follows.
+    // The log must still work. Replaying the whole script could repeat, and so hide, work that the restart has left
+    // undone. Some seeds therefore only append one entry.
     let append = [Step::Append { count: 1, bytes: 20, new_term: false }];
     run.play(if seed.is_multiple_of(3) { &append } else { script }, &mut model);
     assert_eq!(run.fatal(), None);
@@ -92,8 +93,9 @@ fn survives(script: &[Step], seed: u64, nth: u64, interruption: Interruption) ->
     true
 }
 
-/// Size of a segment: a few entries, or several pages. The system writes changes to the disk page by page, so both
-/// sizes matter. With every other seed, segments grow for most entries.
+/// Returns the log's sizes for a seed. A segment holds either a few entries or several pages. Both cases matter,
+/// because the operating system writes changes to the disk page by page. With half of the seeds, most entries also make
+/// their segment grow.
 fn sizes(seed: u64) -> Options {
     let segment_bytes = if seed >> 63 == 0 { 600 } else { 12_000 };
     let bulk_bytes = if seed >> 62 & 1 == 0 { usize::MAX } else { 100 };
@@ -136,8 +138,9 @@ fn a_commit_index_beyond_the_end_of_the_log_truncates_nothing() {
     at_every_operation(&script, 0, Interruption::Power(PowerFailure::Random));
 }
 
-/// Records of the same batch don't prove that a damaged one was durable, but those of a later batch do. If the start took
-/// the damage for a torn tail, it would drop acknowledged entries.
+/// A corrupt record that is followed only by records of the same batch may be a torn write. A record of a later batch
+/// proves that the corrupt record was durable. If the start mistook such corruption for a torn tail, it would drop
+/// acknowledged entries.
 #[test]
 fn a_flipped_bit_before_the_last_batch_is_damage() {
     const HEADER: u64 = 64;

@@ -1,5 +1,5 @@
-//! Talks to a node as its leader and as a candidate would, message by message. This shows what the node promises, also across
-//! a restart.
+//! Sends Raft messages to a node one by one, in the roles of its leader and of a candidate. The answers show what the
+//! node promises, and whether it keeps its promises across a restart.
 
 use std::io;
 use std::net::SocketAddr;
@@ -145,7 +145,7 @@ fn follower() -> SimDisk {
         assert!(
             matches!(callee.call("2").await.ask(entries(0, 1)).await, Answer::Append(answer) if answer.refusal.is_none())
         );
-        // It keeps its promise as long as it runs.
+        // While the process runs, the node keeps its promise not to vote for another candidate.
         assert!(!callee.call("3").await.candidacy(Request::PreVote, false).await);
         disk
     })
@@ -185,7 +185,8 @@ fn a_new_node_votes_at_once() {
     });
 }
 
-/// The leader takes the answer for a promise that the node has all of the snapshot's entries.
+/// A node can answer that it doesn't want a snapshot. The leader treats that answer as a promise that the node has all
+/// of the snapshot's entries durably.
 #[test]
 fn a_snapshot_is_unwanted_only_if_its_entries_are_durable() {
     let disk = follower();

@@ -56,7 +56,8 @@ fn idle_followers_are_called_once_in_the_commit_timeout() {
 /// A seed with which the log may hold only little in memory (see `Log::open`).
 const SMALL_LOGS: u64 = 8;
 
-/// A write waits while more data waits for the leader's disk than the log may hold in memory.
+/// A write has to wait if the entries that are queued for the leader's disk already exceed what the log may hold in
+/// memory.
 #[test]
 fn writes_wait_for_the_log_for_the_apply_timeout() {
     script::cluster(SMALL_LOGS, &["n1"], &["-raft-apply-timeout=3s"], async |[mut leader], [disk]| {

@@ -23,13 +23,14 @@ fn a_follower_of_a_leader_without_a_quorum_is_not_ready() {
     });
 }
 
-/// A tool that restarts the nodes one by one stops the last old node as soon as the second one is ready. That one has heard of its leader only
-/// in the middle of a call of `/readyz`, and so hasn't asked it whether the cluster changes its SQLite.
+/// A tool for rolling restarts stops the last old node as soon as the second upgraded node is ready. Here that node
+/// first hears from its leader in the middle of a call of `/readyz`. It hasn't asked the leader yet whether the cluster
+/// is changing its SQLite, so it must not report that it is ready.
 #[test]
 fn a_node_is_ready_only_after_it_has_asked_its_leader() {
     script::machines(["n1", "n2", "n3"], |mut nodes| async move {
         form(&mut nodes).await;
-        // So the leader takes long to send its database.
+        // Slow the leader's checkpoints down, so that it takes long to send its database.
         nodes[0].slow_down("checkpoint", Duration::from_secs(5));
         for at in [1, 2] {
             nodes[at].stop().await;

@@ -1,6 +1,6 @@
-//! A node that is alone in its cluster commits its whole log when it starts. Clients may have seen all of that before
-//! the restart, but the commit index on the disk may be older. So the node refuses reads until all of the log is
-//! applied (`docs/design/hazards.md#h22`).
+//! A node that is alone in its cluster commits its whole log when it starts. Clients may have seen all of these entries
+//! before the restart, but the commit index on the disk may be older. The node therefore refuses reads until it has
+//! applied the whole log (`docs/design/hazards.md#h22`).
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Changes of rows that wait for their delivery stay: when there is little space for them, and when their leader loses
-//! its quorum.
+//! Captured changes are kept until they are delivered, even if there is little disk space for them, and even if the
+//! leader loses its quorum.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::script::{self, execute, get, hand_over};
 
 const MIB: u64 = 1 << 20;
 
-/// Records and commits a change of about this size. Returns how many changes were removed for it.
+/// Records and commits a change of about this size. Returns how many older changes were evicted to make room for it.
 fn commit(queue: &mut Queue, bytes: u64) -> u64 {
     queue.push(Change { index: queue.next() + 1, table: "x".repeat(bytes as usize), ..Change::default() }).unwrap();
     let removed = [queue.publish().unwrap(), queue.evict_oldest().unwrap()].concat();
@@ -52,7 +52,8 @@ fn one_huge_change_does_not_keep_the_disk_full() {
     assert!(disk.used() < MIB);
 }
 
-/// Nobody listens at the endpoint. The leader loses its quorum in a pause between two attempts, and gets it back in the same term, or later.
+/// Nobody listens at the CDC endpoint. The leader loses its quorum in the pause between two delivery attempts, and
+/// regains it in the same term or a later one. The change must still count as undelivered.
 #[test]
 fn a_lost_quorum_delivers_nothing() {
     script::cluster(1, &["n1", "n2"], &["-cdc-config=http://n1:9/changes"], async |[mut node, _], _| {

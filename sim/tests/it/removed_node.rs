@@ -7,7 +7,8 @@ use tokio::time::sleep;
 
 use crate::script::{self, form};
 
-/// So many entries lie between the removal and the new membership that the node gets them in several messages.
+/// There are so many entries between the node's removal and its new membership that the node receives them in several
+/// messages. It therefore applies its old removal before it sees that it is a member again.
 #[test]
 fn an_earlier_removal_stops_no_node() {
     script::machines(["n1", "r1"], |mut nodes| async move {

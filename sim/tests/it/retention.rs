@@ -1,5 +1,5 @@
-//! Retention over several lives of a database, each of which starts from the store. Listings lag and are cut off, clocks are wrong by
-//! months, and the bucket reaches its quota.
+//! Retention over several *lives* of a database. Each life is a new cluster that starts from the backups in the object
+//! store. Listings lag and are truncated, clocks are wrong by months, and the bucket reaches its quota.
 
 use std::time::Duration;
 
@@ -36,12 +36,13 @@ fn kept(scene: &Scene) -> Vec<String> {
 fn lives_share_their_pages_and_their_monthly_backups() {
     script::with_store("0..2", async |scene: Scene| {
         scene.objects.set_listings(Listings { lag: Duration::from_secs(2), cut_after: Some(20) });
-        // Otherwise all pages would seem old, and be uploaded again, whenever the clock jumps by years.
+        // `renew_after` is very long. Otherwise all pages would seem old, and be uploaded again, whenever the clock
+        // jumps by years.
         let history =
             json!({"every": "1s", "base_every": "4s", "keep": "20s", "keep_monthly": 3, "renew_after": "5000d"});
         let settings = json!({"history": history, "if_exists": true});
         let mut rows = Vec::new();
-        // Each life runs in another month. The store's clock has the date of the last one.
+        // Each life runs in a different month. The object store's clock has the date of the last life.
         for month in -2..=0 {
             let mut node = scene
                 .start(&format!("life{}", month + 2), scene.settings(true, NAME, &settings), FLAGS, month * MONTH_MS)
@@ -123,7 +124,7 @@ fn locked_objects_go_when_their_lock_has_ended_and_raise_no_alarm() {
             );
             counts.push(of_archive().iter().filter(|(_, key)| !key.contains("/pages/")).count());
         }
-        // Something is locked in every pass, and that must not keep the rest from going.
+        // Each pass of retention finds some objects locked. That must not keep it from removing the others.
         assert!(counts[19] <= counts[9] * 11 / 10, "{counts:?}");
         let (_, oldest) = of_archive().into_iter().find(|(_, key)| key.contains("/base/")).unwrap();
         let (directory, file) = oldest.split_once("/base/").unwrap();

@@ -1,6 +1,6 @@
 //! Counts how often a request crosses the network, and whether it opens a new connection. Every network segment takes
-//! the same time here ([`LATENCY`]), so the time of a request shows both. Other work takes a moment now and then, so only
-//! the shortest of many calls counts.
+//! the same time here ([`LATENCY`]), so the duration of a request shows both. Other work occasionally adds a delay, so
+//! only the shortest of many calls counts.
 
 use std::time::Duration;
 

@@ -4,8 +4,8 @@ use sim::plan::scenarios;
 
 use crate::harness::run_sim;
 
-/// Makes a test of each scenario, with the same name. The seed decides everything that the scenario leaves open. It is 1, unless
-/// the scenario reaches its situation only with another one.
+/// Makes a test of each scenario, with the same name. The seed decides everything that the scenario leaves open. The
+/// seed is 1, unless the list gives another seed because the scenario reaches its situation only with that one.
 macro_rules! scenarios {
     ($($name:ident $(: $seed:literal)?)*) => {
         $(#[test]

@@ -1,5 +1,6 @@
-//! Directed tests are short scripts for the driver of the random runs (`sim::driver`), with the same machines and invariants. No client
-//! calls in the background, and the only faults are those that the script causes.
+//! Helpers for *directed tests*, which set up one particular situation by hand. A directed test is a short script for
+//! the same driver that the random runs use (`sim::driver`), with the same machines and invariants. No client sends
+//! requests in the background, and the only faults are those that the script causes.
 
 mod node;
 mod requests;
@@ -27,15 +28,16 @@ pub const LATENCY: Duration = Duration::from_millis(10);
 
 const NETWORK: Network = Network { tick_ms: 1, latency_ms: (10, 10), window: 64, is_shuffled: false };
 
-/// Names for a follower: `n2` has a vote, `r1` has none.
+/// Names for a follower: `n2` is a voter, and `r1` is a read replica.
 pub const VOTER: &str = "n2";
 pub const NON_VOTER: &str = "r1";
 pub const NODES: [&str; 3] = ["n1", "n2", "n3"];
 
-/// The seeds of a script with an object store. Together they have each kind of account, clock and name.
+/// The default seeds of a script with an object store. Together they cover each kind of account, clock error and backup
+/// name.
 pub const SEEDS: &str = "0..4";
 
-/// What a script makes its clusters with.
+/// The simulation in which a script creates its clusters.
 pub struct Stage {
     pub seed: u64,
     driver: Driver,
@@ -44,7 +46,8 @@ pub struct Stage {
 }
 
 impl Stage {
-    /// Returns the history of a new cluster. The test fails as soon as that violates an invariant.
+    /// Returns the shared state, with the history, for a new cluster. The test fails as soon as that history violates
+    /// an invariant.
     fn history(&self) -> Shared {
         let shared = self.outside.of_another_cluster();
         let watched = shared.clone();
@@ -67,7 +70,7 @@ fn play<F: Future<Output = ()> + 'static>(seed: u64, network: Network, script: i
     driver::enter(Some(seed));
     let outside = Shared::new(trace.clone(), 1);
     let played = driver::drive(seed, network, |driver| script(Stage { seed, driver, outside }));
-    // This also writes the end of the trace.
+    // Computing the digest also flushes the trace file.
     trace.digest();
     played.unwrap();
 }
@@ -119,8 +122,8 @@ pub fn machines<const N: usize, F: Future<Output = ()> + 'static>(
     in_child_process(1, || play(1, Network { tick_ms: 10, ..NETWORK }, prepare));
 }
 
-/// Starts three nodes with the default timeouts and TLS, under `conditions`, once for each of the `seeds`. The script gets them with the
-/// leader first, when all have the value 1.
+/// Starts three nodes with the default timeouts and TLS, under `conditions`, once for each of the `seeds`. The script
+/// begins when the table `t` has the value 1 on all nodes. It gets the nodes with the leader first.
 pub fn three_nodes<F: Future<Output = ()> + 'static>(
     seeds: &str,
     conditions: Conditions,

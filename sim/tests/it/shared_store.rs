@@ -1,15 +1,17 @@
-//! Clusters that back up to one store, with settings that somebody has copied from one to the next. The newest state of
-//! each can be restored at any time, and no cluster gets another one's:
+//! Several clusters back up to one object store, because somebody has copied the settings from one cluster to the next.
+//! The newest state of each cluster can be restored at any time, and a restore never returns the state of another
+//! cluster. The tests cover these cases:
 //!
-//! - a cluster, a copy of it for tests, and an unrelated one that only has the same settings run side by side;
-//! - all backups of one of them vanish, or everything in the store;
-//! - one is lost, and another one goes on with its backups. Then the lost one comes back;
-//! - a cluster of three nodes begins with a backup, or with a recovery point, while its leaders are killed one after the other;
-//! - somebody starts a copy of a node's disk. Both clusters have the same id, so only the original makes backups, and the copy says why it
-//!   makes none. But each has a timeline of its own.
+//! - A cluster, a copy of it for testing, and an unrelated cluster with the same settings run side by side.
+//! - All backups of one cluster vanish, or everything in the bucket does.
+//! - One cluster is lost, and another cluster continues its backups. Then the lost cluster comes back.
+//! - A cluster of three nodes starts from a backup or a recovery point, while its leaders are killed one after the
+//!   other.
+//! - Somebody starts a node from a copy of another node's disk. Both clusters have the same id, so only the original
+//!   makes backups, and the copy reports why it makes none. But each has its own timeline in the log archive.
 //!
-//! Clocks are a year ahead or behind, requests fail, and some accounts may not read. `SEEDS=0..300` plays that many
-//! seeds, and `SEEDS=7..8` plays only one. Then `TRACE=FILE` writes all its events.
+//! Clocks are a year ahead or behind, requests fail, and some accounts may not read. `SEEDS=0..300` plays that range of
+//! seeds, and `SEEDS=7..8` plays only one seed. For a single seed, `TRACE=FILE` writes all its events.
 
 use std::time::Duration;
 
@@ -32,7 +34,8 @@ fn a_cluster_begins_with_a_backup_although_its_leaders_are_killed() {
     script::with_store(SEEDS, begin_while_leaders_are_killed);
 }
 
-/// If it became the leader, it would accept writes, and the backup would never be loaded.
+/// The joining node has no `-auto-restore`. If it became the leader, it would accept writes, and the backup would never
+/// be loaded.
 #[test]
 fn a_node_that_joins_has_no_vote_until_the_backup_is_loaded() {
     script::with_store("0..1", async |scene: Scene| {
@@ -57,7 +60,7 @@ fn a_node_that_joins_has_no_vote_until_the_backup_is_loaded() {
 async fn share_a_store(scene: Scene) {
     let seed = scene.seed;
     let (may_read, wrong_ms) = ((seed / 2).is_multiple_of(2), if seed % 3 == 2 { -YEAR_MS } else { YEAR_MS });
-    // With a time in its name, each backup is an object of its own.
+    // With a timestamp in its name, each backup is an object of its own.
     let settings = match seed % 2 {
         0 => json!({}),
         _ => json!({"timestamp": true, "latest": true, "keep": 2}),
@@ -95,7 +98,8 @@ async fn share_a_store(scene: Scene) {
     let vanished = &vanished[((seed + seed / 4) % 3) as usize];
     scene.clean_up(vanished);
     if !may_read {
-        // This cluster can't see what has vanished, and makes a backup only after the next write.
+        // With a write-only account, this cluster can't see that its backups have vanished. It makes a backup only
+        // after the next write.
         first.write().await;
     }
     for prefix in vanished {
@@ -106,12 +110,13 @@ async fn share_a_store(scene: Scene) {
 
     first.lose().await;
     if !seed.is_multiple_of(4) {
-        // Operators can do this to have the first backup at once. Otherwise it comes after five minutes.
+        // An operator can remove the heartbeat so that the successor makes its first backup at once. Otherwise the
+        // successor waits for five minutes.
         scene.remove_heartbeat();
     }
     let mut successor = begin_from("successor", &first, -wrong_ms).await;
     check(&mut successor, NAME).await;
-    // What the lost one had is still there: in a copy, or among the backups with a time.
+    // The last backup of the lost cluster still exists: either as a copy, or among the timestamped backups.
     let (mut wanted, mut prefix) = (settings.clone(), &*first_prefix);
     if seed % 2 == 1 {
         wanted["cluster"] = json!(first_prefix.rsplit('.').next());
@@ -145,7 +150,8 @@ fn the_backup_of_a_lost_cluster_is_copied_after_a_passing_403() {
     });
 }
 
-/// A cluster takes over from a lost one. `disturb` gets the name that the lost one's backup is to be copied to.
+/// Lets a new cluster continue the backups of a lost cluster, and checks that the lost cluster's backup is copied
+/// first. `disturb` injects the faults, and gets the name of that copy.
 fn copy_although(disturb: fn(&Scene, &str)) {
     script::with_store(SEEDS, async move |scene| {
         let settings = scene.settings(true, NAME, &json!({}));

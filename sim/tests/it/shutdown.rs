@@ -1,4 +1,4 @@
-//! Processes that end, gracefully or not: what becomes of queued writes, and of changes that aren't delivered yet.
+//! What happens to queued writes, and to undelivered changes, when a process ends, gracefully or not.
 
 use std::time::Duration;
 
@@ -55,8 +55,8 @@ fn a_node_that_stops_waits_for_a_leader_to_write_its_queue() {
     });
 }
 
-/// Only `n1` would deliver changes, and nobody listens at its endpoint. After their restart, the others can't know
-/// which flags `n1` has.
+/// Only `n1` has the flag for change data capture, and nobody listens at its endpoint. The other nodes must keep the
+/// changes while `n1` is down, even after their own restart, when they can't know which flags `n1` has.
 #[test]
 fn changes_are_kept_for_a_voter_that_is_down() {
     script::machines(NODES, async |mut nodes| {

@@ -42,7 +42,7 @@ async fn an_answer_that_stalls_is_given_up() {
     .await;
 }
 
-/// A network in memory. Each connection brings [`ANSWER`], and then stays open.
+/// A network in memory. Each connection returns [`ANSWER`], and then stays open without sending more.
 struct Stalling;
 
 impl Net for Stalling {

@@ -57,7 +57,7 @@ pub fn process<T>(main: impl Future<Output = T>) -> T {
 }
 
 impl SingleStore {
-    /// Starts a new node, which leads itself, and creates the table `t`.
+    /// Starts a new single-node cluster, waits until the node leads, and creates the table `t`.
     pub async fn new(kept_bytes: u64) -> Self {
         let disk = SimDisk::new(1);
         disk.create_dir(Path::new(DATA)).unwrap();
@@ -226,7 +226,7 @@ impl RowSink for Rows {
     fn error(&mut self, text: &str) {
         self.errors.push(text.into());
     }
-    /// Counts a row as one byte.
+    /// Counts each row as one byte, so that a limit in bytes becomes a limit in rows.
     fn buffered(&self) -> usize {
         self.rows - self.taken
     }

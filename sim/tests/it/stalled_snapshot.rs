@@ -1,4 +1,5 @@
-//! A leader is cut off while it sends a snapshot. The receiver gives that one up, and takes one from the next leader.
+//! A leader is cut off while it sends a snapshot. The receiver abandons that snapshot, and accepts a snapshot from the
+//! next leader.
 
 use std::path::Path;
 use std::time::Duration;
@@ -22,7 +23,7 @@ fn a_snapshot_that_stalls_makes_way_for_the_next_one() {
         turmoil::partition(behind, first);
         turmoil::partition(behind, second);
         execute(&mut next, r#"["INSERT INTO t VALUES(zeroblob(500000))"]"#).await;
-        // A leader keeps no log for a node that has never answered it.
+        // Change the leader, because a leader keeps no log entries for a node that has never answered it.
         hand_over(&mut sender, second).await;
         for node in [&mut next, &mut sender] {
             retry_get(node, "/readyz?sync").await;

@@ -1,4 +1,5 @@
-//! The object store is unavailable for minutes in the middle of a large transfer. What has arrived isn't sent again.
+//! The object store is unavailable for minutes in the middle of a large transfer. Afterwards the transfer resumes, and
+//! the parts that had arrived aren't sent again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use crate::script::{self, BACKUP, NAME, Node, Scene, page};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The backup has three parts.
+/// Makes the backup large enough for a multipart upload with three parts.
 const LARGE: &str = "CREATE TABLE IF NOT EXISTS large AS SELECT zeroblob(17000000)";
 
 /// Longer than any time limit that doesn't come from the settings.
@@ -29,7 +30,7 @@ fn a_base_backup_outlives_lost_answers_to_segments() {
 #[derive(Default)]
 struct Requests {
     done: BTreeMap<String, u32>,
-    /// An outage begins when this operation has been carried out so often.
+    /// An outage begins when this operation has been carried out this many times.
     trigger: Option<(&'static str, u32)>,
     is_down: bool,
 }
@@ -84,7 +85,7 @@ fn a_transfer_goes_on_after_each_outage() {
         let count = |what: &str| done.get(what).copied().unwrap_or(0);
         let steps = ["CreateMultipartUpload", "UploadPart", "CompleteMultipartUpload", "AbortMultipartUpload"];
         assert_eq!(steps.map(count), [1, 3, 1, 0], "{done:?}");
-        // One connection, and ranges of 4 MiB for the rest.
+        // The download is one request until the outage, and fetches the rest in ranges of 4 MiB.
         assert!((4..=5).contains(&count("GetObject")), "{done:?}");
     });
 }
@@ -99,12 +100,12 @@ fn an_upload_that_waits_ends_with_the_leadership() {
         let old = nodes.iter().position(Node::leads).expect("there is a leader");
         wait_until_shown(&mut nodes[old]).await;
 
-        // Only parts fail from now on, so the old leader can remove what it has sent.
+        // From now on only the uploads of parts fail, so the old leader can abort its multipart upload.
         let aborted = Arc::new(Mutex::new(false));
         let seen = aborted.clone();
         scene.decide(move |what, key| {
             *seen.lock() |= key == NAME && what == "AbortMultipartUpload";
-            // The next leader doesn't get as far as removing the parts itself.
+            // Also refuse the listing of multipart uploads, so that the next leader can't abort the old upload itself.
             let is_refused = what == "UploadPart" && key == NAME || what == "ListMultipartUploads";
             Some(if is_refused { Outcome::Refused(503) } else { Outcome::Done })
         });
@@ -130,7 +131,7 @@ async fn lose_answers_beside_a_base(scene: Scene) {
         node.write().await;
         node.wait_for_archive().await;
     }
-    // A gap makes a base backup due.
+    // Remove a log segment. The resulting gap makes the leader start a base backup.
     let keys = scene.objects.names().into_iter().map(|(_, key)| key);
     scene.objects.remove(BUCKET, &keys.filter(|key| key.contains("/log/")).nth_back(1).unwrap());
     node.wait_for("the gap", async |client| {

@@ -1,4 +1,5 @@
-//! What a cluster with the recommended settings asks of its store in a day. `docs/guide/automatic-backups.md` has these figures.
+//! Measures the daily traffic to the object store of a cluster with the recommended settings.
+//! `docs/guide/automatic-backups.md` has these figures.
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use crate::script::{self, Scene};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// Prints the traffic of the last `hours` as that of a day, and returns its requests.
+/// Prints the traffic of the last `hours`, scaled to a day. Returns the number of requests per day.
 fn report(scene: &Scene, what: &str, hours: u64) -> u64 {
     let Traffic { requests, uploaded, downloaded, names_listed } = scene.objects.take_traffic();
     let [requests, uploaded, downloaded, names] =

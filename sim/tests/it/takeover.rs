@@ -1,4 +1,4 @@
-//! Takeovers from rqlite that need one certain fault. Random runs have all others (`sim/src/run/takeover.rs`).
+//! Takeovers from rqlite that need one specific fault. Random runs cover the other faults (`sim/src/run/takeover.rs`).
 
 use std::path::Path;
 use std::time::Duration;
@@ -19,7 +19,7 @@ const DATA: &str = "/data";
 
 const CREATE: &str = "CREATE TABLE t(v INTEGER PRIMARY KEY)";
 
-/// Shows an entry that is lost, or applied twice.
+/// A statement whose result reveals if an entry is lost, or applied twice.
 const COUNT: &str = "INSERT INTO t SELECT count(*) + 1 FROM t";
 
 /// The first value that is written after the takeover.
@@ -38,7 +38,8 @@ fn has_all(disk: &SimDisk, directory: &Path, files: &Files) -> bool {
     files.iter().all(|(name, bytes)| disk.content(&directory.join(name)).as_ref() == Some(bytes))
 }
 
-/// The sender tries again while the node's Raft still takes the first copy for installed.
+/// The sender retries while the receiver's Raft still considers the first copy of the snapshot installed, although that
+/// installation has failed.
 #[test]
 fn a_snapshot_whose_installation_fails_is_not_confirmed() {
     script::machines(["n1", "n2", "n3"], |mut nodes| async move {
@@ -67,7 +68,7 @@ fn a_snapshot_whose_installation_fails_is_not_confirmed() {
     });
 }
 
-/// Returns the directory of a single node, with a snapshot and a log.
+/// Returns the files of a single rqlite node, with a snapshot and a log.
 fn single(address: String) -> Files {
     let members = [("n1".to_string(), address, true)];
     let mut files = theirs::snapshot(2, 3, &members, database_file(&format!("{CREATE}; {COUNT}")), true);
@@ -102,7 +103,8 @@ fn an_undo_that_is_interrupted_can_be_repeated() {
     });
 }
 
-/// BoltDB has no checksums, so a changed byte of SQL can't be noticed. But no entry may get lost that way.
+/// BoltDB has no checksums, so a changed byte in an entry's SQL can't be detected. But no corruption may make an entry
+/// disappear unnoticed.
 #[test]
 fn a_file_that_is_cut_or_damaged_is_refused_or_has_all_entries() {
     script::machines(["n1"], |[node]| async move {
@@ -122,7 +124,8 @@ fn a_file_that_is_cut_or_damaged_is_refused_or_has_all_entries() {
             for at in (0..bytes.len()).filter(is_used) {
                 for changed in [bytes[at] ^ 1, bytes[at] ^ 0x80, 0] {
                     file.write_at(&[changed], at as u64).unwrap();
-                    // The term of the last entry can rise, and a write can become a query.
+                    // Some changes can't be detected, and are tolerated: the term of the last entry can rise, and one
+                    // write can turn into a query.
                     let is_sound =
                         |(position, writes): &(rqlite::takeover::Position, u64)| position.index == 9 && *writes >= 5;
                     assert!(read().iter().all(is_sound), "byte {at} of {name} is {changed}: {:?}", read());

@@ -1,4 +1,4 @@
-//! Conflicts of transactions, and waits for the write lock, that random runs rarely have.
+//! Conflicts between transactions, and waits for the write lock, of kinds that rarely occur in random runs.
 
 use std::time::Duration;
 
@@ -8,7 +8,8 @@ use sim::database::execute::statement;
 
 use crate::script::{self, CREATE, INSERT, Pair, VOTER, execute, get};
 
-/// The other write doesn't touch what the transaction writes. In a random run, it mostly does.
+/// The other write changes only what the transaction has read, and nothing that it writes. In a random run, the writes
+/// usually conflict as well, which would hide a missing check of the reads.
 #[test]
 fn a_transaction_whose_read_is_outdated_is_not_committed() {
     script::pair(VOTER, async |Pair { mut leader, mut follower, .. }| {
@@ -42,7 +43,7 @@ fn requests_whose_clients_have_hung_up_keep_nobody_waiting() {
         let mut holder = Stream::new(&mut leader);
         holder.sequence("BEGIN IMMEDIATE").await.unwrap().unwrap();
 
-        // The hang-up has to reach the leader through a follower too.
+        // Test both nodes, because the client's disconnect has to reach the leader through a follower too.
         let (baton, mut abandoned) = (holder.baton, Vec::new());
         for client in [&mut leader, &mut follower] {
             let mut stream = Stream::new(client);
@@ -52,7 +53,7 @@ fn requests_whose_clients_have_hung_up_keep_nobody_waiting() {
             abandoned.push(request);
         }
         let mut holder = Stream { client: &mut leader, baton };
-        // Meanwhile, the news of the last hang-up reaches the leader.
+        // These statements give the last disconnect time to reach the leader.
         for _ in 0..3 {
             holder.sequence("SELECT 1").await.unwrap().unwrap();
         }

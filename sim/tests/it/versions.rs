@@ -1,5 +1,5 @@
-//! Nodes are restarted with another version of the program, or with other extensions. The operator can go back as long
-//! as that is needed to keep all members and all writes.
+//! Nodes are restarted with another version of the program, or with other extensions. The operator can return to the
+//! old version or extensions for as long as that may be needed to keep all members and all writes.
 
 use std::time::Duration;
 
@@ -52,7 +52,8 @@ fn the_format_version_rises_only_when_every_member_knows_it() {
     });
 }
 
-/// Acknowledged writes in the log may need a function of the extensions. Without it they would fail, and be lost.
+/// Acknowledged writes in the log may call a function of the extensions. If the node replayed them without that
+/// function, they would fail, and be lost.
 #[test]
 fn a_log_waits_for_its_extensions_however_long_it_takes() {
     script::machines(["n1"], |[mut node]| async move {

@@ -1,5 +1,5 @@
-//! SQLite on the simulated disk. A power failure must not lose what SQLite promises to keep, and must really lose some
-//! of the rest.
+//! SQLite on the simulated disk. A power failure must not lose what SQLite promises to keep. It must really lose some
+//! of the other data, or the simulated disk would be too forgiving to find bugs.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -9,7 +9,8 @@ use rqlite::raft::machine::{Checkpoint, DiskSpace, Response};
 use super::workload::write;
 use crate::node_state::{Host, IndexBounds, Model, Node, PinnedRead};
 
-/// The checkpoint copies only what the reader can see. The main file then holds neither the old state nor the new one.
+/// While a reader is open, a checkpoint copies only the frames that this reader can see. The main file then holds
+/// neither the state of the last checkpoint nor the current state, so it must not be sent as a snapshot.
 #[test]
 fn no_snapshot_comes_from_half_a_checkpoint() {
     let sqls = ["CREATE TABLE a(x)", "CREATE TABLE b(x)", "INSERT INTO a VALUES(1)", "INSERT INTO b VALUES(1)"];
@@ -45,7 +46,8 @@ fn no_snapshot_comes_from_half_a_checkpoint() {
     assert_eq!(snapshot(&mut node), Some(4));
 }
 
-/// The database stays small, but each entry adds a megabyte to the WAL. Together they are more than the disk holds.
+/// The database stays small, but each entry adds a megabyte to the WAL. Without a checkpoint, these entries together
+/// would need more space than the disk has.
 #[test]
 fn entries_wait_for_the_checkpoint_instead_of_filling_the_disk() {
     type Blocker = fn(&mut Node) -> Box<dyn Any>;

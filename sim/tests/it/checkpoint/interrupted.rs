@@ -1,4 +1,5 @@
-//! One small checkpoint of each kind ends at each disk operation in turn, while changes of rows are recorded.
+//! Interrupts a small checkpoint of each kind at each disk operation in turn, while change data capture records the
+//! changes of rows.
 
 use rqlite::changes::Change;
 use rqlite::command::{Capture, Kind};
@@ -10,8 +11,8 @@ use sim::world::disk::{Counted, Error, Failure, PowerFailure, SimDisk};
 use super::workload::{of, write};
 use crate::node_state::{Host, Model, Node, entry};
 
-/// A start completes a checkpoint that has begun, and doesn't apply its entries again. So their changes must be durable
-/// by then.
+/// A starting node completes a checkpoint that has begun, and doesn't replay the entries in that checkpoint. The
+/// changes that these entries have captured must therefore be durable before the checkpoint begins.
 #[test]
 fn a_power_failure_loses_no_recorded_change() {
     type Checkpoint = fn(&mut Node) -> Result<(), Fault>;
@@ -21,7 +22,8 @@ fn a_power_failure_loses_no_recorded_change() {
     }
 }
 
-/// SQLite overwrites a long WAL from its beginning. It may do so only when no start needs the old content any more.
+/// After a checkpoint, SQLite reuses a long WAL by overwriting it from the beginning. That is safe only once a restart
+/// no longer needs the WAL's old content.
 #[test]
 fn a_killed_node_starts_although_its_long_wal_is_used_again() {
     at_every_operation(with_a_long_wal, SimDisk::kill);
@@ -33,7 +35,7 @@ fn in_the_background(node: &mut Node) -> Result<(), Fault> {
     node.machine.end_background(background).map(drop)
 }
 
-/// The WAL's file is as long as a large write leaves it.
+/// Makes a checkpoint after extending the WAL's file to the length that a large write would leave.
 fn with_a_long_wal(node: &mut Node) -> Result<(), Fault> {
     let wal = node.world.disk.open(&node.paths.wal(1), Open::Write);
     wal.and_then(|wal| wal.set_len(64 << 20)).map_err(Fault::io("lengthening the WAL"))?;
@@ -43,7 +45,8 @@ fn with_a_long_wal(node: &mut Node) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Stops `checkpoint` at each operation, and calls `end`. The node must start again, and have all rows and changes.
+/// Interrupts `checkpoint` at each disk operation in turn, and then calls `end` to end the process. The node must start
+/// again, and have all rows and all captured changes.
 fn at_every_operation(checkpoint: fn(&mut Node) -> Result<(), Fault>, end: fn(&SimDisk)) {
     let model = Model::new(vec![
         entry(1, Some(of(1, 1, Kind::Capture(Capture { on: true })))),

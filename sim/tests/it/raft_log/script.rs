@@ -106,7 +106,8 @@ pub struct Run {
     /// `None` if it could not start because its disk failed.
     log: Option<Log>,
     fatal: Arc<Mutex<Option<String>>>,
-    /// Appends that are not acknowledged yet, each with the length of the model when it was requested.
+    /// Appends that are not acknowledged yet, each with the number of states that the model had when the append was
+    /// requested.
     waiting: Vec<(usize, Receiver)>,
 }
 

@@ -19,7 +19,7 @@ use super::{LATENCY, Stage};
 const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Nodes whose names begin with `r` join without a vote.
+/// A machine with a node that the script controls. Nodes whose names begin with `r` join as read replicas.
 pub struct Node {
     pub disk: SimDisk,
     pub client: Client,
@@ -78,7 +78,8 @@ impl Node {
         let mut options = Options { version: self.version, ..self.options.clone() };
         options.node.flags = [DIRECTED, self.flags, more].concat().leak();
         self.machine.begin();
-        // The script knows whether it has given the node a reason to stop.
+        // Allow the node to stop by itself without failing the test. Only the script knows whether it has given the
+        // node a reason to stop.
         self.machine.disturb();
         self.machine.with_options(options).host(&self.driver);
         self.driver.change(|_| {}).await;
@@ -191,7 +192,8 @@ impl Node {
     }
 }
 
-/// Lets the first node form a cluster, which it leads, and the others join. All of them then have the value 1.
+/// Lets the first node form a cluster, which it leads, and the others join. Afterwards the table `t` has the value 1 on
+/// all nodes.
 pub async fn form(nodes: &mut [Node]) {
     let (first, others) = nodes.split_first_mut().unwrap();
     first.start().await;
@@ -200,7 +202,7 @@ pub async fn form(nodes: &mut [Node]) {
         node.join(first).await;
         node.wait_for_values(&[1]).await;
     }
-    // The last node gets its vote.
+    // Wait until the last node has been promoted to a voter.
     sleep(Duration::from_secs(1)).await;
 }
 

@@ -46,7 +46,7 @@ pub async fn execute(node: &mut Client, statements: &'static str) {
     retry(node, Method::POST, "/db/execute", statements).await;
 }
 
-/// Returns the id of the leader that `node` knows, or an empty text.
+/// Returns the id of the leader that `node` knows, or an empty string.
 pub async fn leader_id(node: &mut Client) -> Value {
     node.get("/status?key=store.leader.node_id", CALL_TIMEOUT).await.unwrap().json().unwrap()
 }

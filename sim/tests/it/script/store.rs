@@ -47,7 +47,7 @@ pub struct Scene {
     outage: Outage,
 }
 
-/// Makes requests fail, and refuses what the account may not do.
+/// An account at the object store. It makes some requests fail, and refuses those for which it has no permission.
 struct Account {
     may_read: bool,
     random: Mutex<Random>,
@@ -56,7 +56,8 @@ struct Account {
     outage: Outage,
 }
 
-/// Gets the operation and the key of a request, and returns what happens to it. `None` leaves that to chance.
+/// A function that gets the operation and the key of a request, and returns what happens to the request. With `None`,
+/// the request fails or succeeds at random as usual.
 type Rule = Box<dyn FnMut(&str, &str) -> Option<Outcome> + Send>;
 type Outage = Arc<Mutex<Option<Rule>>>;
 
@@ -147,7 +148,7 @@ impl Scene {
         self.start_each(settings, [flags; 3]).await
     }
 
-    /// Does the same, with other flags for each node.
+    /// Like [`Scene::start_three`], but with separate flags for each node.
     pub async fn start_each(&self, settings: &Value, flags: [&'static [&'static str]; 3]) -> [Node; 3] {
         let shared = self.stage.history();
         let nodes = [0, 1, 2].map(|number| self.node(NODES[number], flags[number], 0, 3, &shared));
@@ -169,7 +170,7 @@ impl Scene {
         Node::new(name, options, flags, &self.stage, shared)
     }
 
-    /// Starts a cluster from the backups with this `name`, and returns what it has.
+    /// Starts a cluster from the backups with this `name`, and returns the rows that it has restored.
     pub async fn restored(&self, name: &str, more: &Value) -> Vec<String> {
         self.restored.set(self.restored.get() + 1);
         let (machine, settings) = (format!("restored{}", self.restored.get()), self.settings(true, name, more));
@@ -200,8 +201,8 @@ impl Scene {
         self.objects.names().iter().any(|(_, key)| is_backup(name, key))
     }
 
-    /// Makes the store refuse so many requests for the object `key` that a node gives up several times. `operation`
-    /// limits this to one S3 operation.
+    /// Makes the object store refuse the next requests for the object `key`, often enough that a node runs out of
+    /// retries several times. If `operation` is set, only that S3 operation is refused.
     pub fn refuse(&self, operation: Option<&'static str>, key: &str) {
         let (failing, mut left) = (key.to_string(), 0..16);
         self.decide(move |what, key| {
@@ -210,18 +211,18 @@ impl Scene {
         });
     }
 
-    /// From now on, a [`Rule`] decides about requests. It replaces the one before.
+    /// From now on, `rule` decides what happens to each request. It replaces the previous [`Rule`].
     pub fn decide(&self, rule: impl FnMut(&str, &str) -> Option<Outcome> + Send + 'static) {
         *self.outage.lock() = Some(Box::new(rule));
     }
 
-    /// Removes the ownership heartbeat, which tells new clusters that the previous owner is lost.
+    /// Removes the ownership heartbeat. Its absence tells new clusters that the previous owner is lost.
     pub fn remove_heartbeat(&self) {
         self.objects.remove(BUCKET, &format!("{NAME}.owner/sign"));
     }
 }
 
-/// Whether the object `key` is a backup with this `name`, or with a time before it.
+/// Whether the object `key` is a backup with this `name`, with or without a timestamp before the name.
 fn is_backup(name: &str, key: &str) -> bool {
     key.strip_suffix(name).is_some_and(|time| time.is_empty() || time.ends_with('_'))
 }
@@ -237,7 +238,7 @@ pub async fn page(client: &mut Client, path: &str) -> Option<Value> {
     answer.json().filter(|_| answer.status == 200)
 }
 
-/// Reads all rows. `None`: the node doesn't answer, or not yet. `Err`: it answers with an error of SQL.
+/// Reads all rows. `None`: the node doesn't answer, or not yet. `Err`: it answers with an SQL error.
 async fn read(client: &mut Client, level: &str) -> Option<Result<Vec<String>, String>> {
     let path = format!("/db/query?level={level}&q=SELECT%20a%20FROM%20t%20ORDER%20BY%20rowid");
     let mut found = page(client, &path).await?;
@@ -265,7 +266,7 @@ impl Node {
         self.machine.clock.jump(ms);
     }
 
-    /// Ends [`Cluster::slow_down`] for the jobs that haven't begun yet.
+    /// Ends [`Node::slow_down`] for the jobs that haven't begun yet.
     pub fn speed_up(&self) {
         self.machine.disk.speed_up();
     }
@@ -275,7 +276,7 @@ impl Node {
         self.shared.history().reached.count("terms with a leader")
     }
 
-    /// Waits until that has happened more than `terms` times.
+    /// Waits until [`Node::terms`] exceeds `terms`.
     pub async fn wait_for_leader(&self, terms: u64) {
         let began = Instant::now();
         while self.terms() <= terms {
@@ -292,7 +293,7 @@ impl Node {
     /// Writes one more row.
     pub async fn write(&mut self) {
         let row = format!("{} of {}", self.rows.len(), self.name());
-        // The write is idempotent, because it is retried without an answer.
+        // The write must be idempotent, because it is retried if there is no answer.
         let insert = format!("INSERT OR IGNORE INTO t VALUES('{row}')");
         let statements = json!(["CREATE TABLE IF NOT EXISTS t(a PRIMARY KEY)", insert]);
         self.post("/db/execute", statements, Duration::from_secs(5)).await;
@@ -330,7 +331,7 @@ impl Node {
         .await
     }
 
-    /// Waits until this is the reason why there is no backup.
+    /// Waits until `/status` reports a backup error that contains `why`.
     pub async fn wait_for_error(&mut self, why: &str) {
         self.wait_for(why, async |client| {
             let backups = page(client, "/status?key=auto_backups").await?;
