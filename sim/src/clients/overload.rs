@@ -29,7 +29,7 @@ const STEADY_CLIENTS: usize = 6;
 const BURST_CLIENTS: usize = 24;
 
 /// How long a steady client waits for an answer, and how long it pauses after a transaction. In runs with slow
-/// conditions, all times in this file are multiplied by the slowdown.
+/// conditions, these times and the two below are multiplied by the slowdown.
 const STEADY_TIMEOUT: Duration = Duration::from_secs(2);
 const STEADY_PAUSE: Duration = Duration::from_millis(300);
 

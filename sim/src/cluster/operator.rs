@@ -87,8 +87,8 @@ pub async fn work(mut random: Random, machines: Vec<Machine>, gap_ms: (u64, u64)
             let leads = machines.iter().find(|machine| machine.raft_addr() == leader);
             chosen = leads.unwrap_or(chosen);
         }
-        // Always keep two nodes in the cluster. A node that is left alone may refuse to start with flags that tell it
-        // to join others.
+        // Always keep two nodes in the cluster. A node that is the only member of its cluster refuses to start with
+        // `-join`.
         let may_go = chosen.name() != "n1" && (chosen.name() != "n2" || machines.len() > 3);
         let result = match random.below(6) {
             0 | 1 if may_go => {

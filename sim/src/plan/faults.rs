@@ -88,8 +88,8 @@ pub enum NetworkFault {
     /// The leader is cut off for about as long as its lease lasts, several times in a row. Others are elected while it
     /// may still believe that it leads (`docs/design/hazards.md#s36`).
     Depose,
-    /// Half of what the leader receives from other nodes arrives late, and the other half overtakes it. So the leader
-    /// may hear of its successor before or after messages that were sent earlier.
+    /// Half of what the leader receives from other nodes arrives late, and the other half overtakes it. The leader may
+    /// therefore hear of its successor before or after messages that were sent earlier.
     Delay,
     /// All messages between nodes are held back for about as long as a lease lasts, then delivered at once. The leader
     /// loses its quorum for a moment, and goes on leading. Only used during loads.

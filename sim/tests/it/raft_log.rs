@@ -1,8 +1,8 @@
 //! Tests the Raft log on a disk that fails: at each operation in turn, in every way.
 //!
 //! A script of appends, votes, truncations, purges and saved commit indexes runs against the log and against a plain
-//! model. The log does everything in order. So a restart must always find the state that the model had after some step,
-//! and no acknowledged step may come after that one.
+//! model. The log carries out all steps in order. A restart must therefore find the state that the model had after some
+//! step, and that state must include every acknowledged step.
 
 mod model;
 mod script;
