@@ -1,4 +1,4 @@
-//! The files of the queue, which its two ends share.
+//! The list of the queue's files, which the writer and the readers share.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -36,7 +36,7 @@ impl Files {
         self.directory.join(file::name(first))
     }
 
-    /// Returns the log entry of the first change in a file that has at least this number.
+    /// Returns the log index of the first change in the file `part` whose number is at least `number`.
     pub(super) fn entry(&self, part: Part, number: u64) -> Option<u64> {
         let file = self.disk.open(&self.path(part.first), Open::Read).ok()?;
         let mut offset = 0;

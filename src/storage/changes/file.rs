@@ -1,11 +1,11 @@
-//! A file with changes: its name, and its records.
+//! The format of a file with changes: its name, and its records.
 //!
 //! ```text
 //!   0 length u32 │ 4 CRC32C u32 │ 8 change, as protobuf │ the next record
 //! ```
 //!
-//! The checksum covers the length too. Otherwise zeros would be an empty change, and a power failure can leave zeros where
-//! nothing was synced.
+//! The checksum covers the length too. Otherwise a run of zeros would be a valid record with an empty change, and a
+//! power failure can leave zeros in a part of the file that wasn't synced.
 
 use std::io;
 
@@ -18,7 +18,8 @@ use rqlite_base::world::File;
 /// Bytes before a change.
 const HEAD: usize = 8;
 
-/// Returns the name of the file whose first change has this number. The names sort as numbers.
+/// Returns the name of the file whose first change has this number. The number is padded, so that the names sort in
+/// numeric order.
 pub(crate) fn name(first: u64) -> String {
     format!("{first:020}.changes")
 }
@@ -44,8 +45,8 @@ fn checksum(length: [u8; 4], change: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&length), change)
 }
 
-/// Reads the record at `offset`, which ends before `end`. Returns its change, and the offset of the next record. `None`:
-/// there is no complete and undamaged record.
+/// Reads the record at `offset`, which must not extend beyond `end`. Returns its change, and the offset of the next
+/// record. `None`: there is no complete and undamaged record.
 pub(crate) fn read(file: &dyn File, offset: u64, end: u64) -> io::Result<Option<(Change, u64)>> {
     let mut head = [0; HEAD];
     if offset + HEAD as u64 > end || file.read_at(&mut head, offset)? < HEAD {

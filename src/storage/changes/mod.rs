@@ -1,18 +1,19 @@
-//! The changes of rows that log entries have made, on disk until they are delivered ([`rqlite_cluster::cdc`]).
+//! The queue of change data capture. It keeps the row changes that log entries have made on disk, until they are
+//! delivered ([`rqlite_cluster::cdc`]).
 //!
-//! Every node records them, whether it leads or not. So a new leader can go on where the last one stopped. The changes
-//! are numbered. The number of the next one is part of the replicated state, like the number up to which all are
-//! delivered.
+//! Every node records the changes, whether it leads or not, so that a new leader can continue where the last one
+//! stopped. The changes are numbered. The replicated state has the number of the next change, and the number up to
+//! which all changes are delivered.
 //!
 //! ```text
 //! cdc/00000000000000000000.changes   all delivered ─► removed
 //! cdc/00000000000000004711.changes   a file has the number of its first change as its name
 //!     ├─────────────────┼─ ─ ─ ─ ─
-//!     committed; readable   the open transaction, which may still be undone
+//!     committed; readable   the open transaction, which may still be rolled back
 //! ```
 //!
-//! Files are synced only before a checkpoint of the database. After a crash, the node applies the entries after the last
-//! checkpoint again, and records their changes again.
+//! Files are synced only before a checkpoint of the database. That is enough: after a crash, the node applies the
+//! entries after the last checkpoint again, and records their changes again.
 
 mod directory;
 mod file;

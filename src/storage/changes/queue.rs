@@ -1,4 +1,4 @@
-//! The end of the queue at which the writer records changes.
+//! The writing end of the queue, at which the database's writer records changes.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use super::{Change, Reader};
 use rqlite_base::world::disk::FREE_MIN;
 use rqlite_base::world::{Disk, File, Open};
 
-/// From this size on, the next change begins a new file.
+/// Once a file has reached this size, the next change after a commit begins a new file.
 const FILE_BYTES: u64 = 8 << 20;
 
 /// Number of bytes that are collected before they are written.
@@ -36,7 +36,7 @@ pub struct Queue {
     delivered: u64,
     /// Log entry of the last change.
     last_entry: Option<u64>,
-    /// Number of the next change that isn't committed yet.
+    /// Tells the readers the number of the first change that isn't committed yet.
     committed: watch::Sender<u64>,
 }
 
@@ -54,8 +54,8 @@ struct Current {
 #[derive(Clone, Copy, Debug)]
 pub struct Mark {
     next: u64,
-    /// The file that was current, by its first change, and its length. A later file begins with the transaction that is
-    /// undone.
+    /// The file that was current at the mark, identified by its first change, and its length then. If a later file is
+    /// current by now, all its changes came after the mark.
     file: Option<u64>,
     length: u64,
 }
@@ -71,13 +71,13 @@ impl Mark {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Removed {
     pub changes: u64,
-    /// The first and the last log entry whose changes were removed. `None`: its file can't be read.
+    /// The first and the last log entry whose changes were removed. `None`: the file with that change can't be read.
     pub entries: (Option<u64>, Option<u64>),
 }
 
 impl Queue {
-    /// Opens the queue in `directory`, which holds at most `max` bytes. `next` is the number of the next change. Later
-    /// ones are removed, because the entries that made them will be applied again.
+    /// Opens the queue in `directory`, which holds at most `max` bytes. `next` is the number of the next change.
+    /// Changes with that number or a higher one are removed, because the entries that made them will be applied again.
     pub fn open(disk: &Arc<dyn Disk>, directory: PathBuf, next: u64, max: u64) -> io::Result<Self> {
         disk.create_dir(&directory)?;
         disk.sync_dir(directory.parent().expect("the queue is in the data directory"))?;
@@ -155,7 +155,8 @@ impl Queue {
         Mark { next: self.next, file, length: self.current.as_ref().map_or(0, Current::length) }
     }
 
-    /// Removes the changes after `mark`, which were undone. All of them belong to the open transaction.
+    /// Removes the changes after `mark`, because they were rolled back. All of them must belong to the open
+    /// transaction.
     pub(crate) fn cut(&mut self, mark: Mark) {
         if mark.next >= self.next {
             return;
@@ -173,8 +174,8 @@ impl Queue {
         }
     }
 
-    /// Called after a commit: from now on, all changes can be read. Returns what had to be removed, although it isn't
-    /// delivered.
+    /// Makes all recorded changes visible to readers. Called after a commit. Returns the undelivered changes that had
+    /// to be removed to make room.
     pub fn publish(&mut self) -> io::Result<Vec<Removed>> {
         let mut removed = Vec::new();
         if *self.committed.borrow() == self.next {
@@ -233,16 +234,19 @@ impl Queue {
     /// Ends the current file. The next change begins a new one.
     fn end_file(&mut self) -> io::Result<()> {
         if let Some(current) = self.current.take() {
-            // Behind the end there may be changes that were undone.
+            // Truncate the file, because changes that were rolled back may still follow the valid ones.
             current.file.set_len(current.written)?;
             self.unsynced.push(current.file);
         }
         Ok(())
     }
 
-    /// Removes the oldest changes if there are too many, and returns those that weren't delivered. If the disk is nearly
-    /// full, only the last [`FILE_BYTES`] are left, in whole files: to remove these too would hardly help the disk, but lose changes
-    /// that the endpoint had no time to take. The file that is being written always stays. No transaction may be open.
+    /// Removes the oldest files while the queue is too large, and returns the removed changes that weren't delivered.
+    /// No transaction may be open.
+    ///
+    /// If the disk is nearly full, the queue is reduced to the whole files that hold its last [`FILE_BYTES`]. Removing
+    /// these too would hardly help the disk, but would lose changes that the endpoint has had no time to receive. The
+    /// file that is being written is never removed.
     pub fn evict_oldest(&self) -> io::Result<Vec<Removed>> {
         let mut removed = Vec::new();
         loop {
@@ -258,11 +262,13 @@ impl Queue {
             let after = list.get(1);
             let end = after.map_or(self.next, |after| after.first);
             if end > self.delivered {
-                // A file that has grown far too long could keep the disk full, so that no newer changes ever come.
+                // Keep the last `FILE_BYTES` of changes, unless the oldest file has grown far too large. Such a file
+                // could keep the disk full, so that no newer changes would ever arrive to replace it.
                 if bytes - oldest.length < FILE_BYTES && oldest.length <= 2 * FILE_BYTES {
                     return Ok(removed);
                 }
-                // All changes of an entry are in one file.
+                // All changes of an entry are in one file, so the removed file ends before the first entry of the next
+                // file.
                 let before = |after: &Part| Some(self.files.entry(*after, 0)? - 1);
                 removed.push(Removed {
                     changes: end - oldest.first.max(self.delivered),
@@ -274,8 +280,8 @@ impl Queue {
     }
 }
 
-/// Adds the changes in the file `staged` to the closed queue in `directory`. [`Reader::copy`] has written them on another
-/// node.
+/// Adds the changes in the file `staged` to the queue in `directory`, which must not be open. [`Reader::copy`] has
+/// produced that file's content on another node.
 pub fn adopt(disk: &Arc<dyn Disk>, directory: PathBuf, staged: &Path) -> io::Result<()> {
     let file = disk.open(staged, Open::Read)?;
     let mut offset = 0;
@@ -287,7 +293,7 @@ pub fn adopt(disk: &Arc<dyn Disk>, directory: PathBuf, staged: &Path) -> io::Res
             none => none.insert(Queue::open(disk, directory.clone(), change.number, u64::MAX)?),
         };
         if change.number != queue.next {
-            // The other node had to remove those in between.
+            // The numbers have a gap, because the other node had to remove some changes. Continue in a new file.
             queue.publish()?;
             queue.end_file()?;
             queue.next = change.number;
@@ -327,15 +333,15 @@ mod tests {
     enum Step {
         /// Records changes with names of this length, in one transaction.
         Commit(Vec<usize>),
-        /// The same, but the transaction is undone from this change on.
+        /// Like `Commit`, but the changes from the given position on are rolled back.
         Undo(Vec<usize>, usize),
-        /// The same, but the whole transaction is undone. Its beginning was noted right after the last change, before that
-        /// was published.
+        /// Like `Commit`, but the whole transaction is rolled back. Its mark was taken right after the previous change,
+        /// before that change was published.
         UndoAll(Vec<usize>),
         Sync,
-        /// The process ends, and goes on after the last sync.
+        /// The process restarts, and continues from the last sync.
         Restart,
-        /// The first changes are delivered, as many as this part of all.
+        /// The first changes are delivered, up to this fraction of all changes.
         Deliver(f64),
     }
 

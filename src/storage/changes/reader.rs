@@ -1,4 +1,4 @@
-//! The end of the queue at which committed changes are read.
+//! The reading end of the queue, which returns the committed changes.
 
 use std::io;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ pub struct Reader {
 pub struct Position {
     /// Number of the next change.
     pub number: u64,
-    /// The file with this first change, and an offset in it.
+    /// The file, identified by the number of its first change, and an offset in that file.
     first: u64,
     offset: u64,
 }
@@ -56,8 +56,8 @@ impl Reader {
         Ok(position)
     }
 
-    /// Reads the change at `position`, and moves on. `None`: it isn't committed yet. If changes were removed or are
-    /// damaged, returns the next one that can be read.
+    /// Reads the change at `position`, and advances `position`. Returns `None` if that change isn't committed yet. If
+    /// changes were removed or are damaged, returns the next one that can be read.
     pub fn next(&mut self, position: &mut Position) -> io::Result<Option<Change>> {
         loop {
             let (part, after) = {
@@ -83,8 +83,8 @@ impl Reader {
         }
     }
 
-    /// Returns the next changes before the one with the number `end`, as a piece of a file for [`super::adopt`], and
-    /// moves on. The last piece is empty.
+    /// Encodes the next changes whose numbers are below `end`, as a piece of a file for [`super::adopt`], and advances
+    /// `position`. An empty piece marks the end.
     pub fn copy(&mut self, position: &mut Position, end: u64) -> io::Result<Vec<u8>> {
         let mut piece = Vec::new();
         while position.number < end

@@ -24,12 +24,13 @@ pub use generated::{
 pub use generated::{Outline, Rowids, Undo, Vacuum, VacuumPlace, command::Kind, parameter::Value};
 pub use statements::{Borrowed, Execute, Statements};
 
-/// Maximum size in bytes of a request's body with SQL statements. It is here because limits in several modules depend
-/// on it: on memory (`http/memory`), on batches of queued writes (`cluster/forward`) and on log entries
-/// (`raft/log/record`).
+/// Maximum size in bytes of a request's body with SQL statements. It is defined here because limits in several crates
+/// depend on it: those on memory (`src/http/memory.rs`), on batches of queued writes (`src/cluster/forward.rs`) and on
+/// log entries (`src/raft/log/record.rs`).
 pub const BODY_MAX: usize = 256 << 20;
 
-/// Field numbers of `Command`: the first one that belongs to a kind, and those of [`Recompute`] and [`Distrust`].
+/// Field numbers of `Command`: the lowest number in its `oneof kind`, and the numbers of [`Recompute`] and
+/// [`Distrust`].
 const FIRST_KIND: u32 = 10;
 const CHOICES: [u32; 2] = [20, 21];
 
@@ -47,7 +48,8 @@ pub fn chooses_database(mut command: &[u8]) -> bool {
     false
 }
 
-/// Returns the encoded `command` with only the first `count` of the queued requests that share it. `None`: it has no more than these.
+/// Returns the encoded `command` with only the first `count` of the queued requests that share it. Returns `None` if
+/// the command has no more than `count` requests.
 pub fn first_requests(command: Bytes, count: usize) -> Option<Bytes> {
     let mut command = Command::decode(command).ok()?;
     let Some(Kind::Execute(request)) = &mut command.kind else { return None };

@@ -1,5 +1,6 @@
-//! The statements of a request, in the encoding of a log entry. They are decoded one by one, where they are used. So
-//! they take about as much memory as on the network, whatever their number and size.
+//! The statements of a request, in the encoding of a log entry. Each statement is decoded only when it is used. A
+//! request therefore takes about as much memory as it took on the network, whatever the number and size of its
+//! statements.
 
 use std::fmt;
 
@@ -9,12 +10,12 @@ use prost::{DecodeError, Message};
 
 use super::{Parameter, Statement};
 
-/// Field numbers in command.proto.
+/// Field numbers of `Execute` in `src/storage/command/command.proto`.
 const STATEMENTS: u32 = 1;
 const TRANSACTION: u32 = 2;
 pub(super) const BORDERS: u32 = 3;
 
-/// The first byte of an encoded statement that has a text: the key of the field `sql`.
+/// The first byte of an encoded statement whose SQL isn't empty: the protobuf key of the field `sql`.
 const SQL_KEY: u8 = 1 << 3 | WireType::LengthDelimited as u8;
 
 /// A list of encoded statements.
@@ -23,7 +24,7 @@ pub struct Statements {
     /// For each statement a key, a length and the encoded [`Statement`].
     encoded: Vec<u8>,
     count: usize,
-    /// How many statements come before each request but the first.
+    /// If several queued requests were appended: the position of the first statement of each request but the first.
     borders: Vec<u32>,
 }
 
@@ -58,7 +59,7 @@ impl Statements {
     pub fn largest(&self) -> usize {
         let mut rest = &self.encoded[..];
         let next_size = || {
-            // Decoding nothing would build an error.
+            // Stop at the end before decoding, because decoding an empty slice would allocate an error.
             rest.first()?;
             encoding::decode_key(&mut rest).ok()?;
             let size = encoding::decode_varint(&mut rest).ok()? as usize;
@@ -178,7 +179,8 @@ impl Message for Execute {
                 encoding::bytes::merge(wire_type, &mut statement, buffer, context)?;
                 let Statements { encoded, count, .. } = &mut self.statements;
                 if *count == 0 {
-                    // Nearly everything that follows is more statements.
+                    // Reserve the memory for all statements at once. Nearly all of the remaining buffer is more
+                    // statements.
                     encoded.reserve_exact(statement.len() + buffer.remaining() + 12);
                 }
                 encoding::bytes::encode(STATEMENTS, &statement, encoded);

@@ -1,9 +1,11 @@
-//! Names the writes that an undo takes back. All spellings of the same writes become one text, which the undo's entry carries. So a node
-//! can tell that they were undone before.
+//! Identifies the writes that an undo reverts. A client can name the same writes in several ways. All of these are
+//! normalised to one string, which the undo's log entry carries, so that a node can recognise writes that were already
+//! undone.
 
 use std::fmt;
 
-/// A write, or one of the queued requests that share it. These are counted from 1.
+/// Identifies a write by its log index, or one of the queued requests that share that entry. Requests are counted
+/// from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WriteNumber {
     pub index: u64,
@@ -13,17 +15,17 @@ pub struct WriteNumber {
 /// Consecutive writes, as the parameter `write` of `/db/restore` names them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Writes {
-    /// `None`: the cluster's own.
+    /// `None`: the cluster's own timeline.
     pub timeline: Option<String>,
     pub first: WriteNumber,
     pub last: WriteNumber,
 }
 
-/// What an undo has taken back.
+/// What an undo has reverted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Undone {
     pub writes: Writes,
-    /// The parameters that have named tables, in lower case. None: all tables.
+    /// The parameters that have named tables, in lower case. Empty means all tables.
     tables: Vec<String>,
 }
 
@@ -36,10 +38,11 @@ impl WriteNumber {
 }
 
 impl Writes {
-    /// Parses `WRITE` or `WRITE..WRITE`, perhaps after `TIMELINE/`. A write is `INDEX`, `INDEX.REQUEST` or `INDEX.all`.
+    /// Parses `WRITE` or `WRITE..WRITE`, optionally prefixed by `TIMELINE/`. A write is `INDEX`, `INDEX.REQUEST` or
+    /// `INDEX.all`.
     pub fn parse(text: &str) -> Option<Self> {
         let (timeline, numbers) = text.split_once('/').map_or((None, text), |(name, rest)| (Some(name), rest));
-        // A timeline becomes a part of the names of objects.
+        // Allow only safe characters, because the timeline becomes a part of names in the object store.
         if !timeline.unwrap_or_default().bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') {
             return None;
         }
@@ -66,20 +69,21 @@ impl Writes {
 }
 
 impl Undone {
-    /// Parses [`Outline::undone`](super::Outline::undone). `None`: it names a recovery point.
+    /// Parses [`Outline::undone`](super::Outline::undone). Returns `None` if the description names a recovery point
+    /// instead of writes.
     pub fn parse(description: &str) -> Option<Self> {
         let mut parameters = description.strip_prefix("write=")?.split('&');
         let writes = Writes::parse(parameters.next()?)?;
         Some(Self { writes, tables: parameters.map(str::to_ascii_lowercase).collect() })
     }
 
-    /// Returns what an undo of the whole entry at `index` takes back.
+    /// Returns what an undo of the whole entry at `index` reverts.
     pub fn entry(index: u64) -> Self {
         let write = WriteNumber { index, request: None };
         Self { writes: Writes { timeline: None, first: write, last: write }, tables: Vec::new() }
     }
 
-    /// Whether all that `other` takes back is a part of this.
+    /// Whether this undo has reverted everything that `other` would.
     pub fn covers(&self, other: &Self) -> bool {
         let has_tables = !other.tables.is_empty() && other.tables.iter().all(|table| self.tables.contains(table));
         self.writes.covers(&other.writes) && (self.tables.is_empty() || has_tables)

@@ -1,5 +1,6 @@
-//! The writes that encoded commands contain, for listings of the log. A command may be cut off, because some have hundreds of
-//! megabytes. Then the last text that is still there is cut off too.
+//! Extracts the writes from encoded commands, for listings of the log. Some commands have hundreds of megabytes, so a
+//! caller may pass only the beginning of one. This module therefore reads the protobuf fields by hand, and accepts a
+//! truncated command. The last statement that it returns may then be truncated too.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use prost::encoding::{WireType, decode_key, decode_varint};
 use super::statements::BORDERS;
 use super::{Author, Outline, Parameter, StreamState};
 
-/// Field numbers of command.proto.
+/// Field numbers of `Command` in `src/storage/command/command.proto`.
 const TIME: u32 = 1;
 const AUTHOR: u32 = 4;
 const STREAM: u32 = 5;
@@ -21,15 +22,15 @@ const BOOT: u32 = 18;
 const TRANSACTION: u32 = 23;
 const VACUUM: u32 = 24;
 const UNDO: u32 = 25;
-/// Fields of the messages in them: the statements of a request and whether they are atomic, the steps of a transaction and its
-/// seed, the size of a load, and where a part of a VACUUM begins.
+/// Field numbers in the nested messages: the statements of a request and whether they are atomic, the steps of a
+/// transaction and its seed, the size of a load, and where a part of a VACUUM begins.
 const STATEMENTS: u32 = 1;
 const IS_TRANSACTION: u32 = 2;
 const STEPS: u32 = 5;
 const SEED: u32 = 2;
 const SIZE: u32 = 2;
 const FROM: u32 = 1;
-/// The outline of a load, that of an undo, and two fields of an outline.
+/// Field numbers of the outline in a load and in an undo, and of `undone` and `statements` in an outline.
 const LOAD_OUTLINE: u32 = 6;
 const UNDO_OUTLINE: u32 = 1;
 const UNDONE: u32 = 1;
@@ -45,12 +46,12 @@ pub enum Origin {
     Execute,
     Request,
     Transaction,
-    /// This many bytes have replaced the database, or were run as SQL text.
+    /// A load of this many bytes, which have replaced the database or were run as SQL text.
     Load(u64),
     Boot,
-    /// Later parts of a VACUUM aren't shown.
+    /// The first part of a VACUUM. Later parts aren't listed as writes.
     Vacuum,
-    /// Rows, tables or the whole database have gone back.
+    /// Rows, tables or the whole database were reverted.
     Undo,
 }
 
@@ -58,7 +59,7 @@ pub enum Origin {
 #[derive(Clone, Copy, Debug)]
 pub struct Write<'a> {
     pub origin: Origin,
-    /// Whether the command isn't cut off.
+    /// Whether the command is complete, and not truncated.
     pub is_whole: bool,
     content: &'a [u8],
     /// The field of `content` that has the statements.
@@ -108,7 +109,7 @@ impl<'a> Write<'a> {
         }
         let origin = match field {
             EXECUTE => Origin::Execute,
-            // A stream has sent this transaction whole.
+            // A Hrana stream has sent this whole transaction in one request.
             REQUEST if request(command).is_some() && number(IS_TRANSACTION).is_some() => Origin::Transaction,
             REQUEST => Origin::Request,
             TRANSACTION => Origin::Transaction,
@@ -125,7 +126,7 @@ impl<'a> Write<'a> {
         Some(Self { origin, is_whole, content, list })
     }
 
-    /// Returns what an undo or a load says about itself.
+    /// Returns the summary that an undo or a load carries for listings.
     pub fn outline(&self) -> Option<Outline> {
         Outline::decode(self.content).ok().filter(|_| self.list == Some(OUTLINED))
     }
@@ -138,7 +139,7 @@ impl<'a> Write<'a> {
         std::iter::from_fn(|| decode_varint(&mut numbers).ok()).collect()
     }
 
-    /// Returns the seed of a transaction, which no other one has.
+    /// Returns the random seed of a transaction, which identifies it uniquely.
     pub fn seed(&self) -> Option<&'a [u8]> {
         let is_seed = |(field, _): &(u32, Value<'_>)| self.list == Some(STEPS) && *field == SEED;
         Fields(self.content).find(is_seed).map(|(_, value)| value.bytes())
@@ -165,7 +166,7 @@ impl<'a> Written<'a> {
         Some(Self { sql, content })
     }
 
-    /// Returns the parameters. What isn't complete is left out.
+    /// Returns the parameters. A parameter that is truncated is left out.
     pub fn parameters(&self) -> impl Iterator<Item = Parameter> {
         let parameters = Fields(self.content).filter(|(field, _)| *field == PARAMETERS);
         parameters.filter_map(|(_, value)| match value {
@@ -175,7 +176,7 @@ impl<'a> Written<'a> {
     }
 }
 
-/// The fields of an encoded message that may be cut off.
+/// Iterates over the fields of an encoded message that may be truncated.
 struct Fields<'a>(&'a [u8]);
 
 enum Value<'a> {

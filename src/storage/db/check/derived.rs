@@ -1,7 +1,9 @@
-//! Compares what is derived from the rows of a table with these rows: indexes, stored generated columns and full-text indexes.
+//! Checks that the data which is derived from the rows of a table matches these rows: indexes, stored generated columns
+//! and full-text indexes.
 //!
-//! `integrity_check` looks up each row in each index, which reads pages in random order. Here a table and its index are each read
-//! once, in their own order. If the index is in order, and has the entries that the rows should have, each look-up would succeed.
+//! `integrity_check` looks up each row in each index, which reads pages in random order. This check instead reads the
+//! table and the index once each, sequentially, and compares checksums of the expected and the actual entries. That is
+//! equivalent: if the index is sorted and has exactly the expected entries, each look-up would succeed.
 
 use std::hash::RandomState;
 
@@ -34,7 +36,8 @@ pub(super) fn check(connection: &Connection, item: &Item) -> Result<Findings, De
         Ok(true) => return Err(Defect::Found(damage(connection, item))),
         Err(error) if is_expression_error(&error) => {
             let why = describe(error);
-            // A stored column whose expression fails keeps its values, because an update of the row fails too.
+            // A stored column whose expression fails is accepted. Its values can't change, because any update of the
+            // row fails too.
             if !missing::is_cause_of(&why) && item.kind != Kind::StoredColumn {
                 return Err(Defect::Found(format!(
                     "SQLite {} can't compute index {} ({why}), so REINDEX is impossible; drop the index or correct the rows with \
@@ -53,7 +56,8 @@ pub(super) fn check(connection: &Connection, item: &Item) -> Result<Findings, De
 }
 
 fn index_differs(connection: &Connection, index: &Item) -> rusqlite::Result<bool> {
-    // With a key that the file's author doesn't know, different entries have the same sum once in 2^64 times.
+    // The hash key is random, so the file's author can't construct a collision. Different entries have the same sum
+    // only once in 2^64 times.
     let key = RandomState::new();
     let entries = scans::sum_entries(connection, index, &key)?;
     if index.kind == Kind::PrimaryKey {
@@ -63,13 +67,15 @@ fn index_differs(connection: &Connection, index: &Item) -> rusqlite::Result<bool
     if entries == rows || index.is_computed || entries.count != rows.count {
         return Ok(entries != rows);
     }
-    // The sums are stricter than SQLite, to which it is the same whether a primary key with NOCASE is in upper or lower case here.
+    // The sums differ, but they are stricter than SQLite. For example, SQLite doesn't mind if the index stores a
+    // primary key with NOCASE in a different case than the table. Let `integrity_check` decide.
     Ok(each_complaint(connection, &integrity_check(index), fail).is_err())
 }
 
-/// Versions of SQLite find different words in a floating-point number, and in a text with a zero byte. Checking a full-text index takes
-/// as long as building it, so this is done only if the table has such a value. An error means that the table can't be used here, for
-/// example for lack of its tokenizer.
+/// Whether a full-text index differs from what this SQLite would build. Versions of SQLite find different words in a
+/// floating-point number, and in a string with a zero byte. Checking a full-text index takes as long as building it, so
+/// it is only checked if the table has such a value. An error means that the table can't be used here, for example
+/// because its tokenizer is missing.
 fn full_text_differs(connection: &Connection, table: &Item) -> rusqlite::Result<bool> {
     let name = table.name.to_str()?;
     let mut content = connection.prepare(&format!("SELECT * FROM {}", identifier(&format!("{name}_content"))))?;
@@ -96,7 +102,7 @@ fn is_corrupt(error: &rusqlite::Error) -> bool {
     error.sqlite_error_code() == Some(ffi::ErrorCode::DatabaseCorrupt)
 }
 
-/// Describes what is wrong with an index, in SQLite's words if it has some.
+/// Describes what is wrong with an index, with the message of `integrity_check` if that has one.
 fn damage(connection: &Connection, index: &Item) -> String {
     let table = display_name(&index.table);
     let name = display_name(&index.name);

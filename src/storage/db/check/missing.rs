@@ -1,7 +1,8 @@
-//! Finds what the schema of a file names, but this program doesn't have: functions, collations, and modules of virtual tables.
+//! Finds the functions, collations and virtual table modules that the schema of a file uses, but that this program
+//! doesn't have.
 //!
-//! Applications register these on their own connections. SQLite opens such a file, and fails only the statements that need them. So the
-//! file is loaded, and its owner is told what is missing.
+//! Applications register these on their own connections. SQLite opens such a file anyway, and fails only the statements
+//! that need them. The file is therefore loaded, with a warning that says what is missing.
 
 use std::collections::BTreeSet;
 
@@ -16,18 +17,20 @@ use rqlite_base::sql::identifier;
 pub(super) struct Missing {
     collations: BTreeSet<String>,
     functions: BTreeSet<String>,
-    /// Virtual tables, each with the reason.
+    /// The virtual tables that can't be used, each with the reason.
     tables: Vec<String>,
 }
 
 impl Missing {
-    /// Examines the schema. The connection is of no other use afterwards.
+    /// Examines the schema. This registers placeholder functions, so the connection must not be used for anything else
+    /// afterwards.
     pub(super) fn find(connection: &Connection) -> rusqlite::Result<Self> {
         let mut missing = Self::default();
         let objects = "SELECT name, type = 'table' AND rootpage = 0 FROM sqlite_schema WHERE type IN ('table', 'view')";
         let mut objects = connection.prepare(objects)?;
         let objects = objects.query_map([], |row| Ok((row.get::<_, String>(0)?, row.get(1)?)))?;
-        // A name that isn't UTF-8 can't be put into a statement here. Damage is found by the other checks.
+        // `flatten` skips the rows that can't be read. A name that isn't UTF-8 can't be put into a statement here, and
+        // damage is found by the other checks.
         for (name, is_virtual) in objects.flatten().collect::<Vec<(_, bool)>>() {
             if !is_virtual {
                 missing.try_statements(connection, &name)?;
@@ -35,7 +38,7 @@ impl Missing {
                 missing.tables.push(format!("table {name}, which can't be used: {why}"));
             }
         }
-        // SQLite lists each collation that it has met, also one that doesn't exist.
+        // SQLite lists every collation whose name it has seen in the schema, even one that doesn't exist.
         for name in texts(connection, "SELECT name FROM pragma_collation_list", &[]) {
             if connection.prepare(&format!("SELECT 'a' < 'b' COLLATE {}", identifier(&name))).is_err() {
                 missing.collations.insert(name);
@@ -55,7 +58,8 @@ impl Missing {
         self.try_statement(connection, &format!("UPDATE {table} SET {}", assignments.join(", ")))
     }
 
-    /// SQLite names only the first function that it lacks. With a placeholder for that one, it goes on to the next.
+    /// Prepares `sql`, and records each function that it lacks. SQLite reports only the first missing function, so this
+    /// registers a placeholder for that function and tries again.
     fn try_statement(&mut self, connection: &Connection, sql: &str) -> rusqlite::Result<()> {
         while let Err(error) = connection.prepare(sql) {
             let why = message(error);
@@ -95,7 +99,8 @@ fn why_unusable(connection: &Connection, name: &str) -> Option<String> {
     searched.err().map(message).filter(|why| why.starts_with("no such tokenizer"))
 }
 
-/// Returns SQLite's message. rusqlite adds the statement to some, which isn't the user's here.
+/// Returns SQLite's message. rusqlite appends the statement to some messages, which would be confusing here, because
+/// the user didn't write that statement.
 fn message(error: rusqlite::Error) -> String {
     match error {
         rusqlite::Error::SqlInputError { msg, .. } => msg,
@@ -103,7 +108,7 @@ fn message(error: rusqlite::Error) -> String {
     }
 }
 
-/// Returns the name of the function that a statement lacks, from SQLite's message. There is no code for that.
+/// Extracts the name of a missing function from SQLite's message. SQLite has no specific error code for this case.
 pub(super) fn missing_function(why: &str) -> Option<&str> {
     let name = why.strip_prefix("unknown function: ").or_else(|| why.strip_prefix("no such function: "))?;
     Some(name.strip_suffix("()").unwrap_or(name))
@@ -120,8 +125,8 @@ pub(super) fn is_cause_of(why: &str) -> bool {
     missing_function(why).is_some() || why.starts_with("no such collation sequence: ")
 }
 
-/// Returns the refusal of a file with a vector index. libSQL keeps such an index in tables of its own, and leaves the index itself empty.
-/// To SQLite that is damage, and its complaint would mislead.
+/// Returns an error if the file has a vector index of libSQL. libSQL stores such an index in separate tables, and
+/// leaves the index itself empty. SQLite reports that as corruption, which would mislead the user.
 pub(super) fn refusal_of_vector_index(connection: &Connection) -> Option<CheckError> {
     let sql = "SELECT name FROM sqlite_schema WHERE type = 'index' AND instr(lower(sql), 'libsql_vector_idx')";
     let names = texts(connection, sql, &[]).join(", ");
@@ -133,7 +138,8 @@ pub(super) fn refusal_of_vector_index(connection: &Connection) -> Option<CheckEr
     })
 }
 
-/// Returns the first column of a query. There is nothing if the query fails, for example for a view that names a missing table.
+/// Returns the first column of a query. The result is empty if the query fails, for example for a view that refers to a
+/// missing table.
 fn texts(connection: &Connection, sql: &str, arguments: &[&str]) -> Vec<String> {
     let Ok(mut statement) = connection.prepare(sql) else { return Vec::new() };
     let rows = statement.query_map(rusqlite::params_from_iter(arguments), |row| row.get(0));

@@ -5,7 +5,8 @@
 //!   lane 2:  index a ──────► index b ──────► …           each lane has a connection, and takes the next part
 //! ```
 //!
-//! The result doesn't depend on the number of lanes, or on their speed: the first part that fails gives the reason.
+//! The result doesn't depend on the number of lanes, or on their speed: if several parts fail, the error of the part
+//! with the lowest number is reported.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -22,8 +23,8 @@ use crate::db::auto_vacuum;
 use rqlite_base::world::lanes::is_cancelled;
 use rqlite_base::world::{Disk, File, Lane, Open, World};
 
-/// Maximum number of lanes for one check. Each takes two file descriptors and a cache of 2 MiB, and the structure can't be
-/// divided anyway.
+/// Maximum number of lanes for one check. Each takes two file descriptors and a cache of 2 MiB. More lanes would gain
+/// little, because the check of the structure can't be divided.
 const LANES_MAX: usize = 4;
 
 /// Number of SQLite's steps after which a scan checks whether it should stop.
@@ -35,12 +36,14 @@ type Outcome = (usize, Result<Findings, CheckError>);
 struct Parts {
     path: PathBuf,
     vfs: String,
-    /// For part 0, the structure. The connection stays open, so the other ones needn't set up the index of a WAL.
+    /// The connection and the file for part 0, which checks the structure. The connection stays open throughout, so
+    /// that the other connections needn't build the WAL index again.
     first: Mutex<(Connection, Box<dyn File>)>,
     /// The parts from 1 on.
     items: Vec<Item>,
     next: AtomicUsize,
-    /// Whether the structure is damaged. Scans must stop then: pages that refer to each other can keep them going for years.
+    /// Whether the structure is damaged. The scans must stop then, because pages that refer to each other in a cycle
+    /// could keep them running for years.
     is_broken: Arc<AtomicBool>,
 }
 
@@ -95,7 +98,7 @@ impl Parts {
         })
     }
 
-    /// Does parts until none is left, or one has failed.
+    /// Checks one part after another, until none is left or one has failed.
     fn work(&self) -> Vec<Outcome> {
         let mut outcomes = Vec::new();
         let mut connection = None;

@@ -1,7 +1,8 @@
-//! Rebuilds what another SQLite has derived differently from the rows of a file.
+//! Rebuilds the indexes and generated columns of a file for which another version of SQLite has computed different
+//! values.
 //!
-//! Versions differ in how they round, convert between numbers and text, and compute dates. An index with the entries of another
-//! version misses rows in queries, and makes writes fail.
+//! Versions differ in how they round, convert between numbers and text, and compute dates. With an index that has the
+//! entries of another version, queries miss rows and writes fail.
 
 use std::ffi::CStr;
 use std::path::Path;
@@ -18,14 +19,15 @@ use crate::db::statement::Statement;
 use rqlite_base::sql::identifier_bytes;
 use rqlite_base::world::Disk;
 
-/// Rebuilds what the check has found stale in the file at `path`, and returns a sentence about each. The file must be a temporary
-/// copy: after an error it is damaged.
+/// Rebuilds the items that the check has found stale in the file at `path`, and returns a message for each. The file
+/// must be a temporary copy, because it is written without a journal, and is damaged after an error.
 pub fn rebuild(disk: &dyn Disk, path: &Path, findings: &Findings) -> Result<Vec<String>, CheckError> {
     watch_faults(|| {
         let connection = open_untrusted(path, disk.sqlite_vfs())?;
         allow_writes(&connection)?;
         let mut stale: Vec<&Item> = findings.stale.iter().collect();
-        // An update of a row fails if an index lacks the row's entry, so columns come last. One update recomputes all of a table.
+        // Stored columns come last, because they are recomputed by an UPDATE, which fails if a stale index lacks the
+        // row's entry. One UPDATE recomputes all stored columns of a table, so each table is listed only once.
         stale.sort_by_key(|item| (item.kind == Kind::StoredColumn, &item.table, &item.name));
         stale.dedup_by(|a, b| a.kind == Kind::StoredColumn && b.kind == a.kind && b.table == a.table);
         stale.into_iter().map(|item| rebuild_item(&connection, item)).collect()
@@ -33,7 +35,7 @@ pub fn rebuild(disk: &dyn Disk, path: &Path, findings: &Findings) -> Result<Vec<
 }
 
 fn allow_writes(connection: &Connection) -> rusqlite::Result<()> {
-    // Defensive mode would keep the journal on.
+    // Defensive mode forbids `journal_mode=off`, so it is turned off for a moment.
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, false)?;
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, false)?;
     connection.execute_batch("PRAGMA query_only=OFF; PRAGMA synchronous=OFF; PRAGMA ignore_check_constraints=ON")?;
@@ -80,11 +82,12 @@ fn reindex(connection: &Connection, index: &CStr) -> Result<(), SqlError> {
     run(connection, &[b"REINDEX main.", &identifier_bytes(index.to_bytes())[..]].concat())
 }
 
-/// Recomputes the stored generated columns of a table. Any update of a row would do that, but SQLite then changes only the indexes on
-/// the columns that the update names, and so would damage the other ones.
+/// Recomputes the stored generated columns of a table. Any UPDATE of a row recomputes them, but SQLite only maintains
+/// the indexes on the columns that the UPDATE names. The table's computed indexes would then be corrupt, so they are
+/// rebuilt afterwards.
 fn recompute(connection: &Connection, table: &CStr) -> Result<(), SqlError> {
     let name = identifier_bytes(table.to_bytes());
-    // This list leaves out generated columns.
+    // Find a column that can be updated. `table_info` leaves out generated columns.
     let mut column = Vec::new();
     each_row(connection, &[b"PRAGMA table_info(", &name[..], b")"].concat(), |row| {
         column = identifier_bytes(row.value(1).as_bytes().unwrap_or_default());
@@ -102,7 +105,8 @@ fn recompute(connection: &Connection, table: &CStr) -> Result<(), SqlError> {
     Ok(())
 }
 
-/// Returns how many rows violate foreign keys. `None`: a foreign key is defined so that SQLite can't tell.
+/// Returns how many rows violate foreign keys, or `None` if SQLite can't check them because of how a foreign key is
+/// defined.
 fn count_orphans(connection: &Connection) -> Option<u64> {
     let mut count = 0;
     each_row(connection, b"PRAGMA foreign_key_check", |_| count += 1).ok().map(|()| count)
@@ -112,7 +116,8 @@ fn run(connection: &Connection, sql: &[u8]) -> Result<(), SqlError> {
     each_row(connection, sql, |_| {})
 }
 
-/// Runs a statement. It is a text of bytes, because names in a loaded file may not be UTF-8.
+/// Runs a statement, and calls `row` for each row. The SQL is given as bytes, because names in a loaded file may not be
+/// UTF-8.
 fn each_row(connection: &Connection, sql: &[u8], mut row: impl FnMut(&Statement)) -> Result<(), SqlError> {
     // SAFETY: the connection is open, and the statement is dropped before this function returns.
     let prepared = unsafe { Statement::prepare(connection.handle(), sql, 0) }?;

@@ -12,11 +12,12 @@ use super::{Defect, Findings, display_name, one_line};
 use crate::db::setup::sqlite_version;
 use rqlite_base::sql::identifier;
 
-/// How SQLite complains about a text that it would have stored as a number.
+/// The beginning of SQLite's complaint about a string that it would have stored as a number.
 const TEXT_FOR_NUMBER: &str = "TEXT value in ";
 
-/// Checks the database. A sound one is accepted even if its schema needs a collation or a function that this program doesn't have,
-/// or if this SQLite computes a constraint differently. The connection is of no other use afterwards.
+/// Checks the database. An undamaged database is accepted even if its schema needs a collation or a function that this
+/// program doesn't have, or if this SQLite evaluates a constraint differently. The check changes settings of the
+/// connection, which must not be used for anything else afterwards.
 pub(super) fn check(connection: &Connection) -> Result<Findings, Defect> {
     // SAFETY: the connection is open, and the callback needs no context.
     unsafe {
@@ -36,13 +37,13 @@ pub(super) fn check(connection: &Connection) -> Result<Findings, Defect> {
     Ok(findings)
 }
 
-/// Runs SQLite's `integrity_check` or `quick_check`. Virtual tables aren't asked (`sqlite/changes.rs`), but the tables in
-/// which they keep their data are checked like others.
+/// Runs SQLite's `integrity_check` or `quick_check`. The virtual tables' own checks are skipped (see
+/// `src/sqlite/changes.rs`), but their shadow tables are checked like any other table.
 pub(in crate::db) fn run_check(connection: &Connection, pragma: &str) -> Result<(), Defect> {
-    // This reads the schema first: if it can't be read, the error is SQLite's own text.
+    // Read the schema first, so that an unreadable schema is reported with SQLite's own error message.
     connection.query_row("SELECT count(*) FROM sqlite_schema", [], |_| Ok(()))?;
-    // SQLite 3.54 leaves out the list of free pages if a view happens to come first in its list of tables. It always
-    // checks that list together with the schema's own table.
+    // SQLite 3.54 skips the check of the freelist if a view happens to come first in its list of tables. It always
+    // checks the freelist together with `sqlite_schema`, so that table gets a run of its own.
     for scope in ["1", "sqlite_schema"] {
         each_complaint(connection, &format!("{pragma}({scope})"), fail)?;
     }
@@ -73,8 +74,9 @@ pub(super) fn fail(complaint: String) -> Result<(), Defect> {
     Err(Defect::Found(complaint))
 }
 
-/// Applications and the `sqlite3` shell have functions of their own, such as REGEXP. If a generated column uses one, SQLite can
-/// prepare the check of its table only with a placeholder.
+/// Runs `quick_check` while CHECK constraints are ignored. Applications and the `sqlite3` shell have functions of their
+/// own, such as REGEXP. If a generated column uses such a function, SQLite can prepare the check of its table only
+/// after a placeholder is registered.
 fn check_without_constraints(connection: &Connection, items: &[Item], findings: &mut Findings) -> Result<(), Defect> {
     let generated = items.iter().filter(|item| item.kind == Kind::VirtualColumn && item.is_computed);
     let tolerated =
@@ -97,7 +99,8 @@ fn check_without_constraints(connection: &Connection, items: &[Item], findings: 
         if let Some(column) = complaint.strip_prefix(TEXT_FOR_NUMBER) {
             findings.warnings.push(explain_text(connection, column)?.ok_or(Defect::Found(complaint.clone()))?);
         } else if placeholders.is_empty() {
-            // A placeholder returns NULL, which says nothing about the column.
+            // Warn only if no placeholder is in use. A placeholder always returns NULL, so it may be the cause of the
+            // complaint.
             findings.warnings.push(format!(
                 "{complaint}: SQLite {version} computes NULL for this NOT NULL column; the rows were kept, but must be corrected \
                  before they can be updated"
@@ -113,7 +116,9 @@ fn check_without_constraints(connection: &Connection, items: &[Item], findings: 
 /// Runs `quick_check`, and returns its complaints if they are all `tolerated`, or about [`TEXT_FOR_NUMBER`].
 fn tolerated_complaints(connection: &Connection, tolerated: &BTreeSet<String>) -> Result<BTreeSet<String>, Defect> {
     let mut found = BTreeSet::new();
-    // SQLite collects its complaints about pages in memory. They come first, so the limit is lifted only if there are none.
+    // The numbers are limits on how many complaints SQLite reports. SQLite collects all complaints about pages in
+    // memory, so a badly damaged file must not be checked without a limit. These complaints come first, so the limit is
+    // lifted only if the first complaint is a tolerated one.
     for scope in ["sqlite_schema", "1", "2147483647"] {
         if scope == "2147483647" && found.is_empty() {
             break;
@@ -129,8 +134,9 @@ fn tolerated_complaints(connection: &Connection, tolerated: &BTreeSet<String>) -
     Ok(found)
 }
 
-/// This SQLite takes a text for a number if it is one up to its first zero byte. Older versions stored it as a text. Returns a warning
-/// if that explains all such texts in `column`, which is given as TABLE.COLUMN.
+/// This SQLite treats a string as a number if the part before its first zero byte is one. Older versions stored such a
+/// value as a string. Returns a warning if that explains all numeric strings in `column`, which is given as
+/// TABLE.COLUMN. Returns `None` if it doesn't.
 fn explain_text(connection: &Connection, column: &str) -> rusqlite::Result<Option<String>> {
     let sql = "SELECT t.name, c.name FROM sqlite_schema t, pragma_table_xinfo(t.name) c
                WHERE t.type = 'table' AND t.rootpage > 0 AND t.name || '.' || c.name = ?";
@@ -183,7 +189,7 @@ fn check_constraint(connection: &Connection, constraint: &Item, findings: &mut F
     Ok(())
 }
 
-/// Registers a replacement for a missing collation. Without one, SQLite can't read an index at all.
+/// Registers a placeholder for a missing collation. Without one, SQLite can't read an index with that collation at all.
 unsafe extern "C" fn add_placeholder_collation(
     _context: *mut c_void,
     db: *mut ffi::sqlite3,

@@ -1,7 +1,8 @@
-//! The checksums of the pages in the WAL.
+//! The checksums of the pages in the WAL, which are kept in memory.
 //!
-//! SQLite has checksums of its own there, but it looks at them only when it opens the WAL. Each of them also depends on all frames
-//! before it, so it can't verify one frame alone. This list takes about as much memory as SQLite's own index of the WAL.
+//! SQLite has checksums of its own in the WAL, but verifies them only when it opens the WAL. Each of them also depends
+//! on all earlier frames, so it can't be used to verify a single frame. The list of checksums here takes about as much
+//! memory as SQLite's own WAL index.
 
 use std::ffi::c_int;
 use std::io;
@@ -15,10 +16,10 @@ use crate::db::page_set::PageSet;
 use crate::db::wal::{FRAME_HEADER, HEADER};
 use rqlite_base::world::File;
 
-/// The list keeps the memory for this many frames when the WAL begins again.
+/// When SQLite restarts the WAL from its beginning, the list keeps its capacity for this many frames.
 const FRAMES_KEPT: usize = 4096;
 
-/// What was written to the WAL since it last began again.
+/// The frames that were written since SQLite last restarted the WAL.
 #[derive(Default)]
 pub(super) struct Frames {
     list: Vec<Frame>,
@@ -47,7 +48,8 @@ impl Header {
     }
 }
 
-/// The parts of a frame that one read or write covers. SQLite never handles less than a whole part that matters here.
+/// The parts of a frame that one read or write covers. SQLite never reads or writes only a fraction of the header or of
+/// the page.
 struct Parts<'a> {
     /// Position of the frame, counted from 0.
     frame: usize,
@@ -60,7 +62,8 @@ impl Checksums {
         FRAME_HEADER + self.page_size as u64
     }
 
-    /// Returns `None` for the header of the WAL itself.
+    /// Determines which parts of a frame the `bytes` at `offset` cover. Returns `None` for the header of the WAL
+    /// itself.
     fn parts<'a>(&self, bytes: &'a [u8], offset: u64) -> Option<Parts<'a>> {
         let after_header = offset.checked_sub(HEADER)?;
         let within = after_header % self.frame_bytes();
@@ -76,7 +79,7 @@ impl Checksums {
     /// Notes that the WAL has these `bytes` at `offset`.
     pub(in crate::db) fn note_in_wal(&self, bytes: &[u8], offset: u64) {
         let Some(Parts { frame, header, page }) = self.parts(bytes, offset) else {
-            // SQLite writes the header when it begins the WAL again.
+            // SQLite writes the WAL's header when it restarts the WAL, so all earlier frames are obsolete.
             let frames = &mut *self.frames.lock();
             frames.list.clear();
             frames.list.shrink_to(FRAMES_KEPT);
@@ -96,7 +99,7 @@ impl Checksums {
     /// Verifies the `bytes` that were read from the WAL at `offset`. Returns SQLite's code.
     pub(super) fn verify_in_wal(&self, bytes: &[u8], offset: u64) -> c_int {
         let Some(Parts { frame, header, page }) = self.parts(bytes, offset) else { return ffi::SQLITE_OK };
-        // SQLite looks beyond the last frame only to find the end of the WAL.
+        // There is nothing to verify beyond the last known frame. SQLite reads there only to find the end of the WAL.
         let Some(known) = self.frames.lock().list.get(frame).copied() else { return ffi::SQLITE_OK };
         if header.is_none_or(|header| header == known.header)
             && page.is_none_or(|page| self.algorithm.checksum(page) == known.checksum)
@@ -112,11 +115,11 @@ impl Checksums {
         self.fail(Damage::in_wal(self.generation, what))
     }
 
-    /// Verifies the pages that a checkpoint of the first `frames` frames will copy, unless that was done before. Returns whether they are
-    /// sound.
+    /// Verifies the pages that a checkpoint of the first `frames` frames will copy, unless they were verified before.
+    /// Returns whether they are intact.
     ///
-    /// The copy verifies them too. But by then it has overwritten other pages, and the log can no longer rebuild the database from the
-    /// last checkpoint.
+    /// The checkpoint verifies each page again as it copies it, but that would be too late. By then it has overwritten
+    /// other pages of the main file, so the database can no longer be rebuilt from the last checkpoint and the log.
     pub(in crate::db) fn verify_wal(&self, wal: &dyn File, frames: u64) -> io::Result<bool> {
         let (mut seen, mut page) = (PageSet::default(), vec![0; self.page_size]);
         let verified = self.frames.lock().verified;
@@ -136,8 +139,8 @@ impl Checksums {
         Ok(true)
     }
 
-    /// Returns the pages in these `frames`, and the number of pages of the database after the last one, which ends a transaction.
-    /// `None` if there are no frames.
+    /// Returns the pages in these `frames`, and the database's page count after the last frame, which must end a
+    /// transaction. Returns `None` if the range is empty.
     pub(in crate::db) fn pages_in_wal(&self, frames: Range<u64>) -> Option<(PageSet, u32)> {
         let list = &self.frames.lock().list[frames.start as usize..frames.end as usize];
         Some((list.iter().map(|frame| frame.header.page).collect(), list.last()?.header.page_count))

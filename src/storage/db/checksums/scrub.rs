@@ -1,6 +1,8 @@
-//! A scrub: one pass over the main file, in steps. Reading a page verifies it, or gives it its first checksum, so a scrub only reads.
+//! A *scrub* is one pass over the whole main file, in steps, to detect corruption in pages that no query reads. A scrub
+//! only has to read: the VFS verifies each page that is read, or computes its checksum if the page has none yet.
 //!
-//! It needs no transaction and holds up no checkpoint, because it doesn't care which state of the database a page belongs to.
+//! A scrub needs no transaction and delays no checkpoint, because it doesn't matter to which state of the database a
+//! page belongs.
 
 use std::io;
 use std::path::Path;
@@ -17,9 +19,10 @@ const STEP_BYTES: usize = 1 << 20;
 /// A pass over the main file.
 pub struct Scrub {
     checksums: Arc<Checksums>,
-    /// Lends SQLite's descriptor of the file.
+    /// Only used for SQLite's descriptor of the main file.
     connection: rusqlite::Connection,
-    /// A page that is known as damaged. It comes first, because there is no need for the others while it is.
+    /// A page that was reported as damaged. It is read first, because there is no point in reading the other pages
+    /// while it is still damaged.
     suspect: Option<u32>,
     offset: u64,
 }
@@ -27,11 +30,11 @@ pub struct Scrub {
 /// What a step of a scrub has found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scrubbed {
-    /// These pages are sound, and there are more.
+    /// The pages of this step are intact, and more pages follow.
     More,
     /// All pages are sound.
     All,
-    /// A page is damaged, which is in the node's report now.
+    /// A page is damaged. It has been recorded in the node's damage report.
     Damaged,
 }
 
@@ -48,7 +51,7 @@ impl Scrub {
         self.checksums.generation
     }
 
-    /// Whether every page has a checksum. If not, this pass computes the others.
+    /// Whether every page has a checksum. If not, this pass computes the missing ones.
     pub fn has_all_checksums(&self) -> bool {
         self.checksums.is_complete()
     }
@@ -83,7 +86,8 @@ impl Scrub {
     fn read(&self, bytes: usize, offset: u64) -> io::Result<Scrubbed> {
         forget_met_damage();
         let read = MainFile::of_raw(&self.connection).read_padded(&mut vec![0; bytes], offset);
-        // This lane applies no entry, but the thread may do so later.
+        // A failed read has recorded a fault for this thread. Clear it, because the thread may later apply entries for
+        // another lane.
         fault::clear();
         match read {
             Ok(true) => Ok(Scrubbed::More),

@@ -1,6 +1,7 @@
-//! The file `db/N.sqlite-sums`: four bytes for each page of the main file, little-endian, and nothing else. Checksums beyond its end are 0.
+//! The file `db/N.sqlite-sums`. It has one little-endian checksum of four bytes for each page of the main file, and
+//! nothing else. Checksums beyond its end count as 0.
 //!
-//! The file has a thousandth of the database's size, so only a part of it is cached.
+//! The file has a thousandth of the database's size, which can be too much for memory, so only a part of it is cached.
 
 use std::io;
 
@@ -13,8 +14,8 @@ const CHECKSUM_BYTES: usize = size_of::<u32>();
 /// Number of checksums that are read and written together.
 const BLOCK_PAGES: u32 = 1024;
 
-/// Number of blocks in the cache. They take 2 MiB, and cover a database of 2 GiB with the usual page size. Each block has one place in the
-/// cache, which it shares with the blocks whose numbers leave the same remainder.
+/// Number of blocks in the cache. They take 2 MiB, and cover a database of 2 GiB with the usual page size. The cache is
+/// direct-mapped: a block can only be in the slot given by its number modulo this constant.
 const CACHED_BLOCKS: u32 = 512;
 
 pub(super) struct Table {
@@ -31,7 +32,7 @@ struct Cache {
 struct Block {
     number: u32,
     checksums: Vec<u32>,
-    /// Whether the file lacks some of them.
+    /// Whether some of these checksums haven't been written to the file yet.
     is_dirty: bool,
 }
 
@@ -41,7 +42,8 @@ impl Table {
         Self { file, cache: Mutex::new(Cache { places, is_unsynced: false }) }
     }
 
-    /// Returns the checksum of `page`. This never writes, so that reads go on when the disk is full.
+    /// Returns the checksum of `page`. This never writes, not even to evict a dirty block, so that reads keep working
+    /// when the disk is full.
     pub(super) fn get(&self, page: u32) -> io::Result<u32> {
         let (number, at) = locate(page);
         let mut cache = self.cache.lock();
@@ -64,7 +66,8 @@ impl Table {
             }
         };
         block.checksums[at] = checksum;
-        // Even if the value is the same: after a failed sync, the operating system may show what the disk doesn't have.
+        // Mark the block dirty even if the value is unchanged. After a failed fsync, the operating system's cache may
+        // have a value that isn't on the disk.
         block.is_dirty = true;
         Ok(())
     }
@@ -86,7 +89,7 @@ impl Table {
         Ok(())
     }
 
-    /// Makes all checksums durable. Reads don't wait for the disk meanwhile.
+    /// Makes all checksums durable. The lock is released before the fsync, so that reads don't have to wait for it.
     pub(super) fn sync(&self) -> io::Result<()> {
         let is_unsynced = {
             let mut cache = self.cache.lock();
@@ -122,7 +125,7 @@ fn locate(page: u32) -> (u32, usize) {
     ((page - 1) / BLOCK_PAGES, ((page - 1) % BLOCK_PAGES) as usize)
 }
 
-/// Reads `count` checksums from that of the page `first` on.
+/// Reads `count` checksums, beginning with that of the page `first`.
 pub(super) fn read(file: &dyn File, first: u32, count: usize) -> io::Result<Vec<u32>> {
     let mut bytes = vec![0; count * CHECKSUM_BYTES];
     file.read_at(&mut bytes, u64::from(first - 1) * CHECKSUM_BYTES as u64)?;
@@ -138,7 +141,7 @@ mod tests {
 
     use super::*;
 
-    /// Pages around the ends of blocks, some of which share a place in the cache.
+    /// Pages at the boundaries of blocks. Some of these blocks share a slot in the cache.
     fn page() -> impl Strategy<Value = u32> {
         (0..3_u32, 0..2_u32, prop::sample::select(vec![1, 2, BLOCK_PAGES]))
             .prop_map(|(round, block, page)| (round * CACHED_BLOCKS + block) * BLOCK_PAGES + page)

@@ -1,4 +1,4 @@
-//! Changes the files of a database behind its back, in the ways in which disks do.
+//! Corrupts the files of a database in the ways that disks do, and tests that this is detected.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use std::fs;
@@ -68,7 +68,7 @@ impl Node {
     }
 }
 
-/// Writes to a file without changing its time.
+/// Writes to a file without changing its modification time.
 fn overwrite(path: &Path, offset: usize, bytes: &[u8]) {
     let file = fs::File::options().write(true).open(path).unwrap();
     let time = file.metadata().unwrap().modified().unwrap();
@@ -103,7 +103,7 @@ fn a_flipped_bit_fails_the_reads_of_its_page_only() {
     assert_eq!((node.finding(), node.database.condition()), (Some(finding), Condition::Usable));
 }
 
-/// The old content of the page is a sound page, which a checksum inside the page would accept.
+/// The old content of the page is a valid page, so a checksum inside the page wouldn't detect this.
 #[test]
 fn a_lost_write_is_found() {
     let mut node = Node::checkpointed();
@@ -162,7 +162,7 @@ fn a_flipped_bit_in_a_checksum_costs_no_page() {
     assert_eq!(node.scrub(), Scrubbed::All);
 }
 
-/// An earlier release drops the field from `db.state`, and leaves the file of checksums as it is.
+/// An earlier release drops the field `checksums` from `db.state`, and doesn't update the checksum file.
 #[test]
 fn data_without_checksums_gets_them_from_the_first_scrub() {
     let as_earlier_release = |paths: &Paths| {
@@ -176,7 +176,8 @@ fn data_without_checksums_gets_them_from_the_first_scrub() {
         let mut node = Node::checkpointed().restart(change);
         assert_eq!(node.read(), Ok(VALUE.into()));
 
-        // Checkpoints change pages on both sides of the scrub, and a restart interrupts it.
+        // A checkpoint changes pages both before and after the position of the scrub, and a restart interrupts the
+        // scrub.
         let mut scrub = node.database.scrub().unwrap();
         assert_eq!((scrub.step().unwrap(), scrub.has_all_checksums()), (Scrubbed::More, false));
         drop(scrub);

@@ -1,7 +1,8 @@
-//! Puts the checksums between SQLite and the files of a node's database.
+//! Intercepts SQLite's reads and writes of a node's database files, to maintain and verify their checksums.
 //!
-//! The VFS of each disk calls [`attach`] for every file that it opens. So no connection can read the database unverified, or write to it
-//! without the checksums knowing, however it was opened. All other files keep their methods.
+//! The VFS of each disk calls [`attach`] for every file that it opens. No connection can therefore read the database
+//! without verification, or write to it without updating the checksums, no matter how the connection was opened. All
+//! other files keep their original methods.
 
 use std::collections::BTreeMap;
 use std::ffi::{CStr, CString, c_int, c_void};
@@ -15,7 +16,8 @@ use rusqlite::ffi;
 
 use super::Checksums;
 
-/// The checksums of each main file, by the name of its VFS and its full path. SQLite only passes on a name when it opens a file.
+/// The checksums of each main file, by the name of its VFS and its full path. A global map is needed because SQLite
+/// passes only the file's name to the VFS when it opens a file.
 type Announced = BTreeMap<(CString, CString), Weak<Checksums>>;
 static ANNOUNCED: Mutex<Announced> = Mutex::new(BTreeMap::new());
 
@@ -29,7 +31,8 @@ struct OpenFile {
     is_wal: bool,
 }
 
-/// Lets [`attach`] find `checksums` for the main file at `path`, and for its WAL, for as long as they exist.
+/// Registers `checksums` for the main file at `path` and its WAL, so that [`attach`] finds them. The registration lasts
+/// until the checksums are dropped.
 pub(super) fn announce(vfs: &str, path: &Path, checksums: &Arc<Checksums>) -> io::Result<()> {
     let (name, path) = (CString::new(vfs)?, CString::new(path.as_os_str().as_encoded_bytes())?);
     // SQLite opens the file by its full path, in which symbolic links are resolved.
@@ -86,7 +89,8 @@ pub unsafe fn attach(
     }
 }
 
-/// Runs `work` with the methods of the disk's VFS, which find their own table in the file meanwhile.
+/// Runs `work` with the methods of the disk's VFS. During the call, the file's `pMethods` points to their original
+/// table again, because they expect to find it there.
 ///
 /// # Safety
 /// [`attach`] has given `file` our methods, and no other thread uses it.

@@ -1,7 +1,8 @@
-//! Restores the counters of AUTOINCREMENT.
+//! Writes the statements of a dump that restore the counters of AUTOINCREMENT.
 //!
-//! SQLite creates their table, `sqlite_sequence`, together with the first table that needs it. Each INSERT of a load then raises
-//! the counter of its table to the rowid.
+//! SQLite keeps the counters in the table `sqlite_sequence`, which it creates together with the first table that needs
+//! it. When a dump is loaded, each INSERT raises the counter of its table to the inserted rowid. That isn't enough if
+//! the rows with the highest rowids were deleted, so a dump also sets the counters explicitly.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +28,7 @@ struct Counted<'a> {
     position: usize,
     name: &'a [u8],
     counter: Option<&'a Value>,
-    /// The counter that the rows alone would leave. `None`: there are no rows.
+    /// The value that the counter would have after inserting only the rows. `None`: there are no rows.
     implied: Option<i64>,
 }
 
@@ -36,7 +37,7 @@ impl Counters {
         if !objects.iter().any(|object| object.kind == Kind::Sequence) {
             return Ok(Counters(BTreeMap::new()));
         }
-        // If a name is there twice, the first row counts.
+        // The order is descending so that, if a name occurs twice, the first row overwrites the later one in the map.
         let rows = query(connection, b"SELECT name, seq FROM sqlite_sequence ORDER BY rowid DESC")?;
         Ok(Counters(rows.into_iter().map(|row| (bytes(&row[0]).to_vec(), row[1].clone())).collect()))
     }
@@ -59,7 +60,9 @@ impl Counters {
         // Quirk: there are two semicolons, as in rqlite's dump.
         steps.push(Step::text("DELETE FROM \"sqlite_sequence\";;\n"));
         steps.push(Step::Rows(Table::read(connection, &tables[position].name)?.without_rowids()));
-        // rqlite writes `sqlite_sequence` in its alphabetical place, even if it doesn't exist yet, or later rows change it.
+        // rqlite writes `sqlite_sequence` at its alphabetical position, even if the table doesn't exist yet at that
+        // point of a load, or if later rows change the counters. Use the same position if neither is the case, and
+        // otherwise write it after all tables.
         let fits = counted.iter().any(|table| table.position < position)
             && counted.iter().all(|table| table.position < position || !table.is_raised_by_rows());
         Ok((if fits { position } else { tables.len() }, steps))
@@ -72,7 +75,8 @@ impl Counted<'_> {
             .is_some_and(|implied| !matches!(self.counter, Some(Value::Integer(counter)) if *counter >= implied))
     }
 
-    /// Sets this counter alone, if the rows don't. A dump of some tables must leave the counters of others as they are.
+    /// Returns a step that sets only this counter, unless inserting the rows already gives it the right value. A dump
+    /// of selected tables must leave the counters of other tables unchanged.
     fn correction(&self) -> Option<Step> {
         if self.counter == self.implied.map(Value::Integer).as_ref() {
             return None;
@@ -89,7 +93,8 @@ impl Counted<'_> {
     }
 }
 
-/// Without quotes, the word can't be a name.
+/// Whether the table's definition has AUTOINCREMENT. Searching for the unquoted word is enough, because it is a
+/// keyword, and can't be a name.
 fn has_autoincrement(table: &Object) -> bool {
     matches!(table.kind, Kind::Table | Kind::Reserved)
         && words(&String::from_utf8_lossy(&table.sql)).any(|word| word.is("AUTOINCREMENT"))

@@ -1,4 +1,4 @@
-//! Writes values and names as SQL text from which SQLite reads the same again.
+//! Writes values and names as SQL text, in a form that SQLite parses back to exactly the same value.
 
 use std::ffi::CStr;
 
@@ -9,8 +9,8 @@ use crate::db::value::ValueRef;
 use rqlite_base::sql::write_quoted;
 use rqlite_import::own_dump::{NONCHARACTERS, TextEncoding};
 
-/// Writes a value like SQLite's `quote()`, wherever that gives the value back. A text that isn't UTF-8 is written as its
-/// bytes, which mean the same only in a UTF-8 database.
+/// Writes a value like SQLite's `quote()`, except where the output of `quote()` wouldn't restore the value. A string
+/// that isn't valid UTF-8 is written as its bytes, which only give the same string in a UTF-8 database.
 pub fn write_value(value: ValueRef<'_>, out: &mut Vec<u8>) {
     match value {
         ValueRef::Null => out.extend_from_slice(b"NULL"),
@@ -22,8 +22,8 @@ pub fn write_value(value: ValueRef<'_>, out: &mut Vec<u8>) {
     }
 }
 
-/// Writes a text of a UTF-16 database, given as it is stored. What SQLite would change on the way through UTF-8, such as half
-/// of a surrogate pair, is written as bytes.
+/// Writes a string of a UTF-16 database, given as its `stored` bytes. A string that SQLite would change by converting
+/// it to UTF-8 and back, such as one with half of a surrogate pair, is written as bytes.
 pub(crate) fn write_utf16(stored: &[u8], encoding: TextEncoding, out: &mut Vec<u8>) -> Result<(), SqlError> {
     let (units, []) = stored.as_chunks() else {
         return Err(SqlError::generic("a UTF-16 text has an odd number of bytes, which no SQL text can restore"));
@@ -36,10 +36,11 @@ pub(crate) fn write_utf16(stored: &[u8], encoding: TextEncoding, out: &mut Vec<u
     Ok(())
 }
 
-/// Writes a text in a form that means the same in a database of any encoding.
+/// Writes a string in a form that means the same in a database of any encoding.
 ///
-/// SQLite stops reading at a zero byte, and the sqlite3 shell drops the CR of a CR LF. So these are escaped with a backslash,
-/// and put back by `replace()`. A chain of `||` would exceed SQLite's limit on the depth of an expression.
+/// SQLite stops parsing at a zero byte, and the sqlite3 shell drops the CR of a CR LF. These bytes are therefore
+/// escaped with a backslash, and restored by `replace()`. Joining the pieces with `||` instead could exceed SQLite's
+/// limit on the depth of an expression.
 pub(crate) fn write_text(text: &[u8], out: &mut Vec<u8>) {
     const ESCAPES: [(u8, &str, &str); 3] = [(0, r"\0", "char(0)"), (b'\r', r"\r", "char(13)"), (b'\\', r"\b", r"'\'")];
 
@@ -78,7 +79,7 @@ fn write_blob(blob: &[u8], out: &mut Vec<u8>) {
 }
 
 /// Writes a number like SQLite's `quote()`: with enough digits to read the same number back, and infinity as a number
-/// that overflows. Unlike there, minus zero keeps its sign.
+/// that overflows. Unlike in `quote()`, minus zero keeps its sign.
 fn write_real(real: f64, out: &mut Vec<u8>) {
     if real.is_sign_negative() {
         out.push(b'-');

@@ -1,7 +1,8 @@
 //! Writes the rows of a table as INSERT statements.
 //!
-//! Search indexes and applications refer to rows by their rowids, also if no column holds them. A load gives each row the
-//! rowid after that of the row before, so only a row that follows a gap names its own.
+//! A dump preserves rowids even if no column holds them, because full-text indexes and applications refer to rows by
+//! their rowids. When the dump is loaded, each row gets the rowid after that of the previous row. Only the INSERT of a
+//! row that follows a gap therefore has to state its rowid.
 
 use super::literal::{write_utf16, write_value};
 use super::schema::{bytes, pragma, prepare};
@@ -15,11 +16,12 @@ use rqlite_import::own_dump::TextEncoding;
 
 /// The names that are needed to read and insert the rows of a table.
 pub(crate) struct Table {
-    /// In quotes, as are the columns.
+    /// The table's name, quoted. The columns are quoted too.
     name: Vec<u8>,
     /// The columns that aren't generated, separated by commas.
     columns: Vec<u8>,
-    /// A name for the rowid. `None`: there is no rowid, or a column holds it, or columns hide all its names.
+    /// The name under which the rowid can be selected. `None` if the table has no rowid, if a column holds it, or if
+    /// columns have taken all its names.
     rowid: Option<&'static str>,
 }
 
@@ -33,7 +35,8 @@ pub(crate) struct Rows {
 }
 
 struct Rowids {
-    /// A statement of its own, because a table may have as many columns as a query.
+    /// Selects the rowids. This is a separate statement because a table may already have the maximum number of columns
+    /// that a query can return.
     statement: Statement,
     /// `(rowid,"a","b")`
     columns: Vec<u8>,
@@ -56,13 +59,13 @@ impl Table {
         Ok(Table { name: identifier_bytes(name), columns: stored.join(&b','), rowid })
     }
 
-    /// Leaves out the rowids, where nothing refers to them.
+    /// Leaves out the rowids. This is for tables whose rowids nothing refers to.
     pub(crate) fn without_rowids(self) -> Table {
         Table { rowid: None, ..self }
     }
 
     pub(crate) fn rows(&self, connection: &Connection, encoding: TextEncoding) -> Result<Rows, SqlError> {
-        // An index that has all columns would give the rows in another order.
+        // Without NOT INDEXED, SQLite could use a covering index, and return the rows in another order.
         let select = |columns: &[u8]| {
             let prepared = prepare(connection, &[b"SELECT ", columns, b" FROM ", &self.name, b" NOT INDEXED"].concat());
             prepared.map_err(|error| {
@@ -119,7 +122,7 @@ impl Rows {
 }
 
 impl Rowids {
-    /// Writes what stands between the table's name and the value of its first column.
+    /// Writes the part of the INSERT between the table's name and the value of the first column.
     fn begin_values(&mut self, out: &mut Vec<u8>) -> Result<(), SqlError> {
         let rowid = self.statement.step()?.then(|| self.statement.value(0).as_i64().ok()).flatten();
         let rowid = rowid.ok_or_else(|| SqlError::generic("a row has no rowid"))?;

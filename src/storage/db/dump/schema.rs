@@ -1,4 +1,4 @@
-//! Reads what the schema's table says about a database.
+//! Reads the objects of a database from `sqlite_schema`.
 
 use crate::db::SqlError;
 use crate::db::connection::Connection;
@@ -6,11 +6,11 @@ use crate::db::statement::Statement;
 use crate::db::value::Value;
 use rqlite_base::sql::{Splitter, identifier_bytes};
 
-/// A row of the schema's table.
+/// A row of `sqlite_schema`.
 pub(crate) struct Object {
     pub kind: Kind,
     pub name: Vec<u8>,
-    /// The table of an index or a trigger, in the spelling of its statement. For others it is their own name.
+    /// For an index or a trigger: its table, spelled as in its statement. For other objects: their own name.
     pub table: Vec<u8>,
     pub sql: Vec<u8>,
 }
@@ -66,7 +66,8 @@ impl Object {
     }
 }
 
-/// Returns the rows of a pragma about `table`. Its table function could be hidden by a table of the same name.
+/// Returns the rows of the pragma `name` for `table`. This uses a PRAGMA statement, because the table-valued function
+/// of a pragma could be hidden by a table of the same name.
 pub(crate) fn pragma(connection: &Connection, name: &str, table: &[u8]) -> Result<Vec<Vec<Value>>, SqlError> {
     query(connection, &[b"PRAGMA ", name.as_bytes(), b"(", &identifier_bytes(table), b")"].concat())
 }
@@ -86,7 +87,7 @@ pub(crate) fn prepare(connection: &Connection, sql: &[u8]) -> Result<Statement, 
     Ok(prepared.statement.expect("a query is a statement"))
 }
 
-/// Returns the bytes of a text or a blob, and none for other values.
+/// Returns the bytes of a string or a blob, and an empty slice for other values.
 pub(crate) fn bytes(value: &Value) -> &[u8] {
     match value {
         Value::Text(bytes) | Value::Blob(bytes) => bytes,

@@ -1,5 +1,5 @@
-//! Decides what a dump of some tables contains: the tables with their indexes and triggers, and wherever a virtual table keeps
-//! its rows. Names are compared as SQLite does, without the case of ASCII letters.
+//! Decides what a dump of selected tables contains: the tables with their indexes and triggers, and for a virtual table
+//! also the tables that hold its data. As in SQLite, names are compared without regard to the case of ASCII letters.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use crate::db::SqlError;
 use crate::db::connection::Connection;
 use rqlite_base::sql::{VirtualTable, words};
 
-/// SQLite's own modules, for which it can tell all shadow tables.
+/// SQLite's built-in modules. For these, SQLite knows exactly which tables are shadow tables.
 const MODULES: &[&str] =
     &["dbstat", "fts3", "fts3tokenize", "fts4", "fts4aux", "fts5", "fts5vocab", "geopoly", "rtree", "rtree_i32"];
 
@@ -39,14 +39,15 @@ pub(crate) fn select(connection: &Connection, objects: Vec<Object>, named: &[Str
                 needed.extend(definition.as_ref().and_then(VirtualTable::source).map(String::from));
                 let is_shadow = |table: &&String| {
                     let suffix = table.strip_prefix(&name).and_then(|rest| rest.strip_prefix('_'));
-                    // The module of an extension may keep its data in any table that begins with the name.
+                    // The shadow tables of an extension's module aren't known, so include every table whose name begins
+                    // with the virtual table's name and an underscore.
                     suffix.is_some_and(|suffix| {
                         !MODULES.contains(&module) || (shadows.contains(*table) && !suffix.contains('_'))
                     })
                 };
                 selected.extend(tables.keys().filter(is_shadow).cloned());
             }
-            // A search index takes its content from this view, which takes it from other tables.
+            // A full-text index takes its content from this view, so the tables that the view reads are needed too.
             Kind::View => needed.extend(possible_tables(&names(&object.sql)).cloned()),
             _ => {}
         }
@@ -64,7 +65,7 @@ fn shadows(connection: &Connection) -> Result<BTreeSet<String>, SqlError> {
     Ok(tables.iter().filter(|row| bytes(&row[2]) == b"shadow").map(|row| key(bytes(&row[1]))).collect())
 }
 
-/// Returns the words of a query that stand where the name of a table can. Some may be columns.
+/// Returns the words of a query that are in a position where a table name can be. Some of them may be columns instead.
 fn possible_tables(words: &[String]) -> impl Iterator<Item = &String> {
     let first = words.iter().position(|word| word == "from" || word == "in").unwrap_or(words.len());
     (first + 1..words.len()).filter_map(move |at| {
@@ -76,7 +77,7 @@ fn possible_tables(words: &[String]) -> impl Iterator<Item = &String> {
     })
 }
 
-/// Returns the words and signs of a statement, in lower case and without their quotes.
+/// Returns the tokens of a statement, in lower case and without their quotes.
 fn names(sql: &[u8]) -> Vec<String> {
     words(&key(sql)).map(|word| word.name().unwrap_or(word.text.into()).into()).collect()
 }

@@ -1,5 +1,5 @@
-//! A layer: a database file on the disk that has only the pages that SQLite has written to it, and holes elsewhere. All other pages
-//! come from an [`Image`].
+//! A *layer* is a sparse database file on the disk that contains only the pages that SQLite has written to it. All
+//! other pages are read from an [`Image`].
 //!
 //! To SQLite a layer is an ordinary database with a WAL, which several connections may open.
 
@@ -15,7 +15,7 @@ use crate::db::fault;
 use crate::db::page_set::PageSet;
 use crate::db::sql_error::explain_read_error;
 
-/// Knows which pages of a file come from its image.
+/// Tracks which pages of a layer are read from its file, and which from its image.
 pub(in crate::db) struct Layer {
     pub image: Arc<dyn Image>,
     own: Mutex<OwnPages>,
@@ -26,7 +26,8 @@ pub(in crate::db) struct Layer {
 /// The pages that come from the file on the disk.
 struct OwnPages {
     written: PageSet,
-    /// All pages after this one do. It falls if the file is truncated.
+    /// All pages after this one come from the file too. It starts as the image's page count, and decreases if the file
+    /// is truncated.
     after: u32,
 }
 
@@ -84,7 +85,8 @@ impl Layer {
         *after = (*after).min((size / self.image.page_size() as u64) as u32);
     }
 
-    /// Returns whether the byte at `offset` comes from the file on the disk, and for how many of the next `length` that is the same.
+    /// Returns whether the byte at `offset` comes from the file on the disk, and how many of the next `length` bytes
+    /// come from the same source.
     fn extent(&self, offset: u64, length: usize) -> (bool, usize) {
         let size = self.image.page_size() as u64;
         let own = self.own.lock();
@@ -97,7 +99,7 @@ impl Layer {
     fn read_image(&self, out: &mut [u8], offset: u64) -> io::Result<()> {
         let size = self.image.page_size();
         if offset.is_multiple_of(size as u64) && out.len().is_multiple_of(size) {
-            // An image in an object store fetches adjacent pages together.
+            // Read all pages with one call, so that an image in an object store can fetch adjacent pages together.
             return self.image.read((offset / size as u64) as u32 + 1, out);
         }
         read_bytes(out, offset, size, |number, page| self.image.read(number, page))

@@ -1,18 +1,22 @@
 //! Shows SQLite a state of the database that the main file and its WAL may no longer have.
 //!
-//! An [`Image`] provides the pages of one such state. One VFS ([`vfs`]) presents an image to SQLite as a database file, in one of two
-//! forms. The forms differ in who may open the file, and in where the pages go that SQLite writes.
+//! An [`Image`] provides the pages of one such state. One VFS ([`vfs`]) presents an image to SQLite as a database file,
+//! in one of two forms. The forms differ in how many connections may open the file, and in where the pages go that
+//! SQLite writes.
 //!
 //! ```text
-//!                       ┌─► private file ─┬─► read snapshot   queries and transactions (`db/read_snapshot`)
-//!                       │   (not shared)  └─► pin             SQL dumps, and the check before a backup (`db/pin`)
-//!   SQLite ─► the VFS ──┤
-//!                       └─► layer ────────┬─► recent past     time travel and undo (`db/past`)
-//!                           (shared)      └─► base backup     the same, from an object store (`backup/archive/pages`)
+//!                     ┌─► private file ─┬─► read snapshot   queries and transactions
+//!                     │   (not shared)  └─► pin             SQL dumps, and the check before a backup
+//! SQLite ─► the VFS ──┤
+//!                     └─► layer ────────┬─► recent past     time travel and undo
+//!                         (shared)      └─► base backup     the same, from an object store
 //! ```
 //!
-//! SQLite never has the main file open in these cases, so a checkpoint doesn't have to wait for it. Each image is responsible for
-//! saving the pages that it needs before a checkpoint overwrites them.
+//! These four kinds of images are in `src/storage/db/read_snapshot.rs`, `src/storage/db/pin.rs`, `src/storage/db/past`
+//! and `src/backup/archive/pages`.
+//!
+//! A connection that reads an image never has the main file open, so a checkpoint doesn't have to wait for it. Each
+//! image is responsible for saving the pages that it needs before a checkpoint overwrites them.
 
 pub(super) mod layer;
 pub(super) mod pinned;
@@ -33,12 +37,13 @@ pub trait Image: Send + Sync {
     /// Fills `out` with whole pages, from the page `first` on. As in SQLite, the first page of the file is 1.
     fn read(&self, first: u32, out: &mut [u8]) -> io::Result<()>;
 
-    /// Two images with the same name have the same pages. `None`: nothing is known about that.
+    /// Identifies the image: two images with the same name have the same pages. `None`: the image can't be compared by
+    /// name.
     fn name(&self) -> Option<String> {
         None
     }
 
-    /// Whether a read may have to wait for the network. Then it needs a lane of `Lanes::waiting`.
+    /// Whether a read may have to wait for the network. Such an image must be read on a lane of `Lanes::waiting`.
     fn may_wait(&self) -> bool {
         false
     }

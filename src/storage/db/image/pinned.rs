@@ -1,7 +1,8 @@
 //! A [pin](crate::db::pin) as an image.
 //!
-//! A dump reads the database with SQL, and takes as long as its client does. It gets each page from the pin, so it doesn't notice when
-//! a checkpoint moves the pin from the main file to a copy.
+//! A dump reads the database with SQL, and lasts as long as its client takes to receive it. A checkpoint during that
+//! time switches the pin from the main file to a copy. The dump reads each page through the pin, so it isn't affected
+//! by that switch.
 
 use std::io;
 use std::path::Path;
@@ -22,7 +23,8 @@ struct PinnedImage {
     page_size: usize,
 }
 
-/// Opens the database that `pin` holds, for reading. All of it is available until the connection is closed.
+/// Opens the database that `pin` holds, for reading. All its pages stay available, in any order, until the connection
+/// is closed.
 pub(in crate::db) fn open(pin: &Arc<FilePin>) -> Result<Connection, SqlError> {
     pin.read_in_any_order();
     let mut header = [0; 100];
@@ -46,7 +48,7 @@ impl Image for PinnedImage {
     }
 }
 
-/// Reads from the pin, and fills up with zeros. A damaged file may end within a page.
+/// Reads from the pin, and fills the rest of `out` with zeros, because a damaged file may end in the middle of a page.
 fn read_padded(pin: &FilePin, out: &mut [u8], offset: u64) -> io::Result<()> {
     let within_file = pin.size.saturating_sub(offset).min(out.len() as u64) as usize;
     let (found, missing) = out.split_at_mut(within_file);

@@ -1,10 +1,13 @@
-//! A private file: an [`Image`] as a database file that only one connection has open. Pages that SQLite writes are kept beside it.
+//! A *private file* presents an [`Image`] as a database file that only one connection has open. Pages that SQLite
+//! writes are stored separately, and don't change the image.
 //!
-//! To SQLite it looks like a database without a WAL. SQLite therefore never waits for a lock, and nobody waits for it. It still asks
-//! for locks, and the file uses these calls:
+//! To SQLite the file looks like a database without a WAL. Since no other connection has it open, SQLite never waits
+//! for a lock, and blocks no other connection. SQLite still calls the VFS to take locks, and the file uses these calls
+//! as signals:
 //!
-//! - The lock for reading marks the beginning and the end of a transaction. The file of a reader takes a new snapshot for each.
-//! - The lock for writing shows exactly which statements of an overlay need the leader's write lock.
+//! - The read lock marks the beginning and the end of a transaction. The file of a reader takes a new snapshot for each
+//!   transaction.
+//! - The write lock shows exactly which statements of an overlay need the leader's write lock.
 
 use std::ffi::c_int;
 use std::io;
@@ -32,24 +35,25 @@ const JOURNAL_FORMAT: [u8; 2] = [1, 1];
 /// The content of a private file.
 #[derive(Default)]
 pub(in crate::db) struct PrivateFile {
-    /// `None`: the file shows nothing just now.
+    /// `None`: the image has been released, or there hasn't been one yet.
     image: Option<Arc<dyn Image>>,
     /// If this is set, each transaction gets a new snapshot as its image.
     follows: Option<Arc<SnapshotSource>>,
-    /// Whether the transactions share the present snapshot instead, for the time being.
+    /// Whether the current snapshot is held, so that the following transactions share it instead of taking new ones.
     is_held: bool,
     /// SQLite sees this number as the file's change counter, and empties its page cache whenever it changes.
     version: u32,
-    /// The first page of this version, as SQLite sees it. SQLite looks at it at the beginning of each transaction.
+    /// The first page of this version, with its adapted header. It is cached because SQLite reads it at the beginning
+    /// of each transaction.
     first_page: Option<Box<[u8]>>,
     hides_wal: bool,
     page_size: usize,
-    /// Number of pages of the file, and how many of them may still come from the image.
+    /// Number of pages of the file, and the last page that may still be read from the image. Truncation lowers both.
     page_count: u32,
     image_count: u32,
     /// `None`: SQLite may not write.
     written: Option<WrittenPages>,
-    /// SQLite wanted to write, but wasn't allowed to.
+    /// Whether SQLite has asked for the write lock, and was refused.
     pub wants_to_write: bool,
 }
 
@@ -66,11 +70,12 @@ impl PrivateFile {
         Self { follows: Some(source), ..Self::default() }
     }
 
-    /// Shows a new snapshot, and forgets what was written. SQLite must have no transaction open on the file.
+    /// Switches to a new snapshot, and discards the written pages. SQLite must have no transaction open on the file.
     pub(in crate::db) fn take_snapshot(&mut self, source: &Arc<SnapshotSource>) -> Result<(), SqlError> {
         self.release();
         let snapshot = source.take()?;
-        // SQLite counts the changes of a file by itself when it writes. So its cache is only known to be right if it couldn't write.
+        // When SQLite writes, it raises the change counter itself, and caches the written pages. Its cache is therefore
+        // only known to be valid if the snapshot is unchanged and writes weren't allowed.
         let has_changed = snapshot.has_changed || self.written.is_some();
         self.show(Arc::new(snapshot), has_changed);
         Ok(())
@@ -104,7 +109,7 @@ impl PrivateFile {
         self.wants_to_write = false;
     }
 
-    /// Gives up the image.
+    /// Drops the image.
     pub(in crate::db) fn release(&mut self) {
         self.image = None;
     }
@@ -114,7 +119,7 @@ impl PrivateFile {
         self.written.get_or_insert_with(|| WrittenPages::new(memory, scratch));
     }
 
-    /// Forgets what was written, and lets further writes fail. The file is of no use afterwards.
+    /// Discards the written pages, and makes further writes fail. The file must not be used afterwards.
     pub(in crate::db) fn forbid_writes(&mut self) {
         self.written = None;
     }
@@ -186,14 +191,15 @@ impl PrivateFile {
         Ok(())
     }
 
-    /// Changes the header in the first page of the image into that of this file.
+    /// Rewrites the header in the image's first page, so that it describes this file.
     fn adapt_header(&mut self, page: &mut [u8]) {
-        // Otherwise SQLite would open a WAL.
+        // Hide WAL mode, because otherwise SQLite would open a WAL.
         self.hides_wal = page[FORMAT_VERSIONS] == WAL_FORMAT;
         if self.hides_wal {
             page[FORMAT_VERSIONS].copy_from_slice(&JOURNAL_FORMAT);
         }
-        // SQLite trusts the number of pages in the header only if both counters are equal. They are about to become so.
+        // SQLite trusts the page count in the header only if both counters are equal. The lines below make them equal,
+        // so a page count that wasn't valid has to be corrected first.
         let [counter, valid_for] = COUNTERS;
         if page[counter.clone()] != page[valid_for.clone()] {
             page[PAGE_COUNT].copy_from_slice(&self.image_count.to_be_bytes());

@@ -1,13 +1,14 @@
 //! The VFS (SQLite's interface to the operating system) that presents images as database files.
 //!
-//! It stands on the VFS of a disk, its *base*, which provides the time and all ordinary files, such as those for sorting. Only the
-//! main database of a connection is special:
+//! It wraps the VFS of a disk, its *base*, which provides the time and all ordinary files, such as those for sorting.
+//! Only the main database of a connection is special:
 //!
-//! - A [`PrivateFile`] has no file on the disk. All calls go to it.
+//! - A [`PrivateFile`] has no file on the disk, and handles all calls itself.
 //! - A [`Layer`] is opened by the base. This VFS then replaces the methods that concern the content of the file.
 //!
-//! A connection to a private file must not find the WAL that lies beside the real file of the same name. So the VFS is registered
-//! twice for each base, and the registration for private files sees an empty directory.
+//! A connection to a private file must not find the WAL that lies beside the real file of the same name. The VFS is
+//! therefore registered twice for each base, once for each form. The registration for private files reports that no
+//! file exists.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -25,11 +26,12 @@ use crate::db::SqlError;
 use crate::db::authorizer::Role;
 use crate::db::connection::Connection;
 
-/// Size in bytes from which a journal of a private file moves from memory to a temporary file. A connection has two journals: one for its
-/// transaction, and one for statements and savepoints.
+/// Size in bytes at which a journal of a private file moves from memory to a temporary file. A connection has two
+/// journals: one for its transaction, and one for statements and savepoints.
 const JOURNAL_MEMORY: c_int = 256 << 10;
 
-/// The layers, by the name of their base VFS and their path. SQLite only passes on a name when it opens a file.
+/// The layers, by the name of their base VFS and their path. A global map is needed because SQLite passes only the
+/// file's name to the VFS when it opens a file.
 type Layers = BTreeMap<(Vec<u8>, Vec<u8>), Weak<Layer>>;
 static LAYERS: Mutex<Layers> = Mutex::new(BTreeMap::new());
 
@@ -65,7 +67,8 @@ enum Content {
     Layer(Arc<Layer>, *const ffi::sqlite3_io_methods),
 }
 
-/// Opens a connection to `file`. SQLite knows it by the name `path`, but doesn't look there. `base` is the VFS of the node's disk.
+/// Opens a connection to `file`. `path` is only the name under which SQLite knows the file; nothing is opened there.
+/// `base` is the VFS of the node's disk.
 pub(in crate::db) fn open_private(
     file: Arc<Mutex<PrivateFile>>,
     path: &Path,
@@ -83,7 +86,7 @@ pub(in crate::db) fn for_layers(base: &str) -> &'static str {
     register(base, Form::Layers)
 }
 
-/// Lets the VFS [`for_layers`] open `path` as `layer`.
+/// Registers `layer`, so that the VFS of [`for_layers`] opens `path` as that layer.
 pub(in crate::db) fn announce_layer(base: &str, path: &Path, layer: &Arc<Layer>) {
     let mut layers = LAYERS.lock();
     layers.retain(|_, layer| layer.strong_count() > 0);
@@ -151,7 +154,8 @@ unsafe extern "C" fn delete(vfs: *mut ffi::sqlite3_vfs, name: *const c_char, syn
     // SAFETY: this calls the base's method with SQLite's own arguments. The same is true below.
     unsafe {
         if registration(vfs).form == Form::PrivateFiles {
-            // SQLite deletes a journal by name if that has moved to a file. The file has no name, and is gone already.
+            // SQLite deletes a journal by its name if the journal has moved from memory to a file. That temporary file
+            // has no name, and is already gone.
             return ffi::SQLITE_OK;
         }
         let base = base_of(vfs);
@@ -195,12 +199,12 @@ unsafe extern "C" fn full_pathname(
     ffi::SQLITE_OK
 }
 
-/// SQLite asks only the default VFS for randomness.
+/// Does nothing, because SQLite asks only the default VFS for randomness.
 unsafe extern "C" fn randomness(_: *mut ffi::sqlite3_vfs, _: c_int, _: *mut c_char) -> c_int {
     0
 }
 
-/// No connection waits for a lock.
+/// Does nothing, because no connection of this VFS waits for a lock.
 unsafe extern "C" fn sleep(_: *mut ffi::sqlite3_vfs, _: c_int) -> c_int {
     0
 }
@@ -235,7 +239,8 @@ unsafe extern "C" fn open(
             (Content::Layer(layer, (*file).pMethods), *(*file).pMethods)
         };
         let methods = ffi::sqlite3_io_methods {
-            // Version 3 maps the file into memory, which would show the holes of a layer.
+            // Version 3 would let SQLite map the file into memory, where it would see a layer's holes instead of the
+            // image's pages.
             iVersion: inherited.iVersion.min(2),
             xClose: Some(close),
             xRead: Some(read),
@@ -250,8 +255,8 @@ unsafe extern "C" fn open(
     }
 }
 
-/// Runs `private` or `layer`, depending on the form of `file`. `layer` also gets the methods of the base, which find their own table
-/// in the file meanwhile.
+/// Runs `private` or `layer`, depending on the form of `file`. `layer` also gets the methods of the base. During that
+/// call, the file's `pMethods` points to their original table again, because they expect to find it there.
 ///
 /// # Safety
 /// [`open`] has given `file` our methods, and no other thread uses it.
@@ -328,7 +333,7 @@ unsafe extern "C" fn truncate(file: *mut ffi::sqlite3_file, size: i64) -> c_int 
     }
 }
 
-/// Neither form of file outlives its process.
+/// Does nothing. Neither a private file nor a layer outlives its process, so neither has to be durable.
 unsafe extern "C" fn sync(_: *mut ffi::sqlite3_file, _: c_int) -> c_int {
     ffi::SQLITE_OK
 }
@@ -415,7 +420,7 @@ unsafe extern "C" fn file_control(file: *mut ffi::sqlite3_file, operation: c_int
     ffi::SQLITE_OK
 }
 
-/// With this, SQLite journals single pages instead of whole sectors.
+/// Reports powersafe overwrite, so that SQLite journals single pages instead of whole sectors.
 unsafe extern "C" fn device_characteristics(_: *mut ffi::sqlite3_file) -> c_int {
     ffi::SQLITE_IOCAP_POWERSAFE_OVERWRITE
 }

@@ -1,7 +1,7 @@
 //! The pages that SQLite has written to a private file.
 //!
-//! The first ones stay in memory, so a usual transaction needs no file. The others go to a sparse temporary file, each at the offset that
-//! it has in the database. One bit for each page says whether it is there.
+//! The first pages stay in memory, so a typical transaction needs no file. Further pages are spilled to a sparse
+//! temporary file, each at the offset that it has in the database. A bitmap records which pages are in that file.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,12 +14,12 @@ use crate::db::scratch::Scratch;
 use crate::db::temporary::TemporaryFile;
 use rqlite_base::world::File;
 
-/// Bytes of pages that stay in memory, if the node has that much for reads.
+/// Maximum size of the pages that stay in memory. Pages are spilled earlier if the node's memory for reads runs out.
 const MEMORY_BYTES: usize = 2 << 20;
 
 pub(super) struct WrittenPages {
     in_memory: BTreeMap<u32, Box<[u8]>>,
-    /// Memory for `in_memory`.
+    /// Accounts for the memory of `in_memory`.
     ledger: Ledger,
     scratch: Arc<Scratch>,
     spilled: Option<Spilled>,
@@ -75,8 +75,9 @@ impl WrittenPages {
             }
         };
         if !spilled.pages.contains(number) {
-            // The commit writes each page to the WAL, and a checkpoint then to the main file. A transaction that takes more than half of
-            // the free space now could never be committed, and would only take that space from other writes.
+            // The commit writes each page to the WAL, and a checkpoint then writes it again to the main file. A
+            // transaction that takes more than half of the free space now could therefore never be committed, and would
+            // only take that space from other writes.
             if !self.scratch.admits(page.len(), spilled.bytes) {
                 return Err(io::ErrorKind::StorageFull.into());
             }

@@ -36,13 +36,14 @@ impl DatabaseFile {
         Ok(Self { path: PathBuf::new(), layer: Some(Arc::new(Layer::new(image))) }.at(disk, path))
     }
 
-    /// Creates another layer over the image of this one, to which nothing was written.
+    /// Creates a second layer over the same image. Nothing may have been written to this layer, because its own pages
+    /// aren't copied.
     pub(crate) fn fork(&self, disk: &dyn Disk, path: PathBuf) -> io::Result<Self> {
         assert!(self.own_pages().is_some_and(|pages| pages.is_empty()), "only the pages of its image are forked");
         Self::over(self.layer.as_ref().expect("it has an image").image.clone(), disk, path)
     }
 
-    /// Returns the same file under the name that it has, or is about to get, by a rename.
+    /// Returns the same file under a new `path`, to which it has been renamed or is about to be.
     pub fn at(&self, disk: &dyn Disk, path: PathBuf) -> Self {
         if let Some(layer) = &self.layer {
             vfs::announce_layer(disk.sqlite_vfs(), &path, layer);
@@ -95,7 +96,7 @@ impl DatabaseFile {
     }
 }
 
-/// A disk whose VFS knows layers.
+/// A disk whose VFS can open layers.
 struct LayeredDisk {
     disk: Arc<dyn Disk>,
     vfs: &'static str,

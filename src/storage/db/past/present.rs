@@ -1,5 +1,6 @@
-//! The newest state of the database as an image, without a checkpoint. An open load allows none, and nobody should wait for one under the
-//! write lock.
+//! The newest state of the database as an image. It is built from a read snapshot, so it needs no checkpoint. That
+//! matters because no checkpoint is possible while a load is open, and because the holder of the write lock shouldn't
+//! have to wait for one.
 
 use std::io;
 use std::sync::Arc;

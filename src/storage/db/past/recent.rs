@@ -1,14 +1,17 @@
-//! The recent past: what checkpoints have overwritten in the main file, and the log segments that were purged since.
+//! The *recent past* lets a node read earlier states of its database. It consists of the pages that checkpoints have
+//! overwritten in the main file, and of the log segments that were purged since.
 //!
 //! ```text
 //! oldest point ─ run ─► point ─ run ─► point ─ run ─► the main file
 //! ```
 //!
-//! Before a checkpoint changes the main file, it saves the old content of these pages in a [run](super::run). So a page of an earlier
-//! checkpoint is in the first run since then that has it, or else still in the main file. Each run names the one before it, and
-//! `db.state` names the newest. Only an unbroken chain is used after a restart.
+//! Before a checkpoint overwrites pages of the main file, it saves their old content in a file called a
+//! [run](super::run). A *point* is an earlier checkpoint that can still be read. Each of its pages is in the first
+//! later run that has this page, or else is still unchanged in the main file. The runs form a chain: each run names the
+//! previous one, and `db.state` names the newest. After a restart, the chain is used only as far back as it is
+//! unbroken.
 //!
-//! Nothing here can stop a node: if a run can't be saved, the recent past begins anew.
+//! No error here stops the node. If a run can't be saved, the recent past is discarded and starts over.
 
 mod image;
 mod trim;
@@ -33,7 +36,8 @@ use crate::db::page_set::PageSet;
 use image::RecentImage;
 use rqlite_base::world::World;
 
-/// Tells from a replicated state which entry comes next, and when the last one was proposed, as time since 1970.
+/// Extracts two things from an encoded replicated state: the index of the next entry, and when the last entry was
+/// proposed, as time since 1970.
 pub type Describe = fn(&[u8]) -> (u64, Duration);
 
 /// The recent past of one node.
@@ -51,7 +55,7 @@ pub struct RecentPast {
 /// A checkpoint whose state can still be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Point {
-    /// Index of the first entry that it lacks.
+    /// Index of the first entry that the checkpoint doesn't contain.
     pub next: u64,
     /// When its last entry was proposed, as time since 1970.
     pub time: Duration,
@@ -59,7 +63,7 @@ pub struct Point {
 
 /// The pages that have changed since [`RecentPast::take_changes`] was called last.
 pub struct Changes {
-    /// Identifies that call, and this one.
+    /// Numbers that identify the previous call and this one.
     pub since: u64,
     pub until: u64,
     /// `None`: they aren't known.
@@ -71,14 +75,14 @@ pub(crate) struct Overwrite {
     /// Id of its run.
     pub id: u64,
     pub generation: u64,
-    /// The pages that it writes, and the number of pages that the file has then. `None`: it writes nothing.
+    /// The pages that the round writes, and the file's page count afterwards. `None`: it writes nothing.
     pub written: Option<(PageSet, u32)>,
 }
 
 /// The files of a database that the next generation has replaced.
 pub(crate) struct Replaced {
     pub main: PathBuf,
-    /// `None`: it had no complete checksums yet.
+    /// `None`: the file's checksums weren't complete yet.
     pub checksums: Option<PathBuf>,
 }
 
@@ -87,13 +91,14 @@ struct State {
     /// Oldest first. They are numbered from `first` on.
     runs: VecDeque<Kept>,
     first: u64,
-    /// No log leads from the runs before this one to the present. Only images that are open need them.
+    /// Number of the oldest run from which the log can be replayed up to the present. Earlier runs are only kept for
+    /// images that are already open.
     floor: u64,
-    /// How many open images begin with each run.
+    /// For each run's number, how many open images have it as their first run.
     images: BTreeMap<u64, usize>,
     /// Oldest first.
     segments: VecDeque<Segment>,
-    /// `None` if it could not be opened.
+    /// The main file. `None` if it could not be opened.
     main: Option<Main>,
     /// The replicated state of the main file. `None` while a checkpoint changes it.
     applied: Option<Bytes>,
@@ -116,7 +121,7 @@ struct Segment {
 
 struct Main {
     generation: u64,
-    /// Lends SQLite's descriptor (`main_file`).
+    /// Only used for SQLite's descriptor of the main file (`src/storage/db/main_file.rs`).
     connection: Connection,
     page_size: u32,
     /// As of the last checkpoint.
@@ -131,7 +136,8 @@ impl State {
 }
 
 impl RecentPast {
-    /// Opens the chain that ends with the run `newest`, and removes all other files of a node from `directory`.
+    /// Opens the chain that ends with the run `newest`. Removes the runs that aren't in that chain, and all scratch
+    /// files, from `directory`.
     pub(crate) fn open(world: &World, directory: PathBuf, keep: Duration, describe: Describe, newest: u64) -> Self {
         let past =
             Self { world: world.clone(), directory, keep, describe, saving: Mutex::new(()), state: Mutex::default() };
@@ -170,7 +176,7 @@ impl RecentPast {
         Point { next, time }
     }
 
-    /// Whether the operator wants a recent past. Without it, runs are saved only for images that are open.
+    /// Whether the operator has enabled the recent past. If not, runs are saved only while open images need them.
     pub fn is_kept(&self) -> bool {
         !self.keep.is_zero()
     }
@@ -191,8 +197,8 @@ impl RecentPast {
         fault::clear();
     }
 
-    /// Saves what `overwrite` is about to change in the main file, which `connection` has open. Returns false if that file was replaced
-    /// meanwhile. Then it must stay as it is.
+    /// Saves the pages that `overwrite` is about to change in the main file, which `connection` has open. Returns false
+    /// if that file has been replaced in the meantime; the checkpoint must not write to it then.
     pub(crate) fn save(&self, overwrite: &Overwrite, connection: &Connection) -> bool {
         let _saving = self.saving.lock();
         if self.state.lock().main.as_ref().is_some_and(|main| main.generation != overwrite.generation) {
@@ -209,7 +215,7 @@ impl RecentPast {
         let mut state = self.state.lock();
         let mut run = self.head(&state, overwrite.id)?;
         if let Some((mut pages, page_count)) = overwrite.written.clone() {
-            // The file may be truncated.
+            // If the checkpoint truncates the file, the pages that it cuts off have to be saved too.
             pages.extend(page_count.saturating_add(1)..=run.page_count);
             if let Some(changed) = &mut state.changed {
                 changed.extend(pages.iter());
@@ -237,7 +243,8 @@ impl RecentPast {
         run.write(&*self.world.disk, &self.directory, &MainFile::of(connection))
     }
 
-    /// Adds a run to the chain with `write`, unless it isn't wanted or takes too much space. Returns whether it did.
+    /// Writes a run with `write` and adds it to the chain, unless the run isn't needed or would take too much space.
+    /// Returns whether it was added.
     fn append(&self, run: Run, write: impl FnOnce(&Run) -> io::Result<()>) -> io::Result<bool> {
         if !self.make_room(&run) {
             return Ok(false);
@@ -250,7 +257,8 @@ impl RecentPast {
         Ok(true)
     }
 
-    /// Ends the recent past and all images, unless a run was `saved`.
+    /// Discards the recent past, unless the run was `saved`. With a gap in the chain no earlier state can be read, so
+    /// all open images become unreadable too.
     fn end_unless(&self, saved: io::Result<bool>) {
         if let Err(error) = &saved {
             tracing::warn!(
@@ -265,8 +273,11 @@ impl RecentPast {
         }
     }
 
-    /// Takes over the main file that the next generation has replaced. `id` is that of its run, and `continues` tells whether the log
-    /// leads from one to the other. Without the `old` file, the recent past ends. `next` announces the next generation.
+    /// Keeps the `old` main file, which the next generation has replaced, as the run `id`. If there is no `old` file,
+    /// the recent past is discarded.
+    ///
+    /// `continues` says whether replaying the log leads from the old generation to the new one. `next` is called at the
+    /// end, to announce the new generation.
     pub(crate) fn replaced(&self, id: u64, old: Option<Replaced>, continues: bool, next: impl FnOnce()) {
         let _saving = self.saving.lock();
         let head = self.head(&self.state.lock(), id);
@@ -293,7 +304,7 @@ impl RecentPast {
         next();
     }
 
-    /// Returns the points from which the log leads to the present, oldest first.
+    /// Returns the points from which the log can be replayed up to the present, oldest first.
     pub fn points(&self) -> Vec<Point> {
         self.numbered_points(&self.state.lock()).map(|(_, point)| point).collect()
     }
@@ -309,7 +320,8 @@ impl RecentPast {
     }
 
     fn is_expired(&self, kept: &Kept, now: Duration) -> bool {
-        // If the clock was put back, the run would otherwise stay that much longer.
+        // Use the absolute difference. Otherwise, if the clock was set back, the run would be kept longer by that
+        // amount.
         now.abs_diff(Duration::from_millis(kept.run.saved_ms)) >= self.keep
     }
 
@@ -328,8 +340,9 @@ impl RecentPast {
         Some((Arc::new(RecentImage::new(self.clone(), number, page_size, page_count)), applied))
     }
 
-    /// Fills `out` with what the main file has at `offset` just now. A checkpoint may be writing there, so the caller has to know what
-    /// it is looking for. Returns whether there is anything.
+    /// Fills `out` with the current bytes of the main file at `offset`. Returns whether they could be read. A
+    /// checkpoint may be writing there at the same time, so the caller has to verify that it got the content it
+    /// expected.
     pub fn peek(&self, out: &mut [u8], offset: u64) -> bool {
         let state = self.state.lock();
         let is_read =
@@ -340,7 +353,7 @@ impl RecentPast {
         is_read
     }
 
-    /// Returns which pages checkpoints have changed since the last call. None may be running.
+    /// Returns the pages that checkpoints have changed since the last call. No checkpoint may be running.
     pub fn take_changes(&self) -> Changes {
         let mut state = self.state.lock();
         let since = state.changes_taken;
@@ -348,7 +361,8 @@ impl RecentPast {
         Changes { since, until: since + 1, pages: state.changed.replace(PageSet::default()) }
     }
 
-    /// Takes over the log segment at `path`, which has these `entries` and is being purged. Returns false if it isn't wanted.
+    /// Moves the log segment at `path`, which has these `entries` and is being purged, into the recent past. Returns
+    /// false if no point needs the segment, or if it couldn't be moved.
     pub fn keep_segment(&self, path: &Path, entries: RangeInclusive<u64>, bytes: u64) -> bool {
         let is_wanted = self.points().first().is_some_and(|oldest| oldest.next <= *entries.end());
         let is_moved =

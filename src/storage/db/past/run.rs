@@ -1,10 +1,12 @@
-//! A run: the pages that one round of a checkpoint has overwritten, in the file `past/ID.run`.
+//! A *run* holds the old content of the pages that one round of a checkpoint has overwritten. It is stored in the file
+//! `past/ID.run`:
 //!
 //! ```text
 //! length of the head u32 | its CRC32C u32 | protobuf `Run` | page | its CRC32C u32 | page | …      (little-endian)
 //! ```
 //!
-//! Runs aren't synced, because that would slow down every checkpoint. What a power failure has damaged is found by the checksums.
+//! Runs aren't fsynced, because that would slow down every checkpoint. If a power failure damages a run, its checksums
+//! detect that.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -29,17 +31,17 @@ impl Run {
         directory.join(format!("{id:016x}.run"))
     }
 
-    /// Returns where the main file is that this run has instead of pages.
+    /// Returns the path of the replaced main file that a run with `is_whole` holds instead of single pages.
     pub(super) fn whole_path(&self, directory: &Path) -> PathBuf {
         directory.join(format!("{:016x}.sqlite", self.id))
     }
 
-    /// Returns where the checksums of that file are.
+    /// Returns the path of that main file's checksums.
     pub(super) fn checksums_path(&self, directory: &Path) -> PathBuf {
         directory.join(format!("{:016x}.sqlite-sums", self.id))
     }
 
-    /// Fills `out` with the pages from `first` on of that file.
+    /// Fills `out` with pages of the replaced main file, from the page `first` on, and verifies them.
     pub(super) fn read_whole(&self, disk: &dyn Disk, directory: &Path, first: u32, out: &mut [u8]) -> io::Result<()> {
         let path = self.whole_path(directory);
         if disk.open(&path, Open::Read)?.read_at(out, u64::from(first - 1) * u64::from(self.page_size))? < out.len() {
@@ -74,7 +76,8 @@ impl Run {
         for &number in &self.pages {
             if buffer.len() >= WRITE_BYTES {
                 file.write_at(&buffer, offset)?;
-                // Otherwise the system would write a large run all at once, and the log's syncs would wait for that.
+                // Start writing back now. Otherwise the operating system would flush a large run all at once, and the
+                // log's fsyncs would have to wait for that.
                 file.begin_write(offset, buffer.len() as u64);
                 offset += buffer.len() as u64;
                 buffer.clear();
@@ -88,7 +91,7 @@ impl Run {
         file.write_at(&buffer, offset)
     }
 
-    /// Reads the head of the run `id`. `None`: it isn't there, or not completely.
+    /// Reads the head of the run `id`. Returns `None` if the run is missing or incomplete.
     pub(super) fn open(disk: &dyn Disk, directory: &Path, id: u64) -> Option<Self> {
         let file = disk.open(&Self::path(directory, id), Open::Read).ok()?;
         let length = file.len().ok()?;

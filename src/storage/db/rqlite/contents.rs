@@ -1,7 +1,8 @@
-//! A summary of all tables of a database, by which two databases can be compared without having both at hand.
+//! A summary of all tables of a database. With summaries, two databases can be compared without both existing at the
+//! same time.
 //!
-//! Each column has a checksum of its own. So a comparison can say that only the times in one column differ, and everything else
-//! is equal.
+//! Each column has a checksum of its own. A comparison can therefore show, for example, that only a column of
+//! timestamps differs, and that everything else is equal.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +14,8 @@ use crate::db::connection::Connection;
 use crate::db::statement::Statement;
 use rqlite_base::sql::identifier_bytes;
 
-/// rqlite updates the statistics of the query planner on each node by itself, outside of its log. So they are left out.
+/// Selects the schema without the statistics of the query planner. rqlite updates those on each node separately,
+/// outside of its log, so a replay can't reproduce them.
 const SCHEMA: &[u8] = b"SELECT tbl_name, type = 'table' AND rootpage > 0, sql FROM main.sqlite_schema \
                         WHERE name NOT LIKE 'sqlite\\_stat%' ESCAPE '\\' ORDER BY type, name";
 
@@ -43,7 +45,7 @@ pub enum Difference {
         first: u64,
         second: u64,
     },
-    /// There are as many rows, but these columns have other values.
+    /// Both tables have the same number of rows, but these columns have different values.
     Columns(BTreeSet<String>),
 }
 
@@ -102,7 +104,8 @@ impl Table {
         }
         let select = [b"SELECT ", &list.join(&b',')[..], b" FROM main.", &name, b" NOT INDEXED"].concat();
         let mut rows = match prepare(connection, &select) {
-            // The order of its key needs a collation that only the application has. So no request can have changed the table.
+            // The table's key needs a collation that only the application has, so its rows can't be read. They can be
+            // skipped: without that collation, no request can have changed the table either.
             Err(error) if error.message.contains("collation") || error.message.contains("no query solution") => {
                 return Ok(());
             }

@@ -1,4 +1,4 @@
-//! The pages of the database in the open transaction, and how to read numbers in them.
+//! Reads and writes the pages of the database in the open transaction, and decodes the numbers in them.
 
 use std::collections::BTreeMap;
 
@@ -8,25 +8,29 @@ use crate::db::connection::Connection;
 use crate::db::fault::Fault;
 use crate::db::main_file;
 
-/// Offsets in the file's header: the number of pages, the first free page (their count follows), and the schema's version.
+/// Offsets in the file's header: the number of pages, the first trunk of the freelist (followed by the number of free
+/// pages), and the schema version.
 pub(crate) const PAGES: usize = 28;
 pub(crate) const FREE: usize = 32;
 pub(crate) const SCHEMA_VERSION: usize = 40;
-/// The largest root page, which is 0 except in auto-vacuum mode, and the number of unused bytes in each page.
+/// More offsets in the header: the largest root page, which is 0 except in auto-vacuum mode, and the number of reserved
+/// bytes in each page.
 const LARGEST_ROOT: usize = 52;
 const RESERVED: usize = 20;
 
 /// Why a part of a VACUUM has ended early.
 #[derive(Debug)]
 pub(crate) enum Stop {
-    /// The database is in auto-vacuum mode, or damaged. That is the same on every node.
+    /// The database can't be vacuumed in parts, because it is in auto-vacuum mode or damaged. Every node comes to the
+    /// same result.
     Unfit,
-    /// The part would do this harm, because of a bug or of damage that it hasn't noticed.
+    /// The proof has failed: the part would corrupt the database, because of a bug or of damage that it hasn't noticed.
+    /// The string says what is wrong.
     Disproved(&'static str),
     Fault(Fault),
 }
 
-/// The pages that were read or written. Those that were written have their earlier content.
+/// The pages that were read or written, by number. For a written page, the value is its original content.
 pub(crate) type Touched = BTreeMap<u32, Option<Vec<u8>>>;
 
 /// The database file.
@@ -37,11 +41,11 @@ pub(crate) struct File<'a> {
     pub page_size: usize,
     pub usable: usize,
     pub count: u32,
-    /// Number of the page that SQLite never uses.
+    /// Number of the lock-byte page, in which SQLite stores no data.
     pub locked: u32,
     pub is_changed: bool,
-    /// A part reads inner pages once for each leaf below them, and others a few times. More reads would mean that pages refer to each
-    /// other in a cycle.
+    /// Number of reads that are still allowed. A part reads an inner page once for each leaf below it, and other pages
+    /// a few times. Many more reads would mean that pages refer to each other in a cycle.
     reads_left: u64,
     touched: Touched,
 }
@@ -87,7 +91,8 @@ impl<'a> File<'a> {
         if size == 0 { Err(Stop::Unfit) } else { Ok(&self.buffer[..size]) }
     }
 
-    /// Writes a page that the proof doesn't look at. The list of free pages may be too long to keep a copy.
+    /// Writes a page without keeping its original content for the proof. This is for the freelist, which the proof
+    /// doesn't read, and which may be too long to keep in memory.
     pub(crate) fn write_untracked(&mut self, page: u32, content: &[u8]) -> Result<(), Stop> {
         self.is_changed = true;
         rusqlite::write_page(&self.connection.raw, page, content).map_err(fault)
@@ -107,7 +112,8 @@ impl<'a> File<'a> {
         std::mem::take(&mut self.touched)
     }
 
-    /// Runs `work` without the limit on reads, which must be reached at the same point in every version.
+    /// Runs `work` without counting its reads. Every version of the server must reach the limit on reads at the same
+    /// point, so the reads of checks such as the proof must not count.
     pub(crate) fn uncounted<T>(&mut self, work: impl FnOnce(&mut Self) -> T) -> T {
         let left = std::mem::replace(&mut self.reads_left, u64::MAX);
         let result = work(self);
@@ -121,14 +127,15 @@ impl<'a> File<'a> {
         self.count = count;
     }
 
-    /// Returns how many pages the file has without `free` ones.
+    /// Returns the number of pages that the file would have after removing `free` free pages.
     pub(crate) fn end_without(&self, free: u32) -> u32 {
         let used = self.count - u32::from(self.count >= self.locked);
         end_of(used.saturating_sub(free), self.locked)
     }
 }
 
-/// Returns the number of the last page if a file contains `used` pages and no free ones, but also the page `locked` if it is so long.
+/// Returns the number of the last page of a file that has `used` pages and no free ones. The lock-byte page `locked`
+/// adds one page if the file reaches that far.
 pub(crate) fn end_of(used: u32, locked: u32) -> u32 {
     used + u32::from(used >= locked)
 }
@@ -137,19 +144,19 @@ fn fault(error: impl Into<crate::db::SqlError>) -> Stop {
     Stop::Fault(Fault::of(error))
 }
 
-/// Reads a number of four bytes.
+/// Reads a big-endian number of four bytes.
 pub(crate) fn number(page: &[u8], at: usize) -> Result<u32, Stop> {
     let bytes = page.get(at..at.saturating_add(4)).ok_or(Stop::Unfit)?;
     Ok(u32::from_be_bytes(bytes.try_into().expect("four bytes")))
 }
 
-/// Reads a number of two bytes.
+/// Reads a big-endian number of two bytes.
 pub(crate) fn short(page: &[u8], at: usize) -> Result<usize, Stop> {
     let bytes = page.get(at..at.saturating_add(2)).ok_or(Stop::Unfit)?;
     Ok(usize::from(u16::from_be_bytes(bytes.try_into().expect("two bytes"))))
 }
 
-/// Reads a number of one to nine bytes. Also returns where it ends.
+/// Reads one of SQLite's varints, which have one to nine bytes. Also returns the offset after it.
 pub(crate) fn varint(page: &[u8], at: usize) -> Result<(u64, usize), Stop> {
     let mut value = 0;
     for n in 0..9 {

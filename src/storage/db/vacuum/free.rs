@@ -1,7 +1,10 @@
-//! The list of free pages. SQLite takes pages from its beginning, and adds others there.
+//! The freelist, SQLite's list of free pages. SQLite takes pages from the beginning of the list, and also adds freed
+//! pages there.
 //!
-//! The list is put in order each time: the lowest pages come first, so that other writes fill gaps instead of the end of the file. A
-//! *trunk* is a free page that names others. Each trunk names only those of its own range of pages, so few trunks change with each part.
+//! Each part of a VACUUM sorts the list, with the lowest pages first, so that other writes fill the gaps in the file
+//! instead of using pages at its end. The list is stored in *trunks*: free pages that hold the numbers of other free
+//! pages. The file is divided into ranges of pages, and each trunk lists only the free pages of its own range, so a
+//! part has to rewrite only a few trunks.
 
 use std::ops::Range;
 
@@ -9,12 +12,13 @@ use super::file::{FREE, File, PAGES, Stop, number, set};
 
 /// The free pages.
 pub(crate) struct FreePages {
-    /// A bit for each page of the file: a list of the numbers could take a hundred times as much memory.
+    /// One bit for each page of the file, set if the page is free. A list of page numbers could take a hundred times as
+    /// much memory.
     bits: Vec<u64>,
     count: u32,
     /// No page before this one is free.
     lowest: u32,
-    /// Number of pages in a range, and how the file names the free ones of each range.
+    /// Number of pages in a range, and the state of each range's trunk.
     range: u32,
     trunks: Vec<Trunk>,
 }
@@ -23,7 +27,8 @@ pub(crate) struct FreePages {
 enum Trunk {
     /// No page of the range is free.
     Missing,
-    /// The first free page names the others in their order, and this next trunk.
+    /// The trunk in the file is already sorted: it is the first free page of the range, and lists the others in
+    /// ascending order. The number is the next trunk to which it points.
     InOrder(u32),
     /// The trunk has to be written.
     Changed,
@@ -34,7 +39,7 @@ impl FreePages {
         let header = file.read(1)?;
         let mut trunk = number(&header, FREE)?;
         let count = number(&header, FREE + 4)?;
-        // SQLite itself uses no more slots of a trunk than this.
+        // A range has as many pages as SQLite itself puts into one trunk at most, plus the trunk.
         let range = (file.usable / 4 - 8) as u32 + 1;
         let trunks = vec![Trunk::Missing; (file.count / range) as usize + 1];
         let bits = vec![0; file.count as usize / 64 + 2];
@@ -59,7 +64,8 @@ impl FreePages {
         if free.count == count { Ok(free) } else { Err(Stop::Unfit) }
     }
 
-    /// Whether there is a free page before the end that the file will have. Otherwise, no page needs to move.
+    /// Whether there is a free page before the *final end*, which is where the file will end once all free pages are
+    /// removed. If not, no page needs to move.
     pub(crate) fn has_gaps(&mut self, file: &File<'_>) -> bool {
         if self.count > 0 {
             self.lowest = self.next(self.lowest).expect("there is a free page");
@@ -67,12 +73,12 @@ impl FreePages {
         self.count > 0 && self.lowest <= file.end_without(self.count)
     }
 
-    /// Whether `page` lies behind that end, and can move.
+    /// Whether `page` lies beyond the final end of the file, and there is a gap to move it to.
     pub(crate) fn can_move(&mut self, file: &File<'_>, page: u32) -> bool {
         file.end_without(self.count) < page && self.has_gaps(file)
     }
 
-    /// Returns the lowest free page, which is in use from now on.
+    /// Removes the lowest free page from the list, and returns it.
     pub(crate) fn take_lowest(&mut self) -> u32 {
         let page = self.next(self.lowest).expect("there is a free page");
         self.take(page);
@@ -86,13 +92,14 @@ impl FreePages {
         self.count -= 1;
     }
 
-    /// Adds a page. Its old content is overwritten, as SQLite does it with `secure_delete`.
+    /// Frees a page. Its old content is overwritten with zeros, as SQLite does under `secure_delete`.
     pub(crate) fn add(&mut self, file: &mut File<'_>, page: u32) -> Result<(), Stop> {
         self.note(file, page)?;
         file.write(page, &vec![0; file.page_size])
     }
 
-    /// Writes the list to the file, and cuts off the free pages at its end. Returns how many are left.
+    /// Truncates the free pages at the end of the file, and writes the list. Returns the number of free pages that
+    /// remain.
     pub(crate) fn save(mut self, file: &mut File<'_>) -> Result<u32, Stop> {
         let mut end = file.count;
         while end == file.locked || self.has(end) {
@@ -102,7 +109,7 @@ impl FreePages {
             end -= 1;
         }
         let mut next = 0_u32;
-        // Each trunk names the next one, so the last one comes first.
+        // Each trunk points to the next one, so they are written from the last to the first.
         for (range, state) in self.trunks.iter().enumerate().rev() {
             let first = range as u32 * self.range;
             let mut pages = self.all(first..first.saturating_add(self.range).min(end + 1));
@@ -148,7 +155,8 @@ impl FreePages {
         self.count
     }
 
-    /// The number may be any, as in a damaged tree.
+    /// Whether `page` is free. Any number is accepted, because a damaged tree may refer to a page beyond the end of the
+    /// file.
     pub(crate) fn has(&self, page: u32) -> bool {
         self.bits.get(page as usize / 64).is_some_and(|bits| bits >> (page % 64) & 1 == 1)
     }
@@ -164,7 +172,7 @@ impl FreePages {
 
     /// Returns the free pages in `range`, in ascending order.
     fn all(&self, range: Range<u32>) -> impl Iterator<Item = u32> {
-        // Not with `next`: behind the range, there may be no free page for a long way.
+        // This doesn't use `next`, which might scan far beyond the range before it finds a free page.
         let words = (range.start / 64..range.end.div_ceil(64)).filter(move |word| self.bits[*word as usize] != 0);
         let pages = words.flat_map(|word| (0..64).map(move |bit| word * 64 + bit));
         pages.filter(move |page| range.contains(page) && self.has(*page))

@@ -1,11 +1,12 @@
 //! A page of a b-tree, and the cells in it.
 //!
 //! ```text
-//! leaf:   header | cell pointers       | free space | cells              a cell is a row, or an entry of an index
-//! inner:  the same, and the right child in the header                    a cell is a child, and what divides it from the next one
+//! leaf:   header | cell pointers | free space | cells          a cell is a row, or an entry of an index
+//! inner:  the same, with the rightmost child in the header     a cell is a child's page number and a divider
 //! ```
 //!
-//! An entry that divides two children of an index is itself a part of the index.
+//! A *divider* separates a child from the next one. In a table it is a rowid. In an index it is an entry of the index,
+//! which isn't repeated in a leaf.
 
 use std::ops::Range;
 
@@ -20,7 +21,7 @@ const FILE_HEADER: usize = 100;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Kind {
     pub(crate) is_leaf: bool,
-    /// Otherwise it is an index, or a table `WITHOUT ROWID`.
+    /// If false, the b-tree is an index or a table `WITHOUT ROWID`.
     pub(crate) is_table: bool,
 }
 
@@ -54,7 +55,8 @@ impl Kind {
 /// A cell, as offsets in its page.
 pub(crate) struct Cell {
     pub range: Range<usize>,
-    /// Where the number of the first overflow page stands, if a part of the content is there.
+    /// If part of the payload is in overflow pages: the offset at which the number of the first overflow page is
+    /// stored.
     pub(crate) overflow: Option<usize>,
 }
 
@@ -65,7 +67,7 @@ pub(crate) struct Node {
     /// Number of cells.
     pub cells: usize,
     usable: usize,
-    /// Where the header is.
+    /// Offset of the b-tree header in the page.
     header: usize,
 }
 
@@ -107,7 +109,7 @@ impl Node {
         short(&self.bytes, self.header + self.kind.header() + 2 * n)
     }
 
-    /// The key of row `n` in a table: where it begins, and its value.
+    /// Returns the rowid in cell `n` of a table's page: the range of its bytes, and its value.
     pub(crate) fn key(&self, n: usize) -> Result<(Range<usize>, u64), Stop> {
         let start = self.start(n)?;
         let at = if self.kind.is_leaf { varint(&self.bytes, start)?.1 } else { start + 4 };
@@ -131,7 +133,8 @@ impl Node {
         if range.end <= self.usable { Ok(Cell { range, overflow }) } else { Err(Stop::Unfit) }
     }
 
-    /// Returns how many bytes of a content with `length` bytes are in the cell, and whether there are others.
+    /// Returns how many bytes of a payload of `length` bytes are stored in the cell, and whether the rest is in
+    /// overflow pages.
     ///
     /// Source: <https://sqlite.org/fileformat2.html#cell_payload_overflow_pages>.
     fn length_here(&self, length: u64) -> (usize, bool) {
@@ -145,18 +148,19 @@ impl Node {
         (if least + rest <= max { least + rest } else { least }, true)
     }
 
-    /// Returns what divides child `n` of an inner page from the next one: a key, or an entry of an index.
+    /// Returns the divider between child `n` of an inner page and the next child.
     pub(crate) fn divider(&self, n: usize) -> Result<&[u8], Stop> {
         let range = self.cell(n)?.range;
         Ok(&self.bytes[range.start + 4..range.end])
     }
 
-    /// Returns how many bytes the cells may take, together with two for each that say where it is.
+    /// Returns the number of bytes available for cells, including the two-byte pointer that each cell needs.
     pub(crate) fn capacity(&self) -> usize {
         self.usable - self.header - self.kind.header()
     }
 
-    /// Returns the content of this page as one of another kind with other cells. `None`: they don't fit.
+    /// Builds new content for this page, with the given `kind`, `cells` and `right` child. Returns `None` if the cells
+    /// don't fit.
     pub(crate) fn with<'a>(
         &self,
         kind: Kind,
@@ -169,7 +173,7 @@ impl Node {
         let mut top = self.usable;
         let mut count = 0_u16;
         for cell in cells {
-            // SQLite gives each cell four bytes at least, so that it can become free space.
+            // SQLite gives each cell at least four bytes, so that its space can later become a free block.
             top = top.checked_sub(cell.len().max(4))?;
             if top < pointer + 2 {
                 return None;

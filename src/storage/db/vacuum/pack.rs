@@ -1,15 +1,17 @@
-//! Puts the rows of neighbouring leaves into fewer ones, and does the same with the inner pages above them.
+//! Packs the rows of neighbouring leaves into fewer leaves, and does the same with the inner pages above them.
 //!
 //! ```text
 //!               [h]                            [f]
 //!              /   \                          /   \
-//!         [c]         [l]        ──►       [c]     [l]         two leaves fewer; if a root has a single child in the end, it
-//!        /   \       /   \                /  \     /  \        takes the place of this child
+//!         [c]         [l]        ──►       [c]     [l]
+//!        /   \       /   \                /  \     /  \
 //!      [a b][e .]  [j .][n o]          [a b][e ][h j][n o]
 //! ```
 //!
-//! The leaves may have different parents. So the pages to pack are a *window* on each level, up to the first page that is above
-//! all of these leaves. Each level is divided anew, from the leaves upwards, and tells the next one which pages it has now.
+//! The leaves may have different parents. The pages to pack therefore form a *window*: a range of neighbouring pages on
+//! each level, up to the first page that is above all of these leaves. The cells of each level are redistributed, from
+//! the leaves upwards, and each level passes its new list of pages to the level above. If the root is left with a
+//! single child, it takes over that child's content, and the tree becomes one level lower.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -26,14 +28,15 @@ const CELLS_MIN: usize = 2;
 
 /// Result of packing.
 pub(crate) struct Packed {
-    /// Number of leaves that are as full as possible. The one after them can still take rows of others.
+    /// Number of leaves that are as full as possible. The leaf after them can still take rows from the following
+    /// leaves.
     pub(crate) leaves: usize,
     /// Number of pages that have become free.
     pub(crate) saved: usize,
 }
 
-/// Packs up to `max` leaves of a b-tree, from the one on to which `path` leads. Afterwards, it leads to the first one of the new
-/// leaves.
+/// Packs up to `max` leaves of a b-tree, beginning with the leaf to which `path` leads. Afterwards, `path` leads to the
+/// first of the new leaves.
 pub(crate) fn pack(
     file: &mut File<'_>,
     free: &mut FreePages,
@@ -42,7 +45,8 @@ pub(crate) fn pack(
     max: usize,
 ) -> Result<Packed, Stop> {
     let window = Window::read(file, root, path, max)?;
-    // The last leaf of the tree is as full as it can be.
+    // The window's last leaf counts as full only if it is the last leaf of the tree. Otherwise it can still take rows
+    // from the following leaves.
     let full = |leaves: usize| if window.is_at_end() { leaves } else { leaves - 1 };
     let Some(plan) = window.plan(path)?.filter(Plan::is_worth_it) else {
         return Ok(Packed { leaves: full(window.leaves.len()), saved: 0 });
@@ -53,7 +57,7 @@ pub(crate) fn pack(
         let cells = page.cells.iter().map(|cell| &**cell);
         match template.with(page.kind, cells, page.right) {
             Some(content) => contents.push((*number, content)),
-            // The first page of the file has less room than others.
+            // This can happen for page 1, which has less room than other pages because of the file header.
             None => return Ok(Packed { leaves: full(window.leaves.len()), saved: 0 }),
         }
     }
@@ -68,7 +72,7 @@ struct Window {
     /// From the root to the parents of the leaves.
     levels: Vec<Level>,
     leaves: Vec<Node>,
-    /// For each leaf but the first one, the cell that divides it from the one before.
+    /// For each leaf but the first, the position of the divider between that leaf and the previous one.
     dividers: Vec<CellPosition>,
 }
 
@@ -82,7 +86,8 @@ struct CellPosition {
 
 struct Level {
     nodes: Vec<Node>,
-    /// Number of the first child in the first page that belongs to the window, and of the last one in the last page.
+    /// The children that belong to the window: from child `first` of the level's first page, to child `last` of its
+    /// last page.
     first: usize,
     last: usize,
 }
@@ -111,7 +116,7 @@ impl Window {
         let mut leaves = vec![read(page, true)?];
         let mut dividers = Vec::new();
         while leaves.len() < max {
-            // The path to the next leaf begins in the lowest page that has one more child.
+            // The path to the next leaf branches off at the lowest level whose page has another child.
             let Some(top) = levels.iter().rposition(|level| level.last < level.last_node().cells) else { break };
             let level = &mut levels[top];
             dividers.push(CellPosition { level: top, node: level.nodes.len() - 1, cell: level.last });
@@ -127,7 +132,7 @@ impl Window {
         Ok(Self { levels, leaves, dividers })
     }
 
-    /// Whether the last leaf is also that of the tree.
+    /// Whether the window's last leaf is the last leaf of the tree.
     fn is_at_end(&self) -> bool {
         self.levels.iter().all(|level| level.last == level.last_node().cells)
     }
@@ -135,9 +140,9 @@ impl Window {
     /// Decides which cells each page gets. `path` leads to the first leaf. `None`: the pages stay as they are.
     fn plan(&self, path: &[u32]) -> Result<Option<Plan<'_>>, Stop> {
         let Some((mut plan, mut below)) = self.plan_leaves()? else { return Ok(None) };
-        // The new path, from its end.
+        // The new path, in reverse order: from the leaf up to the root.
         let mut new_path = vec![0];
-        // Whether the page below has too few cells, unless it becomes the root.
+        // Whether the page on the level below has too few cells, which is only valid if that page becomes the root.
         let mut must_rise = false;
         for (depth, level) in self.levels.iter().enumerate().rev() {
             let node = &level.nodes[0];
@@ -145,7 +150,7 @@ impl Window {
             let all = below.within(level)?;
             let at = level.first + all.first;
             if all.dividers.is_empty() {
-                // A single child. It rises to the top, or nothing changes.
+                // This level has only a single child left. Either that child becomes the root, or the plan is given up.
                 if !is_root {
                     plan.free.extend(level.nodes.iter().map(|node| node.page));
                     (below, must_rise) = (Siblings { first: 0, ..all }, true);
@@ -163,7 +168,7 @@ impl Window {
             }
             let fits = all.dividers.iter().map(|divider| space(4 + divider.len())).sum::<usize>() <= node.capacity();
             if level.nodes.len() == 1 && fits && (is_root || all.dividers.len() >= CELLS_MIN) {
-                // The pages above don't notice anything.
+                // Everything fits into this one page, so the levels above don't change.
                 plan.pages.push((node.page, all.page(node.kind, 0..all.dividers.len())));
                 new_path.push(at as u32);
                 new_path.extend(path[..depth].iter().rev());
@@ -176,7 +181,8 @@ impl Window {
             must_rise = pages[0].len() < CELLS_MIN;
             let mut numbers: Vec<_> = level.nodes.iter().map(|node| node.page).collect();
             if numbers.len() < pages.len() {
-                // The entries of an index that divide its pages may have become longer.
+                // The level needs one more page than before. That can happen in an index, whose new dividers may be
+                // longer than the old ones.
                 let Some(number) = plan.free.pop() else { return Ok(None) };
                 numbers.push(number);
             }
@@ -196,7 +202,7 @@ impl Window {
         Ok(None)
     }
 
-    /// Divides the rows among the leaves.
+    /// Distributes the rows among as few leaves as possible.
     fn plan_leaves(&self) -> Result<Option<(Plan<'_>, Siblings<'_>)>, Stop> {
         let leaf = &self.leaves[0];
         let kind = leaf.kind;
@@ -204,7 +210,7 @@ impl Window {
         let mut before = Vec::new();
         for (n, leaf) in self.leaves.iter().enumerate() {
             if n > 0 && !kind.is_table {
-                // In an index, this is an entry like others.
+                // In an index, the divider between two leaves is an entry too, and is redistributed with the others.
                 let CellPosition { level, node, cell } = self.dividers[n - 1];
                 rows.push(self.levels[level].nodes[node].divider(cell)?);
             }
@@ -218,7 +224,7 @@ impl Window {
         let pages = divide(sizes, leaf.capacity(), 1, kind.is_table);
         let Some(pages) = pages.filter(|pages| pages.len() <= before.len()) else { return Ok(None) };
 
-        // The first leaves may be full already.
+        // The first leaves may be full already, and needn't be rewritten.
         let same = pages.iter().zip(&before).take_while(|(page, before)| page == before).count();
         let mut numbers: Vec<_> = self.leaves.iter().map(|leaf| leaf.page).collect();
         numbers[same..].sort_unstable();
@@ -232,7 +238,8 @@ impl Window {
             Page { kind, cells, right: None }
         };
         let written = numbers.iter().copied().zip(pages.iter().map(page)).skip(same).collect();
-        // The last leaf will take rows of the next ones, so its free space isn't lost.
+        // Space that becomes free in the last leaf counts as a gain, because the next window fills it with rows from
+        // the following leaves.
         let used = |page: Option<&Range<usize>>| {
             let rows = &rows[page.expect("there is a page").clone()];
             rows.iter().map(|row| space(row.len())).sum::<usize>() as isize
@@ -244,14 +251,14 @@ impl Window {
     }
 }
 
-/// What becomes of the pages.
+/// The pages to write and to free.
 struct Plan<'a> {
     /// The pages that are written, with their numbers.
     pages: Vec<(u32, Page<'a>)>,
     free: Vec<u32>,
     /// Number of leaves that are left.
     leaves: usize,
-    /// The path to the first one of them.
+    /// The path to the first of those leaves.
     path: Vec<u32>,
     /// Capacity of a leaf, and how many bytes more than before are free in the last one.
     capacity: usize,
@@ -275,16 +282,16 @@ struct Page<'a> {
     right: Option<u32>,
 }
 
-/// Neighbouring pages, and what divides them.
+/// Neighbouring pages of one level, and the dividers between them.
 struct Siblings<'a> {
     children: Vec<u32>,
     dividers: Vec<Cow<'a, [u8]>>,
-    /// Which of them is above the first leaf.
+    /// Index of the page among `children` that leads to the window's first leaf.
     first: usize,
 }
 
 impl<'a> Siblings<'a> {
-    /// Returns these pages together with all others that have the same parents.
+    /// Returns these pages together with the other children of their parents in `level`, which are outside the window.
     fn within(self, level: &'a Level) -> Result<Self, Stop> {
         let mut children = Vec::new();
         let mut dividers = Vec::new();
@@ -302,7 +309,7 @@ impl<'a> Siblings<'a> {
         Ok(Self { children, dividers, first: self.first })
     }
 
-    /// Returns an inner page with some of these pages as children. `cells` are the numbers of what divides them.
+    /// Builds an inner page with the dividers in the range `cells`, and with the children on both sides of them.
     fn page(&self, kind: Kind, cells: Range<usize>) -> Page<'a> {
         let right = Some(self.children[cells.end]);
         let cells = cells.map(|n| Cow::Owned([&self.children[n].to_be_bytes(), &*self.dividers[n]].concat())).collect();
@@ -310,21 +317,23 @@ impl<'a> Siblings<'a> {
     }
 }
 
-/// Returns the key of a table's row, as it stands in a leaf.
+/// Returns the bytes of the rowid in a cell of a table's leaf.
 fn key(row: &[u8]) -> Result<&[u8], Stop> {
     let (_, start) = varint(row, 0)?;
     let (_, end) = varint(row, start)?;
     Ok(&row[start..end])
 }
 
-/// Returns how much space a cell of `size` bytes takes. Two bytes say where it is, and it has four itself at least.
+/// Returns the space that a cell of `size` bytes takes in a page: at least four bytes, plus two for its pointer.
 fn space(size: usize) -> usize {
     size.max(4) + 2
 }
 
-/// Divides cells of these sizes into pages with `capacity` bytes each, which are as full as possible. Unless `keeps_all`, the
-/// cell between two pages is in neither. If there are several pages, each has `min_cells` cells or more. `None`: this isn't
-/// possible.
+/// Distributes cells of these `sizes` over pages of `capacity` bytes, and fills each page as far as possible. Returns
+/// the range of cells for each page, or `None` if that isn't possible.
+///
+/// Unless `keeps_all` is set, one cell between two pages is left out of both, because it becomes their divider in the
+/// parent. If there are several pages, each gets at least `min_cells` cells.
 fn divide(
     sizes: impl ExactSizeIterator<Item = usize>,
     capacity: usize,
@@ -349,7 +358,7 @@ fn divide(
     }
     pages.push(start..end);
     if let [.., before, last] = &mut pages[..] {
-        // The last page gets some cells of the one before.
+        // If the last page has too few cells, it takes some from the previous page.
         let missing = min_cells.saturating_sub(last.len());
         if before.len() < min_cells + missing {
             return None;

@@ -1,8 +1,9 @@
-//! Proves that packing and moving have left a b-tree's content as it was, before a part is committed.
+//! Proves, before a part is committed, that packing and moving haven't changed the content of a b-tree.
 //!
-//! All nodes would make the same mistake, so attestation can't find one. The proof shares no logic with `pack` and `walk`: it goes
-//! through the tree in key order, once as it was and once as it is, and compares what it meets. It enters only the pages that the
-//! part has read or written. Any other page stands for all that is below it.
+//! Attestation can't detect a bug in VACUUM, because all nodes would make the same mistake. The proof therefore shares
+//! no logic with `pack` and `walk`. It traverses the tree in key order twice, with the old pages and with the new ones,
+//! and compares digests of what it finds. It enters only the pages that the part has read or written. Any other page is
+//! represented by its number, which stands for the whole subtree below it.
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -23,8 +24,8 @@ impl Proof {
         Self { root, free: free.count() }
     }
 
-    /// Fails with [`Stop::Disproved`] unless the tree, which begins at `root` now, has the same content. It says nothing about a tree that
-    /// was damaged before.
+    /// Fails with [`Stop::Disproved`] unless the tree, whose root is now `root`, has the same content as before. If the
+    /// tree was already damaged before the part, nothing can be proved, and the check passes.
     pub(crate) fn check(self, file: &mut File<'_>, free: &FreePages, root: u32) -> Result<(), Stop> {
         let touched = file.take_touched();
         let mut summary = |root, is_before| match file.uncounted(|file| summarize(file, &touched, root, is_before)) {
@@ -40,7 +41,7 @@ impl Proof {
     }
 }
 
-/// What a b-tree contains, regardless of which pages hold it.
+/// An item of a b-tree's content, in a form that doesn't change when the part moves it to another page.
 #[derive(Hash)]
 enum Item<'a> {
     /// A row or an index entry, without the number of its overflow page.
@@ -58,7 +59,7 @@ enum Item<'a> {
 /// The result of going through a b-tree.
 struct Summary {
     digest: u64,
-    /// The pages that were met.
+    /// The pages that the traversal has reached.
     pages: BTreeSet<u32>,
 }
 
@@ -86,7 +87,7 @@ struct Traversal<'a, 'b> {
     is_before: bool,
     hasher: DefaultHasher,
     pages: BTreeSet<u32>,
-    /// It is known from the first leaf on, which every part reads.
+    /// The depth of the leaves. It is known once the first leaf is reached, which every part reads.
     leaf_depth: Option<usize>,
     /// In a table: the last rowid of a row or a divider, and the last divider.
     last_key: Option<i64>,
@@ -131,7 +132,7 @@ impl Traversal<'_, '_> {
         if node.kind.is_table {
             let (_, key) = node.key(n)?;
             let last = self.last_key.replace(key as i64);
-            // A divider may be the rowid before it.
+            // Rowids must ascend, except that a divider may equal the rowid before it.
             require(last < self.last_key || last == self.last_key && !node.kind.is_leaf)?;
             if !node.kind.is_leaf {
                 self.divider = Some(key);
@@ -172,7 +173,8 @@ mod tests {
 
     type Change = fn(&mut File<'_>, &mut FreePages, &mut Node) -> Result<(), Stop>;
 
-    /// Returns what the proof says after `change`, which gets the root of a table with some leaves. Each row has overflow pages.
+    /// Returns the result of the proof after `change`. `change` gets the root of a table that has several leaves, and
+    /// overflow pages for each row.
     fn proven(change: Change) -> Result<(), &'static str> {
         let directory = tempfile::tempdir().unwrap();
         let writer = open(&directory, "db", 512);

@@ -1,9 +1,10 @@
-//! Finds the tables and indexes in the schema, which is a table itself. Its root is page 1.
+//! Finds the root pages of the tables and indexes. They are listed in `sqlite_schema`, which is itself a table, with
+//! page 1 as its root.
 
 use super::file::{File, Stop, number, varint};
 use super::node::Node;
 
-/// Where the root page of a table or an index stands among the columns `type, name, tbl_name, rootpage, sql`.
+/// Position of the root page among the columns `type, name, tbl_name, rootpage, sql`.
 const ROOT_PAGE: usize = 3;
 
 /// A row of the schema with a root page.
@@ -14,13 +15,13 @@ pub(crate) struct Row {
 
 pub(crate) struct Root {
     pub(crate) page: u32,
-    /// Where each byte of this number stands: the page, and the offset in it. That can be an overflow page, because the names of the
-    /// table come before.
+    /// Where each byte of this number is stored: the page, and the offset in that page. The bytes can be in an overflow
+    /// page, because the names before them in the row can be long.
     bytes: Vec<(u32, usize)>,
 }
 
 impl Root {
-    /// Notes that the root has moved to `page`, which is a lower number and so needs no more bytes.
+    /// Stores `page` as the new root page. The number is lower than the old one, so it fits into the same bytes.
     pub(crate) fn set(&self, file: &mut File<'_>, page: u32) -> Result<(), Stop> {
         let number = u64::from(page).to_be_bytes();
         for (&(holder, at), byte) in self.bytes.iter().zip(&number[number.len() - self.bytes.len()..]) {
@@ -38,7 +39,7 @@ impl Root {
 pub(crate) fn find(file: &mut File<'_>, mut id: u64) -> Result<Option<Row>, Stop> {
     loop {
         let mut node = Node::read(file, 1)?;
-        // The largest id in the leaf, if others follow.
+        // The largest rowid that this leaf can hold, if other leaves follow.
         let mut last = None;
         while !node.kind.is_leaf {
             let mut child = node.cells;
@@ -112,7 +113,7 @@ fn root(file: &mut File<'_>, node: &Node, n: usize) -> Result<Option<Root>, Stop
     }
 }
 
-/// Returns the length of a value.
+/// Returns the length in bytes of a value with the serial type `kind`.
 ///
 /// Source: <https://sqlite.org/fileformat2.html#record_format>.
 fn length_of(kind: u64) -> u64 {

@@ -22,7 +22,7 @@ const SCHEMA: &str = "
     CREATE VIRTUAL TABLE f USING fts5(x);
     CREATE TABLE last(a UNIQUE);";
 
-/// Rows of all lengths in no order. `?` stands for the number of the first one.
+/// Inserts rows of many lengths in a scattered order. `?` stands for the number of the first row.
 const ROWS: &str = "
     CREATE TEMP TABLE n AS WITH RECURSIVE n(n) AS (SELECT ? UNION ALL SELECT n + 1 FROM n WHERE n < ? + 1499) SELECT n, n * 7919 % 100003 m,
         CASE WHEN n % 97 = 0 THEN printf('%.*c', n * 31 % 9000, 'x') ELSE printf('%.*c', n * 31 % 90, 'y') END s FROM n;
@@ -121,8 +121,9 @@ fn the_file_becomes_as_small_as_with_sqlite_s_own_vacuum() {
     }
 }
 
-/// All nodes must make the same file, also while some of them run an older version. So if this fails, what was changed needs a new
-/// format version (`docs/design/format-versions.md`), unless no release has a VACUUM in parts yet.
+/// All nodes must produce the same file, even while some of them run an older version. If this test fails, your change
+/// therefore needs a new format version (`docs/design/format-versions.md`), unless no release has a VACUUM in parts
+/// yet.
 #[test]
 fn parts_write_the_same_bytes_as_in_earlier_versions() {
     let directory = TempDir::new().unwrap();
@@ -154,7 +155,7 @@ fn checksum(writer: &Writer) -> u32 {
     })
 }
 
-/// More leaves than a part packs at once have the same inner page above them.
+/// One inner page has more leaves below it than a part packs at once.
 #[test]
 fn all_leaves_below_a_page_are_packed() {
     let directory = TempDir::new().unwrap();
@@ -218,7 +219,7 @@ fn a_damaged_file_is_left_alone_or_ends_the_vacuum() {
         for _ in 0..=below(4) {
             let number = 2 + below(count - 1);
             rusqlite::read_page(&writer.connection.raw, number, &mut page).unwrap();
-            // The beginning of a page says most about the rest.
+            // Prefer the page's header, where damage has the largest effect.
             let at = if below(2) == 0 { below(16) } else { below(512) };
             page[at as usize] = below(256) as u8;
             rusqlite::write_page(&writer.connection.raw, number, &page[..512]).unwrap();

@@ -1,6 +1,7 @@
-//! Goes through the b-trees, and packs and moves their pages.
+//! Walks through the b-trees, and packs and moves their pages.
 //!
-//! Only its parent, or its predecessor in a chain of overflow pages, refers to a page. So each page is moved from there.
+//! Each page has exactly one reference to it: in its parent, or in its predecessor in a chain of overflow pages. The
+//! walk therefore moves a page when it comes to that reference, and updates the reference at the same time.
 
 use super::file::{File, SCHEMA_VERSION, Stop, number, set};
 use super::free::FreePages;
@@ -10,8 +11,9 @@ use super::proof::Proof;
 use super::schema::{self, Row};
 use crate::command::{Vacuum, VacuumPlace};
 
-/// A long value is read from its beginning again until all of its pages have moved. So that this doesn't take a time that grows with the
-/// square of the length, one more page may move each time this many were read that need not move.
+/// Each part reads the overflow chain of a long value from its beginning again, until all pages of the chain have
+/// moved. With a fixed number of moves in each part, the total time would be quadratic in the length of the value. A
+/// part may therefore move one extra page each time it has read this many pages that needn't move.
 const PAGES_PER_EXTRA_MOVE: usize = 16;
 
 /// Minimum number of leaves that are packed together, however large the pages are.
@@ -24,11 +26,12 @@ pub(crate) struct Walk<'a, 'b> {
     /// Number of pages after which the part ends, and how many it has gone through.
     max: usize,
     done: usize,
-    /// Whether the part has got further than its beginning. Otherwise the next one would do the same again.
+    /// Whether the part has made any progress. It must not end before that, or the next part would repeat the same
+    /// work.
     has_advanced: bool,
-    /// How many pages may still be moved. With large values, there may be more than a part should write.
+    /// Number of pages that may still be moved. Without this limit, large values could make a part write too much.
     moves_left: usize,
-    /// Whether a page stays where it is for now, because of that. The next part begins here again.
+    /// Whether a page couldn't be moved because `moves_left` is used up. The next part begins at the same position.
     is_full: bool,
     packs: bool,
     moved_root: bool,
@@ -85,7 +88,7 @@ impl<'a, 'b> Walk<'a, 'b> {
         let page = self.moved(root.page)?;
         if page != root.page {
             root.set(self.file, page)?;
-            // This tells all connections to read the schema again.
+            // Raising the schema version makes all connections read the schema again.
             let mut header = self.file.read(1)?;
             let version = number(&header, SCHEMA_VERSION)?.wrapping_add(1);
             set(&mut header, SCHEMA_VERSION, &version.to_be_bytes())?;
@@ -98,7 +101,8 @@ impl<'a, 'b> Walk<'a, 'b> {
         Ok(page)
     }
 
-    /// Moves a page if it lies behind the end that the file will have. Returns its number.
+    /// Moves a page to the lowest free page, if it lies beyond the end that the file will have. Returns the page's
+    /// number afterwards.
     fn moved(&mut self, page: u32) -> Result<u32, Stop> {
         if !self.free.can_move(self.file, page) {
             return Ok(page);
@@ -115,10 +119,11 @@ impl<'a, 'b> Walk<'a, 'b> {
         Ok(to)
     }
 
-    /// Goes on with a b-tree from `path` on. Returns whether it has come to the end.
+    /// Continues the walk through a b-tree at `path`. Returns whether it has reached the end of the tree.
     fn tree(&mut self, root: u32, path: &mut Vec<u32>) -> Result<bool, Stop> {
         self.adjust(path, root)?;
-        // Number of leaves that needn't be packed any more. That includes one that is partly done.
+        // Number of leaves, from the current one on, that needn't be packed any more. A leaf whose rows are partly done
+        // counts as packed.
         let mut packed = usize::from(path.last() > Some(&0));
         while !self.is_over() {
             let Some(leaf) = self.leaf(root, path)? else { return Ok(true) };
@@ -128,7 +133,7 @@ impl<'a, 'b> Walk<'a, 'b> {
             if self.packs && packed == 0 && path.len() > 1 {
                 let left = self.max.saturating_sub(self.done);
                 if self.has_advanced && left < self.max / 2 {
-                    // With more leaves at once, the next part can save more.
+                    // Leave the packing to the next part, which can pack more leaves at once, and so save more pages.
                     return Ok(false);
                 }
                 let result = pack(self.file, &mut self.free, root, path, left.max(2))?;
@@ -149,7 +154,8 @@ impl<'a, 'b> Walk<'a, 'b> {
         Ok(false)
     }
 
-    /// Makes `path` as long as the tree is high. If that has changed meanwhile, then at the root.
+    /// Makes `path` as long as the tree is high. Other writes may have changed the height since the last part. A b-tree
+    /// grows and shrinks at its root, so levels are added or removed at the beginning of `path`.
     fn adjust(&mut self, path: &mut Vec<u32>, root: u32) -> Result<(), Stop> {
         let mut node = Node::read(self.file, root)?;
         let mut levels = 1;
@@ -164,8 +170,8 @@ impl<'a, 'b> Walk<'a, 'b> {
         Ok(())
     }
 
-    /// Goes down to the leaf to which `path` leads, and moves the pages on the way. If a page has no such child, `path` goes on behind
-    /// this page. `None`: the tree ends there.
+    /// Descends to the leaf to which `path` leads, and moves the pages on the way. If `path` names a child that a page
+    /// doesn't have, `path` advances to the next page. Returns `None` at the end of the tree.
     fn leaf(&mut self, root: u32, path: &mut [u32]) -> Result<Option<Node>, Stop> {
         let mut node = Node::read(self.file, root)?;
         let mut level = 0;
@@ -179,7 +185,8 @@ impl<'a, 'b> Walk<'a, 'b> {
             }
             let n = path[level] as usize;
             if n < node.children() {
-                // An entry of an index that stands in an inner page is handled before the child on its left.
+                // An index entry in an inner page can have overflow pages too. They are moved when the walk first
+                // enters the child on the entry's left.
                 if n < node.cells && path[level + 1..].iter().all(|n| *n == 0) && self.free.has_gaps(self.file) {
                     self.move_chain_of(&mut node, n)?;
                 }
@@ -204,7 +211,8 @@ impl<'a, 'b> Walk<'a, 'b> {
         Node::read(self.file, to)
     }
 
-    /// Moves the overflow pages of a leaf's rows, from the row `next` on. Returns whether it has come to the end.
+    /// Moves the overflow pages of a leaf's rows, from the row `next` on. Returns whether it has reached the end of the
+    /// leaf.
     fn rows(&mut self, mut leaf: Node, next: &mut u32) -> Result<bool, Stop> {
         let before = self.done;
         // If no page needs to move, the many pages of a large value needn't be read.
@@ -236,7 +244,7 @@ impl<'a, 'b> Walk<'a, 'b> {
         self.move_chain(to)
     }
 
-    /// Moves the overflow pages behind `page`. Each begins with the number of the next one.
+    /// Moves the overflow pages that follow `page` in its chain. Each of them begins with the number of the next one.
     fn move_chain(&mut self, mut page: u32) -> Result<(), Stop> {
         let mut passed = 0;
         while !self.is_full && self.free.has_gaps(self.file) {

@@ -12,7 +12,8 @@ use crate::db::page_set::PageSet;
 
 const ENDED: &str = "this node has given up that state, because disk space is short or its disk has failed";
 
-/// Keeps the runs that it needs, as long as the disk has space for them.
+/// An image of an earlier checkpoint. While it is open, the runs that it needs are kept, as long as the disk has space
+/// for them.
 pub(super) struct RecentImage {
     past: Arc<RecentPast>,
     /// Number of the first run after this state.
@@ -22,7 +23,7 @@ pub(super) struct RecentImage {
     since: Mutex<Since>,
 }
 
-/// What the runs since the state have, so that most reads needn't search them.
+/// The set of pages in all runs after the image's state. Most reads are of other pages, and needn't search the runs.
 struct Since {
     pages: PageSet,
     /// Number of the first run that isn't in `pages`.
@@ -35,7 +36,8 @@ impl RecentImage {
         Self { past, first, page_size, page_count, since: Mutex::new(Since { pages: PageSet::default(), next: first }) }
     }
 
-    /// Brings `since` up to date. Returns the run that has the whole main file, if that was replaced.
+    /// Adds the pages of new runs to `since`. If the main file has been replaced, stops at the run that holds the whole
+    /// old file, and returns that run.
     fn follow<'a>(&self, state: &'a State, since: &mut Since) -> io::Result<Option<&'a Kept>> {
         if self.first < state.first {
             return Err(io::Error::other(ENDED));
@@ -93,11 +95,13 @@ impl Image for RecentImage {
     }
 
     fn read(&self, first: u32, out: &mut [u8]) -> io::Result<()> {
-        // A checkpoint overwrites pages only after it has added their run, which needs this lock.
+        // Holding this lock makes it safe to read the main file: a checkpoint overwrites pages only after it has added
+        // their run, for which it needs the lock.
         let mut state = self.past.state.lock();
         let read = self.read_in(&state, first, out);
         if read.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::InvalidData) {
-            // The next request gets the state from elsewhere, or is told where the recent past begins.
+            // A run is damaged, so stop offering this point and all earlier ones. The next request gets the state from
+            // another source, or is told where the recent past begins.
             state.floor = state.floor.max(self.first + 1);
         }
         read

@@ -1,19 +1,21 @@
-//! Decides how much of the recent past stays. The oldest runs go first, and with them the log segments that only they need.
+//! Decides how much of the recent past is kept. The oldest runs are removed first, together with the log segments that
+//! only they need.
 
 use super::{Kept, RecentPast, Run, State};
 use crate::db::pin::COPY_FREE_MIN;
 
-/// The recent past takes at most this part of the space that would be free without it.
+/// The recent past takes at most 1/`SHARE` of the disk space that would be free without it.
 const SHARE: u64 = 20;
 
-/// Limits that keep the memory for it small: 4 bytes for each page, and about 1 KiB for each run.
+/// Limits that keep the memory of the recent past small. It needs 4 bytes for each page, and about 1 KiB for each run.
 const PAGES_MAX: usize = 1 << 20;
 const RUNS_MAX: usize = 4096;
 
-/// What an open image needs may take half of that space, and exceed those limits by this factor.
+/// While an open image needs the oldest run, the recent past may exceed [`PAGES_MAX`] and [`RUNS_MAX`] by this factor,
+/// and may take half of the free space.
 const IMAGE_FACTOR: usize = 2;
 
-/// What runs and log segments take.
+/// The resources that runs and log segments use, or a limit on them.
 #[derive(Clone, Copy, Default)]
 struct Usage {
     bytes: u64,
@@ -44,7 +46,7 @@ impl RecentPast {
         self.shrink(None, self.is_kept());
     }
 
-    /// Removes all that no open image needs, because others need the space.
+    /// Removes everything that no open image needs. Called when the disk space is needed for something else.
     pub fn give_up(&self) {
         self.shrink(None, false);
     }
@@ -90,7 +92,7 @@ impl RecentPast {
             state.first += 1;
             runs.push(run);
         };
-        // Removing a large file takes long.
+        // Release the lock first, because removing a large file takes long.
         drop(state);
         runs.iter().for_each(|run| self.remove_run(run));
         // What can't be removed now is removed after the next start.
@@ -98,7 +100,7 @@ impl RecentPast {
         fits
     }
 
-    /// Removes all runs, and ends all images.
+    /// Removes all runs. All open images become unreadable.
     pub(crate) fn clear(&self) {
         let runs = {
             let mut state = self.state.lock();

@@ -1,6 +1,6 @@
-//! Compares random databases that are vacuumed in parts with twins to which the same is written, and which nobody vacuums.
+//! Compares random databases that are vacuumed in parts with twins that get the same writes, but aren't vacuumed.
 //!
-//! Small pages and long keys make b-trees with many levels of few rows. So each case takes some milliseconds.
+//! Small pages and long keys give b-trees many levels even with few rows, so each case takes only some milliseconds.
 
 #![allow(clippy::disallowed_methods)]
 
@@ -42,8 +42,8 @@ const VIRTUAL: &str = "
     CREATE VIRTUAL TABLE g USING rtree(id, low, high);
     CREATE VIRTUAL TABLE h USING fts4(x);";
 
-/// `#a` stands for a number, `#n` for a number of rows, and `#d` for a digit. `#k` and `#p` are texts of different lengths. They
-/// differ at the beginning or at the end.
+/// `#a` stands for a number, `#n` for a number of rows, and `#d` for a digit. `#k` and `#p` are strings of varying
+/// lengths. The values of `#k` differ from each other at the beginning, and those of `#p` at the end.
 const WRITES: &[&str] = &[
     "INSERT OR REPLACE INTO t(id, a, b) SELECT (n * 7919 + #a) % 5003, #k, n FROM numbers WHERE n < #n",
     "INSERT INTO t(a, b) SELECT #p, #a FROM numbers WHERE n < #n",
@@ -94,7 +94,7 @@ const TOUCHES: &[&str] = &[
 #[derive(Clone, Copy, Debug)]
 struct Shape {
     page_size: usize,
-    /// Number of bytes of each page that SQLite leaves to others.
+    /// Number of reserved bytes at the end of each page, which SQLite doesn't use.
     reserved: u8,
     /// Number of pages that SQLite keeps in memory.
     cache: u32,
@@ -113,18 +113,18 @@ struct Numbers {
 #[derive(Clone, Debug)]
 enum Step {
     Write(&'static str, Numbers),
-    /// Runs this many parts of a VACUUM. If it touches rows, others write between the parts.
+    /// Runs up to `parts` parts of a VACUUM. If `touches` is set, a small write runs after each part.
     Vacuum {
         parts: usize,
         bytes: u32,
         packs: bool,
         touches: bool,
     },
-    /// Opens a reader of the current state. It closes with the next one.
+    /// Opens a reader of the current state, and closes the previous reader.
     Read,
     Checkpoint,
     Reopen,
-    /// Changes some bytes, each named by its page and its offset, begins a VACUUM, and undoes everything.
+    /// Overwrites some bytes, each given by its page and offset, runs parts of a VACUUM, and rolls everything back.
     Damage(Vec<(u32, u32, u8)>, u32),
 }
 
@@ -143,7 +143,7 @@ fn step() -> impl Strategy<Value = Step> {
     let numbers = (0..5000u32, select(&[1, 20, 100, 400][..]), select(&[1, 15, 60, 120, 500, 3000][..]));
     let numbers = numbers.prop_map(|(a, rows, length)| Numbers { a, rows, length });
     let parts = (1..40usize, select(&[1, 1, 8 << 10, 1 << 20][..]), any::<(bool, bool)>());
-    // The beginning of a page says most about the rest.
+    // Prefer the page's header, where damage has the largest effect.
     let byte = (any::<u32>(), prop_oneof![0..16u32, any::<u32>()], any::<u8>());
     prop_oneof![
         12 => (select(WRITES), numbers).prop_map(|(sql, numbers)| Step::Write(sql, numbers)),
@@ -197,7 +197,7 @@ impl Database {
         self.writer().connection().inspect(look)
     }
 
-    /// Runs a statement as a client's. Returns SQLite's counters, which also show whether it has failed.
+    /// Runs a statement as a client's request would. Returns SQLite's counters, which also show whether it has failed.
     fn run(&mut self, sql: &str) -> [i64; 2] {
         testing::execute(self.writer(), &[sql], false).expect("nothing was undone").counts
     }
@@ -207,7 +207,7 @@ impl Database {
     }
 }
 
-/// Returns a database file without tables. SQLite itself wouldn't reserve bytes.
+/// Returns a database file without tables. It is built by hand, because SQLite itself wouldn't reserve bytes.
 fn empty(Shape { page_size, reserved, .. }: Shape) -> Vec<u8> {
     let mut page = vec![0; page_size];
     page[..16].copy_from_slice(b"SQLite format 3\0");
@@ -325,19 +325,19 @@ fn compare(shape: Shape, steps: &[Step]) {
     vacuumed.open();
     vacuumed.inspect(|raw| check(raw, &want));
     twin.inspect(|raw| raw.execute_batch("VACUUM").unwrap());
-    // In so small a database, a few pages that are half full count much.
+    // The tolerance is large, because in so small a database a few half-full pages make a big difference.
     let least = twin.pages();
     assert!(pages <= least + least / 4 + 10, "{pages} pages, and {least} after SQLite's own VACUUM");
 }
 
-/// Runs parts of a VACUUM in a damaged database. It may refuse that or do anything, but it must come to an end.
+/// Runs parts of a VACUUM in a damaged database. The VACUUM may refuse, or produce any result, but it must terminate.
 fn vacuum_damaged(writer: &mut Writer, damage: &[(u32, u32, u8)], bytes: u32) {
     writer.internal("BEGIN IMMEDIATE").unwrap();
     let count: u32 =
         writer.connection().inspect(|raw| raw.query_row("PRAGMA page_count", [], |row| row.get(0)).unwrap());
     let mut page = Box::new([0; rusqlite::PAGE_BYTES_MAX]);
     for (number, at, value) in damage {
-        // The first page stays as it is up to the list of free pages, or SQLite would refuse the whole file.
+        // Don't damage the file header before the fields of the freelist, or SQLite would refuse the whole file.
         let (number, first) = (1 + number % count, if number % count == 0 { 32 } else { 0 });
         if number != rusqlite::locked_page(&writer.connection.raw) {
             let size = rusqlite::read_page(&writer.connection.raw, number, &mut page).unwrap();
@@ -354,7 +354,7 @@ fn vacuum_damaged(writer: &mut Writer, damage: &[(u32, u32, u8)], bytes: u32) {
     writer.internal("ROLLBACK").unwrap();
 }
 
-/// Checks that a reader still sees its old state, and also the new one after that.
+/// Checks that a reader still sees its old state, and that it can read the new state once its transaction has ended.
 fn close(reader: Option<(Connection, Content)>) {
     let Some((reader, want)) = reader else { return };
     reader.inspect(|raw| {
@@ -393,7 +393,8 @@ fn parts_change_no_row() {
     run(shape(OTHERS, true), 20);
 }
 
-/// SQLite locks the same bytes of all files. So this test has a process of its own, in which they are nearer to the beginning.
+/// The test moves the lock-byte page closer to the beginning of the file. That setting applies to all files of a
+/// process, so the test runs in a process of its own.
 #[test]
 fn the_locked_page_stays_empty() {
     const IS_CHILD: &str = "RQLITE_TEST_LOCKED_PAGE";
