@@ -1,4 +1,4 @@
-//! `cargo xtask bench`: builds the server and the benchmarks (`xtask/bench`), and runs these.
+//! `cargo xtask bench`: builds the server and the benchmarks (`xtask/bench`), and runs the benchmarks.
 
 use std::env;
 

@@ -1,5 +1,5 @@
-//! Shares compiled dependencies with other checkouts and with CI. The script `.ci/cache` does the work, because `.ci/run` needs it
-//! before this program is built.
+//! Shares compiled dependencies with other checkouts and with CI, through a cache. The work is done by the script
+//! `.ci/cache`, because `.ci/run` needs the cache before xtask itself is built.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -11,11 +11,11 @@ pub fn target() -> PathBuf {
     Path::new(ROOT).join(std::env::var_os("CARGO_TARGET_DIR").unwrap_or("target".into()))
 }
 
-/// Runs `build`, which builds in the directory `target`. A new directory first gets the cached dependencies, and afterwards the cache gets
-/// those that it lacks.
+/// Runs `build`, which builds in the directory `target`. If that directory is new, the cached dependencies are first
+/// copied into it. After the build, the dependencies that the cache lacks are saved to the cache.
 pub fn around<T>(target: &Path, build: impl FnOnce() -> T) -> T {
     let run = |verb: &str| {
-        // Without the cache, a build only takes longer.
+        // A failure is only a warning: without the cache, the build takes longer but still works.
         if let Err(error) =
             run_to(&format!("{verb} the cache of dependencies"), script(verb).arg(target).current_dir(ROOT))
         {
@@ -42,7 +42,8 @@ mod tests {
     use super::*;
     use crate::step::plain_cargo;
 
-    /// Makes a checkout of a program that prints `text`. Its files are old, as after unpacking an archive.
+    /// Creates a checkout of a program that prints `text`. Its files have old modification times, as after unpacking an
+    /// archive.
     fn checkout(directory: &Path, text: &str) -> PathBuf {
         let manifest = "[package]\nname = \"program\"\nedition = \"2024\"\n[dependencies]\nitoa = \"1\"\n[workspace]\n";
         let source = format!("fn main() {{ print!(\"{text} {{}}\", itoa::Buffer::new().format(7)) }}");
@@ -84,7 +85,8 @@ mod tests {
         };
         assert_eq!(run_with_cache(&first), ("first 7".into(), true));
         assert_eq!(run_with_cache(&second), ("second 7".into(), false));
-        // This is the mistake that the cache must not make.
+        // If two checkouts share a whole target directory, cargo runs the first checkout's code for the second. The
+        // cache must avoid this mistake.
         assert_eq!(run(&second, &first.join("target")).0, "first 7");
     }
 }

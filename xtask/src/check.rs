@@ -1,4 +1,5 @@
-//! `cargo xtask check`: what CI checks, but quicker. Run it before a commit. It writes nothing but build output.
+//! `cargo xtask check`: a quicker version of the checks of CI. Run it before a commit. It writes nothing but build
+//! output.
 
 use crate::step::cargo;
 use crate::{cache, test};

@@ -1,14 +1,17 @@
-//! `cargo xtask ci`: runs the checks that take too long for every change. They are divided into slices.
+//! `cargo xtask ci`: runs the checks that take too long to run for every change.
+//!
+//! The checks are divided into *slices*: named groups of steps that can run on their own (`xtask/src/ci/slices.rs`). A
+//! *random step* tries random inputs or seeds for a given time, rather than doing a fixed amount of work.
 //!
 //! ```text
 //! cargo xtask ci                 lists the slices, and when each one last passed
-//! cargo xtask ci SLICE...        runs these
-//! cargo xtask ci --oldest        runs the one that is most due
-//! cargo xtask ci --all           runs all
-//!                --minutes N     the time for the random steps of each slice
+//! cargo xtask ci SLICE...        runs the named slices
+//! cargo xtask ci --oldest        runs the slice that has gone longest without passing
+//! cargo xtask ci --all           runs all slices
+//!                --minutes N     the total time for the random steps of each slice
 //! ```
 //!
-//! A step that fails doesn't keep the next one from running, and neither does a slice.
+//! After a step or a slice has failed, the remaining steps and slices still run.
 
 mod own_code;
 mod record;
@@ -84,7 +87,7 @@ fn run_slice(slice: &Slice, minutes: Option<f64>) -> anyhow::Result<()> {
         eprintln!("── {} is not recorded: there were uncommitted changes when it began", slice.name);
         return Ok(());
     };
-    // Another slice may have passed in the meantime.
+    // Read the record again, because another process may have added a pass while this slice ran.
     let mut record = Record::read()?;
     record.add(Pass { slice: slice.name.into(), commit, day: record::today()?, minutes });
     record.write()

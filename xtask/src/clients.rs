@@ -1,5 +1,5 @@
-//! `cargo xtask clients`: puts other people's client libraries, frameworks and validators into `target`, for the tests of the slice
-//! `clients`. The runtimes of their languages are installed in the system.
+//! `cargo xtask clients`: installs third-party client libraries, frameworks and validators into `target`, for the tests
+//! of the slice `clients`. The language runtimes are installed system-wide.
 
 use std::fs;
 use std::process::Command;
@@ -19,7 +19,8 @@ const INSTALLERS: [Installer; 5] = [
 
 const SOURCE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../fixtures/clients");
 
-/// Clients of rqlite and libSQL, writers of tables, a validator of Kubernetes manifests, and an OpenAPI fuzzer.
+/// Clients of rqlite and libSQL, libraries that write table files, a validator of Kubernetes manifests, and an OpenAPI
+/// fuzzer.
 const FROM_PYPI: [&str; 9] = [
     "sqlalchemy-rqlite==2.0",
     "pyrqlite==2.2.3",
@@ -84,7 +85,7 @@ fn install_go() -> anyhow::Result<()> {
 fn install_js() -> anyhow::Result<()> {
     let directory = format!("{TARGET}/clients/js");
     install_from_npm(&directory, &FROM_NPM)?;
-    // The program finds its libraries only from there.
+    // Node.js finds the installed libraries only if the script is in the same directory.
     fs::copy(format!("{SOURCE}/libsql/shop.mjs"), format!("{directory}/shop.mjs")).context("cannot copy a client")?;
     Ok(())
 }
@@ -99,7 +100,7 @@ pub fn install_frameworks() -> anyhow::Result<()> {
 
     let directory = format!("{TARGET}/frameworks/js");
     install_from_npm(&directory, &FRAMEWORKS_FROM_NPM)?;
-    // The programs find their libraries only from there.
+    // Node.js finds the installed libraries only if the scripts are in the same directory.
     let mut copy = Command::new("cp");
     copy.args(["-R", "counters.mjs", "drizzle", "applications", &directory])
         .current_dir(format!("{SOURCE}/frameworks"));

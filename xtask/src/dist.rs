@@ -13,13 +13,13 @@ use crate::packages::{install, install_from_pypi, is_installed};
 use crate::step::{ROOT, cargo, output, run_to};
 use crate::tool;
 
-/// Where everything goes.
+/// The output directory.
 const DIRECTORY: &str = "target/dist";
 
 /// The oldest C library that the programs run with: that of Debian 10 and RHEL 8.
 const GLIBC: &str = "2.28";
 
-/// The linker for that library, and its Python environment.
+/// Zig, which links against that version of glibc, and the Python environment into which Zig is installed.
 const ZIG: &str = "ziglang==0.15.2";
 const ENVIRONMENT: &str = "target/zig";
 
@@ -30,7 +30,7 @@ const CARGO_PROFILE: &str = "packages";
 const DEB: &str = "3.8.0";
 const ZIGBUILD: &str = "0.25.0";
 
-/// Programs that make the Debian package and test it, and their packages.
+/// The tools that build the Debian package and those that test it, each with the Debian package that provides it.
 const BUILD_TOOLS: [(&str, &str); 2] = [("dpkg-shlibdeps", "dpkg-dev"), ("xz", "xz-utils")];
 const TEST_TOOLS: [(&str, &str); 4] =
     [("systemctl", "systemd"), ("ps", "procps"), ("ip", "iproute2"), ("curl", "curl")];
@@ -47,7 +47,7 @@ pub fn run(arguments: &[String]) -> anyhow::Result<()> {
     };
     let test_tools: &[_] = if is_tested { &TEST_TOOLS } else { &[] };
     install_tools(&[&BUILD_TOOLS, test_tools].concat())?;
-    // These two use the libraries of `cargo build --release`.
+    // Built with the release profile, these two packages reuse the libraries that `cargo build --release` has compiled.
     cargo(&["build", "--release", "--package", "bench", "--package", "manuals"])?;
     run_to("write the manuals", Command::new("target/release/manuals").arg(format!("{DIRECTORY}/manuals")))?;
     let target = format!("{ARCH}-unknown-linux-gnu");
@@ -57,7 +57,7 @@ pub fn run(arguments: &[String]) -> anyhow::Result<()> {
     let package = |version: &str, compression: &[&str]| -> anyhow::Result<String> {
         let file = format!("{DIRECTORY}/rqlite_{version}_{ARCH}.deb");
         let built = ["--no-build", "--no-strip", "--profile", CARGO_PROFILE, "--target", &target];
-        // The tool isn't optimised, so its own compression is slow.
+        // Use the system's compressor: cargo-deb is built without optimisation, so its own compression is slow.
         let written = ["--compress-system", "--deb-version", version, "--output", &file];
         tool::run("deb", DEB, &[&built[..], &written, compression].concat(), &[])?;
         Ok(file)
@@ -74,7 +74,7 @@ pub fn run(arguments: &[String]) -> anyhow::Result<()> {
     if !is_tested {
         return Ok(());
     }
-    // In Debian's versions, a tilde sorts before everything else.
+    // In a Debian version, a tilde sorts before everything else, so this package counts as an older version.
     let older = package(&format!("{version}~older"), &["--fast"])?;
     run_to("install and run the Debian package", Command::new("packaging/debian/try.sh").args([&older, &debian]))?;
     fs::remove_file(older).context("the older package is there")
@@ -107,15 +107,15 @@ fn build(target: &str) -> anyhow::Result<()> {
         // The log archive records the commit, so that a restore can use the same SQLite.
         ("RQLITE_COMMIT", commit.as_str()),
     ];
-    // The profile was recorded with this setting, which zigbuild switches off. Without it, each crate that uses a procedural
-    // macro gets other symbols, and the profile no longer fits.
+    // The PGO profile was recorded with this setting, but zigbuild switches it off. Without the setting, each crate
+    // that uses a procedural macro gets different symbols, which the profile doesn't match.
     let as_recorded = "target-applies-to-host=true";
     let (with_glibc, optimised) = (format!("{target}.{GLIBC}"), profile.config());
     let common = ["--profile", CARGO_PROFILE, "--target", &with_glibc, "--config", as_recorded, "--config", &optimised];
     let zig = |verb, more: &[&str]| tool::run_verb("zigbuild", ZIGBUILD, verb, &[&common, more].concat(), &variables);
     zig("build", &["--bin", "rqlite"])?;
-    // The server keeps the names of its functions, for reports of crashes and for profiles. Zig would remove them together
-    // with the debug information of libraries.
+    // The server keeps its function names, for crash reports and for profiling. Zig would strip them together with the
+    // libraries' debug information, so `strip` removes only the debug information afterwards.
     zig("rustc", &["--bin", "rqlited", "--", "-Cstrip=none"])?;
     let server = program(target, "rqlited");
     run_to(&format!("strip {server}"), Command::new("strip").args(["--strip-debug", &server]))?;

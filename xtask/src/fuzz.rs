@@ -1,8 +1,8 @@
-//! `cargo xtask fuzz [--minutes N] [TARGET...]`: looks for inputs that make a parser panic, hang, or take much memory.
-//! Without a TARGET, all of them run, one after the other.
+//! `cargo xtask fuzz [--minutes N] [TARGET...]`: looks for inputs that make a parser panic, hang, or use too much
+//! memory. Without a TARGET, all targets run, one after the other.
 //!
-//! An input that makes a parser fail is stored in `fixtures/fuzz/TARGET`, where a test runs it again.
-//! Inputs that only reach new code are kept in `target/fuzz/TARGET`, for the next time.
+//! An input that makes a parser fail is stored in `fixtures/fuzz/TARGET`, where a test replays it. Inputs that only
+//! reach new code are kept in `target/fuzz/TARGET`, as the corpus for the next run.
 
 use std::fs;
 use std::path::Path;
@@ -32,7 +32,7 @@ pub fn run_all_within(time: Duration) -> anyhow::Result<()> {
 }
 
 fn run_each(names: &[String], time: Duration) -> anyhow::Result<()> {
-    // An error in the build is reported once, not for each target.
+    // Build first, so that a build error is reported once rather than for each target.
     cargo_fuzz("build", &[], &[])?;
     run_all(names.iter().map(|name| (format!("fuzz {name}"), move || fuzz(name, time))))
 }

@@ -1,8 +1,9 @@
 //! `cargo xtask install`: installs the programs as a user or a packager does, and compares them with a build in the
 //! checkout.
 //!
-//! `cargo install` doesn't read `.cargo/config.toml`, and packagers set flags for the C compiler. The programs must still
-//! compute the same, otherwise their nodes couldn't be in a cluster with others.
+//! `cargo install` doesn't read `.cargo/config.toml`, and packagers set their own flags for the C compiler. Such a
+//! build must still compute the same SQL results, otherwise its nodes couldn't share a cluster with nodes of other
+//! builds.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,7 +14,7 @@ use harness::node::{self, Node};
 
 use crate::step::{ROOT, build_release, plain_cargo, run_to};
 
-/// What packagers set, and what would change results if SQLite were compiled with it.
+/// Flags that packagers commonly set, and flags that would change SQL results if SQLite were compiled with them.
 const CFLAGS: &str = "-O2 -g -march=native -fstack-protector-strong -ffast-math -funsigned-char";
 
 pub fn run(_arguments: &[String]) -> anyhow::Result<()> {
@@ -40,7 +41,7 @@ fn install(root: &Path, directory: &Path) -> anyhow::Result<PathBuf> {
 
     let url = format!("file://{}", clone.display());
     eprintln!("── CFLAGS='{CFLAGS}' cargo install --locked --git {url} rqlite");
-    // Cargo reads the settings of all folders above the current one.
+    // Run cargo outside the checkout, because it reads the settings of all folders above the current one.
     let mut install = plain_cargo();
     install.args(["install", "--quiet", "--locked", "--git", &url, "rqlite", "--root"]).arg(directory);
     install.current_dir(directory).env("CFLAGS", CFLAGS).env_remove("RUSTFLAGS");
@@ -48,7 +49,7 @@ fn install(root: &Path, directory: &Path) -> anyhow::Result<PathBuf> {
     Ok(directory.join("bin"))
 }
 
-/// Runs the commands of the README in `directory`, as a reader would copy them, except those that build.
+/// Runs the README's commands in `directory`, as a reader would copy them. The `cargo` commands are skipped.
 fn try_readme(root: &Path, programs: &Path, directory: &Path) -> anyhow::Result<()> {
     fs::create_dir_all(directory.join("target"))?;
     std::os::unix::fs::symlink(programs, directory.join("target/release"))?;
@@ -56,7 +57,7 @@ fn try_readme(root: &Path, programs: &Path, directory: &Path) -> anyhow::Result<
     let readme = fs::read_to_string(root.join("README.md"))?;
     let blocks = readme.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
     let commands = blocks.flat_map(str::lines).filter(|line| !line.starts_with("cargo "));
-    // What a failed script leaves running is ended.
+    // The trap kills the background processes that a failed script would leave running.
     let start = "set -euo pipefail\ntrap 'kill -9 $(jobs -p) 2> /dev/null || true' EXIT\n";
     let script = commands.fold(start.to_string(), |script, line| script + line + "\n");
     let ran = Command::new("timeout").args(["-k", "10", "300", "bash", "-c", &script]).current_dir(directory).output();

@@ -1,5 +1,5 @@
-//! `cargo xtask licenses`: writes the file that `GET /licenses` shows. It lists the crates that the programs contain,
-//! with their licenses, and then the texts of these.
+//! `cargo xtask licenses`: writes the file that `GET /licenses` shows. The file lists the crates that the programs
+//! contain, each with its license, followed by the license texts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -45,7 +45,7 @@ fn document() -> anyhow::Result<String> {
     Ok(texts.into_iter().fold(list, |list, (crates, text)| format!("{list}\n──── {crates}\n\n{}\n", text.trim())))
 }
 
-/// Returns the texts in a crate's folder: the one of the MIT license if the crate offers it, otherwise all.
+/// Returns the license texts in a crate's folder: only the MIT license if the crate offers it, otherwise all of them.
 fn licenses(folder: &Path) -> anyhow::Result<Vec<String>> {
     let mut names = Vec::new();
     for entry in fs::read_dir(folder)? {

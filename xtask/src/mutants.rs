@@ -1,13 +1,14 @@
-//! `cargo xtask mutants`: measures the simulation. Each `sim/mutants/NN-name.patch` plants one bug, which random seeds must find
-//! ([`mutant`]).
+//! `cargo xtask mutants`: checks that the simulation can find bugs. Each `sim/mutants/NN-name.patch` plants one known
+//! bug (a *mutant*), which random seeds must find ([`mutant`]).
 //!
 //! ```text
-//! cargo xtask mutants [NAME...]           tries all bugs, or those with these numbers, or with these words in their names
-//! cargo xtask mutants --seeds [NAME...]   does the same from seed 0 on, and notes the first seed that finds each bug in its patch
+//! cargo xtask mutants [NAME...]           tries all bugs, or those with these numbers or these words in their names
+//! cargo xtask mutants --seeds [NAME...]   does the same, but starts at seed 0, and writes the first seed that finds
+//!                                         each bug into the bug's patch
 //! ```
 //!
-//! A single copy of the checkout, under `target/mutants/`, contains all bugs, so it is built only once. All bugs are off, and
-//! `PLANTED=NN` switches one on.
+//! All bugs are planted in a single copy of the checkout, under `target/mutants/`, so the simulation is built only
+//! once. The bugs are off by default, and the environment variable `PLANTED=NN` switches one on.
 
 pub mod mutant;
 mod tree;

@@ -10,8 +10,8 @@
 //! | `history` | the same as for one node; the object store is in `store`, and `moments` has databases that were restored from it |
 //! | `backups` | a backup in each format |
 //!
-//! `content.sqlite` is what the older version itself read from the data. `users.json` has passwords as that version
-//! hashes them. Versions without a feature leave out its case.
+//! `content.sqlite` is the database that the older version itself read from the data directory. `users.json` has
+//! passwords as that version hashes them. A case is left out if the older version lacks the feature.
 
 mod sample;
 
@@ -57,7 +57,7 @@ pub fn run(arguments: &[String]) -> anyhow::Result<()> {
     let archive = format!("{FIXTURES}/{}.tar.xz", old.commit);
     fs::create_dir_all(FIXTURES)?;
     let mut pack = Command::new("tar");
-    // The log is allocated in advance, so most of it is a hole.
+    // The log's files are preallocated and mostly empty, so they are stored as sparse files.
     pack.args(["--sparse", "--hole-detection=raw", "--sort=name", "--owner=0", "--group=0", "--numeric-owner"]);
     pack.args(["--use-compress-program=xz -9e", "-cf", &archive, "-C"]).arg(directory.path()).arg(".");
     run_to(&format!("make {archive}"), &mut pack)?;
@@ -71,9 +71,9 @@ struct FixtureWriter {
 }
 
 impl FixtureWriter {
-    /// Whether the version offers what this flag turns on.
+    /// Whether the older version has the feature that `flag` turns on.
     fn supports(&self, flag: &str) -> bool {
-        // A version may create its data directory before it reads the file.
+        // Use a scratch directory, because a version may create its data directory before it reads the flag's file.
         let scratch = tempfile::tempdir().unwrap();
         let mut node = Node::new(scratch.path(), &[flag, "no such file"]);
         node.program = self.program.clone();
@@ -161,7 +161,7 @@ impl FixtureWriter {
         names.iter().for_each(|name| self.remove_log(name));
     }
 
-    /// The endpoint for changes of rows accepts connections, but never answers.
+    /// Leaves undelivered row changes in the data directory: the CDC endpoint accepts connections, but never answers.
     fn changes(&self) {
         let endpoint = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}/changes", endpoint.local_addr().unwrap());
@@ -214,7 +214,8 @@ impl FixtureWriter {
         Ok(fs::write(self.directory.join("users.json"), users.to_string())?)
     }
 
-    /// Lets the older version read a copy of the data, and keeps what it found.
+    /// Starts the older version on a copy of the data directory, and saves a backup of its database as
+    /// `content.sqlite`.
     fn keep_content(&self, name: &str) {
         let data = self.directory.join(name).join("data");
         let scratch = tempfile::tempdir().unwrap();

@@ -8,8 +8,9 @@ use anyhow::{Context, ensure};
 
 use crate::step::{ROOT, cargo_for_tests, output, plain_cargo, run_to};
 
-/// An older server handles only some thousand requests, so optimising it would take longer than it saves. These settings
-/// change the release profile, because that has no debug assertions, and optimises few packages on their own.
+/// Settings that switch optimisation off. An older server handles only a few thousand requests, so optimising it would
+/// take longer than it saves. They modify the release profile rather than the development profile, because the release
+/// profile has no debug assertions, and few per-package optimisation settings.
 const UNOPTIMISED: [(&str, &str); 4] = [
     ("CARGO_PROFILE_RELEASE_OPT_LEVEL", "0"),
     ("CARGO_PROFILE_RELEASE_LTO", "off"),
@@ -46,7 +47,8 @@ pub fn build(commit: &str) -> anyhow::Result<Older> {
     let mut cargo = plain_cargo();
     cargo.args(["build", "--release", "--package", "rqlite", "--bin", "rqlited"]).envs(UNOPTIMISED);
     cargo.arg("--manifest-path").arg(source.join("Cargo.toml"));
-    // Cargo would also read the settings of all directories above the current one, and so those of this commit.
+    // Run cargo in `/`. It reads the settings of all directories above the current one, so inside the checkout it would
+    // also apply the current commit's settings.
     cargo.arg("--config").arg(source.join(".cargo/config.toml")).current_dir("/");
     cargo.arg("--target-dir").arg(&target).env("RQLITE_COMMIT", &commit);
     run_to(&format!("build {commit}"), &mut cargo)?;
@@ -59,7 +61,8 @@ pub fn build(commit: &str) -> anyhow::Result<Older> {
 
 /// Returns the current server, and builds it if necessary.
 pub fn current() -> anyhow::Result<PathBuf> {
-    // With a test, cargo uses what it has built for all tests. Otherwise it would build everything again, with fewer features.
+    // Naming a test makes cargo enable the same features as for `cargo xtask test`, and so reuse that build. Otherwise
+    // it would build everything again, with fewer features.
     let mut cargo = cargo_for_tests("build");
     run_to("build rqlited", cargo.args(["--bin", "rqlited", "--test", "guides"]).current_dir(ROOT))?;
     Ok(fs::canonicalize(ROOT)?.join("target/debug/rqlited"))
@@ -70,7 +73,8 @@ fn unpack(root: &Path, commit: &str, source: &Path) -> anyhow::Result<()> {
     let mut archive = Command::new("git");
     let mut archive = archive.args(["archive", commit]).current_dir(root).stdout(Stdio::piped()).spawn()?;
     let files = archive.stdout.take().context("the output is piped")?;
-    // With the commit's time on its files, cargo would take what it has built for another commit as up to date.
+    // `--touch` gives the files the current time. If they kept the commit's time, cargo would consider its build of
+    // another commit up to date.
     let unpacked = Command::new("tar").args(["-x", "--touch"]).current_dir(source).stdin(files).status()?;
     ensure!(archive.wait()?.success() && unpacked.success(), "cannot unpack {commit}");
     Ok(())

@@ -26,7 +26,7 @@ pub fn run_installers(installers: &[Installer], names: &[String]) -> anyhow::Res
     Ok(())
 }
 
-/// Takes programs with their Debian packages, and installs the packages of the programs that are missing.
+/// Installs the Debian package of each program that is missing. `programs` pairs a program's name with its package.
 pub fn install_missing(programs: &[(&str, &str)]) -> anyhow::Result<()> {
     let missing = programs.iter().filter(|(program, _)| !is_installed(program));
     let missing: Vec<&str> = missing.map(|(_, package)| *package).collect();
@@ -37,7 +37,8 @@ pub fn install_missing(programs: &[(&str, &str)]) -> anyhow::Result<()> {
         .with_context(|| format!("the tests need {}: install it, then run this again", missing.join(" and ")))
 }
 
-/// Unpacks a Debian package in `target/PACKAGE`, unless its `program` is there already. Installing it could start a service.
+/// Unpacks a Debian package in `target/PACKAGE`, unless its `program` is there already. The package isn't installed,
+/// because that could start a service.
 pub fn unpack(package: &str, program: &str) -> anyhow::Result<()> {
     let directory = format!("{TARGET}/{package}");
     if fs::exists(format!("{directory}/{program}"))? {
@@ -107,7 +108,8 @@ pub fn install_from_npm(directory: &str, packages: &[&str]) -> anyhow::Result<()
         return Ok(());
     }
     let mut npm = Command::new("npm");
-    // No program needs the scripts of its packages, and Prisma's would download engines from outside the registry.
+    // Skip the packages' install scripts. None of our programs needs them, and Prisma's script would download engines
+    // from outside the registry.
     npm.args(["install", "--silent", "--no-audit", "--no-fund", "--ignore-scripts"]);
     npm.args(["--prefix", directory]).args(packages);
     run_to(&format!("install {wanted}"), &mut npm)?;

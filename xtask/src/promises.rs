@@ -1,4 +1,5 @@
-//! Checks that each promise in the pages for users names tests or invariants, and that these exist.
+//! Checks that each promise (a guarantee stated in `docs/guide` or `docs/reference`) names the tests or invariants that
+//! check it, and that those tests and invariants exist.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -8,7 +9,8 @@ use crate::documents::texts;
 const RULES: &str = "docs/design/hazards.md#promises";
 const INVARIANTS: &str = "sim/src/checks/invariants";
 
-/// Comes right after a promise, and is followed by the promise's name and its checks. Readers don't see it.
+/// Begins the HTML comment that follows a promise. The comment has the promise's name and its checks. Readers of the
+/// page don't see it.
 const MARK: &str = "<!-- promise: ";
 /// Marks an item that promises nothing under faults.
 const NO_PROMISE: &str = "<!-- no promise -->";

@@ -1,4 +1,4 @@
-//! Results of a sweep over many seeds, as a Markdown page.
+//! The results of a sweep (simulation runs of many seeds), as a Markdown page.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write};
@@ -8,7 +8,7 @@ use std::time::Duration;
 /// A sweep with at least this many seeds must reach everything that `sim/src/reached.rs` lists.
 pub const SWEEP_MIN: u64 = 200;
 
-/// How often each thing happened, by its name.
+/// How often each event happened, by the event's name.
 pub type Counts = BTreeMap<String, u64>;
 
 /// The results of all runs.
@@ -19,13 +19,14 @@ pub struct Sweep {
     pub took: Duration,
     pub passed: u64,
     pub failed: Vec<Failure>,
-    /// The first failed run, shrunk, in words.
+    /// A description of the first failed run, after shrinking.
     pub smallest: Option<String>,
-    /// Simulated time of the runs that passed. The counts below are also of these runs only.
+    /// Simulated time of the runs that passed. The counts below also cover only those runs.
     pub simulated: Duration,
     pub faults: Counts,
     pub reached: Counts,
-    /// For each pair of features that can occur, the number of runs that have used both. Its name is `ONE + OTHER`.
+    /// For each pair of features that can occur together, the number of runs that have used both. The key is `ONE +
+    /// OTHER`.
     pub pairs: Counts,
 }
 
@@ -43,7 +44,8 @@ pub struct Failure {
 #[derive(Debug, PartialEq, Eq)]
 pub enum Coverage<'a> {
     Complete,
-    /// So few runs have passed that chance alone explains why `missed` things weren't reached.
+    /// Too few runs have passed to judge the coverage: chance alone can explain the `missed` events and pairs that
+    /// weren't reached.
     Unchecked {
         passed: u64,
         missed: usize,
@@ -109,7 +111,7 @@ impl Sweep {
         }
     }
 
-    /// Returns what no run has reached.
+    /// Returns the rare events and the pairs of features that no run has reached.
     fn missed(&self) -> Vec<&str> {
         self.reached
             .iter()
@@ -140,7 +142,7 @@ impl Sweep {
     }
 }
 
-/// Returns the table of pairs. Its columns are the numbers of its rows.
+/// Returns the table of feature pairs. The rows are numbered, and each column is headed by the number of a row.
 fn matrix(pairs: &Counts) -> String {
     let features: BTreeSet<&str> = pairs.keys().flat_map(|pair| pair.split(" + ")).collect();
     let numbers: String = (1..=features.len()).map(|number| format!(" {number} |")).collect();

@@ -16,10 +16,10 @@ pub fn run(_arguments: &[String]) -> anyhow::Result<()> {
     let options = ["--format", "json", "--spec-version", "1.5", "--no-build-deps", "--manifest-path", "Cargo.toml"];
     tool::run("cyclonedx", "0.5.10", &options, &[])?;
     let written = root.join("rqlite.cdx.json");
-    // The programs' own entries contain the directory in which they were built.
+    // The entries of our own crates contain the path of the checkout. Replace it by a fixed path.
     let list = fs::read_to_string(&written)?.replace(&format!("file://{}", root.display()), "file:///rqlite");
     fs::write(root.join(FILE), list)?;
-    // The tool writes a list beside the manifest of each package of the workspace.
+    // cargo-cyclonedx writes a list beside the manifest of each package of the workspace. Remove these lists.
     let workspace = output(plain_cargo().args(["metadata", "--no-deps", "--format-version=1"]))?;
     let workspace: Value = serde_json::from_str(&workspace)?;
     for package in workspace["packages"].as_array().context("cargo metadata lists no packages")? {

@@ -1,5 +1,5 @@
-//! `cargo xtask servers`: puts other people's servers into `target`, for the tests of the slices `stores` and `alerts`. No server is
-//! installed in the system, because that would start services.
+//! `cargo xtask servers`: puts third-party servers into `target`, for the tests of the slices `stores` and `alerts`. No
+//! server is installed system-wide, because that would start services.
 
 use std::fs;
 use std::process::Command;
@@ -81,7 +81,8 @@ fn unpack_with_dependencies(folder: &str, program: &str, packages: &[&str]) -> a
     ensure!(planned.status.success(), "{}", String::from_utf8_lossy(&planned.stderr));
     let planned = String::from_utf8(planned.stdout)?;
     let missing = planned.lines().filter_map(|line| line.strip_prefix("Inst ")?.split(' ').next());
-    // The folder gets its name when it is complete.
+    // The folder is renamed only when it is complete, so that an interrupted download isn't mistaken for a finished
+    // one.
     let partial = format!("{directory}.partial");
     fs::create_dir_all(&partial)?;
     let script =

@@ -1,19 +1,21 @@
 //! `cargo xtask sim`: runs seeds of the simulation in child processes, and reports the results.
 //!
-//! The simulation counts what happens in a run. A long sweep fails if something that should happen never did, and a
-//! shorter one says that it can't check this. With `--minutes`, the results are also written to a report. Unless `--seeds A..` says where to begin, such a sweep has new seeds.
+//! A *sweep* runs a range of seeds. The simulation counts the rare events in each run. A long sweep fails if an
+//! expected event never happened; a short sweep only reports that it is too short to check this. With `--minutes`, the
+//! results are also written to a report, and the sweep uses new seeds each time unless `--seeds A..` says where to
+//! begin.
 //!
-//! `--promises` shows how often a few seeds have checked the four promises that the design is built on. For each promise, one of these
-//! seeds fails with its planted bug.
+//! `--promises` runs a few seeds, and shows how often they have checked the four promises that the design is built on.
+//! For each promise, one of these seeds fails if the promise's planted bug is switched on.
 //!
 //! After a sweep, the first failed seed is shrunk to the smallest run that fails in the same way (`shrink`).
 //!
-//! With `--every-operation`, a short run of one seed is repeated for each change that it makes on the disk, and this
-//! change fails. There are three ways to fail, so there are three runs for each change.
+//! `--every-operation` repeats a short run of one seed, and makes a different one of its disk-changing operations fail
+//! each time. An operation can fail in three ways, so there are three runs for each operation.
 //!
-//! Each simulation has its own process, because SQLite's list of VFSs and tokio's task numbers belong to the process.
-//! With `--twice`, each seed runs in two processes, which must write the same trace, byte for byte. If they don't, both
-//! traces are written to `target/sim/`, and the first different line is shown.
+//! Each simulation has its own process, because SQLite's list of VFSs and tokio's task numbers are global to the
+//! process. With `--twice`, each seed runs in two processes, which must write the same trace, byte for byte. If they
+//! don't, both traces are written to `target/sim/`, and the first line that differs is shown.
 
 pub mod child;
 mod options;
@@ -35,9 +37,9 @@ use crate::step::{ROOT, cargo_for_tests, run_to};
 use child::Ended;
 use options::{ERRORS, Options, PROMISES, Variation};
 
-/// Fewest lines that a trace must have: comparing two shorter ones would prove nothing.
+/// Minimum number of lines in a trace. Comparing two shorter traces would prove nothing.
 const TRACE_LINES_MIN: u64 = 10_000;
-/// How long the first failed seed of a sweep may be shrunk.
+/// Time limit for shrinking the first failed seed of a sweep.
 const SHRINK_TIME: Duration = Duration::from_secs(180);
 
 /// Runs what the arguments ask for. Returns false if a seed failed, or if a long sweep didn't reach everything.
@@ -58,7 +60,8 @@ pub fn run(arguments: &[String]) -> anyhow::Result<bool> {
     // Open the file before the sweep: after an hour it would be too late to find out that the report can't be written.
     let file = path.as_ref().map(File::create).transpose().context("cannot write the report")?;
 
-    // A copy, so that a build in the meantime doesn't change what the other seeds run.
+    // Run a copy of the binary, so that a rebuild during the sweep doesn't change the code that the remaining seeds
+    // run.
     let running = directory(&binary)?.join(format!("running-{}", std::process::id()));
     std::fs::copy(&binary, &running)?;
     let mut sweep = sweep(&options, &binary, &running)?;
@@ -89,7 +92,7 @@ pub fn run(arguments: &[String]) -> anyhow::Result<bool> {
     Ok(sweep.failed.is_empty() && !matches!(coverage, Coverage::Missed(_)))
 }
 
-/// Prints how often each promise was checked. Returns whether all of them were, and held.
+/// Prints how often each promise was checked. Returns true if every promise was checked and no run failed.
 fn show_promises(sweep: &Sweep, seeds: [u64; 8]) -> bool {
     let mut are_checked = true;
     for ((promise, bug), seed) in PROMISES.into_iter().zip(seeds) {
@@ -146,8 +149,8 @@ fn sweep(options: &Options, binary: &Path, running: &Path) -> anyhow::Result<Swe
 /// Builds the simulation of the workspace at `root` in the directory `target`, and returns the path of its binary.
 pub fn build_in(root: &Path, target: &Path) -> anyhow::Result<PathBuf> {
     let mut cargo = cargo_for_tests("build");
-    // `--test` makes cargo build everything with the same features as `cargo test --workspace`, instead of a second
-    // time with others.
+    // `--test` makes cargo enable the same features as `cargo test --workspace`. Otherwise it would build everything a
+    // second time, with other features.
     cargo.args(["--quiet", "--bin", "sim", "--test", "options"]);
     cargo.current_dir(root).env("CARGO_TARGET_DIR", target);
     cache::around(target, || run_to("build the simulation", &mut cargo))?;
@@ -166,7 +169,7 @@ struct RunResult {
     /// The line with the hash of the trace.
     digest: String,
     verdict: String,
-    /// Number of changes on the disk.
+    /// Number of operations that changed the disk.
     changes: Option<u64>,
     simulated: Duration,
     faults: Counts,

@@ -1,4 +1,4 @@
-//! Runs commands for a verb. Those of cargo are shown, with how long they took.
+//! Runs commands for a verb. Cargo commands are printed, together with the time that they took.
 
 use std::ffi::OsStr;
 use std::path::PathBuf;
@@ -24,8 +24,8 @@ pub fn cargo_for_tests(verb: &str) -> Command {
     cargo
 }
 
-/// Returns a command without the variables that `cargo run` sets for this program. They would make cargo build other
-/// packages again.
+/// Returns a command without the environment variables that `cargo run` sets for xtask. If a child cargo inherited
+/// these variables, it would rebuild other packages.
 pub fn plain(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(program);
     for (name, _) in env::vars_os() {
@@ -52,7 +52,7 @@ pub fn cargo_with(variables: &[(&str, &str)], arguments: &[&str]) -> anyhow::Res
     run_shown(&format!("cargo {}", arguments.join(" ")), plain_cargo().envs(variables.iter().copied()).args(arguments))
 }
 
-/// Runs a command at the root of the workspace. `shown` is what messages call it.
+/// Runs a command at the root of the workspace. `shown` is the command's name in messages.
 pub fn run_shown(shown: &str, command: &mut Command) -> anyhow::Result<()> {
     eprintln!("── {shown}");
     let started = Instant::now();
@@ -78,7 +78,7 @@ pub fn output(command: &mut Command) -> anyhow::Result<String> {
     Ok(String::from_utf8(output.stdout)?.trim().into())
 }
 
-/// Runs all steps, also those after a failure, and then says how each one ended. Each step comes with its name.
+/// Runs all steps, even after one has failed, and then prints the outcome of each. Each step is paired with its name.
 pub fn run_all(steps: impl IntoIterator<Item = (String, impl FnOnce() -> anyhow::Result<()>)>) -> anyhow::Result<()> {
     let (mut report, mut failed) = (String::new(), Vec::new());
     for (name, step) in steps {

@@ -33,7 +33,8 @@ pub fn run(arguments: &[String]) -> anyhow::Result<()> {
     }
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let on_failure = if arguments.contains(&"--no-fail-fast") { OnFailure::Continue } else { OnFailure::Stop };
-    // Cargo has failed if something doesn't compile, and then there are no programs, or if a doc test has failed.
+    // `by_cargo` is an error in two cases: something doesn't compile (then `programs` is empty), or a doc test has
+    // failed.
     let (by_cargo, mut programs) = prepare(|| programs::collect(&arguments))?;
     if by_cargo.is_err() && on_failure == OnFailure::Stop {
         return by_cargo;
@@ -46,7 +47,7 @@ pub fn run(arguments: &[String]) -> anyhow::Result<()> {
 
 /// Installs what the tests need, while `build` builds them.
 pub fn prepare<T>(build: impl FnOnce() -> anyhow::Result<T>) -> anyhow::Result<T> {
-    // Downloading takes no processor, so the tests are built meanwhile.
+    // Downloading needs hardly any CPU time, so the tests are built at the same time.
     thread::scope(|scope| {
         let installed = scope.spawn(install_all);
         let built = build();
@@ -54,7 +55,7 @@ pub fn prepare<T>(build: impl FnOnce() -> anyhow::Result<T>) -> anyhow::Result<T
     })
 }
 
-/// Installs what the tests need, except those that are ignored.
+/// Installs what the tests need. What only ignored tests need is not installed.
 pub fn install_all() -> anyhow::Result<()> {
     install_missing(&PROGRAMS)?;
     // Only the system's own Python finds Debian's modules.

@@ -10,7 +10,7 @@ pub fn run(name: &str, version: &str, arguments: &[&str], variables: &[(&str, &s
     run_verb(name, version, name, arguments, variables)
 }
 
-/// Does the same as [`run`], for a program that has other verbs than its name.
+/// Does the same as [`run`], for a program whose subcommand `verb` differs from its name.
 pub fn run_verb(
     name: &str,
     version: &str,
@@ -24,7 +24,8 @@ pub fn run_verb(
     run_shown(&format!("cargo-{name} {verb} {}", arguments.join(" ")), &mut command)
 }
 
-/// Installs a program, unless it is there already. Optimising a tool would take far longer than the tool ever runs.
+/// Installs a program, unless it is there already. It is built without optimisation, because optimising would take far
+/// longer than the program ever runs.
 pub fn install(name: &str, version: &str) -> anyhow::Result<()> {
     let (package, build) = (format!("cargo-{name}@{version}"), format!("{DIRECTORY}/build"));
     cargo_with(

@@ -14,13 +14,13 @@ use cluster::{Cluster, Stop, highest_format_version};
 /// The nodes that form the cluster. One more joins it later.
 const NODES: usize = 3;
 
-/// A version that stops when its cluster changes to another SQLite. So no node can roll back to it once most have the new
-/// version.
+/// A version that stops when its cluster switches to another SQLite fingerprint. Once most nodes run the new version,
+/// no node can therefore roll back to this one.
 const WITHOUT_CHANGE: &str = "43bccee";
 
 pub fn run(commits: &[String]) -> anyhow::Result<()> {
     ensure!(!commits.is_empty(), "which older commit?");
-    // The older versions use the libraries that the current one has built.
+    // Build the current version first: the older versions use the libraries that it has built.
     let current = older::current()?;
     let older = commits.iter().map(|commit| older::build(commit)).collect::<anyhow::Result<Vec<_>>>()?;
     for old in &older {
@@ -34,12 +34,13 @@ pub fn run(commits: &[String]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Fails with a panic, which ends all processes.
+/// Upgrades a cluster node by node, rolls it back, and upgrades it again. A failure is a panic, which ends all
+/// processes.
 fn upgrade_and_roll_back(old: &Older, current: &Path, stop: Stop) {
     let format_version = highest_format_version(current);
     let mut cluster = Cluster::form(NODES, &old.program, stop);
     let old_format_version = cluster.format_version(0);
-    // What the clients notice of this is what they may notice of an upgrade.
+    // A restart with the same version sets the baseline: the later steps may not keep clients waiting much longer.
     cluster.step("restart node 1", |cluster| cluster.restart(0, &old.program));
 
     cluster.step("upgrade node 1", |cluster| cluster.restart(0, current));
@@ -50,7 +51,7 @@ fn upgrade_and_roll_back(old: &Older, current: &Path, stop: Stop) {
         cluster.step("node 4 joins", |cluster| cluster.join(&old.program));
     } else {
         cluster.step("upgrade node 2", |cluster| cluster.restart(1, current));
-        // A new node needs the SQLite that the cluster has by now.
+        // A new node must have the SQLite fingerprint that the cluster has switched to by now.
         cluster.step("node 4 joins", |cluster| cluster.join(current));
         cluster.step("load SQL", |cluster| cluster.load_text(2));
         cluster.replace_by_backup(3, 2);
@@ -76,7 +77,8 @@ fn upgrade_and_roll_back(old: &Older, current: &Path, stop: Stop) {
     cluster.expect_streams_without_foreign_keys();
 }
 
-/// No node is left that could apply the end of the log with the old version.
+/// Kills and upgrades all nodes at once, so that no node is left that could apply the last log entries with the old
+/// version.
 fn all_at_once(old: &Older, current: &Path) {
     let mut cluster = Cluster::form(NODES, &old.program, Stop::Killed);
     cluster.step("restart all nodes", |cluster| cluster.restart_all(&old.program));

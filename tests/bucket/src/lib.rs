@@ -1,7 +1,7 @@
 //! An S3 server that keeps its objects in memory, for tests and the simulation.
 //!
-//! The crate `s3s` implements the protocol and checks signatures. This crate is the store behind it, with whole
-//! objects, ranges, multipart uploads, conditional writes and lists. A test can make requests fail with [`Faults`].
+//! The crate `s3s` implements the protocol and checks signatures. This crate is the object store behind it, with whole
+//! objects, ranges, multipart uploads, conditional writes and listings. A test can make requests fail with [`Faults`].
 #![allow(clippy::disallowed_methods, reason = "not part of a node; the simulation sets the process's time")]
 
 pub mod server;
@@ -38,18 +38,18 @@ pub struct Object {
 /// What the server does with a request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Outcome {
-    /// It is carried out and answered.
+    /// The request is carried out and answered.
     #[default]
     Done,
-    /// It is refused with this status, and not carried out.
+    /// The request is refused with this status, and not carried out.
     Refused(u16),
-    /// It is carried out, but the client gets an error.
+    /// The request is carried out, but the client gets an error.
     ReplyLost,
-    /// It is answered as if the last change of the object hadn't happened yet. Only for reads.
+    /// The request is answered as if the last change of the object hadn't happened yet. Only for reads.
     Stale,
     /// Half of the body is sent, then the connection breaks. Only for reads.
     CutShort,
-    /// It is neither answered nor carried out.
+    /// The request is neither answered nor carried out.
     Never,
 }
 
@@ -65,7 +65,8 @@ pub trait Faults: Send + Sync {
         true
     }
 
-    /// Returns the status with which the server refuses a write that has this `If-Match` or `If-None-Match`, whether it holds or not.
+    /// Returns the status with which the server refuses a write that has this `If-Match` or `If-None-Match` header,
+    /// whether or not the condition is met. `None` means that the server accepts the header.
     fn refuses_condition(&self, _what: &'static str, _condition: &str) -> Option<u16> {
         None
     }
@@ -80,7 +81,7 @@ pub trait Faults: Send + Sync {
 pub struct NoFaults;
 impl Faults for NoFaults {}
 
-/// The store. Clones share its objects.
+/// The object store. Clones share its objects.
 #[derive(Clone)]
 pub struct Objects {
     state: Arc<Mutex<Contents>>,
@@ -92,34 +93,34 @@ struct Contents {
     /// All versions of each object, the current one last. `None` stands for a removal.
     versions: BTreeMap<Name, Vec<Option<Object>>>,
     uploads: BTreeMap<String, Upload>,
-    /// Number of uploads so far.
+    /// Number of multipart uploads that have been started.
     begun: u64,
     /// When each object was last removed.
     removed_at: BTreeMap<Name, SystemTime>,
     /// The keys of the objects that are in cold storage.
     cold: BTreeSet<String>,
     listings: Listings,
-    /// From this many bytes on, nothing more is stored.
+    /// Once the objects have this many bytes in total, all writes are refused.
     quota: Option<u64>,
-    /// An object can't be removed until it is this old.
+    /// An object of a log archive can't be removed until it is this old.
     lock: Duration,
     traffic: Traffic,
 }
 
-/// How listings fall short of S3's.
+/// Ways in which listings can be less reliable than those of S3.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Listings {
-    /// They show a new object, and the removal of one, only after this time.
+    /// Listings show a new object, or the removal of an object, only after this time.
     pub lag: Duration,
-    /// They are cut after this many names, without a token for the rest.
+    /// Listings are truncated after this many names, without a continuation token for the rest.
     pub cut_after: Option<usize>,
 }
 
-/// What clients have asked of the store.
+/// The requests and bytes that the object store has served.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Traffic {
     pub requests: u64,
-    /// Bytes of objects.
+    /// Bytes of object bodies that were uploaded. `downloaded` counts the other direction.
     pub uploaded: u64,
     pub downloaded: u64,
     pub names_listed: u64,
@@ -139,12 +140,13 @@ impl Default for Objects {
 }
 
 impl Objects {
-    /// Returns an empty store with these faults.
+    /// Returns an empty object store with these faults.
     pub fn with(faults: Arc<dyn Faults>) -> Self {
         Self { state: Arc::default(), faults }
     }
 
-    /// Returns the same store for clients that meet other faults, such as an account that may do less.
+    /// Returns a handle to the same objects with different faults, for example for an account that has fewer
+    /// permissions.
     pub fn share(&self, faults: Arc<dyn Faults>) -> Self {
         Self { state: self.state.clone(), faults }
     }
@@ -194,12 +196,13 @@ impl Objects {
         self.state().listings = listings;
     }
 
-    /// Refuses all uploads while the objects have `bytes` or more.
+    /// Refuses all uploads while the total size of the objects is `bytes` or more.
     pub fn set_quota(&self, bytes: Option<u64>) {
         self.state().quota = bytes;
     }
 
-    /// Refuses to remove the objects of log archives before they are this old, as stores do that lock objects without versioning.
+    /// Refuses to remove the objects of log archives until they are `period` old. This imitates object stores that lock
+    /// objects without versioning.
     pub fn set_lock(&self, period: Duration) {
         self.state().lock = period;
     }
@@ -250,7 +253,7 @@ impl Objects {
         }
     }
 
-    /// Fails if the server doesn't take the condition of a write as it was sent.
+    /// Fails if the server refuses the conditional header of a write ([`Faults::refuses_condition`]).
     fn check_form(&self, what: &'static str, headers: &hyper::HeaderMap) -> S3Result<()> {
         let condition = headers.get(IF_MATCH).or(headers.get(IF_NONE_MATCH)).and_then(|value| value.to_str().ok());
         condition

@@ -1,4 +1,4 @@
-//! The store on a port of its own. Real processes reach it over TCP, with or without TLS.
+//! Serves the object store on a port of its own. Real processes reach it over TCP, with or without TLS.
 #![allow(clippy::disallowed_types, reason = "not part of a node")]
 
 use std::fs;
@@ -36,8 +36,8 @@ impl S3 {
         Self::run(faults, None)
     }
 
-    /// Starts a server with TLS. A new authority signs its certificate. The returned file holds the certificate of this
-    /// authority.
+    /// Starts a server with TLS, whose certificate is signed by a new certificate authority (CA). Also returns the file
+    /// with the CA's certificate.
     pub fn start_encrypted(directory: &Path) -> (S3, PathBuf) {
         let mut params = CertificateParams::new(Vec::new()).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);

@@ -1,4 +1,4 @@
-//! The files that an operator writes: automatic backups, users, certificates and `peers.json`.
+//! Fuzzes the parsers of the files that an operator writes: automatic backups, users, certificates and `peers.json`.
 
 use rqlite::auth::users::Users;
 use rqlite::backup::config;

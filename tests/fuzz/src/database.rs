@@ -1,4 +1,4 @@
-//! Database files, as clients load them.
+//! Fuzzes the check of the database files that clients load.
 
 use std::sync::Once;
 

@@ -1,4 +1,4 @@
-//! The command line: one argument a line.
+//! Fuzzes the parser of the command line. Each line of the input is one argument.
 
 use std::path::Path;
 

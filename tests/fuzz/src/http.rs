@@ -1,4 +1,4 @@
-//! What clients send in a request, and texts from the database that become dates in the response.
+//! Fuzzes the parsers of request bodies and query strings, and the conversion of stored strings to dates in a response.
 
 use rqlite::go::date;
 use rqlite::http::body::{self, parse_json, parse_text};

@@ -1,4 +1,4 @@
-//! A segment of the log, with valid records in any order and rubbish after them.
+//! Fuzzes the opening of the log, with a segment that has well-formed records in any order, followed by garbage.
 
 use std::sync::LazyLock;
 use std::{fs, path::Path};
@@ -27,7 +27,7 @@ struct Content {
 #[derive(Arbitrary, Debug)]
 struct Record {
     kind: u8,
-    /// How far its index is from the one that is next.
+    /// The difference between the record's index and the index that should come next.
     skips: i8,
     term: u8,
     floor: u8,
@@ -40,7 +40,7 @@ pub fn run(bytes: &[u8]) {
     let directory = tempfile::tempdir().expect("there is space for a directory");
     let world = os::world();
     RUNTIME.block_on(runtime::scope(1, async {
-        // A new log, whose only segment is then replaced.
+        // Create a new log, and then replace its only segment by the input.
         drop(open(&world, directory.path()).expect("an empty log opens"));
         for segment in fs::read_dir(directory.path().join("log")).expect("the log has a directory") {
             let path = segment.expect("readable").path();

@@ -1,4 +1,4 @@
-//! Everything that arrives on the port between nodes.
+//! Fuzzes the parsers of everything that arrives on the port for other nodes.
 
 use std::collections::BTreeMap;
 use std::io::{self, Cursor, ErrorKind};

@@ -1,4 +1,4 @@
-//! The replicated state that comes with a snapshot, and the file `db.state`.
+//! Fuzzes the parsers of the replicated state that comes with a snapshot, and of the file `db.state`.
 
 use rqlite::db::state;
 use rqlite::raft::applied::Applied;
@@ -11,7 +11,7 @@ pub fn run(bytes: &[u8]) {
         let encoded = applied.encode();
         assert_eq!(Applied::decode(&encoded).expect("it was just encoded").encode(), encoded);
     }
-    // The header is valid, so that the content is parsed.
+    // Add a valid header, because otherwise the content would be rejected before it is parsed.
     let header = [&b"rqstate\n"[..], &1u32.to_le_bytes(), &crc32c::crc32c(bytes).to_le_bytes()].concat();
     let path = directory::file("db.state", &[&header, bytes].concat());
     let _ = state::read(&*os::world().disk, &path);

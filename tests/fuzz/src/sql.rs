@@ -1,4 +1,5 @@
-//! SQL text that arrives in pieces. The statements in it must not depend on where it is cut.
+//! Fuzzes the splitter of SQL text that arrives in pieces. The statements that it finds must not depend on where the
+//! text is cut.
 
 use rqlite::split::Splitter;
 

@@ -1,4 +1,5 @@
-//! The files of rqlite's data directory. An input that begins with `{` is the `meta.json` of a snapshot, and any other one `raft.db`.
+//! Fuzzes the readers of rqlite's data directory. An input that begins with `{` is used as the `meta.json` of a
+//! snapshot, and any other input as `raft.db`.
 
 use rqlite::takeover::survey::Survey;
 use rqlite::world::os;

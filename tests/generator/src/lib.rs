@@ -1,12 +1,14 @@
-//! Makes databases as applications have them, from a seed: a schema, writes to it, and the queries that show its content.
+//! Generates databases like those of real applications from a seed: a schema, writes to it, and the queries that show
+//! its content.
 //!
-//! The result is SQL text and a description. This crate runs nothing and doesn't know the server, so any SQLite can be the judge.
-//! Except for [`random_sql`], the SQL computes the same in every version of SQLite: it uses no clock, no random numbers, and no text of a real number.
+//! The result is SQL text and a description of the tables. This crate runs nothing and doesn't depend on the server, so
+//! a test can use any SQLite to compute the expected results. Except for [`random_sql`], the SQL gives the same results
+//! in every version of SQLite: it doesn't use the clock or random numbers, and never converts a real number to text.
 //!
 //! ```text
 //! let mut generator = Generator::new(seed, sqlite_version);
 //! let schema = generator.schema();          // run `schema.statements`, which all succeed
-//! let write = generator.write(&schema);     // may fail by a constraint, as an application's write may
+//! let write = generator.write(&schema);     // may violate a constraint, as an application's write may
 //! schema.tables[0].queries                  // equal databases give equal answers
 //! ```
 
@@ -36,13 +38,14 @@ pub struct Generator {
 #[derive(Clone, Debug)]
 pub struct Schema {
     pub encoding: Encoding,
-    /// The statements that create it in a new file, without semicolons. Some end in a comment, so a line break has to follow.
+    /// The statements that create the schema in a new file, without semicolons. Some end in a `--` comment, so the
+    /// caller must add a line break before the semicolon.
     pub statements: Vec<String>,
     /// The tables and views, without the shadow tables of virtual tables.
     pub tables: Vec<Table>,
 }
 
-/// The encoding in which a database stores its texts.
+/// The text encoding of a database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Encoding {
     Utf8,
@@ -55,11 +58,11 @@ pub enum Encoding {
 pub struct Table {
     pub name: String,
     pub kind: Kind,
-    /// For an ordinary table, the first one is its key or a part of it, and the last one has words to search for.
+    /// In an ordinary table, the first column is the key or a part of it, and the last column has words to search for.
     pub columns: Vec<Column>,
     /// A name for the rowid that no column hides, if the table has rowids.
     pub rowid: Option<&'static str>,
-    /// The tables and views that hold its rows, directly or not.
+    /// The tables and views from which this table gets its rows, directly or indirectly.
     pub sources: Vec<String>,
     /// The queries that show all of its content, and what searches find in it. Their rows have a defined order.
     pub queries: Vec<Query>,
@@ -71,7 +74,7 @@ pub enum Kind {
         key: Key,
         is_strict: bool,
     },
-    /// A view of one table. Triggers pass its writes on.
+    /// A view of one table. `INSTEAD OF` triggers forward its writes to that table.
     View,
     Search(Search),
     RTree,
@@ -125,7 +128,7 @@ pub enum Content {
     Generated,
 }
 
-/// `SELECT columns FROM from`. The columns are separate so that a judge can choose how to print their values.
+/// `SELECT columns FROM from`. The columns are separate so that a test can choose how to print their values.
 #[derive(Clone, Debug)]
 pub struct Query {
     pub columns: Vec<String>,
@@ -138,7 +141,7 @@ impl Generator {
         Generator { random: Random::new(seed), sqlite_version }
     }
 
-    /// Returns a number for a choice of the caller's own.
+    /// Returns a random number below `end`, for the caller's own choices.
     pub fn below(&mut self, end: usize) -> usize {
         self.random.below(end)
     }

@@ -1,9 +1,11 @@
-//! What a database has, as lines of text, and the arithmetic on them.
+//! The content of a database as a multiset of text lines, with the operations that compare two such states.
 
 use std::collections::BTreeMap;
 
-/// How often each line occurs. A line is `KIND|TABLE|…`. What follows an `@` may change for good reasons: a hidden rowid, or a rank.
-/// In a row, the value of a generated column begins with `=`.
+/// How often each line occurs. A line is `KIND|TABLE|…`.
+///
+/// The part of a line after an `@` may legitimately differ between equal databases: it is a hidden rowid, or a search
+/// rank. In the line of a row, the value of a generated column begins with `=`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Lines(BTreeMap<String, i64>);
 
@@ -12,18 +14,19 @@ impl Lines {
         self.iter().filter(|(line, _)| kinds.contains(&line.split('|').next().unwrap())).collect()
     }
 
-    /// Leaves out what may change for good reasons.
+    /// Keeps only rows, search results, the schema and pragmas, and cuts off the part of each line after an `@`.
     pub fn visible(&self) -> Self {
         let lines = self.only(&["row", "found", "schema", "pragma"]);
         lines.iter().map(|(line, count)| (line.split('@').next().unwrap().into(), count)).collect()
     }
 
-    /// Returns the lines that `other` has less often.
+    /// Subtracts `other`: returns the lines that occur more often here than in `other`, each with the surplus.
     pub fn without(&self, other: &Self) -> Self {
         self.iter().map(|(line, count)| (line.clone(), (count - other.count(&line)).max(0))).collect()
     }
 
-    /// Returns how much more often `other` has each line.
+    /// Returns the change from this state to `other`: for each line, its count in `other` minus its count here, which
+    /// may be negative.
     pub fn step_to(&self, other: &Self) -> Self {
         other.iter().chain(self.iter().map(|(line, count)| (line, -count))).collect()
     }

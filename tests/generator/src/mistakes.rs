@@ -1,4 +1,5 @@
-//! Makes the statements that people regret: writes to more rows than were meant, and migrations. They may fail.
+//! Generates the statements that people later want to undo: writes to more rows than intended, and migrations. The
+//! statements may fail.
 
 use crate::writes::written_columns;
 use crate::{Generator, Kind, Schema, Search, Table, identifier};
@@ -60,7 +61,8 @@ impl Generator {
             ),
             (_, 7) => format!("CREATE TABLE {new} AS SELECT * FROM {name}|DELETE FROM {name}"),
             (_, 8) => format!("CREATE INDEX {new} ON {name}({column})|CREATE VIRTUAL TABLE {new}_search USING fts5(a)"),
-            // The name of an index or a trigger is somewhere in its statement, and the first two words say which it is.
+            // Drop an index or a trigger. Its kind and name are the part of its statement between `CREATE ` and the
+            // first of the keywords below.
             _ => {
                 let created = schema
                     .statements
@@ -78,7 +80,7 @@ impl Generator {
                 drops[self.random.below(drops.len())].clone()
             }
         };
-        // No name has this character.
+        // `|` can separate the statements, because no generated name contains it.
         sql.split('|').map(String::from).collect()
     }
 }

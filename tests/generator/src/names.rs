@@ -1,10 +1,11 @@
-//! Names of tables and columns, among them all that need quotes.
+//! Names of tables and columns, including all kinds of names that need quotes.
 
 use crate::random::Random;
 
 const PLAIN: &[&str] = &["accounts", "Orders", "items", "Zed", "users", "zebra", "sqlite3", "value"];
 
-/// None begins with a quote or a bracket: SQLite 3.40 removes these once too often for `ON DELETE RESTRICT`.
+/// Unusual names. None begins with a quote or a bracket, because SQLite 3.40 unquotes such a name once too often for
+/// `ON DELETE RESTRICT`.
 const ODD: &[&str] = &[
     "select",
     "has space",
@@ -26,7 +27,7 @@ const ODD: &[&str] = &[
     "42",
 ];
 
-/// The names of the rowid. Columns can have them, too.
+/// The aliases of the rowid. An ordinary column can have such a name too, and then hides the alias.
 pub const ROWIDS: [&str; 3] = ["rowid", "_rowid_", "oid"];
 
 /// Gives out names that differ from each other.
@@ -39,7 +40,7 @@ impl Names {
         self.like(random.one(names))
     }
 
-    /// Returns `name`, with a number if it is taken.
+    /// Returns `name`, with a number appended if the name is already taken.
     pub fn like(&mut self, name: &str) -> String {
         let name = if self.has(name) { format!("{name}{}", self.0.len()) } else { name.into() };
         self.0.push(name.clone());
@@ -61,7 +62,7 @@ pub fn literal(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }
 
-/// Returns one of the ways to write a name.
+/// Returns `name` in a random style of quotes, and sometimes in upper case.
 pub fn spelling(random: &mut Random, name: &str) -> String {
     let name = if random.percent(40) { name.to_ascii_uppercase() } else { name.into() };
     match random.below(3) {

@@ -1,7 +1,9 @@
-//! Random SQL that uses much of what could compute different results on different nodes: deep expressions, views on
-//! views, triggers, full-text search, floating-point numbers, dates, JSON, and errors in the middle of transactions.
+//! Random SQL that uses many of the features which could give different results on different nodes: deep expressions,
+//! views on views, triggers, full-text search, floating-point numbers, dates, JSON, and errors in the middle of
+//! transactions.
 //!
-//! Unlike the rest of this crate, it uses the clock and random numbers, so only nodes can be compared by it.
+//! Unlike the rest of this crate, this SQL uses the clock and random numbers. It can therefore only be used to compare
+//! nodes with each other, not with stock SQLite.
 
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{RngCore, SeedableRng};
@@ -57,7 +59,7 @@ impl Random {
         sqls
     }
 
-    /// A dump as tools write it. Some fail.
+    /// Returns an SQL dump like those that tools write. Some of these dumps contain a statement that fails.
     pub fn text(&mut self, n: usize) -> String {
         let start = self.one(&[
             "PRAGMA defer_foreign_keys=TRUE;",

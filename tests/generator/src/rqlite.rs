@@ -1,5 +1,5 @@
-//! Writes data directories as rqlite does (`docs/design/takeover.md`), for logs that `fixtures/rqlite-directories` doesn't have. It
-//! shares no code with the server's readers.
+//! Writes data directories in rqlite's format (`docs/design/takeover.md`), for tests that need a log which
+//! `fixtures/rqlite-directories` doesn't have. This module shares no code with the server's readers of that format.
 
 use std::io::Write;
 
@@ -32,10 +32,10 @@ pub enum Entry {
 
 #[derive(Clone, Debug, Default)]
 pub struct Request {
-    /// SQL, each with integers for its parameters.
+    /// SQL strings, each with the integers for its parameters.
     pub texts: Vec<(String, Vec<u32>)>,
     pub is_transaction: bool,
-    /// It was sent to `/db/request`.
+    /// Whether the request was sent to `/db/request`.
     pub is_unified: bool,
     pub rolls_back: bool,
     pub timeout_ns: u64,
@@ -59,13 +59,13 @@ pub fn log(first: u64, entries: &[(u64, Entry)]) -> (String, Vec<u8>) {
     log_with_vote(first, entries, None)
 }
 
-/// Does the same for a node that has last voted in this term for the node at this address.
+/// Does the same as [`log`], and records the node's last vote: its term, and the candidate's address.
 pub fn log_with_vote(first: u64, entries: &[(u64, Entry)], vote: Option<(u64, &str)>) -> (String, Vec<u8>) {
     let pairs =
         (first..).zip(entries).map(|(index, (term, entry))| (index.to_be_bytes().to_vec(), pack(index, *term, entry)));
     let pairs: Vec<_> = pairs.collect();
     let mut file = vec![0; 2 * PAGE];
-    // Few pairs in a page make a tree of several levels.
+    // Each page gets only a few key-value pairs, so that even a short log gives a B-tree of several levels.
     let mut level: Vec<_> =
         pairs.chunks(4).map(|pairs| (pairs[0].0.clone(), append(&mut file, leaf(pairs, 0)))).collect();
     while level.len() > 1 {
@@ -91,7 +91,8 @@ pub fn log_with_vote(first: u64, entries: &[(u64, Entry)], vote: Option<(u64, &s
     ("raft.db".into(), file)
 }
 
-/// Returns a snapshot of v10 with the whole `database`, or one of v8.
+/// Returns the files of a snapshot with the whole `database`, in the layout of rqlite v10 or, if `is_v10` is false, of
+/// v8.
 pub fn snapshot(term: u64, index: u64, members: &[Member], database: Vec<u8>, is_v10: bool) -> Files {
     let server = |(id, address, votes): &Member| {
         format!(r#"{{"Suffrage":{},"ID":"{id}","Address":"{address}"}}"#, u8::from(!votes))
@@ -197,7 +198,7 @@ fn command(request: &Request) -> Vec<u8> {
     [field(1, if request.is_unified { 6 } else { 2 }), nested(2, &body), field(3, is_gzipped.into())].concat()
 }
 
-/// Returns a field of protobuf that is a number.
+/// Encodes a protobuf field that is a varint.
 fn field(number: u8, mut value: u64) -> Vec<u8> {
     let mut bytes = vec![number << 3];
     while value >= 0x80 {
@@ -208,7 +209,7 @@ fn field(number: u8, mut value: u64) -> Vec<u8> {
     bytes
 }
 
-/// Returns a field of protobuf that has a length.
+/// Encodes a length-delimited protobuf field.
 fn nested(number: u8, content: &[u8]) -> Vec<u8> {
     let mut bytes = field(number, content.len() as u64);
     bytes[0] |= 2;

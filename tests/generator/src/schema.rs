@@ -28,7 +28,8 @@ const STRICT_TYPES: &[(&str, Content)] = &[
     ("ANY", Content::Any),
 ];
 
-/// A column with text affinity gets no real numbers, because versions of SQLite make different texts of them.
+/// Column types for tables that aren't STRICT. A column with text affinity gets no real numbers, because versions of
+/// SQLite convert them to different strings.
 const TYPES: &[(&str, Content)] = &[
     ("", Content::Any),
     ("INTEGER", Content::Any),
@@ -38,7 +39,7 @@ const TYPES: &[(&str, Content)] = &[
     ("VARCHAR(20)", Content::Text),
 ];
 
-/// A schema while it is made.
+/// A schema under construction.
 pub(crate) struct Builder<'a> {
     pub random: &'a mut Random,
     pub sqlite_version: u32,
@@ -69,7 +70,8 @@ impl Builder<'_> {
                 self.add(format!("PRAGMA {pragma}={value}"));
             }
         }
-        // All names and keys come first, so that a foreign key can refer to any table, and form cycles.
+        // The names and keys of all tables are chosen first, so that a foreign key can refer to any table, and foreign
+        // keys can form cycles.
         let count = 1 + self.random.below(5);
         let plans: Vec<_> = (0..count).map(|_| (self.names.any(self.random), self.random.one(KEYS))).collect();
         for (name, key) in &plans {
@@ -101,7 +103,7 @@ impl Builder<'_> {
         let mut definitions = Vec::new();
         let count = 3 + self.random.below(4);
         for index in 0..count {
-            // One name of the rowid stays free.
+            // Columns may hide aliases of the rowid, but at least one alias must stay usable.
             let may_hide = index < count - 1 && ROWIDS.iter().filter(|rowid| !names.has(rowid)).count() > 1;
             let name = if may_hide && self.random.percent(12) {
                 names.like(self.random.one(&ROWIDS))
@@ -175,7 +177,8 @@ impl Builder<'_> {
         }
     }
 
-    /// Returns what follows a statement. SQLite stores a comment there as a part of it.
+    /// Returns an optional comment for the end of a statement. SQLite stores such a comment in the schema, as a part of
+    /// the statement.
     fn end(&mut self) -> &'static str {
         self.random.one(&["", "", "", " -- the end", " /* the end */"])
     }

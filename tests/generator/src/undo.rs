@@ -1,8 +1,12 @@
-//! Judges the undo of a write by the states before and after both.
+//! Checks the result of an undo, by comparing states of the database. The write that is undone is called the *mistake*.
 
 use crate::lines::Lines;
 
-/// Returns what is wrong with the `result` of an undo, if anything is. `unvacuumed` is `now` before a VACUUM has given new rowids.
+/// Returns a description of what is wrong with the `result` of an undo, or `None` if it is correct.
+///
+/// The five states are: `before` and `after` the mistake; `unvacuumed`, which is `now` before a VACUUM has assigned new
+/// rowids; `now`, just before the undo; and the `result`. `is_complete` says whether the undo has reported that it
+/// reverted everything.
 pub fn fault([before, after, unvacuumed, now, result]: [&Lines; 5], is_complete: bool) -> Option<String> {
     let first = |lines: Lines, why: &str| lines.iter().next().map(|(line, _)| format!("{why}: {line}"));
     let [old, new, present, got] = match without_merges([before, after, now, result], is_complete) {
@@ -10,7 +14,8 @@ pub fn fault([before, after, unvacuumed, now, result]: [&Lines; 5], is_complete:
         Err(why) => return Some(why),
     };
     let is_wrong = |(line, owed): &(String, i64)| {
-        // A later write may have done a part of it.
+        // `owed` is the change in the line's count that a complete undo must make. A later write may already have made
+        // a part of that change.
         let done = (present.count(line) - new.count(line)) * owed.signum();
         let undone = (got.count(line) - present.count(line)) * owed.signum();
         !(owed.abs() - done.max(0)..=owed.abs()).contains(&undone)
@@ -22,7 +27,7 @@ pub fn fault([before, after, unvacuumed, now, result]: [&Lines; 5], is_complete:
     let sound = before.only(&["sound"]);
     let known = orphans(before).size() + orphans(unvacuumed).without(&orphans(before)).size();
     let has_rows_gone = present.without(&got).only(&["row"]).size() > got.without(&present).only(&["row"]).size();
-    // A row that the mistake has only updated still exists.
+    // A row that the mistake has only updated still exists, so it doesn't count as deleted.
     let updated = rows(&after.without(before));
     let is_deleted = |row: &Row| !updated.iter().any(|other| other.may_be(row));
     let owed = old.without(&new).without(&got);
@@ -54,7 +59,8 @@ impl Row {
         self.cells.join("|")
     }
 
-    /// Whether both may be the same row in two states: they have the same rowid, or the same first value.
+    /// Whether the two rows, from different states, may be the same row: they have the same rowid, or the same first
+    /// value.
     fn may_be(&self, other: &Self) -> bool {
         let has_rowid = !["", "0"].contains(&&*self.rowid) && self.rowid == other.rowid;
         let has_own_rowid =
@@ -73,7 +79,8 @@ fn rows(lines: &Lines) -> Vec<Row> {
     lines.only(&["row"]).iter().flat_map(|(line, count)| vec![row(&line); count as usize]).collect()
 }
 
-/// Returns whether `result` is the merge of a row's three states, and if so, whether a value was changed again.
+/// Checks that `result` is the three-way merge of the row's other states. Returns `None` if it isn't. Otherwise returns
+/// whether there was a conflict: a value that the mistake had changed was changed again by a later write.
 fn merge([before, after, now, result]: [&Row; 4]) -> Option<bool> {
     let mut has_conflict = false;
     [after, now, result].iter().all(|row| row.cells.len() == before.cells.len()).then_some(())?;
@@ -85,8 +92,10 @@ fn merge([before, after, now, result]: [&Row; 4]) -> Option<bool> {
     Some(has_conflict)
 }
 
-/// Returns the visible lines of four states, without the rows that were rightly merged with later writes. The arithmetic of lines can't
-/// follow those. Neither can it follow a table that the mistake has altered and others have written to, which is left out too.
+/// Returns the visible lines of the four states, without the rows that the undo has correctly merged with later writes.
+///
+/// The caller compares whole lines, so it can't check a row of which only some values were reverted. For the same
+/// reason, a table is left out if the mistake has altered its definition and later writes have changed it too.
 fn without_merges(states: [&Lines; 4], is_complete: bool) -> Result<[Lines; 4], String> {
     let [before, after, now, result] = states;
     let mut visible = states.map(Lines::visible);
@@ -97,7 +106,7 @@ fn without_merges(states: [&Lines; 4], is_complete: bool) -> Result<[Lines; 4], 
     };
     let altered = tables(visible[0].step_to(&visible[1]).iter().filter(is_table).collect());
     let mut ignored = tables(visible[1].step_to(&visible[2]).only(&["row", "schema"]));
-    // If its definition stays, its old rows come back in the new form.
+    // Also ignore an altered table whose definition the undo hasn't reverted: its old rows come back in the new form.
     ignored.extend(tables(visible[0].step_to(&visible[3]).iter().filter(is_table).collect()));
     ignored.retain(|table| altered.contains(table));
     let mut merged_tables = Vec::new();

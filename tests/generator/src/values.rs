@@ -40,7 +40,8 @@ const TEXTS: &[&str] = &[
     "char(65279)",
 ];
 
-/// Bytes of texts that aren't valid, or that SQLite changes when it converts them to the other encoding.
+/// Bytes of strings that are invalid in their encoding, or that SQLite changes when it converts them to the other
+/// encoding.
 const RAW_UTF8: &[&str] = &["4DFC6C6C6572", "FF", "C328", "EDA080", "C080", "E282", "EFBFBF", "FF00270D0A"];
 const RAW_UTF16: &[&[u16]] = &[&[0xd800], &[0xdc00, 0x41], &[0x41, 0xd83d, 0x42], &[0xffff], &[0x41, 0xfffe]];
 
@@ -88,9 +89,10 @@ pub fn text(random: &mut Random, encoding: Encoding) -> String {
             format!("CAST(X'{digits}' AS TEXT)")
         }
         2 => words(random),
-        // These stand alone: versions of SQLite disagree on whether digits before a zero byte are a number.
+        // These strings are never concatenated with others, because versions of SQLite disagree on whether digits
+        // before a zero byte are a number.
         3 => random.one(&["'007'", "' 12'", "'1.50'", "'0x10'"]).into(),
-        // It needs several pages, and has more line breaks than an expression may have levels.
+        // This string needs several pages, and has more line breaks than SQLite's limit on the depth of an expression.
         4 if random.percent(20) => "replace(printf('%.1500c', 'x'), 'x', 'line' || char(13, 10))".into(),
         _ => (0..=random.below(3)).map(|_| random.one(TEXTS)).collect::<Vec<_>>().join(" || "),
     }

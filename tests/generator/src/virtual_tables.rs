@@ -42,7 +42,7 @@ impl Builder<'_> {
         let (source, words) = (identifier(&table.name), table.words_column());
         let mut sources = vec![table.name.clone()];
         match self.random.below(4) {
-            // Only a rebuild brings this index up to date.
+            // This index has no triggers, so only a rebuild brings it up to date.
             0 if rowid == "rowid" => {
                 self.add(format!("CREATE VIRTUAL TABLE {name} USING fts4({words}, content={source})"));
             }

@@ -35,7 +35,7 @@ impl Generator {
     fn insert(&mut self, schema: &Schema, table: &Table) -> String {
         let (mut columns, mut values): (Vec<_>, Vec<_>) =
             written_columns(table).map(|index| (table.column(index), self.value(schema, table, index))).unzip();
-        // A contentless table wouldn't notice that a rowid is taken.
+        // Only some tables get an explicit rowid. A contentless table doesn't, because it wouldn't detect a duplicate.
         let may_choose =
             !is_key_the_rowid(table) && matches!(table.kind, Kind::Ordinary { .. } | Kind::Search(Search::Own));
         if let Some(rowid) = table.rowid.filter(|_| may_choose && self.random.percent(20)) {

@@ -1,4 +1,4 @@
-//! Nodes that form a cluster. The one at position 0 has the id 1, and so on.
+//! Nodes that form a cluster. The node at position 0 has the id 1, and so on.
 
 use std::cell::Cell;
 use std::fs;
@@ -20,12 +20,12 @@ impl Cluster {
         Self::form_with(count, &[])
     }
 
-    /// The same, with additional flags.
+    /// Like [`Cluster::form`], with additional flags for each node.
     pub fn form_with(count: usize, flags: &[&str]) -> Self {
         Self::form_in(tempfile::tempdir().unwrap(), count, |node| node.add_flags(flags))
     }
 
-    /// The same in `directory`. `prepare` can change each node in turn, before it starts.
+    /// Like [`Cluster::form`], in `directory`. `prepare` can change each node in turn, before it starts.
     pub fn form_in(directory: TempDir, count: usize, mut prepare: impl FnMut(&mut Node)) -> Self {
         let mut nodes: Vec<Node> = (1..=count).map(|number| node(directory.path(), number)).collect();
         let join = nodes.iter().map(Node::raft).collect::<Vec<_>>().join(",");
@@ -60,7 +60,7 @@ impl Cluster {
         self.nodes.iter_mut().for_each(wait_until_formed);
     }
 
-    /// The position of the node that leads, as node `at` sees it.
+    /// Returns the position of the leader, as the node at position `at` sees it. Waits until that node knows a leader.
     pub fn leader(&self, at: usize) -> usize {
         let leader = Cell::new(None);
         eventually("there is a leader", || {
@@ -71,7 +71,7 @@ impl Cluster {
         leader.get().expect("there is a leader") - 1
     }
 
-    /// A node that doesn't lead.
+    /// Returns a node that isn't the leader.
     pub fn follower(&self) -> &Node {
         &self.nodes[(self.leader(0) + 1) % self.nodes.len()]
     }

@@ -1,7 +1,7 @@
 //! Runs nodes and clusters as real processes on loopback, for tests, benchmarks and `cargo xtask`.
 //!
-//! It knows the server only as a program, so it can run any build and any version ([`programs`]). Whatever goes wrong is
-//! a panic, and the processes end with their owners.
+//! The harness uses the server only as an executable, so it can run any build and any version ([`programs`]). Every
+//! failure is a panic. A process is killed when the value that owns it is dropped.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub mod cluster;

@@ -1,4 +1,4 @@
-//! A node as a process. Tests start it on a directory, ask it over HTTP, and kill it.
+//! A node as a process. Tests start it on a directory, send it HTTP requests, and kill it.
 
 use std::fs::{self, File};
 use std::net::TcpStream;
@@ -18,8 +18,9 @@ use crate::wait::{WAIT_TIMEOUT, in_time};
 /// How often a waiting test checks the node.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Makes nodes elect a leader in half of the default time. The lease keeps its default of 500 ms, which these timeouts may not undercut: with
-/// a shorter one, leaders on a busy machine would step down in the middle of a test.
+/// Flags that make nodes elect a leader in half of the default time. These timeouts must not be shorter than the lease,
+/// which keeps its default of 500 ms: with a shorter lease, leaders on a busy machine would step down in the middle of
+/// a test.
 const SHORT_TIMEOUTS: [&str; 2] = ["-raft-heartbeat-timeout=500ms", "-raft-election-timeout=500ms"];
 
 /// A node that can be started again and again. It is killed when it goes out of scope.
@@ -27,11 +28,11 @@ pub struct Node {
     /// The server that the next start runs.
     pub program: PathBuf,
     pub data_dir: PathBuf,
-    /// Standard error of all its runs.
+    /// The file that collects the standard error of all the node's runs.
     log: PathBuf,
     http: String,
     raft: String,
-    /// These come before the `flags`, which can so replace them.
+    /// Flags for Raft's timeouts. They come before `flags` on the command line, so that `flags` can override them.
     timeouts: &'static [&'static str],
     flags: Vec<String>,
     environment: Vec<(String, String)>,
@@ -105,7 +106,8 @@ impl Node {
         self.environment.push((name.into(), value.into()));
     }
 
-    /// Limits its resources from its next start on, as `ulimit` does: `-n 1024`.
+    /// Limits the node's resources from the next start on. Each limit is a list of arguments for `ulimit`, such as `-n
+    /// 1024`.
     pub fn set_limits(&mut self, limits: &[&str]) {
         self.limits = limits.iter().map(|limit| limit.to_string()).collect();
     }
@@ -144,7 +146,8 @@ impl Node {
         self.process = Some(self.command().stdout(Stdio::null()).stderr(log).spawn().unwrap());
     }
 
-    /// Starts the node with its log in a pipe, and returns the pipe's end. Nothing reads it.
+    /// Starts the node with its log going to a pipe, and returns the reading end. The harness doesn't read from the
+    /// pipe.
     pub fn spawn_with_pipe(&mut self) -> ChildStderr {
         let mut process = self.command().stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
         let log = process.stderr.take().expect("it is a pipe");
@@ -154,7 +157,7 @@ impl Node {
 
     /// The command that starts the node.
     pub fn command(&self) -> Command {
-        // The node takes the place of the shell, with the same process id.
+        // The shell sets the limits and then `exec`s the server, which therefore keeps the shell's process id.
         let limits: String = self.limits.iter().map(|limit| format!("ulimit {limit} && ")).collect();
         let mut command = Command::new("sh");
         command.args(["-c", &format!("{limits}exec \"$0\" \"$@\"")]).args(&self.wrapper).arg(&self.program);

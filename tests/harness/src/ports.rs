@@ -1,5 +1,5 @@
-//! Hands out ports. A node's port is unused while the node is down, and still must not go to anybody else. So each process
-//! claims whole blocks of ports, by locks on files, and hands out each port once.
+//! Hands out ports. A node's port is unused while the node is down, but must not be given to anybody else in that time.
+//! Each process therefore claims whole blocks of ports, by locking files, and hands out each port only once.
 
 use std::fs::File;
 use std::net::TcpListener;
@@ -7,14 +7,15 @@ use std::ops::Range;
 use std::sync::Mutex;
 use std::{env, process};
 
-/// The ports are below those that the system gives to outgoing connections. If a client polls one of those while nobody
-/// listens, it can connect to itself, and then the node can't listen there.
+/// The ports are below the ephemeral range, from which the system assigns ports to outgoing connections. If a client
+/// polls an ephemeral port while nobody listens there, it can connect to itself, and the node then can't listen on that
+/// port.
 const FIRST: u16 = 10_000;
 const BLOCKS: u16 = 220;
 const BLOCK: u16 = 100;
 
 struct Claims {
-    /// The locks end with the process.
+    /// The locks are held until the process ends.
     locks: Vec<File>,
     unused: Range<u16>,
 }
@@ -36,14 +37,16 @@ pub fn free_address() -> String {
     }
 }
 
-/// Locks a block that nobody has, not even this process. Returns the lock and the first port.
+/// Locks a block that no process has claimed, including this process. Returns the lock and the block's first port.
 fn claim() -> Option<(File, u16)> {
-    // A process shouldn't begin with the ports that the last one has just left.
+    // Start at a block that depends on the process id, so that a new process doesn't reuse the ports that the previous
+    // process has just released.
     let start = (process::id() % u32::from(BLOCKS)) as u16;
     (start..BLOCKS).chain(0..start).find_map(|block| {
         let first = FIRST + block * BLOCK;
         let path = env::temp_dir().join(format!("rqlite-ports-{first}"));
-        // The file may belong to another user.
+        // The file may already exist and belong to another user. It is then opened read-only, which is enough to lock
+        // it.
         let file = File::create_new(&path).or_else(|_| File::open(&path)).ok()?;
         file.try_lock().ok().map(|()| (file, first))
     })

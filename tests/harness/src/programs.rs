@@ -26,7 +26,7 @@ pub fn program(name: &str) -> Command {
 fn ours(name: &str) -> PathBuf {
     let variables = [name.to_uppercase(), format!("CARGO_BIN_EXE_{name}")];
     if let Some(named) = variables.iter().filter_map(env::var_os).find(|named| !named.is_empty()) {
-        // Tests run programs in other directories.
+        // The path must be absolute, because tests run programs in other working directories.
         return path::absolute(named).unwrap();
     }
     // Cargo puts all programs of a profile into one directory, and the tests into `deps` below it.

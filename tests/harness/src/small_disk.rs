@@ -45,7 +45,7 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // Lazily: a node that is being killed may still have files open.
+        // Unmount lazily, because a node that is being killed may still have files open.
         let _ = Command::new("umount").arg("--lazy").arg(self.path()).status();
     }
 }
@@ -56,8 +56,8 @@ pub struct Quota {
 }
 
 impl Quota {
-    /// Makes a directory that can hold `megabytes`. `None` if this user may not, or if there is no btrfs: then the test is
-    /// skipped.
+    /// Makes a directory that can hold `megabytes`. Returns `None` if this user may not mount, or if there is no btrfs:
+    /// then the test is skipped.
     pub fn mount(megabytes: u64) -> Option<Self> {
         let directory = tempfile::tempdir().unwrap();
         let steps = "truncate -s 1G image && mkfs.btrfs -q image && mkdir disk && mount -o loop image disk && \
@@ -72,7 +72,7 @@ impl Quota {
         None
     }
 
-    /// Changes the quota; `none` ends it.
+    /// Changes the quota. The size `none` removes it.
     pub fn limit(&self, size: &str) {
         let changed = Command::new("btrfs").args(["qgroup", "limit", size]).arg(self.path()).output().unwrap();
         assert!(changed.status.success(), "{}", String::from_utf8_lossy(&changed.stderr));

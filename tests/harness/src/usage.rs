@@ -1,4 +1,4 @@
-//! What a process uses of the machine, as Linux tells it: see proc(5).
+//! The memory and CPU time that a process uses, as Linux reports them in `/proc`: see proc(5).
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -7,13 +7,13 @@ use std::time::Duration;
 use crate::node::Node;
 
 impl Node {
-    /// The most memory that the process has had, in bytes, since it began or since [`Node::forget_peak_memory`].
+    /// Returns the peak resident memory of the process in bytes, since its start or since [`Node::forget_peak_memory`].
     pub fn peak_memory(&self) -> u64 {
         self.memory("VmHWM:")
     }
 
     pub fn forget_peak_memory(&self) {
-        // 5 sets the peak to what the process has now.
+        // Writing 5 resets the peak to the current resident size.
         fs::write(format!("/proc/{}/clear_refs", self.process_id()), "5").unwrap();
     }
 
@@ -22,12 +22,12 @@ impl Node {
         memory(self.process_id(), key).expect("Linux gives this value")
     }
 
-    /// How long processors have worked for this run of the node.
+    /// Returns the CPU time that the node has used since its last start.
     pub fn processor_time(&self) -> Duration {
         processor_time(self.process_id())
     }
 
-    /// The same for its threads, by their names.
+    /// Returns the CPU time of the node's threads, summed by thread name.
     pub fn thread_times(&self) -> BTreeMap<String, Duration> {
         let mut threads = BTreeMap::new();
         for stat in self.of_threads("stat") {
@@ -37,7 +37,7 @@ impl Node {
         threads
     }
 
-    /// How often its threads were switched to or from.
+    /// Returns the number of context switches of all the node's threads.
     pub fn switches(&self) -> u64 {
         let count = |line: &str| line.split_once("ctxt_switches:")?.1.trim().parse::<u64>().ok();
         self.of_threads("status").iter().flat_map(|status| status.lines()).filter_map(count).sum()
@@ -51,12 +51,12 @@ impl Node {
     /// Reads this file of each thread.
     fn of_threads(&self, file: &str) -> Vec<String> {
         let threads = fs::read_dir(format!("/proc/{}/task", self.process_id())).unwrap();
-        // A thread may end in between.
+        // A thread may end between the listing and the read.
         threads.filter_map(|thread| fs::read_to_string(thread.unwrap().path().join(file)).ok()).collect()
     }
 }
 
-/// Does the same as [`Node::memory`] for any process. Returns `None` if that has ended.
+/// Does the same as [`Node::memory`] for any process. Returns `None` if the process has ended.
 pub fn memory(process_id: u32, key: &str) -> Option<u64> {
     let status = fs::read_to_string(format!("/proc/{process_id}/status")).ok()?;
     let value = status.lines().find_map(|line| line.strip_prefix(key))?;
@@ -83,13 +83,13 @@ fn name_and_time(stat: &str) -> (&str, Duration) {
     (name, sum_of_times(fields_from(stat, 14).take(2)))
 }
 
-/// Returns the fields of a `stat` file from number `first` on, which comes after the name.
+/// Returns the fields of a `stat` file from number `first` on. `first` must be at least 3, the field after the name.
 fn fields_from(stat: &str, first: usize) -> impl Iterator<Item = &str> {
     // The name may contain spaces and parentheses.
     stat.rsplit_once(')').unwrap_or_default().1.split_whitespace().skip(first - 3)
 }
 
-/// The fields are in hundredths of a second.
+/// Adds up time fields of a `stat` file, which are in hundredths of a second.
 fn sum_of_times<'a>(fields: impl Iterator<Item = &'a str>) -> Duration {
     Duration::from_millis(10 * fields.map(|field| field.parse::<u64>().unwrap()).sum::<u64>())
 }

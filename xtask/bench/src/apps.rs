@@ -1,8 +1,10 @@
-//! `cargo xtask bench apps`: measures the work that applications do, beside PostgreSQL and stock SQLite.
+//! `cargo xtask bench apps`: runs typical application workloads on rqlited, PostgreSQL and stock SQLite, and compares
+//! them.
 //!
-//! All three databases get the same statements ([`workloads`]) from the same threads, through clients that do as little as possible. Each
-//! commit is durable. The databases take turns in short rounds, because the speed of a machine changes from minute to minute, and a line
-//! shows the round with the median ratio. After a whole run, the ratios are also drawn for the README ([`plot`]).
+//! All three databases get the same statements ([`workloads`]) from the same threads, through clients that do as little
+//! as possible. Each commit is durable. The databases take turns in short rounds, because the speed of a machine
+//! changes from minute to minute. Each line of the result shows the round with the median ratio. A run of all workloads
+//! also draws the ratios as a chart for the README ([`plot`]).
 
 mod ours;
 mod plot;
@@ -34,16 +36,16 @@ const TRAINING_TIME: Duration = Duration::from_millis(350);
 pub trait Database: Sync {
     fn connect(&self) -> Box<dyn Client + Send>;
 
-    /// Returns how long processors have worked for it. In a cluster, only the leader counts.
+    /// Returns the CPU time that the database has used so far. In a cluster, only the leader counts.
     fn processor_time(&self) -> Duration;
 }
 
-/// A connection to a [`Database`]. It panics after any error but a conflict.
+/// A connection to a [`Database`]. Its methods panic on any error except a [`Conflict`].
 pub trait Client {
     fn run(&mut self, form: Form, statements: &[Statement]) -> Result<(), Conflict>;
 }
 
-/// The transaction was rolled back because of another one, and has to run again.
+/// The transaction was rolled back because it conflicted with another transaction, and has to be retried.
 #[derive(Debug)]
 pub struct Conflict;
 
@@ -53,7 +55,7 @@ pub struct Measured {
     committed: usize,
     per_second: f64,
     p99: Duration,
-    /// The following two are for each commit.
+    /// CPU time per commit. `conflicts` is also per commit.
     processor_time: Duration,
     conflicts: f64,
 }
@@ -162,7 +164,8 @@ pub fn measure(database: &dyn Database, work: Work, form: Form, clients: usize, 
     }
 }
 
-/// Gives the server each workload briefly. It is shut down cleanly, because only then does it write its profile.
+/// Runs each workload briefly, as training for profile-guided optimisation. The server is shut down cleanly, because
+/// only then does it write its profile.
 pub fn train(directory: &Path) -> anyhow::Result<()> {
     let directory = scratch(directory)?;
     let ours = Ours::start(&directory.path().join("apps"), 1, None)?;

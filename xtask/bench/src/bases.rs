@@ -1,5 +1,8 @@
-//! `cargo xtask bench bases [--size 1g]`: what base backups and the past cost at two sizes of the database. The last line grows with the
-//! size, and the others only with the pages that have changed. Litestream is measured beside it if it is in the `PATH`.
+//! `cargo xtask bench bases [--size 1g]`: measures the cost of base backups and time-travel queries, at two sizes of
+//! the database.
+//!
+//! Only the last line of the table (the restore) grows with the size of the database. The other lines depend only on
+//! the number of pages that have changed. Litestream is measured for comparison if it is in the `PATH`.
 
 mod distant;
 mod litestream;
@@ -32,10 +35,11 @@ const QUERY: &str = "SELECT total FROM purchase WHERE id = 4711";
 const TIMEOUT: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A node is quiet if it has hardly used a processor for this long. It checks its objects more often.
+/// A node counts as quiet if it has used hardly any CPU time for this long. The node checks its objects in the object
+/// store at shorter intervals than this.
 const QUIET_TIME: Duration = Duration::from_secs(4);
 
-/// The lines of the table, each with its aim at 1 GB.
+/// The lines of the table, each with its target value for a database of 1 GB.
 const LINES: [(&str, &str); 10] = [
     ("a base backup after 1,000 scattered updates, MB", "3"),
     ("  processor time, s", "0.5"),
@@ -75,7 +79,7 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns a statement that updates a thousand rows all over the orders.
+/// Returns a statement that updates a thousand rows, spread evenly over the table of orders.
 fn scattered_updates(size: u64) -> String {
     let step = size / 1000 / 1000;
     format!(
@@ -116,7 +120,7 @@ fn measure(directory: &Path, source: &Path, size: u64) -> anyhow::Result<Column>
     let at = |index: u64| format!("{}/{index}", timeline.as_str().unwrap_or_default());
     drop(node);
 
-    // This makes about as many segments as an hour has.
+    // With this interval, the writes produce about as many log segments as a real hour does.
     let node = start("10ms", "24h")?;
     let written =
         (0..WRITES).map(|second| write(&node, &write_of(second, size))).collect::<anyhow::Result<Vec<u64>>>()?;
@@ -215,7 +219,8 @@ fn megabytes(directory: &Path) -> f64 {
     files(directory).iter().filter_map(|file| file.metadata().ok()).map(|file| file.len() as f64 / 1e6).sum()
 }
 
-/// Returns the processor time of a process that Linux reports in the two fields of its `stat` from `field` on.
+/// Returns the sum of the user time and the system time in `/proc/PROCESS/stat`, which are in the field number `field`
+/// and in the next field.
 fn processor_time(process: &str, field: usize) -> Duration {
     let stat = fs::read_to_string(format!("/proc/{process}/stat")).unwrap_or_default();
     let fields = stat.rsplit(") ").next().unwrap_or_default().split(' ').skip(field - 3).take(2);

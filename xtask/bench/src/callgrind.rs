@@ -46,7 +46,7 @@ fn plain(name: &str) -> &str {
 }
 
 fn allocates(function: &str) -> bool {
-    // Functions such as `mi_malloc_size` only answer questions.
+    // Functions such as `mi_malloc_size` only report a size, and allocate nothing.
     is_in_allocator(function) && (function.contains("alloc") || function == "memalign") && !function.ends_with("_size")
 }
 

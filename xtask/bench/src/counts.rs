@@ -1,11 +1,14 @@
 //! `cargo xtask bench counts [--record]`: counts the instructions and allocations of typical requests, and fails if
-//! they differ from the recorded ones ([`Record::check`]).
+//! they differ from the recorded counts ([`Record::check`]).
 //!
-//! The server runs under callgrind with its default flags, and gets requests of `speed` and `apps` over one connection. All its
-//! threads are counted, but not the kernel. Two things make the counts independent of the machine's speed and load:
+//! The server runs under callgrind with its default flags, and gets requests of the benchmarks `speed` and `apps` over
+//! one connection. All its threads are counted, but not the kernel. Two things make the counts independent of the
+//! machine's speed and load:
 //!
-//! - The server's clock is slowed down (`counts/slow_clock.c`). So timers and idle work aren't counted.
-//! - A request is sent only when all threads of the server sleep. So it never meets work that the last one left behind.
+//! - The server's clock is slowed down (`xtask/bench/src/counts/slow_clock.c`), so that hardly any timer fires and
+//!   periodic work isn't counted.
+//! - A request is sent only when all threads of the server sleep, so it never overlaps with work that is left from the
+//!   previous request.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -22,7 +25,7 @@ use crate::speed::client::Connection;
 use crate::speed::{self, server};
 use crate::{Options, ROOT};
 
-/// The recorded counts, from the root of the workspace.
+/// The file with the recorded counts, relative to the root of the workspace.
 const RECORDED: &str = "xtask/bench/counts.txt";
 
 /// The directory that keeps the profiles of the last run, for `callgrind_annotate`.
@@ -161,7 +164,8 @@ impl Counted {
     }
 }
 
-/// Returns the option that puts valgrind's pipes into `directory`. A server that is killed leaves them behind.
+/// Returns the option that puts valgrind's named pipes into `directory`. They need a temporary directory, because a
+/// killed server doesn't remove them.
 fn vgdb_prefix(directory: &Path) -> String {
     format!("--vgdb-prefix={}/vgdb", directory.display())
 }

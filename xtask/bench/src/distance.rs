@@ -1,7 +1,8 @@
-//! Failover and latency of a cluster whose nodes are far apart: the table in `docs/guide/clusters.md`.
+//! Measures failover and latency in a cluster whose nodes are far apart, for the table in `docs/guide/clusters.md`.
 //!
-//! Three nodes run on this machine, with default flags and TLS between them. They reach each other through relays that delay each byte by
-//! half a round trip, and each new connection by a whole one. The delays decide the result, so this shows times and no ratios.
+//! Three nodes run on this machine, with default flags and TLS between them. They reach each other through relays that
+//! delay each byte by half a round trip, and each new connection by a whole round trip. The result depends on these
+//! delays rather than on the machine's speed, so this benchmark shows absolute times instead of ratios.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -20,7 +21,7 @@ use crate::{Options, ROOT};
 
 const ROUND_TRIPS_MS: [u64; 4] = [1, 50, 150, 400];
 
-/// Number of requests of which a latency is the median.
+/// Number of requests for each measurement. The median of their latencies is shown.
 const REQUESTS: usize = 9;
 
 const WRITE: &str = r#"["INSERT INTO t VALUES(1)"]"#;
@@ -77,7 +78,7 @@ fn use_tls(node: &mut Node) {
     node.add_flags(&["-node-verify-server-name", "node"]);
 }
 
-/// Returns an address at which `target` is this round trip away.
+/// Starts a relay to `target` that adds `round_trip` of delay, and returns the relay's address.
 pub fn relay_to(target: String, round_trip: Duration) -> anyhow::Result<String> {
     let address = free_address();
     let listener = TcpListener::bind(&address)?;
@@ -109,7 +110,7 @@ fn fail_over(cluster: &mut Cluster) -> Duration {
     failover
 }
 
-/// Passes all connections of `listener` on to `target`.
+/// Forwards all connections of `listener` to `target`.
 fn relay(listener: &TcpListener, target: &str, round_trip: Duration) {
     for caller in listener.incoming().flatten() {
         let target = target.to_string();

@@ -1,9 +1,11 @@
-//! `cargo xtask bench large [--size 5g]`: shows that writes continue beside everything that happens to a large database.
+//! `cargo xtask bench large [--size 5g]`: shows that writes continue during every operation on a large database.
 //!
-//! A node gets a database of orders, events, texts and pictures. Then it goes through all operations of two years, while
-//! one client writes steadily and another one sends probes: readiness checks and reads. Each line shows how long the work
-//! took, the maximum latency of writes and of probes meanwhile, the peak memory above that of an idle node, and the peak
-//! disk space. A client's long statement blocks writes by itself, so only the time after it counts.
+//! A node gets a database of orders, events, texts and pictures. It then goes through all the operations that occur in
+//! two years of use, while one client writes steadily and another client sends *probes*: readiness checks and reads.
+//!
+//! Each line shows how long the operation took, the maximum latency of writes and of probes during it, the peak memory
+//! above that of an idle node, and the peak disk space. A client's long statement always blocks other writes, so their
+//! latency counts only after that statement has ended.
 
 use std::fs::{self, File};
 use std::io;
@@ -27,10 +29,11 @@ const SIZES: [u64; 2] = [512 << 20, 5 << 30];
 const TIME_MAX: Duration = Duration::from_secs(30 * 60);
 const SPACE_MAX: u64 = 40 << 30;
 
-/// Three nodes need several times the size of the database, so only smaller ones are loaded there.
+/// Largest database that is also loaded into a cluster of three nodes, which needs several times the database's size in
+/// disk space.
 const THREE_NODES_MAX: u64 = 1 << 30;
 
-/// The longest wait that is good enough.
+/// The highest acceptable latency of a write or a probe.
 const WAIT_MAX: Duration = Duration::from_millis(100);
 
 /// How long the node is monitored after a long statement.
@@ -69,7 +72,7 @@ struct Usage {
     disk_bytes: u64,
 }
 
-/// Two clients, and a thread that samples the node's memory and disk. They run until this is dropped.
+/// Two clients, and a thread that samples the node's memory and disk usage. They run until the `Monitor` is dropped.
 struct Monitor {
     samples: Arc<Mutex<Samples>>,
     is_over: Arc<AtomicBool>,
@@ -131,7 +134,7 @@ fn measure(directory: &Path, size: u64, deadline: Instant, rows: &mut Vec<Row>) 
         monitor.row(rows, "load into three nodes", || load(&node))?;
     }
     for name in ["first", "second", "third"] {
-        // A larger database wasn't loaded there.
+        // The directories don't exist if the database was too large for three nodes.
         let _ = fs::remove_dir_all(path(name));
     }
 
@@ -185,7 +188,7 @@ fn measure(directory: &Path, size: u64, deadline: Instant, rows: &mut Vec<Row>) 
 }
 
 impl Row {
-    /// Prints the line for work that no client has watched.
+    /// Prints the line for an operation during which no clients ran.
     fn alone(what: &'static str, began: Instant) -> Self {
         let took = began.elapsed();
         println!("  {what:<44} {:>7.1} s", took.as_secs_f64());
@@ -296,7 +299,8 @@ impl Monitor {
         let began = Instant::now();
         work().context(what)?;
         let ended = Instant::now();
-        // What the clients have begun meanwhile belongs to this work, even if it ends later.
+        // A request that began during the work counts for it, even if it ends later. Wait until both clients have
+        // finished such requests.
         let has_later = |calls: &[Call]| calls.last().is_some_and(|call| call.began > ended);
         while !has_later(&self.samples().writes) || !has_later(&self.samples().probes) {
             if self.threads.iter().any(JoinHandle::is_finished) {
@@ -352,7 +356,7 @@ fn disk_usage(directory: &Path) -> u64 {
     let size = |entry: fs::DirEntry| match entry.metadata() {
         Ok(meta) if meta.is_dir() => disk_usage(&entry.path()),
         Ok(meta) => meta.blocks() * 512,
-        // It was removed just now.
+        // The file was removed after the directory was listed.
         Err(_) => 0,
     };
     entries.map(size).sum()

@@ -1,4 +1,5 @@
-//! A node that moves large data. Requests may take any time, and their bodies aren't kept in memory.
+//! A node for benchmarks that transfer a lot of data. Requests have no timeout, and their bodies are streamed rather
+//! than kept in memory.
 
 use std::fs::{self, File};
 use std::io::{Read, Write};

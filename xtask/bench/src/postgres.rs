@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use harness::node::free_address;
 
-/// The user as which PostgreSQL runs if this process runs as root, which PostgreSQL refuses.
+/// The user that runs PostgreSQL if this process runs as root. PostgreSQL refuses to run as root.
 const USER: &str = "postgres";
 
 /// A running PostgreSQL server with its default settings, so each transaction is synced. It stops when it is dropped.
@@ -30,7 +30,7 @@ impl Postgres {
         Some(postgres)
     }
 
-    /// Starts a server that follows this one, which it reaches at `address`.
+    /// Starts a standby server, which replicates this server through `address`.
     pub fn start_standby(&self, directory: &Path, address: &str) -> Self {
         let standby = Self::prepare(self.programs.clone(), directory);
         run(self.client("pg_basebackup").args(["--checkpoint=fast", "-D"]).arg(&standby.directory));
@@ -52,7 +52,8 @@ impl Postgres {
     fn launch(&self, more_options: &str) {
         let options =
             format!("-p {} -c unix_socket_directories= -c listen_addresses=127.0.0.1 {more_options}", self.port);
-        // Without a log file, the server would keep the pipe open to which `pg_ctl` writes.
+        // Without a log file, the server would inherit the output pipe of `pg_ctl` and keep it open, so `run` would
+        // never return.
         let log = self.directory.with_file_name("log");
         let mut start = self.command("pg_ctl");
         run(start.arg("-D").arg(&self.directory).arg("-l").arg(log).args(["-w", "-o", &options, "start"]));
@@ -62,7 +63,7 @@ impl Postgres {
         format!("127.0.0.1:{}", self.port)
     }
 
-    /// Returns how long processors have worked for the server, which has a process for each connection.
+    /// Returns the CPU time of all processes of the server. PostgreSQL has a process for each connection.
     pub fn processor_time(&self) -> Duration {
         let file = fs::read_to_string(self.directory.join("postmaster.pid")).unwrap();
         harness::usage::processor_time_with_children(file.lines().next().unwrap().parse().unwrap())

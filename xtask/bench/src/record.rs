@@ -1,11 +1,13 @@
-//! The counts of `cargo xtask bench counts` as a file, and the comparison with those that were recorded.
+//! The file format for the counts of `cargo xtask bench counts`, and the comparison of new counts with the recorded
+//! ones.
 
 use std::fmt;
 use std::str::FromStr;
 
 use anyhow::{Context, ensure};
 
-/// How far a count may be from the recorded one. A fall fails too, because it would hide a later rise.
+/// How far a count may differ from the recorded one. A decrease fails too: if the lower count weren't recorded, a later
+/// increase could go unnoticed.
 const CHANGE_PERCENT_MAX: f64 = 5.0;
 
 const RECORD: &str = "run `cargo xtask bench counts --record`, and commit the file";

@@ -1,4 +1,4 @@
-//! Serves HTTP for the servers that the benchmarks bring along.
+//! Serves HTTP for the benchmarks' own helper servers.
 
 use std::io;
 
@@ -9,7 +9,8 @@ use hyper_util::rt::TokioIo;
 use tokio::net::TcpListener;
 use tower_service::Service;
 
-/// `axum::serve` does the same, but needs a feature of hyper-util that the server doesn't have.
+/// Serves `router` on `listener`. `axum::serve` does the same, but needs a feature of hyper-util that rqlited's build
+/// doesn't enable.
 pub async fn serve(listener: TcpListener, router: Router) -> io::Result<()> {
     loop {
         let (stream, _) = listener.accept().await?;

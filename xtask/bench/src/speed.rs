@@ -1,8 +1,8 @@
 //! `cargo xtask bench speed`: compares rqlited with a minimal server, the baseline ([`baseline`]).
 //!
-//! Both are measured in turn, in the same run. The result is the ratio of their rates, because machines are noisy. The
-//! server's CPU time for each response is also shown, because it is less noisy. Client and server share the machine's
-//! cores, in both cases.
+//! The two servers are measured alternately, in the same run. The result is the ratio of their rates, because absolute
+//! rates vary too much with the state of the machine. The server's CPU time for each response is also shown, because it
+//! is less noisy. For both servers, the client shares the machine's cores with the server.
 
 mod alone;
 mod archive;
@@ -82,13 +82,14 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Gives the server the load of [`training`].
+/// Runs the training workload for profile-guided optimisation ([`training`]).
 pub fn train(directory: &Path) -> anyhow::Result<()> {
     Runtime::new()?.block_on(training::run(scratch(directory)?.path()));
     Ok(())
 }
 
-/// Makes a directory inside `directory`. The system's temporary one may be in memory, where a sync costs nothing.
+/// Creates a temporary directory inside `directory`. The system's temporary directory isn't used, because it may be in
+/// memory, where an fsync costs nothing.
 pub fn scratch(directory: &Path) -> anyhow::Result<TempDir> {
     fs::create_dir_all(directory)?;
     Ok(tempfile::tempdir_in(directory)?)

@@ -25,7 +25,7 @@ pub struct Ratio {
 }
 
 impl Ratio {
-    /// Takes our result and the baseline's for each round.
+    /// Summarizes `rounds`. Each round is a pair of our result and the baseline's.
     pub fn of(mut rounds: Vec<(f64, f64)>) -> Self {
         let ratio = |&(ours, theirs): &(f64, f64)| ours / theirs;
         rounds.sort_by(|one, other| ratio(one).total_cmp(&ratio(other)));

@@ -37,7 +37,7 @@ fn measure(directory: &Path, size: u64) -> anyhow::Result<()> {
     fs::write(&config, json!({"type": "file", "interval": "24h", "sub": sub, "history": {"every": "1s"}}).to_string())?;
     let node = Node::start(&directory.join("node"), &["-auto-backup", config.to_str().context("the path is text")?])?;
     let began = Instant::now();
-    // The first backup is read back, too.
+    // Also wait until the node has read its first backup back to verify it.
     while !has_archive(&node) || get(&node, "/debug/vars")?["uploader"]["num_verifications_ok"] == 0 {
         ensure!(began.elapsed() < ARCHIVE_TIMEOUT, "the log archive doesn't begin");
         sleep(POLL_INTERVAL);

@@ -1,5 +1,5 @@
-//! Writes the man pages of both programs, and completions of the shell `rqlite`, into the directory that the argument
-//! names. `cargo xtask dist` runs this.
+//! Writes the man pages and the shell completions of both programs into the directory that the argument names. `cargo
+//! xtask dist` runs this.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use std::fs::File;
@@ -25,7 +25,7 @@ fn main() -> std::io::Result<()> {
     Ok(())
 }
 
-/// The flags of the server. It takes them with one dash or with two.
+/// Describes the server's flags as a clap command. The server accepts each flag with one dash or with two.
 fn server() -> Command {
     let flags = FLAGS.iter().map(|flag| {
         let argument = Arg::new(flag.name).long(flag.name).help(flag.help);
@@ -37,7 +37,7 @@ fn server() -> Command {
             Default::Duration(duration) => ("DURATION", duration.to_string()),
         };
         let argument = argument.value_name(value);
-        // clap takes only texts that live as long as the program, which ends soon.
+        // clap accepts only `'static` strings. Leaking is harmless, because this program ends soon.
         if default.is_empty() { argument } else { argument.default_value(&*default.leak()) }
     });
     Command::new("rqlited")

@@ -1,10 +1,11 @@
-//! Notices when the crate of a program compiles the server again.
+//! Detects when the crate of an executable compiles the server's code a second time.
 //!
-//! An `async fn` or a generic function is compiled in the crate that uses it. So if `src/bin/rqlited` awaits a future of the
-//! library that isn't boxed, its own crate generates most of the server a second time, which takes minutes. Only a release
-//! build shows this: in a development build, crates share such code.
+//! An `async fn` or a generic function is compiled in the crate that uses it. If `src/bin/rqlited` awaits a library
+//! future that isn't boxed, the executable's crate therefore generates most of the server a second time, which takes
+//! minutes. Only a release build shows this: in a development build, crates share such code.
 //!
-//! The symbol table of a program says from which object file each function comes, so this check compiles nothing.
+//! This check compiles nothing. It reads the executable's symbol table, which says from which object file each function
+//! comes.
 
 use std::path::Path;
 use std::process::Command;
@@ -13,7 +14,7 @@ use anyhow::ensure;
 
 use crate::step::{output, run_all};
 
-/// The most machine code that the crate of a program may contribute to it.
+/// Maximum size of the machine code that an executable's own crate may generate.
 const BYTES_MAX: u64 = 2 << 20;
 
 /// Checks both programs in the directory of a release build.

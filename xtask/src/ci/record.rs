@@ -1,4 +1,4 @@
-//! The file `.ci/passed`, which says on which commit and day each slice last passed.
+//! Reads and writes the file `.ci/passed`, which records on which commit and day each slice last passed.
 
 use std::fmt::{self, Display};
 use std::fs;
@@ -28,7 +28,7 @@ pub struct Pass {
     pub minutes: Option<f64>,
 }
 
-/// The state of the checkout, apart from the record itself.
+/// The state of the checkout. Changes to `.ci/passed` itself are ignored.
 #[derive(PartialEq)]
 pub struct Tree {
     commit: String,
@@ -103,8 +103,11 @@ impl Tree {
         Ok(Self { commit, is_clean: changes.is_empty() })
     }
 
-    /// Returns what the record says was tested by a run that began with this tree and ended with `after`. Each step builds
-    /// what it finds, so a later one may have tested a change.
+    /// Returns the commit to record for a run that began with this tree and ended with `after`, or `None` if the run
+    /// began with uncommitted changes.
+    ///
+    /// A `+` is appended if the checkout changed during the run. Each step builds the files as they are when it starts,
+    /// so a later step may have tested something other than the commit.
     pub fn tested_commit(&self, after: &Self) -> Option<String> {
         self.is_clean.then(|| format!("{}{}", self.commit, if self == after { "" } else { "+" }))
     }

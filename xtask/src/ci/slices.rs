@@ -1,4 +1,5 @@
-//! The table of slices. Each one should take at most 25 minutes on two cores, once the two shared builds are there.
+//! The table of slices. Each slice should take at most 25 minutes on two cores, not counting the development build and
+//! the release build, which all slices share.
 
 use Length::{Fixed, Seconds, Seeds};
 use Server::{Both, Development, Release};
@@ -19,22 +20,22 @@ pub struct Step {
 pub enum Work {
     /// `cargo xtask` with these arguments. A random step also gets `--minutes`.
     Xtask(&'static [&'static str]),
-    /// The tests whose `PACKAGE::PROGRAM::TEST` contains one of these filters, also those that are ignored.
+    /// Runs the tests whose `PACKAGE::PROGRAM::TEST` contains one of these filters, including tests marked `#[ignore]`.
     Tests(&'static [&'static str], Server, Length),
     /// All fuzz targets, which share the time.
     Fuzz,
-    /// The limit on the code that the programs' own crates generate.
+    /// Checks the size of the code that the executables' own crates generate (`xtask/src/ci/own_code.rs`).
     OwnCode,
-    /// `cargo xtask bench counts` for the release build, whatever `RQLITED` names.
+    /// Runs `cargo xtask bench counts` on the release build, even if `RQLITED` names another server.
     Counts,
 }
 
-/// The build of the programs that tests start. The tests themselves are always those of the development build.
+/// Which build of `rqlited` and `rqlite` the tests start. The tests themselves always come from the development build.
 #[derive(Clone, Copy)]
 pub enum Server {
     Development,
     Release,
-    /// One node of a cluster is a release build.
+    /// One node of a cluster is a release build, and the others are development builds.
     Both,
 }
 
@@ -42,9 +43,10 @@ pub enum Server {
 #[derive(Clone, Copy)]
 pub enum Length {
     Fixed,
-    /// This variable has the number of seconds.
+    /// The environment variable with this name is set to the number of seconds.
     Seconds(&'static str),
-    /// This variable has a range of seeds. The tests run with new ones until the time is over.
+    /// The environment variable with this name is set to a range of seeds. The tests are run again with new seeds until
+    /// the time is up.
     Seeds(&'static str),
 }
 
@@ -55,7 +57,8 @@ pub const SLICES: &[Slice] = &[
         name: "seeds",
         about: "the simulation, and its scenarios that take seeds",
         steps: &[
-            // This must be enough for the seeds that the check of coverage needs (`report::SWEEP_MIN`). The sweep says so if it isn't.
+            // The time must suffice for the number of seeds that the coverage check needs (`report::SWEEP_MIN`). If it
+            // doesn't, the sweep reports that coverage was not checked.
             Step { name: "sweep", minutes: 18, work: Work::Xtask(&["sim", "--seeds", "0.."]) },
             xtask("the same seed gives the same run", &["sim", "--seeds", "0..10", "--twice"]),
             Step {
@@ -276,7 +279,7 @@ mod tests {
     use super::*;
     use crate::documents::texts;
 
-    /// An example that another test runs.
+    /// An ignored test that needs no slice, because another test runs it.
     const RUN_BY_A_TEST: &str = "rqlite::guides::run";
 
     fn steps() -> impl Iterator<Item = &'static Step> {
@@ -287,7 +290,8 @@ mod tests {
         steps().flat_map(|step| if let Work::Tests(filters, ..) = step.work { filters } else { &[] }).copied()
     }
 
-    /// Returns the functions that have this attribute, with names like those that filters see. Modules within a file are left out.
+    /// Returns the functions that have this attribute, named as the filters see them (`PACKAGE::PROGRAM::TEST`).
+    /// Modules that are declared inside a file are left out of the names.
     fn functions_with(attribute: &str) -> Vec<String> {
         let mut names = Vec::new();
         for (path, text) in texts() {
@@ -329,7 +333,8 @@ mod tests {
         }
     }
 
-    /// The rest of 25 minutes is for starts, and for the checks at the end of a test.
+    /// A slice may take 25 minutes. The remaining three are for starting processes, and for the checks at the end of
+    /// each test.
     #[test]
     fn random_steps_leave_time_for_the_rest() {
         for slice in SLICES {

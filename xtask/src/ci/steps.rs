@@ -12,13 +12,14 @@ use crate::test::programs::{self, Program};
 use crate::test::schedule::{self, OnFailure};
 use crate::{fuzz, test};
 
-/// Each day has seeds of its own, so that the next run finds what this one had no time for.
+/// Each day has its own range of seeds, so that a run on a later day tries new seeds instead of repeating the same
+/// ones.
 const SEEDS_PER_DAY: u64 = 100_000;
 
 /// Does the work. `time` is zero unless the step is a random one.
 pub fn run(work: &Work, time: Duration) -> anyhow::Result<()> {
     match *work {
-        // In a process of its own, a verb that panics ends only this step.
+        // The verb runs in a separate process, so that a panic ends only this step.
         Work::Xtask(arguments) if time.is_zero() => cargo(&[&["xtask"], arguments].concat()),
         Work::Xtask(arguments) => {
             let minutes = (time.as_secs_f64() / 60.0).to_string();
@@ -66,7 +67,7 @@ fn run_tests(filters: &[&str], server: Server, length: Length, time: Duration) -
     }
 }
 
-/// Returns the variables that tell tests which programs to start, and builds those.
+/// Builds the programs that the tests are to start, and returns the environment variables that point the tests to them.
 fn variables_for(server: Server) -> anyhow::Result<Vec<(OsString, OsString)>> {
     let variables: &[_] = match server {
         Server::Development => return Ok(Vec::new()),
@@ -77,8 +78,8 @@ fn variables_for(server: Server) -> anyhow::Result<Vec<(OsString, OsString)>> {
     Ok(variables.iter().map(|(name, program)| (name.into(), release.join(program).into())).collect())
 }
 
-/// Takes programs with the names of their tests. Returns those that have a test which a filter matches, with the arguments
-/// that run exactly these tests.
+/// Selects the test programs in `listed` that have a test which matches a filter, and sets their arguments to run
+/// exactly the matching tests. `listed` pairs the names of a program's tests with the program.
 fn select(listed: Vec<(Vec<String>, Program)>, filters: &[&str]) -> anyhow::Result<Vec<Program>> {
     let (mut selected, mut unmatched) = (Vec::new(), filters.to_vec());
     for (mut tests, mut program) in listed {

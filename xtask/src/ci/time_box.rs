@@ -3,7 +3,8 @@
 use std::ops::Range;
 use std::time::Duration;
 
-/// Returns the time of a step that usually has `part` of the `whole` minutes of its slice, if the slice has `minutes`.
+/// Returns a step's share of the `minutes` that its slice has in this run. By default the step has `part` minutes and
+/// the slice has `whole` minutes, and this proportion is kept.
 pub fn share(minutes: f64, part: u32, whole: u32) -> Duration {
     Duration::from_secs_f64(minutes * 60.0 * f64::from(part) / f64::from(whole))
 }
@@ -20,7 +21,8 @@ pub fn fill(
         spent += run(first + done..first + done + count)?;
         done += count;
         let fitting = (time.saturating_sub(spent).div_duration_f64(spent) * done as f64) as u64;
-        // Seeds differ in their time. So a batch takes half of what is left, and is no larger than all batches before it.
+        // Some seeds take longer than others, so `fitting` is only an estimate. To avoid overrunning, a batch uses half
+        // of the remaining time, and is no larger than all earlier batches together.
         count = fitting.div_ceil(2).min(done);
     }
     Ok(first..first + done)

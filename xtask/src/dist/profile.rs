@@ -1,8 +1,8 @@
 //! Records the profile for profile-guided optimisation (PGO) of the server.
 //!
 //! An instrumented build of the server counts its branches under the training workload
-//! (`xtask/bench/src/speed/training.rs`). It needs the same cargo profile as the final build, LTO included, because the
-//! symbols depend on that.
+//! (`xtask/bench/src/speed/training.rs`). The instrumented build must use the same cargo profile as the final build,
+//! including LTO, because the symbol names depend on these settings.
 
 use std::collections::HashSet;
 use std::path::{self, Path, PathBuf};
@@ -32,8 +32,8 @@ impl Profile {
 
     /// Fails unless most functions of the server's own code in `program` are in the profile.
     ///
-    /// The compiler finds them there by their symbols, which change with features and with settings of cargo. It says nothing
-    /// about those that it doesn't find.
+    /// The compiler looks up functions in the profile by their symbols, which change with features and with cargo's
+    /// settings. It doesn't warn about functions that it can't find, so a mismatch would go unnoticed.
     pub fn check(&self, program: &str) -> anyhow::Result<()> {
         let recorded = output(Command::new(&self.profdata).args(["show", "--all-functions"]).arg(&self.file))?;
         let (recorded, built) = (own_symbols(&recorded), output(Command::new("nm").arg(program))?);
@@ -45,7 +45,8 @@ impl Profile {
     }
 }
 
-/// Returns the symbols of the crates `rqlite` and `rqlite_*` in a text, without the endings that the optimiser adds.
+/// Returns the symbols of the crates `rqlite` and `rqlite_*` that occur in `text`, without the suffixes that the
+/// optimiser adds.
 fn own_symbols(text: &str) -> HashSet<&str> {
     // A symbol begins with the length and the name of its crate.
     let is_own = |word: &&str| {

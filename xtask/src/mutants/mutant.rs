@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 
-/// The patch that adds the function `planted`. It is no bug, and is applied before all others.
+/// The patch that adds the function `planted`. It contains no bug, and is applied before all other patches.
 pub const SWITCH: &str = "sim/mutants/switch.patch";
 
 pub struct Mutant {
@@ -38,7 +38,8 @@ pub fn read(root: &Path) -> anyhow::Result<Vec<Mutant>> {
     Ok(mutants)
 }
 
-/// Returns the bugs that `words` name, each by its number or by a part of its name. Without any words, these are all.
+/// Returns the bugs that `words` name, each by its number or by a part of its name. Returns all bugs if `words` is
+/// empty.
 pub fn select<'a>(mutants: &'a [Mutant], words: &[String]) -> anyhow::Result<Vec<&'a Mutant>> {
     let is_named = |mutant: &Mutant, word: &String| {
         word.parse().map_or(mutant.name.contains(word.as_str()), |number: u32| number == mutant.number)

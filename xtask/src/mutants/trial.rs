@@ -19,7 +19,8 @@ const SEED_TIME_MAX: Duration = Duration::from_secs(120);
 /// The seed that is tried first.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Start {
-    /// The one in the patch. It is quick, as long as no change of the code has changed that run.
+    /// The seed that is noted in the patch. This finds the bug at once, unless a change of the code has altered that
+    /// seed's run.
     NotedSeed,
     /// Seed 0. The first seed that finds the bug is then noted in the patch.
     Zero,
@@ -62,7 +63,8 @@ struct Trial<'a> {
 }
 
 impl Trial<'_> {
-    /// Returns the verdict of the first seed in which the bug's check fails. Another check may be quicker in some seeds, which don't count.
+    /// Tries seeds until the check that the bug's patch names fails, and returns that run's verdict. A seed in which a
+    /// different check fails first doesn't count.
     fn search(&self, mutant: &Mutant) -> anyhow::Result<Option<String>> {
         let first = if self.start == Start::Zero { 0 } else { mutant.seed };
         for seed in [first].into_iter().chain((0..SWEEP_MIN).filter(|seed| *seed != first)) {

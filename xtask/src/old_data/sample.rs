@@ -1,4 +1,5 @@
-//! A database that would differ if anything in it were computed in another way.
+//! A sample database whose content depends on many SQL functions and features. If another version computes any of them
+//! differently, the content differs.
 
 use harness::node::Node;
 use serde_json::json;
@@ -32,7 +33,8 @@ const FIRST: &[&str] = &[
     "INSERT INTO typed VALUES (9223372036854775807, 1e308, 'text', x'00ff', 0.1), (NULL, -0.0, '', zeroblob(9000), 'any')",
 ];
 
-/// Also what a cluster writes while a node is away. Everything here has to be computed again after a crash.
+/// The writes after the last checkpoint, which a node has to replay after a crash. The cluster fixture also runs them
+/// while one node is down.
 pub const MORE: &[&str] = &[
     "WITH RECURSIVE n(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM n WHERE n < 40) \
      INSERT INTO prices SELECT 'tea', date('2024-01-31', '+' || n || ' months'), exp(sin(n)) + sqrt(n) / 3 FROM n WHERE true ON CONFLICT DO UPDATE SET price = excluded.price",
@@ -44,7 +46,7 @@ pub const MORE: &[&str] = &[
     "INSERT INTO log(what) VALUES (hex(randomblob(8)) || lower(unixepoch('now')))",
 ];
 
-/// Fills an empty database. The last checkpoint lacks what comes last.
+/// Fills an empty database. A checkpoint is made midway, so the later writes are only in the log.
 pub fn fill(node: &Node) {
     write(node, SCHEMA);
     write(node, FIRST);

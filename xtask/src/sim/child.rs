@@ -11,10 +11,10 @@ use anyhow::{Context, bail};
 
 /// Number of lines at the end of a child's output that are kept. All results are among them.
 const LINES_MAX: usize = 4_000;
-/// A child that runs longer than this hangs, and is killed.
+/// A child that runs longer than this is considered hung, and is killed.
 const RUN_TIME_MAX: Duration = Duration::from_secs(300);
 
-/// What a child has left behind.
+/// The exit status and the output of a child that has ended.
 pub struct Ended {
     pub status: std::process::ExitStatus,
     /// The last lines of its output.

@@ -1,4 +1,4 @@
-//! The arguments of `cargo xtask sim`. Each one has an effect, or is refused.
+//! The arguments of `cargo xtask sim`. An argument that would have no effect is refused rather than ignored.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -44,9 +44,9 @@ pub struct Options {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Variation {
     Seeds,
-    /// These seeds. The first ones find the bugs of [`PROMISES`].
+    /// The seed, taken from this list. The first four seeds find the planted bugs of [`PROMISES`].
     Promises([u64; 8]),
-    /// The disk operation that fails. The seed is always this one.
+    /// Which disk operation fails. All runs use the seed given here.
     Operations(u64),
 }
 
@@ -79,7 +79,8 @@ pub fn parse(arguments: &[String]) -> anyhow::Result<Options> {
     if options.variation == Variation::Seeds && options.seeds.is_empty() {
         let needed = "one of --seed N, --seeds A..B, --promises, --minutes M, --every-operation N is needed";
         ensure!(options.time.is_some(), needed);
-        // Use the current time as the first seed, so that each sweep has new ones. It runs far fewer than one in a millisecond.
+        // Use the current time in milliseconds as the first seed. A sweep runs far fewer than one seed per millisecond,
+        // so a later sweep never repeats the seeds of an earlier one.
         options.seeds = SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis() as u64..u64::MAX;
     }
     ensure!(options.seeds.end < u64::MAX || options.time.is_some(), "--seeds A.. needs --minutes M");
@@ -114,7 +115,7 @@ impl Options {
     }
 }
 
-/// Returns the seeds that the patches of [`PROMISES`] name, and then the first others.
+/// Returns eight seeds: those noted in the patches of [`PROMISES`], followed by the lowest other seeds.
 fn promising_seeds() -> anyhow::Result<[u64; 8]> {
     let mutants = mutant::read(Path::new(ROOT))?;
     let seed = |(_, bug): &(&str, u32)| {

@@ -1,8 +1,10 @@
 //! Shrinks a failed run: leaves out clients, nodes and faults, as long as the run fails in the same way.
 //!
-//! Each run prints its parts. This tries to leave out half of them at once, then a quarter, and so on ("delta
-//! debugging"). After any change, everything else in a run happens at other times, so a bug may hide although all its
-//! causes are still there. So each attempt is made a few times at once, with different `--luck`.
+//! Each run prints its *parts*, which are the things that can be left out. This module tries to leave out half of the
+//! parts at once, then a quarter, and so on ("delta debugging").
+//!
+//! Leaving anything out shifts the timing of the rest of the run, so a bug may not show although all its causes are
+//! still there. Each attempt is therefore made several times in parallel, with different values of `--luck`.
 
 use std::fs::File;
 use std::io::BufReader;
@@ -13,7 +15,8 @@ use std::time::{Duration, Instant};
 use super::child::{self, Ended};
 use super::story;
 
-/// How often a smaller run is tried before its parts count as needed.
+/// Number of `--luck` values with which a smaller run is tried. If none of them fails in the same way, the parts that
+/// were left out count as needed.
 const LUCKS: u64 = 4;
 
 /// A run that fails.
@@ -22,12 +25,13 @@ struct Run {
     left_out: Vec<String>,
     luck: u64,
     verdict: String,
-    /// What else could be left out.
+    /// The parts that this run still has.
     parts: Vec<String>,
 }
 
-/// Finds the smallest failing run that it can within `time`. Returns what happens in it, and the command that repeats it.
-/// `None`: the seed doesn't fail by itself. `running` is a copy of `binary`, and a trace goes to `directory`.
+/// Searches for the smallest failing run, for at most `time`. Returns a description of that run and the command that
+/// repeats it, or `None` if the seed doesn't fail when it is run again. `running` is a copy of `binary`. The run's
+/// trace is written to `directory`.
 pub fn shrink(
     binary: &Path,
     running: &Path,
@@ -48,7 +52,7 @@ pub fn shrink(
     // Leaves out `group` too, and returns the first run that still fails in the same way.
     let try_without = |smallest: &Run, group: &[String]| {
         let left_out = [&smallest.left_out, group].concat();
-        // The luck of the present run comes first.
+        // Begin with the luck with which the smallest run so far has failed.
         let lucks: Vec<u64> = (smallest.luck..smallest.luck + LUCKS).collect();
         lucks.chunks(cores as usize).find_map(|lucks| {
             thread::scope(|scope| {
@@ -74,7 +78,7 @@ pub fn shrink(
                 None => at += size,
             }
         }
-        // With single parts, try all of them again until none can be left out.
+        // Halve the size of the groups. Once they are single parts, repeat until a whole pass leaves nothing more out.
         size = if size == 1 { usize::from(smallest.parts.len() < before) } else { size.div_ceil(2) };
     }
     let trace = directory.join(format!("seed-{seed}-small.trace"));
@@ -105,7 +109,8 @@ fn failed(ended: &Ended, left_out: &[String], luck: u64) -> Option<Run> {
     Some(Run { left_out: left_out.to_vec(), luck, verdict: verdict.into(), parts })
 }
 
-/// Returns what is the same in all failures of a kind: the first words of the reason, without names and numbers.
+/// Returns a key that is equal for failures of the same kind: the first words of the reason, without the words that
+/// contain a digit (node names and numbers).
 fn kind(verdict: &str) -> String {
     let reason = verdict.split_once(" FAILED: ").map_or(verdict, |(_, reason)| reason);
     let is_word = |word: &&str| !word.contains(|letter: char| letter.is_ascii_digit());

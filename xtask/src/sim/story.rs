@@ -3,9 +3,9 @@
 use std::collections::VecDeque;
 use std::io::BufRead;
 
-/// Most events that are shown. Those before them are left out.
+/// Maximum number of events that are shown. Earlier events are left out.
 const EVENTS_MAX: usize = 60;
-/// Most calls and answers that are shown, from the end of the run.
+/// Maximum number of calls and answers that are shown, counted from the end of the run.
 const CALLS_MAX: usize = 6;
 
 /// Returns a line for each event that matters: faults, starts and stops, new leaders, and the last calls.
@@ -33,7 +33,7 @@ fn is_call(event: &str) -> bool {
     matches!(event.split(' ').nth(1), Some("call" | "answer"))
 }
 
-/// Returns the event in words. `None`: it is one of the many that say little.
+/// Describes the event in words. Returns `None` for the many routine events that a summary doesn't need.
 fn sentence(event: &str) -> Option<String> {
     let (who, what) = event.split_once(' ')?;
     let (verb, rest) = what.split_once(' ').unwrap_or((what, ""));
@@ -55,7 +55,7 @@ fn sentence(event: &str) -> Option<String> {
     })
 }
 
-/// Writes a name such as `PowerLoss` at the beginning of `text` as words.
+/// Turns a name at the beginning of `text` into words: `PowerLoss` becomes `power loss`.
 fn words(text: &str) -> String {
     let (name, rest) = text.split_at(text.find(' ').unwrap_or(text.len()));
     if !name.chars().all(char::is_alphabetic) {

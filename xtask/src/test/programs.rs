@@ -1,7 +1,8 @@
 //! Asks cargo which test programs it would run, and how.
 //!
-//! Cargo runs one program after the other. So it gets this program as its `runner`, which only notes each command with its
-//! directory and environment. That way cargo still decides what its arguments mean, and still runs the doc tests.
+//! Cargo runs test programs one after the other, but we want to run them in parallel. For this, xtask sets itself as
+//! cargo's `runner`. As the runner, it doesn't run the test program, but only records the command with its directory
+//! and environment. That way cargo still interprets its own arguments, and still runs the doc tests.
 
 use std::collections::BTreeMap;
 use std::env;
@@ -52,7 +53,7 @@ impl Program {
         Ok(lines.lines().filter_map(|line| line.strip_suffix(": test")).map(String::from).collect())
     }
 
-    /// Whether its arguments leave none of its tests.
+    /// Whether the filters in the program's arguments exclude all of its tests.
     pub fn is_filtered_out(&self) -> bool {
         let listed = || self.command().args(&self.arguments).args(["--list", "--format=terse"]).output();
         !self.arguments.is_empty() && listed().is_ok_and(|listed| listed.status.success() && listed.stdout.is_empty())
@@ -65,10 +66,11 @@ impl Program {
     }
 }
 
-/// Runs `cargo test --workspace ARGUMENTS`. Returns how that ended, and the programs that are left to run.
+/// Runs `cargo test --workspace ARGUMENTS` with the recording runner. Returns cargo's result, and the recorded test
+/// programs, which the caller still has to run.
 pub fn collect(arguments: &[&str]) -> anyhow::Result<(anyhow::Result<()>, Vec<Program>)> {
     let records = tempfile::NamedTempFile::new()?;
-    // `current_exe` names no file any more once cargo has built this program again.
+    // Not `current_exe`: once cargo has rebuilt xtask, that path names a deleted file.
     let this = path::absolute(env::args_os().next().context("this program has no name")?)?;
     let runner = format!("target.'cfg(all())'.runner={}", json!([this, "test", AS_RUNNER, records.path()]));
     let mut cargo = cargo_for_tests("test");
@@ -84,10 +86,11 @@ pub fn collect(arguments: &[&str]) -> anyhow::Result<(anyhow::Result<()>, Vec<Pr
     Ok((ended, programs))
 }
 
-/// Acts as cargo's runner. The arguments are the file for the notes, the program, and its arguments.
+/// Acts as cargo's runner. `arguments` are the file to which the command is appended, the test program, and the
+/// program's arguments.
 pub fn record_command(arguments: &[String]) -> anyhow::Result<()> {
     let [records, program, arguments @ ..] = arguments else { bail!("only cargo uses {AS_RUNNER}") };
-    // The program of a doc test is in a temporary directory, which rustdoc removes afterwards.
+    // A doc test must run now: its program is in a temporary directory, which rustdoc removes afterwards.
     if !Path::new(program).parent().is_some_and(|directory| directory.ends_with("deps")) {
         return Err(Command::new(program).args(arguments).exec()).context(program.clone());
     }

@@ -1,4 +1,5 @@
-//! Runs test programs in parallel. Most tests of real processes only wait, so one program leaves the cores idle.
+//! Runs test programs in parallel. Tests of real processes spend most of their time waiting, so a single test program
+//! would leave the cores idle.
 //!
 //! ```text
 //! limits │ it ─────────────────────────────
@@ -6,8 +7,8 @@
 //! the simulation, with a low priority ──────
 //! ```
 //!
-//! The simulation has a clock of its own, so it can wait for the processor as long as the others need it. Only `guides` uses
-//! fixed ports, and the harness gives different ports to all other programs.
+//! The simulation has its own clock, so its results don't change if it has to wait for the CPU. The programs don't
+//! compete for ports: only `guides` uses fixed ports, and the harness gives different ports to all other programs.
 
 use std::io::{self, Seek, Write};
 use std::os::unix::process::CommandExt;
@@ -25,7 +26,8 @@ use crate::step::minutes;
 const LONGEST: [&str; 6] =
     ["sim::it", "rqlite::it", "rqlite::guides", "rqlite::engine", "rqlite::shell", "rqlite-storage::rqlite_storage"];
 
-/// Its tests measure time and memory, and put the machine under load. Only the simulation runs beside it.
+/// The program whose tests measure time and memory, and put the machine under load. Only the simulation runs at the
+/// same time.
 const EXCLUSIVE: &str = "rqlite::limits";
 
 /// How many other programs run at a time. Each one runs as many tests at a time as there are cores.
@@ -105,7 +107,8 @@ impl Failures {
 }
 
 fn run_captured(program: &Program) -> io::Result<ExitStatus> {
-    // With a pipe, a process that a test has left behind would keep this one waiting.
+    // Capture the output in a file. With a pipe, a process that a test has left running would hold the pipe open, and
+    // xtask would keep waiting for it.
     let mut log = tempfile::Builder::new().prefix("test-").suffix(".log").tempfile()?;
     let mut command = program.command();
     command.args(&program.arguments).stdin(Stdio::null());

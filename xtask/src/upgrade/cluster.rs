@@ -1,4 +1,4 @@
-//! A cluster under writes, whose nodes change their program.
+//! A cluster whose nodes are restarted with other versions of the server while clients write.
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Display};
@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::writers::Writers;
 
-/// How much longer than at a restart with the same version clients may wait.
+/// How much longer clients may have to wait in any step than during a restart with the same version.
 const EXTRA_DOWNTIME_MAX: Duration = Duration::from_secs(5);
 
 /// Writes that have to succeed after each step.
@@ -21,7 +21,7 @@ const WRITES: usize = 100;
 /// Lines of each node's log that a failure shows.
 const LOG_LINES: usize = 15;
 
-/// Another SQLite, or other rules, could compute something else from these tables.
+/// A schema whose content would differ if a node used another SQLite, or other rules for deterministic SQL.
 const SCHEMA: [&str; 6] = [
     "CREATE TABLE written(writer INTEGER, number INTEGER, token TEXT DEFAULT (hex(randomblob(4))), \
      at TEXT DEFAULT (strftime('%Y-%m-%d %H:%M:%f', 'now')), PRIMARY KEY(writer, number))",
@@ -35,7 +35,7 @@ const SCHEMA: [&str; 6] = [
     "CREATE INDEX tokens ON written(token)",
 ];
 
-/// How a node ends before another program takes its place.
+/// How a node is stopped before it is restarted with another version.
 #[derive(Clone, Copy)]
 pub enum Stop {
     Graceful,
@@ -43,7 +43,7 @@ pub enum Stop {
 }
 
 pub struct Cluster {
-    // Stops before the nodes do.
+    // Declared first, so that the writers are dropped before the nodes.
     writers: Writers,
     members: harness::cluster::Cluster,
     stop: Stop,
@@ -70,7 +70,8 @@ impl Cluster {
         Self { writers, members, stop, usual_gap: None }
     }
 
-    /// Does something while clients write, waits until writes succeed again, and says how long there was none.
+    /// Runs `action` while clients write, and waits until writes succeed again. Prints the longest time without a
+    /// successful write, and fails if that time is too long.
     pub fn step(&mut self, what: &str, action: impl FnOnce(&mut Self)) {
         let (began, before) = (Instant::now(), self.writers.count());
         self.writers.take_longest_gap();
@@ -87,13 +88,13 @@ impl Cluster {
         assert!(gap <= usual + EXTRA_DOWNTIME_MAX, "clients waited for {gap:?}; at a restart it was {usual:?}");
     }
 
-    /// Starts `program` in the place of a node.
+    /// Stops the node `at`, and starts it again with `program`.
     pub fn restart(&mut self, at: usize, program: &Path) {
         self.end(at);
         self.start(at, program);
     }
 
-    /// Ends all nodes, and only then starts `program` in their places.
+    /// Stops all nodes, and only then starts them again with `program`.
     pub fn restart_all(&mut self, program: &Path) {
         for at in 0..self.members.nodes.len() {
             self.end(at);
@@ -139,7 +140,8 @@ impl Cluster {
         self.load(at, rows.collect::<String>().as_bytes());
     }
 
-    /// Loads a file, and tries again while there is no leader, as any client would: then nothing has happened.
+    /// Loads a file. Retries while there is no leader (503), as any client would, because such a load has had no
+    /// effect.
     fn load(&self, at: usize, file: &[u8]) {
         eventually("a load succeeds", || {
             let loaded = self.members.nodes[at].post("/db/load", file);
@@ -148,7 +150,8 @@ impl Cluster {
         });
     }
 
-    /// Replaces the database by its own backup. A write between the two would be lost, so the clients wait.
+    /// Replaces the database by its own backup. The clients are paused, because a write between the backup and the load
+    /// would be lost.
     pub fn replace_by_backup(&mut self, from: usize, to: usize) {
         self.writers.pause(|| {
             eventually("there is a leader", || is_ready(&self.members.nodes[from], "/readyz"));
@@ -159,7 +162,7 @@ impl Cluster {
         eprintln!("backup from node {}, loaded through node {}", from + 1, to + 1);
     }
 
-    /// The cluster's format version, as a node says.
+    /// Returns the cluster's format version, as the node `at` reports it.
     pub fn format_version(&self, at: usize) -> u64 {
         format_version(&self.members.nodes[at])
     }
@@ -180,14 +183,15 @@ impl Cluster {
         self.members.nodes[at].spawn();
         let status = self.members.nodes[at].wait();
         let log = self.members.nodes[at].log();
-        // Older versions have different words for it.
+        // The wording of the error differs between the older versions.
         let says_why = ["newer", "this program knows"].iter().any(|why| log[before..].contains(why));
         assert!(!status.success() && says_why, "the log must say why\n{}", &log[before..]);
         eprintln!("  {}", log.trim_end().lines().last().unwrap_or_default());
         self.start(at, current);
     }
 
-    /// Checks that the upgrade hasn't switched on foreign keys for streams. It could make the cluster's applications delete rows.
+    /// Checks that the upgrade hasn't switched on foreign keys for streams. With foreign keys on, the statements of
+    /// existing applications could delete rows that they didn't delete before.
     pub fn expect_streams_without_foreign_keys(&self) {
         for node in &self.members.nodes {
             assert_eq!(get(node, "/status?key=store.db_conf.stream_fk_constraints").text().trim(), "false");
@@ -257,7 +261,8 @@ impl Drop for Cluster {
     }
 }
 
-/// Returns the highest format version that the current version knows. A new cluster goes there in one step.
+/// Returns the highest format version that the current version knows. A new cluster raises its format version straight
+/// to that one, so the first value above 1 is the highest.
 pub fn highest_format_version(current: &Path) -> u64 {
     let cluster = form(1, current);
     cluster.nodes[0].wait_until(|node| format_version(node) > 1);
@@ -271,7 +276,7 @@ fn form(count: usize, program: &Path) -> harness::cluster::Cluster {
     })
 }
 
-/// Versions before 0.2.0 don't report their format version.
+/// Returns the format version in the node's status. Versions before 0.2.0 don't report one, and have format version 1.
 fn format_version(node: &Node) -> u64 {
     get(node, "/status?key=store").json()["level"].as_u64().unwrap_or(1)
 }

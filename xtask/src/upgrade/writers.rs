@@ -9,7 +9,7 @@ use harness::node::try_post;
 use serde_json::{Value, json};
 use ureq::Agent;
 
-/// How each client writes. Each begins with another node, and continues with the next one after a failure.
+/// How each client writes. The clients begin at different nodes, and each moves on to the next node after a failure.
 const WRITERS: [Form; 6] = [Form::Execute, Form::Execute, Form::Execute, Form::Execute, Form::Steps, Form::Whole];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -17,7 +17,7 @@ enum Form {
     Execute,
     /// A transaction over Hrana, with a request for each statement. Versions before 0.2.0 refuse it.
     Steps,
-    /// The same in one request.
+    /// The same transaction, sent whole in one request.
     Whole,
 }
 
@@ -35,7 +35,7 @@ struct Shared {
     /// The nodes' URLs, without a path.
     urls: Vec<String>,
     is_over: AtomicBool,
-    /// Each write holds this lock for reading.
+    /// Each write holds this lock for reading, so `Writers::pause` stops all writes by taking it for writing.
     gate: RwLock<()>,
     written: Mutex<Written>,
 }
@@ -89,7 +89,7 @@ impl Drop for Writers {
     fn drop(&mut self) {
         self.shared.is_over.store(true, Ordering::Relaxed);
         for thread in self.threads.drain(..) {
-            // A thread that panicked has said why.
+            // A thread that panicked has already printed its message.
             let _ = thread.join();
         }
     }
@@ -111,7 +111,7 @@ impl Shared {
                 written.longest_gap = written.longest_gap.max(written.last.elapsed());
                 written.last = Instant::now();
             } else {
-                // The write may have happened, so its number isn't used again.
+                // Try the next node. The failed write may still have been applied, so its number isn't used again.
                 at += 1;
             }
             drop(gate);

@@ -1,7 +1,8 @@
-//! rqlited as a database of the benchmark. Transactions use Hrana, and everything else rqlite's endpoints.
+//! rqlited as a database of the benchmark. Transactions use Hrana, and everything else uses rqlite's endpoints.
 //!
-//! The client formats its JSON by hand, and only searches the responses. It shares the machine's cores with the server, and runs while its
-//! transaction holds the write lock.
+//! The client formats its JSON by hand, and searches the responses for strings instead of parsing them. It has to be
+//! cheap, because it shares the machine's cores with the server, and because it runs while its transaction holds the
+//! write lock.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -34,7 +35,8 @@ impl Ours {
         Ok(Self { cluster, leader })
     }
 
-    /// Panics unless the database has exactly this many transfers, each of them whole.
+    /// Panics unless the database has exactly `committed` transfers, and the balances show that each was applied
+    /// completely.
     pub fn check_transfers(&self, committed: usize) {
         let sums = ["branch", "teller", "account"]
             .map(|table| format!("(SELECT total(balance) FROM {table}) = total(amount)"));
@@ -126,7 +128,8 @@ impl Stream {
         assert!(!response.contains(r#""error""#), "{response}");
     }
 
-    /// Returns the body of the response, which must be short enough to come with its length.
+    /// Sends a POST request, and returns the body of the response. The response must be short enough to have a
+    /// `Content-Length`; chunked encoding isn't supported.
     fn post(&mut self, path: &str, body: &str) -> String {
         let head = format!(
             "POST {path} HTTP/1.1\r\nhost: bench\r\ncontent-type: application/json\r\ncontent-length: {}",
@@ -160,7 +163,8 @@ impl Client for Stream {
     }
 }
 
-/// The benchmark's statements contain nothing that JSON would escape.
+/// Formats a statement as Hrana's JSON. Nothing is escaped, because the benchmark's statements contain no character
+/// that needs it.
 fn hrana_statement(sql: &str, arguments: &[i64]) -> String {
     let arguments: Vec<_> =
         arguments.iter().map(|value| format!(r#"{{"type":"integer","value":"{value}"}}"#)).collect();

@@ -1,4 +1,5 @@
-//! Draws the results as an SVG picture for the README: a bar for each comparison, as a part of the other program's rate.
+//! Draws the results as an SVG chart for the README. Each comparison has a bar, which shows our rate relative to the
+//! other program's.
 
 use std::fmt::Write;
 
@@ -13,13 +14,13 @@ pub struct Bar {
 
 /// Comparisons with one program.
 pub struct Group {
-    /// What the program is.
+    /// The label of the other program.
     pub other: &'static str,
     pub bars: Vec<Bar>,
 }
 
 const ROW: usize = 30;
-/// Where bars begin, and where the longest one may end.
+/// The x coordinates at which all bars begin, and at which the longest bar ends.
 const LEFT: f64 = 230.0;
 const RIGHT: f64 = 600.0;
 

@@ -1,7 +1,8 @@
 //! PostgreSQL as a database of the benchmark, with prepared statements and its default isolation level.
 //!
-//! The client sends the few messages that it needs itself. A driver would switch on features in crates that the server uses, and cargo would
-//! then build the server a second time for the benchmarks.
+//! The client implements the few protocol messages that it needs, instead of using a driver. A driver would switch on
+//! features in crates that the server also uses, and cargo would then build the server a second time for the
+//! benchmarks.
 //!
 //! Source: <https://www.postgresql.org/docs/current/protocol-message-formats.html>.
 
@@ -21,7 +22,8 @@ use crate::postgres::Postgres;
 /// Version 3.0 of the protocol.
 const PROTOCOL: u32 = 3 << 16;
 
-/// A primary server with the tables of the benchmark. If it has standbys, a commit waits for one of them, as ours waits for a quorum.
+/// A primary server with the tables of the benchmark. If it has standbys, a commit waits for one of them, just as a
+/// commit in rqlited waits for a quorum.
 pub struct PostgresCluster {
     _standbys: Vec<Postgres>,
     primary: Postgres,
@@ -64,7 +66,8 @@ impl Database for PostgresCluster {
 struct Connection {
     socket: BufReader<TcpStream>,
     unsent: Vec<u8>,
-    /// The addresses of the texts that the server has prepared. They are the names of the statements.
+    /// The memory addresses of the SQL strings that the server has prepared. The address also serves as the name of the
+    /// prepared statement.
     prepared: HashSet<usize>,
 }
 

@@ -1,6 +1,8 @@
-//! Stock SQLite as a database of the benchmark: the system's library, in this process, with a WAL that is synced at each commit.
+//! Stock SQLite as a database of the benchmark: the system's library, in this process, with a WAL that is synced at
+//! each commit.
 //!
-//! This program is linked with the server's own SQLite, whose functions have the same names. So the system's is loaded at run time.
+//! The system's library is loaded at run time, because this program is already linked with the server's own SQLite,
+//! whose functions have the same names.
 
 use std::collections::HashMap;
 use std::ffi::{CStr, CString, c_char, c_int, c_void};
@@ -76,7 +78,7 @@ impl Stock {
         let mut connection = Connection { library: self.library, db: null_mut(), prepared: HashMap::new() };
         // SAFETY: the path ends with a zero byte, and the handle is written to our own field.
         assert_eq!(unsafe { (self.library.open)(self.path.as_ptr(), &mut connection.db) }, ffi::SQLITE_OK);
-        // The query reads the schema, so that this isn't measured.
+        // The `SELECT` makes SQLite load the schema now, so that the loading isn't part of the measurement.
         connection.script("PRAGMA busy_timeout=60000; PRAGMA synchronous=FULL; SELECT 1 FROM sqlite_schema WHERE 0");
         connection
     }

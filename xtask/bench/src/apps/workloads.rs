@@ -12,11 +12,12 @@ const CUSTOMERS: i64 = 30_000;
 const ITEMS: i64 = 100_000;
 const ORDER_LINES: i64 = 10;
 
-/// The tables of a web application, and the rows in each. A row refers to a row in the table before its own.
+/// Number of tables of a simulated web application, and number of rows in each. Each row refers to a row in the
+/// previous table.
 const APP_TABLES: usize = 300;
 const APP_ROWS: i64 = 200;
 
-/// Number of queries for a page.
+/// Number of queries that one web page needs.
 const PAGE_QUERIES: usize = 20;
 
 /// What an application does in one transaction.
@@ -37,7 +38,8 @@ pub enum Work {
 /// How the statements are sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
-    /// A request for each, in a transaction that takes the write lock. PostgreSQL locks rows in all forms.
+    /// One request for each statement, in a transaction that takes the write lock. PostgreSQL uses row locks in all
+    /// forms.
     Locking,
     /// The same with `BEGIN CONCURRENT`.
     Concurrent,
@@ -49,7 +51,7 @@ pub enum Form {
     Writes,
 }
 
-/// Two lines of the result.
+/// A workload. It gives two lines of the result table, one for each number of `clients`.
 #[derive(Clone, Copy)]
 pub struct Workload {
     pub name: &'static str,
@@ -82,7 +84,7 @@ pub struct Statement {
     pub arguments: Vec<i64>,
 }
 
-/// Draws the rows that a client works on.
+/// Chooses at random the rows that a client works on.
 #[derive(Default)]
 pub struct Random {
     hasher: RandomState,
@@ -139,7 +141,8 @@ fn new_order(random: &mut Random) -> Vec<Statement> {
             &[customer, district],
         ),
     ];
-    // In the same order in all transactions, as PostgreSQL would otherwise have deadlocks.
+    // The items are sorted, so that all transactions lock their rows in the same order. Otherwise PostgreSQL would have
+    // deadlocks.
     let mut items: Vec<i64> = (0..ORDER_LINES).map(|_| random.up_to(ITEMS)).collect();
     items.sort_unstable();
     for item in items {
@@ -173,7 +176,8 @@ fn page_queries() -> &'static [String] {
     &QUERIES
 }
 
-/// Returns the SQL that creates and fills all tables, and collects statistics. `serial` is the type of a key that the database chooses.
+/// Returns the SQL that creates and fills all tables, and collects statistics. `serial` is the column type for a key
+/// that the database generates.
 pub fn schema(serial: &str) -> String {
     let fill = |table: &str, count: i64, values: &str| {
         format!(

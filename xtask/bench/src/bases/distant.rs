@@ -1,4 +1,5 @@
-//! Offers a directory as an S3 bucket that can only be read. It delays each request, and counts the bytes that it sends.
+//! Serves a directory as a read-only S3 bucket. The server delays each request, as if it were far away, and counts the
+//! bytes that it sends.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -19,14 +20,15 @@ use crate::server::serve;
 const DELAY: Duration = Duration::from_millis(30);
 
 pub struct DistantStore {
-    /// The file with its settings.
+    /// The backup configuration file that points to this server.
     pub config: PathBuf,
     sent: Arc<AtomicU64>,
     _runtime: Runtime,
 }
 
 impl DistantStore {
-    /// Writes its settings to `config`. The files in `directory` don't change any more.
+    /// Starts the server, and writes a backup configuration for it to `config`. The files in `directory` are listed
+    /// only once, so they must not change afterwards.
     pub fn start(directory: &Path, config: &Path) -> anyhow::Result<Self> {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
         let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0"))?;

@@ -1,4 +1,5 @@
-//! The same work with Litestream, which ships the pages of each second. Its queries of the past need an extension, and are left out.
+//! Runs the same workload with Litestream, which uploads the changed pages every second. Its time-travel queries need
+//! an SQLite extension, and aren't measured.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -8,7 +9,8 @@ use std::time::Duration;
 
 use super::{Column, files, processor_time, run_program, scattered_updates, wait_until_quiet, write_of};
 
-/// Seconds of one write each, from which a day is projected. Litestream's compactions would add to that.
+/// Number of seconds that are measured, with one write in each. The figure for a day is extrapolated from them, and
+/// doesn't include what Litestream's compactions would add.
 const SECONDS: u64 = 20;
 
 struct Replication(Child);
@@ -20,7 +22,7 @@ impl Drop for Replication {
     }
 }
 
-/// Replicates the database `source`, which it changes. `None`: Litestream isn't installed.
+/// Measures Litestream on the database `source`, which is modified. Returns `None` if Litestream isn't installed.
 pub fn measure(directory: &Path, source: &Path, size: u64) -> anyhow::Result<Option<Column>> {
     if Command::new("litestream").arg("version").output().is_err() {
         return Ok(None);
@@ -34,7 +36,7 @@ pub fn measure(directory: &Path, source: &Path, size: u64) -> anyhow::Result<Opt
         command.arg("replicate").arg(source).arg(&url).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?,
     );
     let used = || processor_time(&replication.0.id().to_string(), 14);
-    // Its first compaction copies the whole database, half a minute after the start.
+    // Wait for Litestream's first compaction, which copies the whole database half a minute after the start.
     sleep(Duration::from_secs(35));
     wait_until_quiet(used);
     let mut seen = BTreeSet::<PathBuf>::new();

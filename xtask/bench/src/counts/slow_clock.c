@@ -1,9 +1,9 @@
 /*
-** Makes time pass a thousand times slower for a program into which it is preloaded, and tells it that there are two cores.
+** A library for LD_PRELOAD. It makes time pass a thousand times slower for the program, and reports two cores to it.
 **
 ** Under callgrind, on a busy machine or with a slow disk, timers would fire more often for each request, and jobs would
-** count as slow and move to other threads (`os/lanes`). With this clock, every job is quick and hardly any timer fires.
-** libfaketime doesn't stretch the timeouts of futexes, and its own work would be counted.
+** count as slow and move to other threads (`src/os/lanes.rs`). With this clock, every job is quick and hardly any timer
+** fires. libfaketime isn't used, because it doesn't stretch the timeouts of futexes, and its own work would be counted.
 */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -23,7 +23,7 @@
   static __typeof__(name) *real; \
   if (real == NULL) real = dlsym(RTLD_NEXT, #name)
 
-/* Returns a duration or a deadline of the slow clock in real time. Both clocks begin at zero. */
+/* Converts a duration or a deadline of the slow clock to real time. Both clocks begin at zero. */
 static struct timespec stretched(const struct timespec *time) {
   long long nanos = time->tv_nsec * (long long)FACTOR;
   long long seconds = time->tv_sec < INT_MAX ? time->tv_sec : INT_MAX;
@@ -72,7 +72,10 @@ long syscall(long number, ...) {
   return real(number, arguments[0], arguments[1], arguments[2], arguments[3], arguments[4], arguments[5]);
 }
 
-/* tokio starts a worker for each core, and an idle worker looks for tasks in the queues of all others. */
+/*
+** Always reports two cores. tokio starts a worker for each core, and an idle worker looks for tasks in the queues of
+** all other workers, so the counts would otherwise depend on the machine.
+*/
 int sched_getaffinity(pid_t process, size_t size, cpu_set_t *cores) {
   (void)process;
   CPU_ZERO_S(size, cores);

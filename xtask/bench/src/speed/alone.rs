@@ -1,5 +1,5 @@
-//! Write latency for a client that sends one request at a time, as most applications do. It is compared with a bare write and fsync on
-//! the same file system. `apps` compares it with PostgreSQL's.
+//! Measures the write latency for a client that sends one request at a time, as most applications do. The latency is
+//! compared with a bare write and fsync on the same file system. The benchmark `apps` compares it with PostgreSQL's.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;

@@ -25,7 +25,7 @@ pub async fn run(directory: &Path, options: &Options) {
     }
     let store = directory.join("store");
     fs::create_dir_all(&store).unwrap();
-    // Ten times as often as by default, so that each round has some uploads.
+    // The log is uploaded ten times as often as by default, so that each round includes some uploads.
     let sub = json!({"dir": store, "name": "db.gz"});
     let config = json!({"type": "file", "interval": "24h", "sub": sub, "history": {"every": "1s"}});
     let file = directory.join("backup.json").display().to_string();

@@ -1,7 +1,8 @@
-//! What it costs that each node keeps a digest of its results (`docs/design/attestation.md`).
+//! Measures the cost of the digest that each node keeps of its results (`docs/design/attestation.md`).
 //!
-//! A server can't switch digests off, so this applies the same log to two databases. One of them has the last format
-//! version without digests. Applying an entry is only a part of a write, so a whole write loses less than this shows.
+//! A server can't switch digests off, so this benchmark applies the same log to two databases directly. One of them has
+//! the last format version without digests. Applying an entry is only a part of a write, so a whole write slows down
+//! less than this benchmark shows.
 
 use std::fs;
 use std::path::Path;
@@ -33,7 +34,7 @@ pub fn run(directory: &Path, options: &Options) {
     let mut with = Log::begin(&directory.join("with"), FORMAT_VERSION_MIN);
     let mut rounds = Vec::new();
     for round in 0..ROUNDS {
-        // The order alternates, because the first run may meet other conditions.
+        // The order alternates, because going first may be an advantage or a disadvantage.
         let (ours, theirs) = if round % 2 == 0 {
             let theirs = without.rate();
             (with.rate(), theirs)
@@ -82,7 +83,7 @@ impl Log {
         ENTRIES as f64 / seconds
     }
 
-    /// Returns how many seconds it took.
+    /// Applies an entry for each of `kinds`, and returns how many seconds that took.
     fn apply(&mut self, kinds: &[Kind]) -> f64 {
         let entry = |kind: &Kind| {
             self.index += 1;

@@ -18,7 +18,7 @@ use axum::routing::{get, post};
 use rusqlite::{Connection, OpenFlags, Statement};
 use tokio::sync::oneshot;
 
-/// Makes this program the baseline.
+/// The flag that makes the benchmark program run as the baseline server.
 pub const FLAG: &str = "--floor";
 
 /// Size of the log file at the start, in bytes.

@@ -147,7 +147,7 @@ where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
     let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.ok()?;
-    // The request notices if the connection fails.
+    // The connection's error can be dropped: if the connection fails, the request fails too.
     Some((sender, tokio::spawn(async { drop(connection.await) })))
 }
 
@@ -163,7 +163,8 @@ async fn send(sender: &mut http1::SendRequest<Full<Bytes>>, address: &str, reque
     (response.status(), response.into_body().collect().await.unwrap().to_bytes())
 }
 
-/// Whether the response is free of errors. The benchmark's own data doesn't contain the word.
+/// Whether the response is free of errors. Searching for `"error"` is enough, because the benchmark's own data doesn't
+/// contain that string.
 fn is_good(status: StatusCode, body: &[u8]) -> bool {
     status == 200 && !body.windows(7).any(|window| window == b"\"error\"")
 }

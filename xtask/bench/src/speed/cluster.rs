@@ -88,9 +88,11 @@ async fn writes(directory: &Path, options: &Options) {
     }
 }
 
-/// Compares reads through a follower with reads at the leader. The first time both are on this machine without a delay,
-/// so a round trip is nothing but their own work. The second time they are [`ONE_WAY_DELAY`] apart, and the proxy's timers make
-/// the third digit inexact. `sim/tests/it/round_trips.rs` counts round trips exactly.
+/// Compares reads through a follower with reads at the leader, in two cases.
+///
+/// In the first case there is no delay between the nodes, so a round trip consists only of their own work. In the
+/// second case they are [`ONE_WAY_DELAY`] apart, and the proxy's timers make the third digit of the result inexact.
+/// `sim/tests/it/round_trips.rs` counts round trips exactly.
 async fn forwarded(directory: &Path, options: &Options) {
     for (n, delay) in [None, Some(ONE_WAY_DELAY)].into_iter().enumerate() {
         let far = async |address: &str| match delay {
@@ -109,14 +111,16 @@ async fn forwarded(directory: &Path, options: &Options) {
     }
 }
 
-/// Measures one of the two cases. `http` is the leader's API, as far away as the leader is from the follower.
+/// Measures one of the two cases of [`forwarded`]. `http` is an address of the leader's API with the same delay as
+/// between the follower and the leader.
 async fn through(leader: &Node, follower: &Node, http: &str, what: &str, options: &Options) {
     let read = Request::get("/db/query?level=weak&q=SELECT%20*%20FROM%20foo%20WHERE%20id=1");
     let took = async |address: &str, request: &Request| client::latency_us(address, request, TIME).await;
     let mut rounds = Vec::new();
     for _ in 0..options.rounds {
         let direct = took(leader.http(), &read).await;
-        // Use the connection between the nodes once before: if it was idle for a while, a ping goes first.
+        // Warm up the connection between the nodes: after it has been idle for a while, the follower sends a ping
+        // before the request.
         client::try_once(follower.http(), &read).await.expect("the follower answers");
         let forwarded = took(follower.http(), &read).await;
         let trip = took(http, &Request::get("/readyz?noleader")).await;
@@ -126,7 +130,8 @@ async fn through(leader: &Node, follower: &Node, http: &str, what: &str, options
     let (trips, direct, forwarded, trip) = rounds[options.rounds / 2];
     println!(
         "cluster forwarded read   {forwarded:.0} us, {direct:.0} us at the leader, {what}: {trips:.3} of a round trip ({trip:.0} us) more, at most 1  {}",
-        // Compared to a hundredth: the nodes' own work is less than that at a distance of 20 ms.
+        // The result is rounded to a hundredth of a round trip. With a delay of 20 ms, the nodes' own work takes less
+        // than that.
         verdict(trips < 1.005)
     );
 }
@@ -204,8 +209,11 @@ async fn acknowledged(cluster: &[Node], killed: usize, write: &Request) -> bool 
     false
 }
 
-/// Reads the file, and uses as much memory for copies of it as the next step will need. The host of a virtual machine
-/// reclaims free memory, and returns it page by page. The next step would then run at a third of the speed of `cp`.
+/// Prepares for a timed copy: reads the file `main`, and makes temporary copies of it, to touch as much memory as the
+/// next step will need.
+///
+/// The host of a virtual machine reclaims the guest's free memory, and gives it back only page by page. Without this
+/// warm-up, the next step would run at a third of the speed of `cp`.
 fn warm(main: &Path, copy: &Path) {
     let copies = [1, 2, 3].map(|n| copy.with_extension(n.to_string()));
     for copy in &copies {
@@ -258,8 +266,8 @@ async fn snapshot(directory: &Path, options: &Options) {
 
         first.kill();
         first.start();
-        // The log still holds the load in chunks. Without this purge, the new node would get them instead of a
-        // snapshot.
+        // The log still holds the chunks of the load. Without this purge, the new node would get those entries instead
+        // of a snapshot.
         client::try_once(first.http(), &Request::post("/snapshot?trailing_logs=0", String::new()))
             .await
             .expect("the log was purged");
@@ -267,7 +275,7 @@ async fn snapshot(directory: &Path, options: &Options) {
         let id = format!("late-{round}");
         warm(&main, &copy);
         let started = Instant::now();
-        // A non-voter, so that the cluster doesn't miss its vote when it is gone.
+        // The node is a non-voter, so that the cluster keeps its quorum when the node is killed.
         let mut late =
             server::prepare(&directory.join(&id), &["-node-id", &id, "-join", &first.raft(), "-raft-non-voter"]);
         late.spawn();

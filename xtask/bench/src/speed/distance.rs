@@ -1,4 +1,4 @@
-//! A TCP proxy on loopback that simulates distance: it passes on each byte after a delay, in order.
+//! A TCP proxy on loopback that simulates distance: it forwards each byte after a delay, in order.
 
 use std::time::Duration;
 

@@ -1,4 +1,6 @@
-//! The cost of the recent past: writes with and without it. Inserts overwrite few pages, and scattered updates many.
+//! Measures what it costs a node to keep its recent past for time-travel queries (`-recent-past`), by comparing writes
+//! with and without it. There are two workloads: inserts, which overwrite few pages, and scattered updates, which
+//! overwrite many.
 
 use std::path::Path;
 

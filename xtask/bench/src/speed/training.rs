@@ -1,7 +1,8 @@
 //! The training workload for profile-guided optimisation (PGO) in `cargo xtask dist`.
 //!
-//! The compiler optimises for size what never runs here. So beside the benchmark's requests, this has everything else
-//! whose speed matters: a cluster, TLS, large results, backups, loads and the log archive.
+//! Code that never runs here is optimised for size rather than speed. Besides the benchmark's requests, the workload
+//! therefore includes everything else whose speed matters: a cluster, TLS, large results, backups, loads and the log
+//! archive.
 
 use std::fs;
 use std::path::Path;
@@ -36,7 +37,7 @@ pub async fn run(directory: &Path) {
     for node in &leader_first(&cluster)[..2] {
         requests(node).await;
     }
-    // The leader is the last one.
+    // The leader is stopped last.
     let leader = cluster.leader(0);
     for n in 1..=3 {
         cluster.nodes[(leader + n) % 3].stop();
@@ -61,7 +62,8 @@ async fn requests(node: &Node) {
     }
 }
 
-/// Has a node make encrypted backups and a log archive, moves its data out and in, and restores the latest recovery point.
+/// Runs a node with encrypted automatic backups and a log archive. Backs up and loads its database in each format, and
+/// then restores the latest recovery point.
 async fn backups(directory: &Path) {
     let (store, key, file) = (directory.join("store"), directory.join("key"), directory.join("backup.json"));
     fs::create_dir_all(&store).unwrap();
