@@ -1,4 +1,5 @@
-//! libSQL's `ALTER TABLE t ALTER COLUMN a TO a <definition>`, in the entries and overlays of streams.
+//! libSQL's `ALTER TABLE t ALTER COLUMN a TO a <definition>`. Only Hrana streams have this statement, both in their log
+//! entries and in their overlays.
 
 use rqlite::command::{Command, Limits, StreamState};
 use rqlite::db::entry;
@@ -33,7 +34,7 @@ fn the_text_of_the_column_is_replaced() {
     check("(a INTEGER PRIMARY KEY)", "a TO a integer PRIMARY KEY CHECK(a)", "(a integer PRIMARY KEY CHECK(a))");
     check("(b, a AS (b + 1))", "a TO a AS (b+1) NOT NULL", "(b, a AS (b+1) NOT NULL)");
     check("(a)", "a TO a INT; ALTER TABLE main.T ALTER COLUMN a TO a REAL", "(a REAL)");
-    // This one is SQLite's own, and has a result without rows.
+    // `SET NOT NULL` is SQLite's own form of `ALTER COLUMN`. Its result is an empty list of rows.
     let mut own = node("CREATE TABLE t(a)");
     assert_eq!(run(&mut own, &format!("{ALTER} a SET NOT NULL")), "[]");
     assert_eq!(own.value(TEXT), "CREATE TABLE t(a NOT NULL)");

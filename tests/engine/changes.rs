@@ -1,4 +1,5 @@
-//! What is recorded of the rows that entries change (`db/capture`, `changes`).
+//! Change data capture: which row changes are recorded when entries are applied (`src/storage/db/capture.rs`,
+//! `src/storage/changes`).
 
 use rqlite::changes::{Change, Kind, Operation, Position};
 use rqlite::command::{self, Capture, Command, Limits, LoadContent, Settings};
@@ -68,14 +69,14 @@ fn what_requests_change() {
         transaction(&["INSERT INTO pairs VALUES ('k', 1)", "UPDATE pairs SET v = 2"]),
         &["0 INSERT pairs 0 (k,1)", "0 UPDATE pairs 0 0 (k,1)(k,2)"],
     );
-    // Changes of triggers and foreign keys.
+    // Changes that triggers and foreign key actions make are recorded too.
     check(
         request(&["UPDATE t SET id = 3 WHERE id = 2", "DELETE FROM t WHERE id = 1"]),
         &["0 INSERT old 1 (two)", "0 UPDATE t 2 3 (2,two)(3,two)", "1 DELETE t 1 (1,one)", "1 DELETE child 7 (7,1)"],
     );
     check(request(&["DELETE FROM t"]), &["0 DELETE t 1 (1,one)", "0 DELETE child 7 (7,1)", "0 DELETE t 2 (2,two)"]);
     check(request(&["REPLACE INTO t VALUES (3, 'two')"]), &["0 DELETE t 2 (2,two)", "0 INSERT t 3 (3,two)"]);
-    // What a statement has changed before its error is undone, unless it says FAIL.
+    // The changes that a statement made before its error are rolled back, unless the statement has `OR FAIL`.
     check(
         request(&["INSERT INTO t VALUES (3, 3), (4, 'one')", "INSERT INTO t VALUES (5, 5)"]),
         &["0 INSERT t 5 (5,5)"],
@@ -117,7 +118,7 @@ fn what_requests_change() {
         ]),
         &["0 INSERT old 1 (1)", "0 INSERT old 2 (5)", "1 INSERT old 3 (6)"],
     );
-    // Changes of the schema aren't recorded, but the columns are always those of the moment.
+    // Changes of the schema aren't recorded, but each change has the columns that the table had at that time.
     check(
         request(&[
             "ALTER TABLE old ADD COLUMN w DEFAULT 9",
@@ -146,8 +147,8 @@ fn what_requests_change() {
     }
 }
 
-/// Writes that come together share a transaction, and some are undone and run again. A node that restarts applies them
-/// one by one.
+/// Entries that are applied together share a transaction, and some of them are rolled back and run again. A node that
+/// restarts applies them one by one. The recorded changes must be the same in both cases.
 #[test]
 fn all_nodes_record_the_same() {
     let values = ["1", "2", "1", "3", "3", "4"];
@@ -201,7 +202,7 @@ fn changes_are_removed_when_they_are_delivered_or_no_longer_wanted() {
     let all = node.machine().applied().changes;
     node.apply(delivered(all));
     assert_eq!(files(&node), 1);
-    // The replay begins before what was removed.
+    // The replay after this restart begins before the changes that were removed.
     node.restart();
     node.run("INSERT INTO old VALUES (1)");
     assert_eq!(changes(&mut node, all).iter().map(show).collect::<Vec<_>>(), ["0 INSERT old 9 (1)"]);
@@ -226,7 +227,8 @@ fn the_oldest_changes_make_room_for_new_ones() {
     assert_ne!(position, Position::default());
 }
 
-/// SQLite decides while it prepares this statement whether it reports each row.
+/// SQLite decides whether `DELETE FROM t` reports each row when it prepares the statement. A statement that was cached
+/// before the capture began must therefore be prepared again.
 #[test]
 fn a_statement_that_was_used_before_is_recorded_too() {
     let mut node = Node::new();
@@ -241,8 +243,8 @@ fn a_statement_that_was_used_before_is_recorded_too() {
     assert_eq!(changes(&mut node, 0).iter().map(show).collect::<Vec<_>>(), ["0 DELETE t 1 (1)", "0 DELETE t 2 (2)"]);
 }
 
-/// Changes need disk space until they are delivered. A statement that needs too much for them changes nothing, also if it
-/// hardly changes the database.
+/// Recorded changes need disk space until they are delivered. A statement whose changes exceed the entry's limit on
+/// disk space fails and changes nothing, even if the database itself hardly grows.
 #[test]
 fn changes_count_for_the_space_that_a_statement_may_take() {
     let mut node = node();

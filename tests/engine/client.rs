@@ -26,7 +26,7 @@ impl Client {
         Self::begin_with(node, Some(StreamState { foreign_keys, ..StreamState::default() }))
     }
 
-    /// Without a `stream`, the transaction is one of format version 4.
+    /// Begins a transaction. Without a `stream`, its entry has the form of format version 4.
     pub fn begin_with(node: &mut Node, stream: Option<StreamState>) -> Self {
         let applied = node.machine().applied();
         let unchanged_since = applied.last_change.map_or(0, |id| id.index);
@@ -70,12 +70,13 @@ impl Client {
     }
 }
 
-/// Returns a step whose client learns what Hrana tells it.
+/// Returns a step for `sql`. As with Hrana, its client sees the row counts only if the statement is of a kind that
+/// counts rows.
 pub fn step(sql: &str) -> Step {
     Step { sql: sql.into(), hides_counts: !rqlite::sql::classify(sql).counts_rows(), ..Step::default() }
 }
 
-/// Tells how a transaction has ended.
+/// Returns how a transaction has ended: `committed`, `conflict`, or SQLite's error.
 pub fn ending(response: Response) -> String {
     match response {
         Response::Conflict => "conflict".into(),

@@ -1,4 +1,5 @@
-//! The check of a file finds what `PRAGMA integrity_check` finds, although it looks nothing up in indexes.
+//! Our check of a database file finds the same damage as `PRAGMA integrity_check`, although it does no lookups in
+//! indexes.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -31,7 +32,8 @@ const PLAIN: &str = "
     CREATE TABLE s(k TEXT PRIMARY KEY, n INT NOT NULL UNIQUE) STRICT; INSERT INTO s SELECT 'k' || id, id FROM a;
     DELETE FROM a WHERE id % 11 = 0;";
 
-/// Damage in these can't be told from the results of another SQLite, but must be noticed too.
+/// Indexes and columns whose values SQLite computes. Damage in them can't be distinguished from the results of another
+/// version of SQLite, but the check must still report it.
 const COMPUTED: &str = "
     CREATE INDEX c1 ON a(lower(t), r * 2); CREATE INDEX c2 ON w(x) WHERE abs(y) > 2;
     CREATE TABLE g(a, b AS (a + 1) UNIQUE, c TEXT AS (a || 'c') STORED, CHECK(abs(a) < 250)); CREATE INDEX g1 ON g(c);
@@ -75,12 +77,14 @@ fn compare(seeds: impl Iterator<Item = u64>) {
         let theirs = integrity_check(&path);
         let is_right = match &ours {
             Err(CheckError::Unreadable(_)) => false,
-            // SQLite doesn't count the entries of a partial index.
+            // SQLite doesn't count the entries of a partial index, so our check may find damage in `a4` and `c2` that
+            // SQLite misses.
             Err(CheckError::Invalid(why)) => theirs != "ok" || why.contains("index a4") || why.contains("index c2"),
             Ok(_) if theirs == "ok" => true,
-            // The damage has changed a name in the schema, which an application may have defined.
+            // The damage has changed the name of a collation or function in the schema. The check accepts an unknown
+            // name, because an application may have defined it.
             Ok(_) if theirs.starts_with("no such collation") || theirs.starts_with("unknown function") => true,
-            // A text that is a number up to a zero byte is what older versions store.
+            // Older versions of SQLite store a string that is a number up to a zero byte, so this is only a warning.
             Ok(findings) if theirs.starts_with("TEXT value in ") => !findings.warnings.is_empty(),
             Ok(findings) => !is_plain && (findings.needs_rebuild() || !findings.warnings.is_empty()),
         };
@@ -95,7 +99,8 @@ fn compare(seeds: impl Iterator<Item = u64>) {
     assert!(seen.values().all(|count| *count > 0), "{seen:?}");
 }
 
-/// Changes a little, because the check of the structure notices most larger changes.
+/// Returns `file` with random damage. The damage is small, because the check of the file's structure already detects
+/// most larger changes.
 fn damaged(mut file: Vec<u8>, random: &mut Random) -> Vec<u8> {
     let mut page = || PAGE * (1 + random.below((file.len() / PAGE - 1) as u32) as usize);
     let (start, other) = (page(), page());

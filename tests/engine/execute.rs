@@ -1,4 +1,4 @@
-//! What requests answer. The rules are those of rqlite (`docs/reference/http.md`).
+//! The results that requests return. The rules are those of rqlite (`docs/reference/http.md`).
 
 use rqlite::command::Statement;
 use rqlite::db::authorizer::Role;

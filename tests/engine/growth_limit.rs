@@ -1,4 +1,5 @@
-//! An entry limits how much of the disk it may take. Every node counts that alike, whatever its page cache holds.
+//! Each entry has a limit on the disk space that it may use. Every node counts that space in the same way, whatever its
+//! page cache holds.
 
 use rqlite::command::{Command, Limits};
 
@@ -6,8 +7,9 @@ use crate::node::{Node, command, request, show};
 
 const FULL: &str = "database or disk is full";
 
-/// Applies the same commands to two nodes with different pasts, one of which has just restarted. The limit gets closer
-/// and closer to the smallest one that is enough. Both nodes must refuse the same statements each time.
+/// Applies the same commands to two nodes with different histories, one of which has just restarted. A binary search
+/// moves the limit towards the smallest value that is enough. At each value, both nodes must refuse the same
+/// statements.
 #[track_caller]
 fn check(make: impl Fn() -> Command) {
     let mut nodes = [Node::new(), Node::with_cache(-8192)];
@@ -24,7 +26,8 @@ fn check(make: impl Fn() -> Command) {
     let (mut low, mut high) = (1_u64 << 20, 256_u64 << 20);
     while high - low > 2048 {
         let growth_bytes = (low + high) / 2;
-        // Each command has another seed, so that every page changes: SQLite doesn't write a page that stays as it is.
+        // Each command has a different seed, so that every page really changes: SQLite doesn't write a page whose
+        // content stays the same.
         let seed = growth_bytes.to_le_bytes().to_vec().into();
         let bounded = Command { limits: Some(Limits { growth_bytes, ..Limits::default() }), seed, ..make() };
         // Compares which statements were refused. The counters in the answers may differ: as in rqlite, they depend on

@@ -11,7 +11,8 @@ use rqlite::raft::machine::Checkpoint;
 
 use crate::node::{Node, command, show};
 
-/// Reads the main file through SQLite's own descriptor: closing another one would drop the locks of the process.
+/// Reads the main file through SQLite's own descriptor. Closing a second descriptor of the file would release all of
+/// the process's locks on it.
 fn main_file(node: &mut Node) -> Vec<u8> {
     let path = node.main_path();
     let connection = Connection::open(&path, node.world().disk.sqlite_vfs(), Role::Reader).unwrap();
@@ -95,7 +96,8 @@ fn no_client_can_checkpoint() {
 
 #[test]
 fn a_write_by_another_program_is_noticed_and_nothing_is_touched() {
-    // Two ways to change the file, each with the recorded value that shows it.
+    // Two ways to change the file. Each changes a different one of the values that the node has recorded about the
+    // file.
     let grow = |path: &std::path::Path| {
         let sql = "CREATE TABLE other(v); INSERT INTO other VALUES (zeroblob(100000))";
         let done = program("sqlite3").arg(path).arg(sql).status();
@@ -123,7 +125,7 @@ fn a_write_by_another_program_is_noticed_and_nothing_is_touched() {
         assert!(stray.exists());
     }
 
-    // While the node runs, the checksums notice it first.
+    // While the node runs, the page checksums detect the change first.
     for write_first in [false, true] {
         let mut node = node();
         if write_first {

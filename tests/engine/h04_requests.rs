@@ -1,5 +1,5 @@
-//! Requests may share a transaction, but they never notice it, and each leaves nothing open
-//! (`docs/design/hazards.md#h4`).
+//! Several requests may share one SQLite transaction, but that never changes their results, and no request leaves a
+//! transaction open (`docs/design/hazards.md#h4`).
 
 use rqlite::command::{Command, StreamState};
 
@@ -142,7 +142,8 @@ proptest::proptest! {
     }
 }
 
-/// The second entry needs another setting for foreign keys. The third undoes the shared transaction.
+/// The second entry needs a different setting for foreign keys than the first. The third entry fails, which rolls back
+/// the shared transaction.
 #[test]
 fn a_switch_of_foreign_keys_lets_no_entry_run_twice() {
     let mut node = Node::new();
@@ -154,7 +155,8 @@ fn a_switch_of_foreign_keys_lets_no_entry_run_twice() {
     assert_eq!(node.value("SELECT group_concat(v) FROM once"), "1,2");
 }
 
-/// SQLite takes a free page without saving it, so a rollback to a savepoint leaves in it whatever hasn't left the cache yet.
+/// SQLite reuses a free page without saving its old content. After a rollback to a savepoint, the content of that page
+/// could therefore depend on whether it had already left the page cache.
 #[test]
 fn a_partial_rollback_leaves_the_same_file_with_any_cache() {
     let [mut small, mut large] = [Node::with_cache(10), Node::new()];

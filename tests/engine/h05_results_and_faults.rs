@@ -1,5 +1,6 @@
-//! A poison statement is one that could stop every node. Its error must be a result, which is equal on every node. Only
-//! a failed call below SQLite stops a node (`docs/design/hazards.md#h5`).
+//! A *poison statement* is a statement that could stop every node. Its error must be a *result*: an answer that is the
+//! same on every node, after which the node continues. Only a failed system call below SQLite is a *fault*, which stops
+//! the node (`docs/design/hazards.md#h5`).
 
 use std::cell::Cell;
 use std::ffi::{c_int, c_void};
@@ -10,8 +11,8 @@ use rusqlite::ffi;
 
 use crate::node::{Node, initialize, limited, request, show, transaction, with_reads};
 
-/// Runs a write and then `poison` in one transaction. Checks that `poison` fails, that the write is undone, and that
-/// the node goes on.
+/// Runs a write and then `poison` in one transaction. Checks that `poison` fails, that the write is rolled back, and
+/// that the node keeps working.
 #[track_caller]
 fn check_error_is_a_result(before: &[&str], poison: &str, limits: Limits, want: &str) {
     let mut node = Node::new();
@@ -121,8 +122,8 @@ fn the_row_that_crosses_the_bound_fails_the_statement() {
     assert!(node.run("INSERT INTO t VALUES (1)").ends_with("/1"));
 }
 
-/// If the limit is below the database's size, SQLite uses that size as the limit. This must not stay so when the
-/// database shrinks.
+/// If the limit is below the database's size, SQLite uses that size as the limit instead. The raised limit must not
+/// remain when the database shrinks, because a restarted node wouldn't have it.
 #[test]
 fn the_page_bound_is_the_same_after_a_restart() {
     let answers = [false, true].map(|restart| {
@@ -217,8 +218,8 @@ fn a_failed_write_is_a_fault() {
     assert_eq!(node.value("SELECT count(*) FROM t"), "1");
 }
 
-/// If `PRAGMA integrity_check` can't read a page, it says so in its rows, and not with an error. If the node took that
-/// for a problem of the loaded text, it would undo the load, and no other node would.
+/// If `PRAGMA integrity_check` can't read a page, it reports that in its rows rather than as an error. If the node
+/// mistook this for a problem of the loaded SQL text, it would roll back the load, while all other nodes keep it.
 #[test]
 fn a_check_that_cannot_read_is_a_fault() {
     hook_calls();

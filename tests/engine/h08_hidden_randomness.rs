@@ -24,15 +24,15 @@ fn tables(mut node: Node) -> Node {
     node
 }
 
-/// All statements are in one entry. The commit of the first one may start a new WAL, for which SQLite draws too, before
-/// the other statements draw.
+/// Runs the statements of `DRAWS`, which use SQLite's random generator, in one entry. The commit of the first statement
+/// may start a new WAL, for which SQLite also draws random numbers, before the other statements draw theirs.
 fn draw(node: &mut Node) {
     let answer = show(&node.apply(request(DRAWS)));
     assert_eq!(answer.matches('/').count(), DRAWS.len(), "{answer}");
     assert!(node.run("CREATE TABLE IF NOT EXISTS d AS SELECT 1 a, 1 a, 1 a, 1 a, 1 a, 1 a, 1 a").contains('/'));
 }
 
-/// Compares a node that runs without a break with one that has a small cache, checkpoints and restarts.
+/// Compares a node that runs without interruption with a node that has a small cache, checkpoints and restarts.
 #[test]
 fn hidden_random_numbers_come_from_the_entry() {
     let mut plain = tables(Node::new());
@@ -59,7 +59,7 @@ fn a_checkpoint_does_not_shift_the_draws() {
     let mut checkpointed = tables(Node::new());
     let path = checkpointed.main_path();
     let reader = Connection::open(&path, checkpointed.world().disk.sqlite_vfs(), Role::Internal).unwrap();
-    // This reader has the newest state. So everything can be copied, but the WAL can't be truncated.
+    // This reader has the newest state, so the checkpoint can copy all pages, but it can't truncate the WAL.
     reader.inspect(|reader| reader.execute_batch("BEGIN; SELECT count(*) FROM t").unwrap());
     checkpointed.checkpoint();
     reader.inspect(|reader| reader.execute_batch("COMMIT").unwrap());

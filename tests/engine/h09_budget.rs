@@ -1,5 +1,5 @@
-//! The step budget ends a statement at the same point on every node, whatever the connection did before
-//! (`docs/design/hazards.md#h9`).
+//! The step budget (the limit on SQLite's virtual machine steps) ends a statement at the same point on every node,
+//! whatever the connection did before (`docs/design/hazards.md#h9`).
 
 use rqlite::command::{Command, Limits, LoadContent, Parameter, Value};
 use rqlite::db::budget::STEPS_PER_CALL;
@@ -19,7 +19,7 @@ fn count(to: i64, limits: Limits) -> Command {
     Command { limits: Some(limits), ..command }
 }
 
-/// Returns the smallest count, from `from` on, for which `steps(2)` is too little.
+/// Returns the smallest count, from `from` on, at which the statement exceeds the budget `steps(2)`.
 fn bound(node: &mut Node, from: i64) -> i64 {
     let (mut low, mut high) = (from, 40_000);
     while low < high {
@@ -39,8 +39,8 @@ fn node() -> Node {
     node
 }
 
-/// Finds the exact count at which the budget ends the statement. It must be the same on a node that has just restarted
-/// as on one with any kind of past.
+/// Finds the exact count at which the budget ends the statement. The count must be the same on a node that has just
+/// restarted as on a node that has run any other statements before.
 #[test]
 fn a_budget_ends_a_statement_at_the_same_point() {
     let mut cold = node();
@@ -55,7 +55,8 @@ fn a_budget_ends_a_statement_at_the_same_point() {
     assert_eq!(bound(&mut warm, 1), want, "prepared and run before");
     for past in ["VACUUM", "PRAGMA foreign_keys=1", "PRAGMA foreign_keys=0", "CREATE TABLE u(v)", "ANALYZE"] {
         let mut low = want - 3;
-        // Before each trial the statement is prepared and kept, and then `past` makes it stale.
+        // Before each trial, the statement is prepared and cached. Then `past` invalidates it, so that SQLite has to
+        // prepare it again.
         loop {
             warm.apply(count(1, Limits::default()));
             warm.run(past);
@@ -78,7 +79,8 @@ fn a_budget_ends_a_statement_at_the_same_point() {
 fn work_inside_a_virtual_table_is_charged_alike() {
     let sql = "INSERT INTO f WITH RECURSIVE n(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM n WHERE n < 1500) \
                SELECT 'word' || n FROM n";
-    // If the count went on from earlier requests, the budget would end the statement elsewhere for some of these pasts.
+    // `past` is the number of earlier requests. If their steps were carried over, the budget would end the statement at
+    // a different point for some of these numbers.
     let answers = [0, 300, 600, 900, 1200, 1500].map(|past| {
         let mut node = node();
         for _ in 0..past {
@@ -96,8 +98,8 @@ fn work_inside_a_virtual_table_is_charged_alike() {
     assert!(answers[0].contains(&"/".to_string()), "{answers:?}");
 }
 
-/// FTS5's cursor keeps a statement of its own open as long as the outer loop runs. The steps of the loop must be
-/// counted all the same.
+/// FTS5's cursor keeps a statement of its own open as long as the outer loop runs. The steps of the loop must still be
+/// counted.
 #[test]
 fn an_endless_loop_inside_a_virtual_table_has_an_end() {
     let mut node = node();
@@ -119,7 +121,7 @@ fn statements_of_a_request_share_its_budget() {
     assert!(node.run("INSERT INTO t VALUES (1)").ends_with("/1"));
 }
 
-/// Each of these few steps works on megabytes. If only steps counted, the statement could run for minutes.
+/// This statement has few steps, but each works on megabytes. If only steps were counted, it could run for minutes.
 #[test]
 fn large_values_are_charged_alike() {
     let sql = "INSERT INTO t WITH RECURSIVE n(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM n WHERE n < ?1) \
@@ -156,7 +158,7 @@ fn what_a_statement_holds_is_bounded_alike() {
     }
 }
 
-/// If such a statement had no end, no node would ever get past its entry.
+/// If such a statement never ended, no node would ever get past its entry.
 #[test]
 fn an_endless_statement_of_a_loaded_text_has_an_end() {
     let mut node = node();
@@ -169,7 +171,8 @@ fn an_endless_statement_of_a_loaded_text_has_an_end() {
     assert_eq!(node.value("SELECT count(*) FROM sqlite_schema WHERE name = 'u'"), "0");
 }
 
-/// The planner copies the value of a parameter, and a large copy is charged. Whether the statement is planned depends on its last run.
+/// The planner copies the value of a parameter, and large copies count against the budget. But whether a statement is
+/// planned again depends on its previous run on this connection, so the planner's copies must not count.
 #[test]
 fn planning_for_new_values_is_not_charged() {
     const SQL: &str = "INSERT INTO t SELECT a.v FROM t a JOIN t b ON a.v = b.v WHERE a.rowid < 0 AND a.v = ?";

@@ -1,4 +1,4 @@
-//! SQLite's query planner must know the same on a node that has restarted as on the others
+//! SQLite's query planner must have the same information on a node that has restarted as on the other nodes
 //! (`docs/design/hazards.md#h10`).
 
 use std::sync::{Arc, Mutex};
@@ -81,8 +81,8 @@ fn optimize_does_not_depend_on_what_was_planned_before() {
     assert_eq!(warm.value("SELECT count(*) FROM sqlite_stat1"), "2");
 }
 
-/// SQLite's own `PRAGMA optimize` is a read or a write, depending on what this connection has planned before. So its
-/// answer would differ too.
+/// SQLite's own `PRAGMA optimize` is a read or a write, depending on what this connection has planned before. Its
+/// answer would therefore differ between nodes too.
 #[test]
 fn the_answer_of_optimize_does_not_depend_on_earlier_plans() {
     let answers = [false, true].map(|restart| {
@@ -133,7 +133,8 @@ fn read_schema(node: &mut Node) -> String {
     })
 }
 
-/// `?` is a table or a view that exists, `!` is an index that exists, and `#` is one of a few names. Many of them fail.
+/// Patterns of schema changes, many of which fail. `?` stands for an existing table or view, `!` for an existing index,
+/// and `#` for one of a few names.
 const CHANGES: &[&str] = &[
     "CREATE TABLE #(a, b); INSERT INTO # VALUES (1, 1), (1, 2)",
     "CREATE TABLE #(a UNIQUE, b); INSERT INTO # VALUES (1, 1), (2, 1)",
@@ -195,10 +196,11 @@ const TRANSACTIONS: &[(&str, &str)] = &[
 /// Does nothing, but counts as a change of the schema.
 const FIRST: &str = "CREATE TABLE IF NOT EXISTS first(a, b)";
 
-/// Returns one of the `patterns`, with names in it.
+/// Returns a random one of the `patterns`, with its placeholders replaced by names.
 fn change(node: &mut Node, random: &mut Random, patterns: &[&str]) -> String {
     let mut existing = |types: &str| {
-        // With an index on an expression of its table `_data`, FTS5 can recurse without end.
+        // The shadow tables `*_data` are left out: with an index on an expression of that table, FTS5 can recurse
+        // without end.
         let usable = "name NOT GLOB 'sqlite_*' AND name NOT GLOB '*_data'";
         let names = format!("FROM sqlite_schema WHERE type IN ({types}) AND {usable}");
         let offset = format!("{} % max(1, (SELECT count(*) {names}))", random.below(1_000));
@@ -252,7 +254,7 @@ fn after_random_changes_the_writer_has_the_schema_that_a_start_reads() {
     }
 }
 
-/// SQLite raises the estimate for a small table while it prepares a CREATE INDEX.
+/// SQLite raises its estimate of a small table's row count while it prepares a CREATE INDEX.
 #[test]
 fn an_index_that_was_not_created_changes_no_estimate() {
     for change in ["CREATE UNIQUE INDEX u ON b(x)", "EXPLAIN CREATE INDEX u ON b(y)"] {

@@ -1,4 +1,4 @@
-//! What a connection remembers, and what belongs to a single node, must never get into the data
+//! The state of a connection, and anything else that is specific to one node, must never get into the data
 //! (`docs/design/hazards.md#h11`).
 
 use rqlite::db::authorizer::Role;
@@ -37,8 +37,8 @@ fn same_after_restart(earlier: &[&str], entry: &[&str], in_transaction: bool) ->
 const TABLES: &[&str] =
     &["CREATE TABLE t(id INTEGER PRIMARY KEY, v)", "CREATE TABLE seen(v)", "INSERT INTO t(v) VALUES (1), (2), (3)"];
 
-/// These tables prepare statements of their own when a connection first uses them. How many segments an index has shows which writes
-/// have shared a transaction.
+/// Virtual tables prepare statements of their own when a connection first uses them. That must not affect which writes
+/// share a transaction, because the number of segments in a full-text index would show the difference.
 #[test]
 fn the_first_use_of_a_virtual_table_is_like_any_other() {
     let earlier = [
@@ -56,12 +56,13 @@ fn the_first_use_of_a_virtual_table_is_like_any_other() {
 #[test]
 fn a_full_text_index_remembers_nothing_of_earlier_requests() {
     let create = "CREATE VIRTUAL TABLE words USING fts5(text, content='', contentless_delete=1)";
-    // A row without words would count for the next segment.
+    // An earlier row without words must not be counted for the next segment.
     same_after_restart(&[create, "INSERT INTO words VALUES (NULL)"], &["INSERT INTO words VALUES ('one')"], false);
-    // The column with the table's name has the number of a cursor.
+    // The hidden column with the table's name contains the id of a cursor, which must not depend on earlier queries.
     let earlier = [create, "CREATE TABLE t(v)", "INSERT INTO words VALUES ('one')", "SELECT * FROM words"];
     same_after_restart(&earlier, &["INSERT INTO t SELECT words FROM words"], false);
-    // A new row gets its number from a placeholder, which would have a value of the row before. Its size decides where it is put.
+    // A new row gets its rowid by inserting a placeholder row, which must not keep a bound value of the previous row.
+    // The placeholder's size decides where in the page the row is stored.
     let (insert, delete) = ("INSERT INTO words VALUES ('one')", "DELETE FROM words WHERE rowid = 1");
     same_after_restart(&[create, insert, insert, insert, delete], &[insert], false);
 }
@@ -155,7 +156,7 @@ fn foreign_keys_are_replicated_state() {
     assert_eq!(node.run("INSERT INTO c VALUES (2)"), "2/1");
 }
 
-/// Pragmas whose value may get into the data. All others of this SQLite must not.
+/// The pragmas whose value may get into the data. The values of all other pragmas of this SQLite must not.
 const DATA_PRAGMAS: &[&str] = &[
     "application_id",
     "data_version",
@@ -220,7 +221,7 @@ fn no_pragma_changes_the_writers_connection() {
         ] {
             let (before, content) = (settings(&mut node), node.content());
             node.run(&sql);
-            // These belong to the database, and are the same on all nodes.
+            // These four may change something: it is replicated state, which is the same on all nodes.
             if !["application_id", "foreign_keys", "optimize", "user_version"].contains(&pragma.as_str()) {
                 assert_eq!(settings(&mut node), before, "{sql}");
                 assert_eq!(node.content(), content, "{sql}");
@@ -272,7 +273,7 @@ fn what_clients_get_for_pragmas() {
     assert_eq!(node.run("PRAGMA case_sensitive_like=1"), why);
 }
 
-/// A setting holds for the rest of the request. Later requests don't see it.
+/// A reader's setting applies for the rest of the request. Later requests don't see it.
 #[test]
 fn a_readers_settings_hold_for_the_request() {
     let mut node = Node::new();

@@ -1,5 +1,6 @@
-//! Reads keep the state at which they began, across any number of checkpoints, and hold back none of them
-//! (`docs/design/hazards.md#h15`). What happens when the disk fails or fills up is tested in `sim/tests/it/long_reads.rs`.
+//! A read keeps the state at which it began, across any number of checkpoints, and blocks none of them
+//! (`docs/design/hazards.md#h15`). What happens when the disk fails or fills up is tested in
+//! `sim/tests/it/long_reads.rs`.
 
 use std::time::Duration;
 
@@ -42,7 +43,7 @@ struct Begun {
 }
 
 impl Begun {
-    /// Takes `rows` more rows. Returns `None` when the read has ended, with the right rows.
+    /// Fetches `rows` more rows. If the read ends, checks that all its rows were right, and returns `None`.
     async fn advance(self, rows: usize) -> Option<Self> {
         let enough = self.found.0.len().saturating_add(rows);
         let (found, progress) = self.reading.next(self.found, enough).await;
@@ -75,7 +76,8 @@ fn block_on(future: impl Future<Output = ()>) {
     runtime.block_on(runtime::scope(1, future));
 }
 
-/// Makes a checkpoint in steps, as a node does. `between` runs while the writer would go on.
+/// Makes a checkpoint in steps, as a node does. `between` runs at the points where the writer would continue to apply
+/// entries.
 fn checkpoint_in_steps(node: &mut Node, rounds: u32, mut between: impl FnMut(&mut Node)) -> Checkpoint {
     let mut progress = machine::Progress::new(rounds);
     loop {
@@ -92,7 +94,8 @@ fn checkpoint_in_steps(node: &mut Node, rounds: u32, mut between: impl FnMut(&mu
     }
 }
 
-/// The judge is a plain connection of SQLite to another database, which gets the same writes and is read at once.
+/// The expected rows come from a plain SQLite connection to another database. That database gets the same writes, and
+/// is read completely at the time when our read begins.
 #[test]
 fn reads_return_what_sqlite_returned_when_they_began() {
     for seed in 1..=6_u64 {
@@ -169,7 +172,8 @@ fn a_reader_describes_the_real_database() {
     });
 }
 
-/// Whoever asked for a background checkpoint may be gone before it ends. Later checkpoints must not wait for it.
+/// The task that started a background checkpoint may be cancelled before the checkpoint ends. Later checkpoints must
+/// not wait for the abandoned one.
 #[test]
 fn a_background_checkpoint_that_is_given_up_is_in_nobodys_way() {
     let mut node = Node::new();

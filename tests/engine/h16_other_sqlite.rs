@@ -1,5 +1,5 @@
-//! Another version of SQLite may compute other results from the same entry. So a node whose SQLite isn't the cluster's
-//! applies only entries that run no SQL, and passes over all others (`docs/design/hazards.md#h16`).
+//! Another version of SQLite may compute different results from the same entry. A node whose SQLite fingerprint isn't
+//! the cluster's therefore applies only entries that run no SQL, and skips all others (`docs/design/hazards.md#h16`).
 
 use rqlite::command::{Command, Kind, LoadContent, Recompute, Settings};
 use rqlite::db::fingerprint;
@@ -22,7 +22,7 @@ fn a_node_with_another_sqlite_skips_what_it_would_compute_differently() {
     node.apply(settings("yet another"));
     let last = node.machine().applied().last_applied;
     node.apply(request(&["INSERT INTO t VALUES (1)"]));
-    // The database doesn't contain that entry, and so must not contain any later one.
+    // The node has skipped that entry, so it must not apply any later entry either.
     node.apply(settings(&fingerprint::sqlite_fingerprint()));
     node.apply(request(&["INSERT INTO t VALUES (2)"]));
     assert_eq!(node.value("SELECT count(*) FROM t"), "0");
@@ -37,8 +37,8 @@ fn a_command_that_isn_t_known_stops_the_node() {
     assert!(fault.0.contains("this version of rqlited doesn't know its command"), "{}", fault.0);
 }
 
-/// Version 0.1.0 let clients write to the tables behind virtual tables. What it has acknowledged must have the same result if a
-/// newer version applies it again; only later writes are refused.
+/// Version 0.1.0 let clients write to the shadow tables of virtual tables. A write that it has acknowledged must have
+/// the same result if a newer version applies it again. Only later writes are refused.
 #[test]
 fn writes_to_shadow_tables_succeed_only_in_entries_of_old_rules() {
     const WRITES: [&str; 3] =
@@ -61,7 +61,8 @@ fn writes_to_shadow_tables_succeed_only_in_entries_of_old_rules() {
     }
     assert_eq!(node.run("INSERT INTO f VALUES ('two')"), "2/1");
 
-    // A node that was chosen to apply what only an older version could (`docs/design/format-versions.md`).
+    // This node is chosen (`Recompute`) to apply entries that were written under an older version's rules
+    // (`docs/design/format-versions.md`).
     let mut node = Node::new();
     node.machine().set_instance(instance);
     node.apply(request(&tables));
@@ -87,7 +88,8 @@ fn a_default_with_an_unknown_function_fails_only_where_it_is_needed() {
     assert!(node.run("CREATE TABLE t(v DEFAULT (LOAD_EXTENSION('x')))").contains("not authorized"));
 }
 
-/// Version 0.3.0 refused such a default. Its client was told so, and the statement must not succeed if a newer version applies it again.
+/// Version 0.3.0 refused a default with an unknown function. The client got an error, so the statement must not succeed
+/// if a newer version applies it again.
 #[test]
 fn a_default_with_an_unknown_function_fails_in_entries_of_old_rules() {
     const CREATE: &str = "CREATE TABLE users(id DEFAULT (uuid()))";
@@ -105,7 +107,7 @@ fn a_default_with_an_unknown_function_fails_in_entries_of_old_rules() {
     assert_eq!(node.value("SELECT count(*) FROM sqlite_schema"), "2");
 }
 
-/// The clients of these entries were told what version 0.3.0 did with them.
+/// The clients of these entries got the results of version 0.3.0, so a newer version must produce the same results.
 #[test]
 fn migrations_and_missing_arguments_keep_their_results_in_entries_of_old_rules() {
     let ours = fingerprint::sqlite_fingerprint();
@@ -135,14 +137,15 @@ fn migrations_and_missing_arguments_keep_their_results_in_entries_of_old_rules()
     assert_eq!(run("11"), "temporary,question,holds,vacuum,child");
 }
 
-/// A dump of a virtual table writes to its shadow tables. It says so first, and is checked at the end.
+/// A dump of a virtual table writes to its shadow tables. The dump announces this with `PRAGMA writable_schema=ON`, and
+/// the database is checked at the end of the load.
 #[test]
 fn only_a_dump_may_write_to_shadow_tables() {
     let load = |text: &str| {
         let mut node = Node::new();
         node.apply(request(&["CREATE VIRTUAL TABLE f USING fts5(x)", "INSERT INTO f VALUES ('one')"]));
         let loaded = node.try_load(text.into(), LoadContent::Sql, None).unwrap();
-        // What a load has allowed ends with it.
+        // The permission ends with the load.
         assert!(node.run("DELETE FROM f_data").contains("may not be modified"));
         show(&executed(loaded))
     };

@@ -1,5 +1,5 @@
-//! A long SQL text is first made into a database file. This file may replace the database only if that is still empty
-//! (`docs/design/hazards.md#h24`).
+//! To load a long SQL text, the text is first turned into a database file. This file may replace the database only if
+//! the database is still empty (`docs/design/hazards.md#h24`).
 
 use rqlite::command::{Limits, LoadContent};
 use rqlite::db::load_text::{self, Context};
@@ -38,8 +38,8 @@ fn a_database_that_was_written_to_meanwhile_is_kept() {
     assert_eq!(node.value("SELECT group_concat(name) FROM sqlite_schema"), "built");
 }
 
-/// This is still a load of text. Unlike the load of a database file, it doesn't change the replicated setting for
-/// foreign keys.
+/// A file that was built from SQL text still counts as a load of text. Unlike the load of a database file, it doesn't
+/// change the replicated setting for foreign keys.
 #[test]
 fn foreign_keys_stay_as_they_were() {
     let directory = tempfile::tempdir().unwrap();
@@ -69,7 +69,8 @@ fn load(node: &mut Node, text: &str) -> String {
     show(&executed(node.try_load(text.to_owned().into(), LoadContent::Sql, None).unwrap()))
 }
 
-/// Exports of Cloudflare D1 begin with this pragma. SQLite ends it when it reads the schema outside of a transaction.
+/// Exports of Cloudflare D1 begin with `PRAGMA defer_foreign_keys`. SQLite resets that pragma when it reads the schema
+/// outside of a transaction, which a node does after a restart.
 #[test]
 fn deferred_foreign_keys_hold_for_a_text_whatever_the_node_did_before() {
     let text = "PRAGMA defer_foreign_keys=TRUE;
@@ -115,7 +116,7 @@ fn a_text_can_turn_foreign_keys_off_for_itself() {
     assert_eq!(node.run("INSERT INTO c VALUES (1)"), "FOREIGN KEY constraint failed");
 }
 
-/// The text of a statement and what SQLite makes of it take memory, which a small node may not have.
+/// Both the text of a statement and its prepared form take memory, which a small node may not have.
 #[test]
 fn the_length_of_a_statement_is_limited() {
     initialize();
@@ -135,8 +136,9 @@ fn the_length_of_a_statement_is_limited() {
     assert_eq!(load("endless", 20_000_000, ""), refused);
 }
 
-/// A dump contains virtual tables as rows of the schema's table. FTS4 calls its index malformed if a row isn't in it, but
-/// SQLite allows that, and a database file with such a table loads, too.
+/// A dump creates virtual tables by inserting rows into `sqlite_schema`. FTS4 reports its index as malformed if a row
+/// of the content table is missing from it. But SQLite allows that state, and a database file with such a table can be
+/// loaded too.
 #[test]
 fn rows_outside_a_full_text_index_can_be_loaded() {
     let mut node = Node::new();
@@ -165,7 +167,7 @@ fn a_text_cannot_damage_the_schema() {
     assert_eq!(node.value("SELECT count(*) FROM sqlite_schema"), "0");
 }
 
-/// Later requests on this node could otherwise write to the schema's table, until it restarts.
+/// Otherwise later requests on this node could write to `sqlite_schema`, until the node restarts.
 #[test]
 fn the_schema_is_writable_only_during_a_load() {
     let mut node = Node::new();

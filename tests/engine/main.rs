@@ -1,6 +1,9 @@
-//! Tests of the engine (`Machine` and `db`) on the real file system: the same result on every node, results and faults,
-//! and the rules of checkpoints. Modules with an H number belong to that entry in `docs/design/hazards.md`, and fail if
-//! the engine does it in the obvious way described there.
+//! Tests of the engine (`Machine` and `src/storage/db`) on the real file system, without Raft or a network. They check
+//! that every node computes the same result, which errors are results and which are faults, and the rules of
+//! checkpoints.
+//!
+//! A module with an H number belongs to that entry in `docs/design/hazards.md`. Its tests fail if the engine is
+//! implemented in the obvious but wrong way that the entry describes.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod client;

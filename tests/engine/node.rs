@@ -34,8 +34,8 @@ pub struct Node {
     log: Vec<Command>,
 }
 
-/// Sets the size of the writer's page cache: with another size SQLite writes pages at other moments. Also makes the
-/// node take every rare path.
+/// Sets the size of the writer's page cache, which changes when SQLite writes pages to the file. Also makes the node
+/// take every rare code path.
 struct Cache(i32);
 
 impl Chaos for Cache {
@@ -63,7 +63,7 @@ impl Node {
         Self::in_world(os::world())
     }
 
-    /// A node with a page cache of this many pages, from the second entry on.
+    /// A node with a page cache of `pages` pages. The size takes effect from the second entry on.
     pub fn with_cache(pages: i32) -> Self {
         let mut world = os::world();
         world.chaos = Arc::new(Cache(pages));
@@ -88,7 +88,7 @@ impl Node {
         self.machine.as_mut().expect("the node runs")
     }
 
-    /// Returns the space for the files of overlays.
+    /// Returns the scratch space for the temporary files of overlays.
     pub fn scratch(&self) -> Arc<Scratch> {
         Scratch::new(self.world.disk.clone(), self.paths().temporary())
     }
@@ -126,7 +126,7 @@ impl Node {
         self.replay(self.log.len() as u64 - 1)
     }
 
-    /// Does the same as [`Node::try_apply`], but returns the answer as it is.
+    /// Does the same as [`Node::try_apply`], but returns the machine's `Response` unconverted.
     pub fn respond(&mut self, command: Command) -> Response {
         self.log.push(command);
         let entry = self.entry(self.log.len() as u64 - 1);
@@ -137,12 +137,13 @@ impl Node {
         self.try_apply(command).unwrap()
     }
 
-    /// Appends commands to the log and applies them together, as openraft hands them over.
+    /// Appends commands to the log and applies them as one batch, as when openraft delivers several entries at once.
     pub fn apply_together(&mut self, commands: Vec<Command>) -> Vec<Executed> {
         self.respond_together(commands).into_iter().map(executed).collect()
     }
 
-    /// Does the same for commands that may have other responses.
+    /// Like [`Node::apply_together`], but returns the responses unconverted, for commands whose response may not be
+    /// `Executed`.
     pub fn respond_together(&mut self, commands: Vec<Command>) -> Vec<Response> {
         let first = self.log.len() as u64;
         self.log.extend(commands);
@@ -177,13 +178,13 @@ impl Node {
         assert_eq!(self.load_if(staged, None), Response::Done);
     }
 
-    /// Replaces the database with the file at `staged` if it hasn't changed since that index. Returns what the commit
-    /// answers.
+    /// Replaces the database with the file at `staged`, if the database hasn't changed since the index
+    /// `unchanged_since`. Returns the response to the `LoadCommit` entry.
     pub fn load_if(&mut self, staged: &std::path::Path, unchanged_since: Option<u64>) -> Response {
         self.try_load(std::fs::read(staged).unwrap(), LoadContent::Database, unchanged_since).unwrap()
     }
 
-    /// Loads a database file or an SQL text. Returns what the commit answers.
+    /// Loads a database file or an SQL text. Returns the response to the `LoadCommit` entry.
     pub fn try_load(
         &mut self,
         bytes: Vec<u8>,
@@ -210,7 +211,7 @@ impl Node {
         Ok(response)
     }
 
-    /// Applies the entries that the node has passed over, and may apply now.
+    /// Applies the entries that the node has skipped, and is now allowed to apply.
     pub fn apply_missing(&mut self) {
         let missing = self.machine().missing().expect("this node was chosen");
         let entries: Vec<_> = missing.map(|index| (self.entry(index - 1), false)).collect();
@@ -232,7 +233,7 @@ impl Node {
         self.paths().main(generation)
     }
 
-    /// Opens a connection beside the writer that may read everything, and passes it to `look`.
+    /// Opens a second connection, which is allowed to read everything, and passes it to `look`.
     pub fn inspect<R>(&mut self, look: impl FnOnce(&rusqlite::Connection) -> R) -> R {
         let path = self.main_path();
         let connection = Connection::open(&path, self.world.disk.sqlite_vfs(), Role::Internal).unwrap();
@@ -378,8 +379,8 @@ pub fn named(name: &str, value: i64) -> Parameter {
     Parameter { name: name.into(), ..integer(value) }
 }
 
-/// Shows an answer as text. For each statement that is `last_insert_id`/`rows_affected`, its rows, or its error. An error
-/// of the whole request comes last, after a `!`.
+/// Formats an answer as a string. Each statement is shown as `last_insert_id/rows_affected`, as its rows, or as its
+/// error. An error of the whole request comes last, after a `!`.
 pub fn show(executed: &Executed) -> String {
     let result = |result: &StatementResult| match result {
         StatementResult::Write { last_insert_id, rows_affected, .. } => format!("{last_insert_id}/{rows_affected}"),

@@ -1,4 +1,5 @@
-//! An overlay shows the state as of when it was opened, and what was written in it; nobody else notices it.
+//! An overlay is a private, writable snapshot. It shows the database as it was when the overlay was opened, plus the
+//! overlay's own writes, which nobody else sees.
 
 use rqlite::db::read_memory::Limits as ReadLimits;
 use rqlite::db::readers::{PoolLimits, Readers};
@@ -35,7 +36,7 @@ fn it_keeps_its_state_and_its_writes_to_itself() {
     assert_eq!(other.run("INSERT INTO t(v) VALUES (4) RETURNING id"), "[4]");
 }
 
-/// Nothing that a client may do in a transaction is missing.
+/// An overlay supports everything that a client may do in a transaction.
 #[test]
 fn everything_works_in_it() {
     let mut node = node();
@@ -64,7 +65,7 @@ fn everything_works_in_it() {
         ("SELECT count(*) FROM t", "[4]"),
     ] {
         let found = client.run(sql);
-        // Other statements return no rows, or the number of an earlier one.
+        // Statements other than INSERT and SELECT return either no rows, or the row count of an earlier statement.
         let is_counted = ["INSERT", "SELECT"].iter().any(|first| sql.starts_with(first));
         let is_done = !is_counted && want == "0" && (found == "[]" || found.parse::<u32>().is_ok());
         assert!(found == want || is_done, "{sql}: {found}");
@@ -91,7 +92,7 @@ fn its_changed_pages_go_to_a_file_that_ends_with_it() {
     assert_eq!(node.value("SELECT count(*) FROM t"), "2");
 }
 
-/// An overlay is an old state, but holds back no checkpoint.
+/// An overlay shows an old state, but blocks no checkpoint.
 #[test]
 fn it_keeps_its_state_across_checkpoints() {
     const SUM: &str = "SELECT count(*) || ' ' || sum(length(v)) || ' ' || sum(id * unicode(v)) FROM t";
@@ -99,7 +100,7 @@ fn it_keeps_its_state_across_checkpoints() {
     let mut random = Random::new(1);
     let mut clients = Vec::new();
     for round in 0..60 {
-        // It first reads after the checkpoints, so nothing is in its cache.
+        // The client reads for the first time after all checkpoints, so no page comes from its cache.
         clients.push((Client::begin(&mut node), format!("[{}]", node.value(SUM))));
         for _ in 0..random.below(3) {
             node.run(random.one(&[
@@ -131,7 +132,7 @@ fn it_is_lost_when_too_much_has_changed() {
     assert_eq!(client.run("SELECT count(*) FROM t"), "SnapshotLost");
 }
 
-/// Opening one takes a few hundred microseconds, whatever the size of the database.
+/// Opening an overlay takes a few hundred microseconds, whatever the size of the database.
 #[test]
 fn it_opens_at_once() {
     let mut node = node();

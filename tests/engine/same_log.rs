@@ -92,11 +92,12 @@ enum Step {
     /// Requests that are applied together. Each has its statements, whether they are one transaction, and whether reads
     /// answer with rows.
     Apply(Vec<(Vec<String>, bool, bool)>),
-    /// Whether it happens on the first node, and whether on the second.
+    /// In this variant and the next two, the flags say whether the step happens on the first node, and on the second.
     Checkpoint(bool, bool),
     Restart(bool, bool),
     Reader(bool, bool),
-    /// A VACUUM in so many parts, and whether it packs rows. It doesn't always come to its end.
+    /// A VACUUM: the maximum number of parts that are applied, and whether it packs rows. The parts may not be enough
+    /// to finish it.
     Vacuum(usize, bool),
 }
 
@@ -143,11 +144,11 @@ impl Side {
 
     fn disturb(&mut self, checkpoint: bool, restart: bool, reader: bool) {
         if checkpoint {
-            // The reader may keep the checkpoint from its end. Then it stays half done.
+            // The reader may prevent the checkpoint from finishing. The checkpoint then stays half done.
             assert!(matches!(self.node.machine().checkpoint().unwrap(), Checkpoint::Clean(_) | Checkpoint::Busy));
         }
         if restart {
-            // As after a crash, only the files are left. The reader goes too, since it lives in the same process.
+            // As after a crash, only the files are left. The reader is closed too, since it lives in the same process.
             self.reader = None;
             self.node.restart();
         }

@@ -10,7 +10,7 @@ use rqlite::world::runtime;
 use crate::client::{ending, step};
 use crate::node::{Node, TIME_MS};
 
-/// Takes some hundred milliseconds.
+/// A read that takes a few hundred milliseconds.
 const LONG: &str =
     "WITH RECURSIVE n(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM n WHERE n < 300000) SELECT sum(n) FROM n, t";
 
@@ -42,7 +42,7 @@ fn last_change(node: &mut Node) -> u64 {
     node.machine().applied().last_change.map_or(0, |id| id.index)
 }
 
-/// Runs a statement, and returns its first value. `None`: it wants to write.
+/// Runs a statement, and returns its first value. Returns `None` if the statement needs the write lock.
 async fn value(node: &mut Node, session: &Session, sql: &str) -> Result<Option<Value>, AbortReason> {
     Ok(match session.run(step(sql), false, last_change(node)).await? {
         Stepped::WantsToWrite(_) => None,
@@ -53,7 +53,8 @@ async fn value(node: &mut Node, session: &Session, sql: &str) -> Result<Option<V
     })
 }
 
-/// Runs the statements in a new session, then `meanwhile` beside it, and returns its entry.
+/// Runs `steps` in a new session, then applies the concurrent write `meanwhile`, and returns the entry that would
+/// commit the session.
 async fn finish(
     node: &mut Node,
     readers: &Readers,
@@ -68,11 +69,12 @@ async fn finish(
     Ok(session.finish(last_change(node)).await?.unwrap().expect("it has written"))
 }
 
-/// Otherwise all writes would wait for them.
+/// If long reads were repeated while the entry is applied, all other writes would wait for them.
 #[test]
 fn long_reads_run_again_before_the_commit() {
     run(async |node, readers| {
-        // What takes no time may run with the entry.
+        // A long read is repeated before the entry is proposed, which advances `unchanged_since`. A quick read is left
+        // for the entry to repeat.
         for (read, runs_again) in [(LONG, false), ("SELECT count(*) FROM t", true)] {
             let first = last_change(node);
             let steps = [read, "UPDATE t SET v = v + 1"];
@@ -81,7 +83,8 @@ fn long_reads_run_again_before_the_commit() {
             let (stream, kind) = (Some(StreamState::default()), Some(Kind::Transaction(transaction)));
             assert_eq!(ending(node.respond(Command { stream, kind, ..Command::default() })), "committed");
         }
-        // Without an entry, nobody has to wait for a transaction that has no chance.
+        // A conflict in a long read is found before there is an entry, so no write has to wait for a transaction that
+        // can't commit.
         let finished = finish(node, &readers, [LONG, "UPDATE u SET v = 3"], "INSERT INTO t VALUES (2)").await;
         assert_eq!(finished, Err(AbortReason::Conflict));
     });

@@ -1,5 +1,5 @@
-//! Transactions that clients have run in an overlay are committed only if nothing that they have seen was changed since
-//! (`docs/design/transactions.md`), and all nodes decide alike.
+//! A transaction that a client has run in an overlay is committed only if no result that the client has seen has
+//! changed since (`docs/design/transactions.md`). All nodes make the same decision.
 
 use generator::random_sql::{Random, SCHEMA};
 use rqlite::command::{Command, Kind, Limits, StreamState};
@@ -28,7 +28,8 @@ fn node() -> Node {
     node
 }
 
-/// Runs a transaction, and `meanwhile` beside it. Returns how it has ended.
+/// Runs `steps` in a transaction, applies the concurrent writes `meanwhile`, and then commits. Returns how the
+/// transaction has ended.
 fn with(node: &mut Node, steps: &[&str], meanwhile: &[&str]) -> String {
     let client = Client::begin(node);
     with_client(node, client, steps, meanwhile)
@@ -49,14 +50,15 @@ fn only_what_the_client_has_seen_matters() {
     let transfer = ["SELECT balance FROM account WHERE name = 'a'", "UPDATE account SET balance = 90 WHERE name = 'a'"];
     check(&transfer, &[], "committed");
     check(&transfer, &["UPDATE account SET balance = 50 WHERE name = 'a'"], "conflict");
-    // Another row, or the same value again.
+    // No conflict if another row has changed, or if the row has its old value again.
     check(&transfer, &["UPDATE account SET balance = 50 WHERE name = 'b'"], "committed");
     check(&transfer, &["UPDATE account SET balance = 7", "UPDATE account SET balance = 100"], "committed");
-    // The statement computes with what is there now, and the client hasn't asked what that is.
+    // The UPDATE uses the balance at the time of the commit. That is no conflict, because the client hasn't read the
+    // balance.
     check(&["UPDATE account SET balance = balance - 10"], &["UPDATE account SET balance = 50"], "committed");
     check(&["UPDATE account SET balance = 0 RETURNING name"], &["DELETE FROM account WHERE name = 'c'"], "conflict");
 
-    // Rows that weren't there.
+    // Phantoms: rows that didn't exist when the client's statement ran.
     let count = ["SELECT count(*) FROM account WHERE balance < 50", "INSERT INTO log VALUES (1)"];
     check(&count, &["INSERT INTO account VALUES ('d', 10)"], "conflict");
     check(&count, &["INSERT INTO account VALUES ('d', 60)"], "committed");
@@ -66,17 +68,17 @@ fn only_what_the_client_has_seen_matters() {
         "conflict",
     );
 
-    // The client knows the row's id.
+    // The client has seen the new row's id, which a concurrent insert changes.
     check(&["INSERT INTO t(v) VALUES (1)"], &["INSERT INTO t(v) VALUES (2)"], "conflict");
     check(&["INSERT INTO t(v) VALUES (1)"], &["INSERT INTO t(v) VALUES (2)", "DELETE FROM t"], "conflict");
 
-    // Errors are answers too.
+    // An error that the client has seen counts as a result too.
     let insert = ["INSERT INTO account VALUES ('a', 1)", "INSERT INTO log VALUES (1)"];
     check(&insert, &["UPDATE account SET balance = 0"], "committed");
     check(&insert, &["DELETE FROM account"], "conflict");
     check(&["INSERT INTO p VALUES (7)"], &["INSERT INTO p VALUES (7)"], "conflict");
 
-    // A trigger reads another table. Nobody has seen what it has found.
+    // A trigger reads another table. A change there is a conflict only if the client has seen the trigger's effect.
     check(&["INSERT INTO log VALUES (0)"], &["UPDATE setting SET v = 2"], "committed");
     check(&["INSERT INTO log VALUES (0)", "SELECT * FROM log"], &["UPDATE setting SET v = 2"], "conflict");
 
@@ -103,7 +105,8 @@ fn only_what_the_client_has_seen_matters() {
     }
 }
 
-/// Entries without the state of a stream must be applied as they always were.
+/// Each case gives two endings: without the state of a stream, as in entries of older versions, and with it. Entries
+/// without that state must keep their old behaviour.
 #[test]
 fn the_state_of_a_stream_narrows_the_check() {
     let cascade = "CREATE TABLE d(p REFERENCES p(id) ON DELETE CASCADE)";
@@ -114,7 +117,7 @@ fn the_state_of_a_stream_narrows_the_check() {
         &["PRAGMA foreign_keys=0", "DELETE FROM p"],
         ["conflict", "FOREIGN KEY constraint failed"],
     );
-    // The client knows what is missing.
+    // The error tells the client what is missing: first the table, but at the commit only the column.
     let missing = ["SELECT w FROM made", "INSERT INTO log VALUES (0)"];
     check(&missing, &["CREATE TABLE made(v)"], ["committed", "conflict"]);
 
@@ -170,7 +173,8 @@ fn a_savepoint_is_undone_in_the_entry_too() {
     assert_eq!(node.value("SELECT (SELECT count(*) FROM log) || (SELECT count(*) FROM account)"), "13");
 }
 
-/// What the client has got is what is stored, also if it is random or a time.
+/// The values that the client has received are the values that are stored, even if they are random or depend on the
+/// time.
 #[test]
 fn the_client_has_seen_what_is_stored() {
     let mut node = node();
@@ -195,8 +199,9 @@ fn a_full_disk_is_no_conflict() {
 
 proptest::proptest! {
     #![proptest_config(proptest::prelude::ProptestConfig { cases: 24, failure_persistence: None, ..Default::default() })]
-    /// If nothing has changed, a transaction returns in the entry what it has returned to the client, whatever it does. If
-    /// something has, nodes that differ in their cache, checkpoints and restarts decide alike.
+    /// Without a concurrent write, every transaction gives the same results in its entry as it gave to the client, and
+    /// so commits. With a concurrent write, nodes that differ in their cache, checkpoints and restarts make the same
+    /// decision.
     #[test]
     fn all_nodes_decide_alike(seed in 0_u64..1_000_000) {
         let mut random = Random::new(seed);
@@ -220,7 +225,8 @@ proptest::proptest! {
             }
             let meanwhile = (random.below(3) == 0).then(|| request(&[&random.statement()]));
             let is_alone = meanwhile.is_none();
-            // This keeps what only reads from being left out, and changes nothing that a client sees.
+            // This no-op write keeps the commit from skipping the steps that only read. It changes nothing that a
+            // client sees.
             let meanwhile = meanwhile.unwrap_or_else(|| transaction(&["UPDATE log SET x = x WHERE 0"]));
             let violates = client.overlay.has_deferred_violations();
             let command = client.command();
@@ -243,7 +249,8 @@ proptest::proptest! {
     }
 }
 
-/// A conflict undoes the transaction that the entries share. Those before it must then have their effect exactly once.
+/// A conflict rolls back the SQLite transaction that the entries share. The entries before the conflict must still take
+/// effect exactly once.
 #[test]
 fn transactions_that_are_applied_together_end_as_they_would_alone() {
     let [mut alone, mut together] = [Node::new(), Node::with_cache(5)];

@@ -1,8 +1,8 @@
-//! Applies one log of random statements to nodes that differ in all that may differ: stacks, page caches, batches,
-//! checkpoints, restarts, and what their connections have done before. After each entry, all must have given the same
-//! answer and have the same content.
+//! Applies one log of random statements to nodes that differ in every way that is allowed: stack size, page cache,
+//! batches, checkpoints, restarts, and what their connections have done before. After each entry, all nodes must have
+//! given the same answer and have the same content.
 //!
-//! To run more of them: `cargo xtask test --test engine unequal -- --ignored`.
+//! To try more random logs: `cargo xtask test --test engine unequal -- --ignored`.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -34,9 +34,9 @@ struct Kind {
     stack: usize,
     /// Pages of its page cache.
     cache: i32,
-    /// Of 100 steps, the number before which it restarts.
+    /// Percentage of steps before which the node restarts.
     restarts: u32,
-    /// Of 100 steps, the number in which it applies the requests together.
+    /// Percentage of steps in which the node applies the requests together.
     together: u32,
 }
 
@@ -47,8 +47,8 @@ const KINDS: [Kind; 4] = [
     Kind { stack: 2 * stack::BYTES, cache: 2_000, restarts: 3, together: 70 },
 ];
 
-/// Sets the size of a node's page cache, and notes a checksum of its content after most entries. It leaves some out,
-/// because looking at the content makes SQLite read the schema.
+/// Sets the size of a node's page cache, and records a checksum of the node's content after most entries. Some entries
+/// are skipped, because reading the content makes SQLite load the schema, which itself changes the connection's state.
 struct Observer {
     number: u64,
     cache: i32,
@@ -67,7 +67,8 @@ impl Chaos for Observer {
         }
         let mut hasher = DefaultHasher::new();
         content(look.connection).hash(&mut hasher);
-        // An entry can be applied several times: its shared transaction is undone, or the node restarts.
+        // An entry can be applied several times, if its shared transaction is rolled back or the node restarts. The
+        // last checksum counts.
         self.seen.lock().unwrap().insert(look.index, hasher.finish());
     }
 }
@@ -155,8 +156,8 @@ fn compare(seed: u64, count: usize) {
 #[test]
 fn unequal_nodes_compute_the_same() {
     crate::node::initialize();
-    // The content grows with each step, and with it the time for the next one. So two short logs take less time than one
-    // that is as long as both.
+    // The content grows with each step, and so does the time that a step takes. Two short logs are therefore faster
+    // than one log of twice the length.
     for seed in [1, 100] {
         compare(seed, 25);
     }

@@ -15,7 +15,8 @@ use serde_json::json;
 const BEGIN: &str = "<!-- begin of the generated table -->\n";
 const END: &str = "<!-- end of the generated table -->";
 
-/// Parts of `/metrics` that only a leader with backups, a log archive and a follower shows, and not at once.
+/// Metrics that only a leader with backups, a log archive and a follower has, and that appear only some time after its
+/// start.
 const LATE_METRICS: [&str; 3] = ["rqlite_backup_age", "rqlite_history_age", "rqlite_node_silence"];
 
 #[test]

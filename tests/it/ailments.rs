@@ -1,4 +1,4 @@
-//! Ways to make a node unwell, and to ask it how it is.
+//! Helpers that damage a node or cut it off, and that ask it about its health.
 
 use std::fs::{self, File};
 use std::io;
@@ -13,7 +13,7 @@ use harness::node::{Node, free_address, get, write_config};
 use harness::wait::eventually;
 use serde_json::{Value, json};
 
-/// Reads the row that [`Harm`] hits.
+/// Reads the row that [`Harm`] damages.
 pub const READ: &str = "SELECT balance FROM t WHERE id = 1000";
 pub const BALANCE: &str = "balance=001000";
 
@@ -29,23 +29,24 @@ pub fn fill(nodes: &[Node]) {
     }
 }
 
-/// What happens to the row of [`READ`].
+/// Ways to damage a node's files, most of them at the row of [`READ`].
 #[derive(Clone, Copy, Debug)]
 pub enum Harm {
-    /// Its page is zeroed.
+    /// The row's page is zeroed.
     Page,
-    /// A bit of its value flips, and SQLite can't tell.
+    /// The row's value is changed, in a way that SQLite can't detect.
     Value,
-    /// The same happens in the WAL.
+    /// Like `Value`, but in the WAL.
     ValueInWal,
     /// The first page is zeroed, without which SQLite can't open the file.
     FirstPage,
-    /// Its value changes before the file has checksums, so only a comparison of the nodes can tell. The node must be stopped.
+    /// The row's value changes before the file has checksums, so only a comparison of the nodes can detect it. The node
+    /// must be stopped.
     BeforeChecksums,
 }
 
 impl Harm {
-    /// Changes the node's file as a bad disk would: its time stays the same. Returns its path.
+    /// Changes the node's file as a bad disk would, so the modification time stays the same. Returns the file's path.
     pub fn inflict(self, node: &Node) -> PathBuf {
         let files = fs::read_dir(node.data_dir.join("db")).unwrap().map(|entry| entry.unwrap().path());
         let extension = if matches!(self, Self::ValueInWal) { "sqlite-wal" } else { "sqlite" };
@@ -82,7 +83,7 @@ pub fn problem(node: &Node, kind: &str) -> Option<String> {
     Some(found["text"].as_str().unwrap().into())
 }
 
-/// Writes settings for backups to `DIRECTORY/backups`, with these further ones. Returns their path.
+/// Writes a configuration file for backups to `DIRECTORY/backups`, with `settings` added. Returns the file's path.
 pub fn backups(directory: &Path, mut settings: Value) -> String {
     fs::create_dir_all(directory.join("backups")).unwrap();
     (settings["type"], settings["sub"]) =
@@ -90,7 +91,7 @@ pub fn backups(directory: &Path, mut settings: Value) -> String {
     write_config(directory, "backups.json", &settings)
 }
 
-/// Makes the node at this position lead.
+/// Makes the node at position `at` the leader.
 pub fn elect(cluster: &Cluster, at: usize) {
     eventually("the node leads", || {
         cluster.nodes[at].post("/leader?wait", json!({"id": (at + 1).to_string()}).to_string());
@@ -98,11 +99,12 @@ pub fn elect(cluster: &Cluster, at: usize) {
     });
 }
 
-/// Stands before the Raft port of a node. Once it is closed, the node can still call others, but they can't call it.
+/// A proxy in front of a node's Raft port. While it is closed, the node can still connect to other nodes, but they
+/// can't connect to it.
 pub struct Firewall(Arc<Mutex<Option<Vec<TcpStream>>>>);
 
 impl Firewall {
-    /// The node must not have started yet.
+    /// Puts a firewall in front of `node`, which must not have started yet.
     pub fn before(node: &mut Node) -> Self {
         let (outside, inside) = (free_address(), node.raft());
         node.add_flags(&["-raft-adv-addr", &outside]);
@@ -133,7 +135,7 @@ impl Firewall {
     }
 }
 
-/// Returns a cluster of two whose leader, the first node, stands behind a firewall.
+/// Returns a cluster of two whose leader, the first node, is behind a firewall.
 pub fn behind_firewall() -> (Cluster, Firewall) {
     let directory = tempfile::tempdir().unwrap();
     let mut first = harness::cluster::node(directory.path(), 1);

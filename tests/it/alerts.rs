@@ -1,5 +1,6 @@
-//! Each alert of `docs/monitoring/alerts.yaml` fires in a real Prometheus when real nodes are in its condition, and none in a healthy
-//! cluster. The rules are those that ship, so this takes as long as the most patient one waits.
+//! Each alert of `docs/monitoring/alerts.yaml` fires in a real Prometheus when real nodes are in the condition that it
+//! describes, and no alert fires for a healthy cluster. The rules are used as they ship, so the test takes as long as
+//! the longest `for` duration among them.
 //!
 //! `tests/it/alert_cases.yaml` has the cases that need hours or exact timing, as series for `promtool`.
 
@@ -40,10 +41,10 @@ const ONLY_IN_CASES: [&str; 2] = ["RqliteDiskSlow", "RqliteLinkSlow"];
 
 const CASES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/alert_cases.yaml");
 
-/// `cargo xtask servers` unpacks it there, with Prometheus.
+/// `cargo xtask servers` unpacks promtool at this path, together with Prometheus.
 const PROMTOOL: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/prometheus/usr/bin/promtool");
 
-/// The most patient rule waits for ten minutes.
+/// The slowest rule waits for ten minutes before it fires.
 const TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -118,7 +119,8 @@ fn each_alert_fires_for_its_cause_and_for_no_other() {
     fs::write(outside_at.join("backups"), "no directory").unwrap();
     fs::write(users, "[{").unwrap();
     outside.execute("INSERT INTO t(balance) VALUES (1)");
-    // The leader dies last, so the survivor is a follower. A leader would also report the others as unreachable.
+    // The leader is killed last, so the survivor is a follower. A surviving leader would also report the other nodes as
+    // unreachable.
     elect(&no_quorum, 2);
     all_down.nodes.iter_mut().chain(&mut no_quorum.nodes[1..]).for_each(Node::kill);
     lose_a_node(&mut dead_node);
@@ -148,7 +150,7 @@ fn each_alert_fires_for_its_cause_and_for_no_other() {
     assert_eq!(fired, expected());
 }
 
-/// Kills a node, changes the leader often, and writes much.
+/// Kills a node, changes the leader several times, and writes many entries.
 fn lose_a_node(cluster: &mut Cluster) {
     elect(cluster, 0);
     cluster.nodes[2].kill();

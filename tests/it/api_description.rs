@@ -1,14 +1,15 @@
-//! `/openapi.json`: a tool that knows nothing but the description sends whatever that allows, and much that it doesn't.
+//! Checks `/openapi.json` with Schemathesis. The tool knows only the description, and sends both requests that the
+//! description allows and many that it doesn't.
 
 use std::collections::BTreeSet;
 use std::process::Command;
 
 use harness::node::{Node, get};
 
-/// `cargo xtask clients` installs it there.
+/// `cargo xtask clients` installs Schemathesis at this path.
 const SCHEMATHESIS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/python/bin/schemathesis");
 
-/// Errors with a status of 500 or more that a node with this state has to give, because rqlite does.
+/// The errors with a status of 500 or more that this node is expected to return, because rqlite returns them too.
 const EXPECTED: [&str; 6] = [
     "500 invalid backup format",
     "500 need at least one voter in configuration: {[]}",
@@ -47,6 +48,6 @@ fn every_answer_is_described() {
         errors.captures_iter(&report).map(|found| format!("{} {}", &found[1], &found[2])).collect();
     let unexpected: Vec<_> = errors.iter().filter(|error| !EXPECTED.contains(&error.as_str())).collect();
     assert!(!errors.is_empty() && unexpected.is_empty(), "{unexpected:?}\n{report}");
-    // It is still the same node.
+    // The node has survived all these requests.
     node.execute("CREATE TABLE survived(a)");
 }

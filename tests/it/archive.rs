@@ -1,4 +1,5 @@
-//! The archive beside automatic backups: any recovery point of a database can be restored from it.
+//! The log archive, which is kept beside the automatic backups. Any recovery point of a database can be restored from
+//! it.
 
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
@@ -70,7 +71,8 @@ fn begin(directory: &TempDir) -> Node {
     node
 }
 
-/// A time after all writes so far, and before all later ones. The log archive counts in milliseconds.
+/// Returns a time after all writes so far, and before all later writes. The log archive's times are in milliseconds, so
+/// this waits for the clock to tick twice.
 pub fn now() -> String {
     let clock = os::world().clock;
     let next = || {
@@ -121,7 +123,7 @@ fn the_recovery_point_before_a_mistake_is_restored() {
     let before = now();
     node.execute("DELETE FROM t");
     let after = now();
-    // The next process goes on with the same timeline.
+    // The restarted node continues the same timeline.
     node.kill();
     node.start();
     node.execute("INSERT INTO t VALUES(4)");
@@ -132,7 +134,8 @@ fn the_recovery_point_before_a_mistake_is_restored() {
     let [end] = &ends(&directory)[..] else { panic!("there are several timelines") };
     assert_eq!(restored(&directory, end, "end.db"), [4]);
 
-    // The file of a recovery point can be loaded, and then it is the newest one.
+    // The file of a recovery point can be loaded. The load is a new state at the end of the timeline, and the earlier
+    // recovery points stay as they were.
     let file = std::fs::read(directory.path().join("before.db")).unwrap();
     assert_eq!(node.post("/db/load", file).status, 200);
     assert_eq!(node.query("SELECT count(*) FROM t"), [json!([3])]);
@@ -195,7 +198,7 @@ fn a_time_that_a_wrong_clock_makes_unclear_is_refused() {
 
     let why = refused(&directory, &after);
     assert!(why.starts_with("the clock of a leader was wrong: log entry "), "{why}");
-    // The message names the last entry that is clear.
+    // The message names the last entry whose time is unambiguous.
     let entry = why.split_whitespace().find(|word| word.contains('/')).unwrap();
     assert_eq!(restored(&directory, entry, "entry.db"), [1]);
 }
@@ -251,7 +254,7 @@ fn a_node_that_was_set_back_never_mixes_two_timelines() {
 
     assert_eq!(restored_ends(&directory), [[1, 2], [1, 3]]);
 
-    // The old timeline may have been meant, although it ended before.
+    // This time is ambiguous: the user may mean the old timeline, even though that ended earlier.
     let time = now();
     node.execute("INSERT INTO t VALUES(4)");
     wait_for_archive(&node);
@@ -265,7 +268,8 @@ fn a_node_that_was_set_back_never_mixes_two_timelines() {
     assert_eq!(restored(&directory, &format!("{}/{time}", status["line"].as_str().unwrap()), "chosen.db"), [1, 3]);
 }
 
-/// Both logs have an entry where the timeline ends, and only its content tells them apart.
+/// Both nodes' logs have an entry at the index where the timeline ends. Only the content of that entry shows which log
+/// the timeline belongs to.
 #[test]
 fn a_copy_with_a_longer_log_has_its_own_log_archive() {
     let directory = tempfile::tempdir().unwrap();
@@ -274,7 +278,8 @@ fn a_copy_with_a_longer_log_has_its_own_log_archive() {
     let elsewhere = tempfile::tempdir().unwrap();
     let mut other = Node::new(elsewhere.path(), &["-auto-backup", &config_file(&directory)]);
     copy(&node.data_dir, &other.data_dir);
-    // Nothing of this may be in the store, but a new leader uploads at once.
+    // The next writes must not reach the object store, but a new leader uploads at once. The test therefore saves the
+    // object store, and puts it back afterwards.
     let store = directory.path().join("backups");
     let saved = elsewhere.path().join("saved");
     copy(&store, &saved);
@@ -301,13 +306,15 @@ fn an_entry_that_was_passed_over_is_not_restored() {
     let directory = tempfile::tempdir().unwrap();
     let mut node = begin(&directory);
     node.kill();
-    // Otherwise the node would watch its own heartbeat for two minutes before it looks at the full backup.
+    // Remove the ownership heartbeat. Otherwise the node would watch its own old heartbeat for two minutes before it
+    // looks at the full backup.
     drop(std::fs::remove_file(directory.path().join("backups/db.gz.owner/sign")));
     configure(&directory, "1h");
     node.start();
-    // A new leader archives at once, and after that not before the hour is over.
+    // A new leader archives at once, and then not again for an hour.
     wait_for_archive(&node);
-    // It also looks whether a full backup is due. That makes a checkpoint, and an entry before a checkpoint can't be skipped any more.
+    // A new leader also checks whether a full backup is due, which makes a checkpoint. Wait for that now, because an
+    // entry that is in a checkpoint can't be skipped any more.
     let rounds = ["num_uploads_ok", "num_uploads_skipped", "num_uploads_skipped_id"];
     node.wait_until(|node| rounds.iter().any(|name| crate::auto_backups::counter(node, name) > 0));
     node.execute("INSERT INTO t VALUES(1)");
@@ -396,7 +403,7 @@ fn a_boot_does_not_wait_for_the_next_upload() {
     node.kill();
     configure(&directory, "1h");
     node.start();
-    // A new leader uploads at once. That upload must not be the one that has the row.
+    // A new leader uploads at once. Wait for that upload, so that it doesn't already contain the row.
     wait_for_archive(&node);
     node.execute("INSERT INTO t VALUES(1)");
     assert_eq!(node.post("/boot", file).status, 200);
@@ -419,7 +426,7 @@ fn another_timeline_begins_if_a_base_backup_is_damaged() {
     wait_for_archive(&node);
     assert_eq!(restored_ends(&directory), [[1, 2]]);
 
-    // The old timeline may have any time until it ended.
+    // The old timeline can't be read, so it may cover any time until it was last written.
     let said = refused(&directory, &time);
     assert!(said.contains("It may have this time too"), "{said}");
     let old = Path::new(base).parent().unwrap().parent().unwrap();
@@ -442,7 +449,7 @@ fn a_damaged_base_backup_is_passed_over() {
     assert_eq!(restored(&directory, end, "end.db"), [1]);
 }
 
-/// A store in which the object with this key is gone after this many reads.
+/// An object store in which the object with this key disappears after this number of reads.
 #[derive(Default)]
 struct Expiring(Mutex<(String, u32)>);
 
@@ -471,7 +478,8 @@ fn a_restore_goes_on_while_old_base_backups_are_removed() {
     node.kill();
     let [end] = &ends(&directory)[..] else { panic!("there are several timelines") };
     let (bucket, newest) = store.objects.names().into_iter().rfind(|(_, key)| key.contains("/base/")).unwrap();
-    // A timeline doesn't count as absent because its only base backup can't be read.
+    // If a timeline's only base backup can't be read, the error must say so, instead of treating the timeline as
+    // absent.
     *expiring.0.lock() = (newest.clone(), 0);
     let said = refused(&directory, end);
     assert!(said.contains("404"), "{said}");
@@ -479,7 +487,8 @@ fn a_restore_goes_on_while_old_base_backups_are_removed() {
     let old = format!("{}/{:020}.sqlite.gz", newest.rsplit_once('/').unwrap().0, 0);
     store.objects.put(&bucket, &old, store.objects.get(&bucket, &newest).unwrap().body, Default::default());
 
-    // It is read to find the first recovery point, and again to choose a base backup.
+    // The old base backup is read twice: to find the first recovery point, and to choose a base backup. It may
+    // disappear before either read.
     for reads in 0..2 {
         *expiring.0.lock() = (old.clone(), reads);
         assert_eq!(restored(&directory, end, &format!("{reads}.db")), [1]);
@@ -498,8 +507,8 @@ fn a_checksum_that_is_wrong_is_found_at_every_recovery_point() {
     node.kill();
     configure(&directory, "1h");
     node.start();
-    // A new leader archives at once. If that took the first row along, the second one would be in a log segment of its own, which the
-    // recovery point between them doesn't need.
+    // A new leader archives at once. Wait for that, so that both rows end up in the same log segment. Otherwise the
+    // second row could get a segment of its own, which the recovery point between the rows doesn't need.
     wait_for_archive(&node);
     node.execute("INSERT INTO t VALUES(1)");
     let index = node.status("store.db_applied_index").to_string();
@@ -576,9 +585,9 @@ fn check_recovery_points_for_long(directory: &TempDir) {
     assert!(rows > 10 * kills as usize, "only {rows} rows were written beside {kills} kills");
 }
 
-/// Kills the leader again and again while a client writes, with these pauses between kills and between writes. A backup
-/// names the log entry whose state it is, so each one tells what the log archive must have at that recovery point. Returns
-/// the number of rows at the last of these recovery points.
+/// Kills the leader repeatedly while a client writes, and takes backups in between. Each backup names the log entry
+/// whose state it has, so the recovery point of that entry must have the same rows as the backup. Returns the number of
+/// rows at the last of these recovery points.
 fn check_recovery_points(
     directory: &TempDir,
     kills: usize,

@@ -101,7 +101,7 @@ fn status(node: &Node, (_, method, path, body, _): &Row, credentials: Option<(&s
     let authorization = credentials.map(|(username, password)| basic(username, password));
     let headers: Vec<_> = authorization.iter().map(|value| ("Authorization", value.as_str())).collect();
     let answer = node.request(method, path, &headers, body.as_bytes().to_vec());
-    // As in rqlite, a 401 has no body. Only those of Hrana say what a token must be.
+    // As in rqlite, a 401 has no body. Only Hrana's routes send one, which explains the expected form of a token.
     assert!(answer.status() != 401 || answer.body().is_empty() != path.starts_with("/v"), "{method} {path}");
     answer.status().as_u16()
 }
@@ -175,7 +175,8 @@ fn the_leader_checks_forwarded_requests_again() {
         assert_eq!(ask(method, path, body), (401, format!("remote {operation} not authorized\n")), "{path}");
     }
 
-    // A queued write isn't lost while an operator changes the files of the nodes, one after the other.
+    // A queued write that the leader refuses is retried, so it isn't lost while an operator updates the nodes' `-auth`
+    // files one after the other.
     let written = std::thread::scope(|scope| {
         let writing = scope.spawn(|| ask("POST", "/db/execute?queue&wait", r#"["CREATE TABLE t (a)"]"#));
         eventually("the leader has refused the write", || follower.log().contains("unauthorized"));
@@ -239,7 +240,7 @@ fn a_password_can_be_kept_as_a_hash() {
     let mut node = Node::new(directory.path(), &["-auth", file.to_str().unwrap()]);
     node.start();
     let row = ROWS.iter().find(|row| row.0 == "/status").unwrap();
-    // The first time the node computes the hash, and the second time it knows the password.
+    // The first time, the node computes the hash. The second time, it has already verified the password.
     for _ in 0..2 {
         assert_eq!(status(&node, row, Some(("bob", "battery staple"))), 401);
         assert_eq!(status(&node, row, Some(("bob", "correct horse"))), 200);

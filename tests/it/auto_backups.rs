@@ -51,7 +51,8 @@ pub fn started_from(directory: &Path, store: &S3, more: Value) -> Node {
     node
 }
 
-/// Returns the name that the backups of this node's cluster get if another cluster has the place [`NAME`].
+/// Returns the name under which this node's cluster stores its backups if another cluster owns the backup prefix
+/// [`NAME`].
 pub fn own_name(node: &Node) -> String {
     format!("{NAME}.{}", get(node, "/status?key=store")["cluster_id"].as_str().unwrap())
 }
@@ -107,7 +108,8 @@ fn s12_an_unchanged_state_is_uploaded_once() {
     assert_eq!(unpacked(&second).len(), second.metadata["rqlite-size"].parse::<usize>().unwrap());
 }
 
-/// Tells new clusters that the ones before are lost, as the guide says. Otherwise they wait for minutes.
+/// Removes the ownership heartbeat, which tells new clusters that the previous cluster is gone, as the guide describes.
+/// Otherwise they would wait for minutes.
 pub fn remove_heartbeats(store: &S3) {
     store.objects.remove("backups", &format!("{NAME}.owner/sign"));
 }
@@ -133,7 +135,7 @@ fn s11_s46_a_cluster_begins_with_a_backup_once_and_goes_on_with_its_own() {
     restored.execute("INSERT INTO t VALUES(4)");
     let third = wait_for_backup(&restored, &store);
     assert_ne!(third.metadata["rqlite-cluster"], second.metadata["rqlite-cluster"]);
-    // The first cluster may only be down, so its last backup is still there.
+    // The first cluster may only be down temporarily, so its last backup is kept under another name.
     let own = format!("{NAME}.{}", second.metadata["rqlite-cluster"]);
     assert_eq!(store.objects.get("backups", &own).unwrap().body, second.body);
     // A restart doesn't restore the backup a second time.
@@ -141,7 +143,8 @@ fn s11_s46_a_cluster_begins_with_a_backup_once_and_goes_on_with_its_own() {
     restored.start();
     assert_eq!(restored.query("SELECT sum(a) FROM t"), [json!([7])]);
 
-    // The first cluster comes back. The backup isn't its own any more, so it must not replace it.
+    // The first cluster comes back. The backup now belongs to the restored cluster, so the first cluster must not
+    // replace it.
     let fourth = wait_for_backup(&restored, &store);
     node.start();
     node.execute("INSERT INTO t VALUES(9)");
@@ -205,7 +208,7 @@ fn s13_backups_with_their_time_are_kept_as_long_as_wanted() {
     assert_eq!(restored.query("SELECT count(*) FROM sqlite_schema"), [json!([4])]);
 }
 
-/// A store that refuses the next look at the object with this key.
+/// An object store that refuses the next HEAD request for the object with this key.
 #[derive(Default)]
 struct Unseen(Mutex<Option<String>>);
 
@@ -238,7 +241,7 @@ fn an_older_backup_is_not_restored_because_the_newest_cant_be_looked_at() {
     assert_eq!(*faults.0.lock(), None);
 }
 
-/// To a node whose clock jumps, all backups are suddenly old.
+/// When a node's clock jumps forward, all backups suddenly look old to it.
 #[test]
 fn s13_a_clock_that_jumps_by_months_removes_few_backups() {
     let (directory, store) = (tempdir().unwrap(), S3::start());
@@ -254,7 +257,7 @@ fn s13_a_clock_that_jumps_by_months_removes_few_backups() {
         store.objects.put("backups", &name, newest.body.clone(), newest.metadata.clone());
     }
     node.execute("INSERT INTO t VALUES (1)");
-    // The months since then count as a quarter of the 30 days.
+    // The gap of months since these backups counts as only a quarter of the 30 days.
     node.wait_until(|_| ours().first().is_some_and(|first| first.starts_with("dir/20260206")));
     // The node removes backups one by one, and is done with that before its next upload.
     let uploads = counter(&node, "num_uploads_ok");
@@ -263,7 +266,7 @@ fn s13_a_clock_that_jumps_by_months_removes_few_backups() {
     assert_eq!(ours().iter().filter(|name| name.starts_with("dir/202602")).count(), 23);
 }
 
-/// A store that refuses all writes while the flag is set.
+/// An object store that refuses all requests except HEAD while the flag is set.
 #[derive(Default)]
 struct Down(AtomicBool);
 
@@ -295,7 +298,8 @@ fn s14_what_the_store_refuses_is_told_once_and_tried_again() {
     assert_eq!(node.log().matches("failed to upload").count(), 1, "{}", node.log());
     faults.0.store(false, Ordering::Relaxed);
     wait_for_backup(&node, &store);
-    // The first upload may have begun before the test of the store could succeed.
+    // The first upload may have begun before the node could test which conditions the object store supports, so wait
+    // for a second one.
     node.execute("INSERT INTO t VALUES(1)");
     wait_for_backup(&node, &store);
     assert_eq!((&status(&node)["last_error"], &status(&node)["conditional_writes"]), (&json!(""), &json!(false)));
@@ -381,7 +385,7 @@ fn a_configuration_that_is_wrong_ends_the_start() {
     }
 }
 
-/// A store that refuses all parts of an upload while the flag is set.
+/// An object store that refuses all parts of a multipart upload while the flag is set.
 #[derive(Default)]
 struct NoParts(AtomicBool);
 
@@ -416,13 +420,13 @@ fn s44_a_large_backup_that_breaks_off_leaves_the_one_before() {
     assert_eq!(unpacked(&after).len(), after.metadata["rqlite-size"].parse::<usize>().unwrap());
     node.wait_until(|node| counter(node, "num_verifications_ok") == 1);
 
-    // An upload in parts is conditional too: it replaces the last backup only if nobody else has changed that.
+    // A multipart upload is conditional too: it replaces the last backup only if nobody else has changed that backup.
     node.execute("INSERT INTO t VALUES(randomblob(9000000))");
     wait_for_backup(&node, &store);
     assert_eq!(store.objects.versions("backups", NAME).len(), 3);
 }
 
-/// A store that sends only half of what is asked for, this many times.
+/// An object store that cuts off this number of downloads halfway.
 #[derive(Default)]
 struct Cut(AtomicU32);
 
@@ -443,7 +447,7 @@ fn a_download_goes_on_where_its_connection_broke() {
     wait_for_backup(&node, &store);
     node.kill();
 
-    // That is more often than `object_store` tries by itself.
+    // Six failures are more than the crate `object_store` retries by itself.
     faults.0.store(6, Ordering::Relaxed);
     let other = tempdir().unwrap();
     let restored = started_from(other.path(), &store, json!({}));
@@ -545,7 +549,7 @@ fn credentials_are_found_where_aws_has_them() {
     assert!(!tested.status.success() && said.contains("FAILED  write: 403 Forbidden"), "{said}");
 }
 
-/// The cluster would begin empty if another node led and had nothing to restore.
+/// If a node without `-auto-restore` became the first leader and kept that role, the cluster would start empty.
 #[test]
 fn one_node_with_auto_restore_is_enough_whoever_leads_first() {
     let (directory, store) = (tempdir().unwrap(), S3::start());

@@ -1,4 +1,5 @@
-//! Managed and workload identities for Azure, against a mock on loopback that plays both the issuer of tokens and the store.
+//! Managed and workload identities for Azure, against a mock on loopback that acts both as the token issuer and as the
+//! object store.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -12,7 +13,8 @@ use harness::programs;
 use serde_json::json;
 use tempfile::tempdir;
 
-/// Starts the mock. It gives a token to whoever asks, and has no blobs. Returns its URL, and the text of each request.
+/// Starts the mock. It grants every request for a token, and has no blobs. Returns its URL, and a channel with the text
+/// of each request.
 fn mock() -> (String, Receiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let (url, (sender, requests)) = (format!("http://{}", listener.local_addr().unwrap()), channel());
@@ -55,7 +57,7 @@ fn a_token_is_fetched_once_and_sent_with_each_request() {
         (&workload[..], "POST /tenant/oauth2/v2.0/token ", "client_assertion=of-kubernetes"),
     ] {
         let mut rqlited = Command::new(programs::rqlited());
-        // With this variable, the program never asks the address of a real machine's metadata.
+        // `IDENTITY_ENDPOINT` keeps the program from ever contacting the real metadata service of the machine.
         rqlited.env("IDENTITY_ENDPOINT", format!("{url}/managed/token")).env("AZURE_CLIENT_ID", "client");
         let output = rqlited.envs(variables.iter().cloned()).args(["-history", &config]).output().unwrap();
         assert!(String::from_utf8_lossy(&output.stderr).contains("there is no log archive"), "{output:?}");

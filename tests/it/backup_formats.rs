@@ -1,5 +1,5 @@
-//! What rqlite's users find in a store after an automatic backup, in S3 and in a directory: names, labels and formats. And what
-//! `-auto-restore` does with the backups that rqlite has left there.
+//! Automatic backups, in S3 and in a directory, have the names, metadata and formats that rqlite's users expect. Also
+//! tests what `-auto-restore` does with the backups that rqlite has left there.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -27,7 +27,8 @@ impl Store {
         [Store::S3(S3::start()), Store::Directory(tempdir().unwrap())]
     }
 
-    /// Returns flags that name a file with settings for this store, and with the fields of `more`.
+    /// Writes a configuration file for this object store, with the fields of `more` added. Returns `flag` and the
+    /// file's path.
     fn flags(&self, flag: &str, directory: &TempDir, more: Value) -> [String; 2] {
         let mut config = match self {
             Store::S3(store) => store.config(NAME, json!({})),
@@ -39,7 +40,7 @@ impl Store {
         [flag.into(), write_config(directory.path(), &format!("{flag}.json"), &config)]
     }
 
-    /// Returns the only backup, with its name and the index that rqlite reads beside it.
+    /// Returns the name and the content of the only backup, and the log index in its metadata, where rqlite reads it.
     fn backup(&self) -> (String, Vec<u8>, String) {
         let is_backup = |name: &String| name.ends_with(NAME);
         match self {
@@ -65,7 +66,7 @@ impl Store {
         }
     }
 
-    /// Leaves a backup in the store, as rqlite does.
+    /// Puts a backup into the object store, in the form in which rqlite writes it.
     fn leave(&self, body: &[u8]) {
         match self {
             Store::S3(store) => {
@@ -124,7 +125,8 @@ fn backups_have_rqlite_s_names_labels_and_formats() {
                 GzDecoder::new(&body[..]).read_to_end(&mut database).unwrap();
             }
             assert!(database.starts_with(b"SQLite format 3\0"), "{settings}");
-            // Here the header of the file has the number of free pages (https://www.sqlite.org/fileformat.html).
+            // Bytes 36 to 39 of the file's header hold the number of free pages
+            // (https://www.sqlite.org/fileformat.html).
             let free = u32::from_be_bytes(database[36..40].try_into().unwrap());
             assert_eq!(free == 0, is("vacuum"), "{settings}: {free} free pages");
         }

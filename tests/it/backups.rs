@@ -58,7 +58,7 @@ fn s16_memory_is_bounded_whatever_the_size() {
     let idle = node.memory("VmRSS:");
     load(&node, &file);
     check(&node, "/db/load");
-    // The allocator returns memory only while it is used.
+    // The allocator releases memory only while it is being called, so keep the node busy with queries.
     node.wait_until(|node| node.query("SELECT 1").len() == 1 && node.memory("VmRSS:") < idle + 40 * MIB);
     for path in ["/db/backup", "/db/backup?fmt=delete", "/db/backup?vacuum&compress", "/db/backup?fmt=sql"] {
         node.forget_peak_memory();
@@ -71,7 +71,7 @@ fn s16_memory_is_bounded_whatever_the_size() {
     assert!(bytes > size, "{bytes}");
     check(&node, "/db/query");
 
-    // It was between 53 and 74 MiB, also for a database of 320 MiB.
+    // The measured peak is between 53 and 74 MiB, even for a database of 320 MiB.
     #[track_caller]
     fn check(node: &Node, path: &str) {
         let peak = node.peak_memory();
@@ -112,7 +112,7 @@ fn s31_clients_that_stop_reading_stop_nobody() {
     get(&node, "/db/backup").read_to_end(&mut other).unwrap();
     assert_eq!(rows(directory.path(), &other), 12_040);
 
-    // Now these clients read on, and must get the state that they asked for.
+    // The stalled clients continue to read, and must get the state from the time of their request.
     for (path, mut bytes, mut body) in stalled {
         body.read_to_end(&mut bytes).unwrap();
         if path == query {

@@ -124,13 +124,13 @@ fn an_endpoint_that_was_away_gets_everything_in_order() {
         }
     }
     node.wait_until(|node| node.log().contains("cannot deliver changes to http://"));
-    // Most of the log is gone by now. Its changes aren't.
+    // By now most of the log has been purged, but the undelivered changes of its entries are kept.
     endpoint.status.store(200, Ordering::Relaxed);
     let rows: Vec<_> = endpoint.wait_for(100).iter().map(|one| one["events"][0]["new_row_id"].clone()).collect();
     assert_eq!(rows, (1..=100).map(|number| json!(number)).collect::<Vec<_>>());
 }
 
-/// What an endpoint got.
+/// A request that an endpoint has received.
 struct Seen {
     path: String,
     authorization: String,
@@ -138,7 +138,7 @@ struct Seen {
     at: Instant,
 }
 
-/// An endpoint that answers with a status, and with a value for `Location` and `Retry-After`.
+/// An endpoint whose answers a test decides: a status, and a value for both `Location` and `Retry-After`.
 struct Scripted {
     address: String,
     seen: Arc<Mutex<Vec<Seen>>>,
@@ -191,7 +191,7 @@ fn redirects_are_followed_with_the_changes() {
     node.execute("INSERT INTO t VALUES (1)");
     node.wait_until(|_| endpoint.count() == 3);
     let seen = endpoint.seen.lock().unwrap();
-    // In base64: user:p@ss. Another host doesn't get it.
+    // This is `user:p@ss` in base64. The credentials aren't sent to another host.
     let basic = "Basic dXNlcjpwQHNz";
     let heads: Vec<_> = seen.iter().map(|one| (one.path.as_str(), one.authorization.as_str())).collect();
     assert_eq!(heads, [("/a", basic), ("/b", basic), ("/c", "")]);
@@ -199,7 +199,8 @@ fn redirects_are_followed_with_the_changes() {
     assert!(seen.iter().all(|one| one.body == seen[0].body));
 }
 
-/// The login page would answer with 200, but it gets no changes.
+/// The login page would answer with 200, but following a 302 drops the request's body, so the changes wouldn't have
+/// been delivered.
 #[test]
 fn a_redirect_to_a_login_page_is_no_delivery() {
     let is_open = Arc::new(AtomicU16::new(0));
@@ -271,7 +272,8 @@ fn changes_come_in_smaller_requests_if_these_are_too_large() {
     assert_eq!(rows[last..], (1..=30).collect::<Vec<_>>());
 }
 
-/// What was delivered must not come again from the next leader, however long the endpoint has refused what follows.
+/// The next leader must not repeat changes that were already delivered, however long the endpoint refuses the later
+/// changes.
 #[test]
 fn the_other_nodes_know_what_was_delivered_before_an_outage() {
     let endpoint = Scripted::start(|seen| if seen.body.contains(r#""a":3"#) { (503, "") } else { (200, "") });
@@ -289,13 +291,15 @@ fn the_other_nodes_know_what_was_delivered_before_an_outage() {
     node.execute("CREATE TABLE t(a)");
     node.execute("INSERT INTO t VALUES (1)");
     node.wait_until(|node| endpoint.count() > 0 && waiting(node) == 0);
-    // The second change is delivered before it is time to tell the others, and the third one never.
+    // The second change is delivered before the next report of the progress to the other nodes is due. The third change
+    // is never delivered.
     node.execute("INSERT INTO t VALUES (2)");
     node.execute("INSERT INTO t VALUES (3)");
     node.wait_until(|node| node.log().contains("cannot deliver changes") && waiting(node) == 1);
 }
 
-/// The endpoint refuses a request before it has read it, and goes on reading it during the next one.
+/// The endpoint refuses a request before it has read the whole body, and reads the rest only while the next request is
+/// being sent.
 #[test]
 fn a_request_that_is_refused_early_does_no_harm_to_the_next() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -324,7 +328,7 @@ fn a_request_that_is_refused_early_does_no_harm_to_the_next() {
     });
     let node = Node::started(&["-cdc-config", &url]);
     node.execute("CREATE TABLE t(a)");
-    // More than the system keeps for a connection whose other end doesn't read.
+    // The body is larger than the socket buffers, so sending it blocks while the endpoint doesn't read.
     let rows = "WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n WHERE i < 300) SELECT zeroblob(100000) FROM n";
     node.execute(&format!("INSERT INTO t {rows}"));
     let envelope = served.join().unwrap();
@@ -352,7 +356,8 @@ fn kills_of_the_leader_lose_no_change() {
                     while sent.fetch_add(25, Ordering::Relaxed) < ROWS {
                         let rows = vec!["(1)"; 25].join(",");
                         let body = json!([format!("INSERT INTO t{table}(v) VALUES {rows}")]).to_string();
-                        // A write without an answer may have happened. It is replaced by another one.
+                        // A write without an answer may or may not have been applied. Send another one; the check below
+                        // uses the rows that exist.
                         while !try_post(agent, &urls[at % 3], body.as_bytes()).is_ok_and(|answer| answer.is_success()) {
                             at += 1;
                             thread::sleep(Duration::from_millis(20));
@@ -376,7 +381,7 @@ fn kills_of_the_leader_lose_no_change() {
         .collect();
     let began = Instant::now();
     loop {
-        // A new leader delivers the last changes of the one before it once more.
+        // Skip duplicates: a new leader delivers the previous leader's last changes again.
         let (mut known, mut found) = (BTreeSet::new(), BTreeMap::<String, Vec<u64>>::new());
         for one in endpoint.transactions() {
             if known.insert(one["index"].as_u64().unwrap()) {

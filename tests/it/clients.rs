@@ -37,7 +37,7 @@ fn sqlalchemy_and_pandas() {
     "#);
 }
 
-/// The page about client libraries says so.
+/// The guide's page about client libraries describes these faults.
 #[test]
 #[ignore = "needs pyrqlite: `cargo xtask ci clients` runs it"]
 fn faults_of_pyrqlite() {

@@ -1,4 +1,5 @@
-//! Clusters of real processes: they form, take in more nodes, answer through any node, and go on without their leader.
+//! Clusters of real processes: they form, accept more nodes, answer through any node, and survive the loss of their
+//! leader.
 
 use std::thread;
 
@@ -15,7 +16,7 @@ pub fn write(node: &Node, value: u64) -> Value {
 
 pub fn sum(node: &Node, level: &str) -> Value {
     let answer = get(node, &format!("/db/query?level={level}&q=SELECT%20sum(v)%20FROM%20t"));
-    // A node that waits for a backup answers no reads.
+    // A node that is still waiting to restore a backup answers no reads.
     if answer.text().trim_end() == "store not ready" {
         Value::Null
     } else {
@@ -25,7 +26,7 @@ pub fn sum(node: &Node, level: &str) -> Value {
 
 pub const CREATE: &str = r#"["CREATE TABLE t(id INTEGER PRIMARY KEY, v INTEGER)"]"#;
 
-/// An operator reads one line for each event, however often Raft tries to reach the node.
+/// The log has one line for each event, however often Raft tries to reach the node.
 #[test]
 fn a_node_that_is_gone_takes_one_line_in_the_log() {
     let mut cluster = Cluster::form(3);
@@ -100,7 +101,7 @@ fn the_others_go_on_without_their_leader() {
     eventually("a write is taken again", || write(&cluster.nodes[others[0]], 1)["results"][0]["rows_affected"] == 1);
     assert_ne!(cluster.leader(others[1]), leader);
 
-    // A node that is left alone doesn't lead, and says so at once.
+    // A node that is left alone has no leader, and refuses requests at once instead of letting them wait.
     cluster.nodes[others[1]].kill();
     let alone = &cluster.nodes[others[0]];
     eventually("nobody leads", || alone.status("store.leader.node_id") == "");
@@ -140,7 +141,7 @@ fn nodes_join_with_and_without_a_vote() {
     eventually("the node has caught up", || sum(&cluster.nodes[2], "none") == json!(8));
 }
 
-/// A node without a vote can't lead. If it were made the leader, the cluster would take no writes until a restart.
+/// A non-voter can't lead. If leadership were transferred to it, the cluster would accept no writes until a restart.
 #[test]
 fn leadership_is_not_handed_to_a_node_without_a_vote() {
     let mut cluster = Cluster::form(1);
@@ -160,7 +161,7 @@ fn a_join_that_is_wrong_is_refused() {
     let mut stranger = node(cluster.directory.path(), 9);
     stranger.add_flags(&["-join-attempts", "1", "-join", &other.nodes[0].raft()]);
     stranger.start();
-    // A node is ready as soon as it hears its leader, which can be before it has joined.
+    // A node is ready as soon as it hears from its leader, which can be before its join has completed.
     eventually("the node has joined the other cluster", || stranger.log().contains("successfully joined cluster"));
     stranger.stop();
     stranger.add_flags(&["-join", &cluster.nodes[0].raft()]);
@@ -218,7 +219,7 @@ fn attestation_names_a_node_that_is_down() {
     assert!(answer.text().contains(&format!("no answer from node {};", id.as_str().unwrap())), "{}", answer.text());
 }
 
-/// It runs in parts, and writes get their turn in between. SQLite's own VACUUM would let none through.
+/// Our VACUUM runs in parts, and other writes run between the parts. SQLite's own VACUUM would block all writes.
 #[test]
 fn a_vacuum_lets_other_writes_through() {
     let cluster = Cluster::form(3);
@@ -230,7 +231,7 @@ fn a_vacuum_lets_other_writes_through() {
     );
     node.execute("DELETE FROM t WHERE id % 3 > 0");
     let compared = || node.post("/attest", "");
-    // Only then do all nodes know what a part is.
+    // A VACUUM runs in parts only at a format version at which all nodes support that.
     eventually("the cluster has the newest level", || compared().status == 200);
     let pages = |node: &Node, pragma: &str| {
         get(node, &format!("/db/query?q=PRAGMA%20{pragma}")).json()["results"][0]["values"][0][0].clone()
@@ -254,7 +255,8 @@ fn a_vacuum_lets_other_writes_through() {
     assert_eq!(answer["different"], json!([]), "{answer}");
 }
 
-/// The new node must get the booted database. From the log before the boot it would make the old one.
+/// The new node must get the booted database as a snapshot. Replaying the log from before the boot would give it the
+/// old database.
 #[test]
 fn a_booted_database_reaches_who_joins() {
     let file = tempfile::NamedTempFile::new().unwrap();

@@ -113,7 +113,7 @@ fn every_backup_of_a_follower_restores_everywhere() {
             cluster.nodes[0].execute("CREATE TABLE stain(x); INSERT INTO stain VALUES('before')");
             cluster.nodes[1].execute("DELETE FROM a WHERE id > 10; INSERT INTO a(t) VALUES('before')");
             if what.starts_with("sql") {
-                // SQL text is added to the database, so that has to be empty.
+                // Loading SQL text adds to the existing database, so empty the database first.
                 restore(follower, "load", &empty);
             }
             restore(follower, way, file);

@@ -1,6 +1,6 @@
-//! Containers without a container engine: processes with a name, an address, files and a network card of their own.
+//! Containers without a container engine: processes with their own host name, address, files and network interface.
 //!
-//! Linux makes them for root, and on most systems for other users too.
+//! They are made of Linux namespaces, which root can always create, and other users on most systems.
 
 use std::fs::{self, File};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
@@ -78,7 +78,8 @@ impl Network {
         format!("10.88.0.{host}")
     }
 
-    /// Returns the files of the container with this name, which come from our image at first. They stay when it ends.
+    /// Returns the root directory of the container with this name. At first it has the files of our image. It is kept
+    /// when the container ends.
     pub fn files(&self, name: &str) -> PathBuf {
         let root = self.directory.path().join(name);
         if !root.exists() {
@@ -112,7 +113,7 @@ impl Network {
         Running { process: command.spawn().unwrap(), root }
     }
 
-    /// Sends a request as another machine of the network does. Returns the status, which is 0 without an answer, and the body.
+    /// Sends a request from another machine of the network. Returns the status (0 if there is no answer) and the body.
     pub fn curl(&self, arguments: &[&str]) -> (u16, String) {
         let mut command = self.enter(&self.process, &["--net"]);
         let output = command.args(["curl", "-s", "-m", "10", "-w", "\n%{http_code}"]).args(arguments).output().unwrap();

@@ -1,4 +1,5 @@
-//! A node that meets damage in its database is repaired by the others, or says what would mend it. No client sees a wrong value.
+//! A node that detects corruption in its database is repaired by the other nodes, or tells the operator how to repair
+//! it. No client sees a wrong value.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -13,13 +14,13 @@ use serde_json::json;
 
 use crate::ailments::{BALANCE, Harm, READ, backups, balance, elect, fill, problem};
 
-/// A part of every text about a bad page.
+/// A string that is in every message about a corrupt page.
 const FINDING: &str = "fails its checksum";
 
-/// A write that needs the page which is harmed.
+/// A write that needs the damaged page.
 const UPDATE: &str = r#"["UPDATE t SET balance = 'new' WHERE id = 1000"]"#;
 
-/// Returns a cluster whose first node has come to harm while it was stopped.
+/// Returns a cluster whose first node was damaged while it was stopped.
 fn harmed(count: usize, harm: Harm) -> Cluster {
     let mut cluster = Cluster::form(count);
     fill(&cluster.nodes);
@@ -48,7 +49,7 @@ fn a_leader_that_meets_damage_lets_others_answer_and_is_repaired() {
     assert_eq!(node.log().matches(FINDING).count(), 1, "{}", node.log());
     assert!(get(node, "/metrics").text().contains("\nrqlite_repairs_total 1\n"));
 
-    // The repair is reported until somebody has looked at it.
+    // The repair is reported as a problem until the operator removes the saved copy of the damaged file.
     node.stop();
     node.start();
     assert!(problem(node, "repaired").is_some() && !node.log().contains("not made by"), "{}", node.log());
@@ -56,7 +57,7 @@ fn a_leader_that_meets_damage_lets_others_answer_and_is_repaired() {
     assert_eq!(problem(node, "repaired"), None);
 }
 
-/// No majority is needed to tell which node is damaged.
+/// The checksums show which node is damaged, so no majority is needed.
 #[test]
 fn of_two_nodes_the_damaged_one_is_repaired() {
     let cluster = Cluster::form(2);
@@ -75,7 +76,7 @@ fn a_write_that_meets_damage_is_not_called_failed() {
     let cluster = harmed(3, Harm::Value);
     elect(&cluster, 0);
     let answer = cluster.nodes[0].post("/db/execute", UPDATE);
-    // On a slow machine, the scrubber may have been first.
+    // On a slow machine, the scrubber may have found the damage before this write did. The write then succeeds.
     assert!(
         answer.is_success() || answer.json()["error"] == "leadership lost while committing log",
         "{}",
@@ -85,7 +86,8 @@ fn a_write_that_meets_damage_is_not_called_failed() {
     cluster.nodes.iter().for_each(|node| node.wait_until(|node| balance(node, "none") == "new"));
 }
 
-/// With the wrong sum, the commit would succeed on the leader alone, and its repair would remove the row.
+/// If the transaction could read the wrong value, its commit would succeed only on the leader, and the leader's repair
+/// would then remove the committed row.
 #[test]
 fn a_transaction_never_commits_on_a_wrong_value() {
     let cluster = harmed(3, Harm::Value);
@@ -212,7 +214,7 @@ fn the_scrubber_finds_a_page_that_nobody_reads_and_notices_when_it_is_sound_agai
     assert_eq!([get(&node, "/readyz").status, node.post("/db/execute", UPDATE).status], [503; 2]);
     assert_eq!(node.query("SELECT balance FROM t WHERE id = 1"), [json!(["balance=000001"])]);
 
-    // As if the fault had been in a cable.
+    // Restore the page, as if the fault had been temporary, for example in a cable.
     std::os::unix::fs::FileExt::write_all_at(&File::options().write(true).open(&path).unwrap(), &sound, 0).unwrap();
     node.wait_until(|node| get(node, "/readyz").status == 200 && node.post("/db/execute", UPDATE).is_success());
 }
@@ -242,7 +244,7 @@ fn an_undo_never_uses_a_damaged_page_of_the_database_before_a_load() {
     assert!(answer.contains(".sqlite is damaged"), "{answer}");
 }
 
-/// A search index whose table has changed says "malformed" too.
+/// SQLite also reports "malformed" for a full-text index whose content table has changed, which any client can cause.
 #[test]
 fn a_client_cannot_take_a_sound_node_out_of_service() {
     let node = Node::started(&[]);
@@ -253,7 +255,8 @@ fn a_client_cannot_take_a_sound_node_out_of_service() {
     assert!(!node.log().contains("not ready: "), "{}", node.log());
 }
 
-/// Returns a single node with automatic backups in `directory`, all of whose writes are in the store, and that has then come to harm.
+/// Returns a stopped single node with automatic backups in `directory`. Its database was damaged after all its writes
+/// had reached the object store.
 fn backed_up_and_harmed(directory: &Path) -> Node {
     let config = backups(directory, json!({"interval": "1s", "history": {"every": "1s"}}));
     let mut node = Node::new(directory, &["-auto-backup", &config]);
@@ -274,7 +277,7 @@ fn has_remedy(node: &Node) -> bool {
     problem(node, "damaged").is_some_and(|text| text.contains(FINDING) && text.contains("has all writes"))
 }
 
-/// Runs the two commands that the node names.
+/// Runs the two commands that the node's problem text recommends.
 fn follow_remedy(node: &Node, directory: &Path) {
     let text = problem(node, "damaged").unwrap();
     let [_, restore, _, load, _] = text.split('`').collect::<Vec<_>>()[..] else { panic!("{text}") };
@@ -292,14 +295,14 @@ fn a_single_node_keeps_its_last_good_backup_and_names_the_remedy() {
     let backup = fs::read(directory.path().join("backups/db.sqlite")).unwrap();
     node.start();
 
-    // Nobody reads the page, but the next backup would have it.
+    // No query reads the damaged page, but the next backup does.
     node.execute("UPDATE later SET a = 8");
     node.wait_until(has_remedy);
     node.stop();
     node.spawn();
     node.wait_until(|node| try_get(&node.agent(), &node.url("/readyz")).is_ok() && has_remedy(node));
     assert_eq!([".ready", ".attest"].map(|command| shell(&node, command).status.code()), [Some(1); 2]);
-    // The restore would drop it.
+    // Writes are refused, because the recommended restore would lose them.
     assert_eq!(node.post("/db/execute", r#"["UPDATE later SET a = 9"]"#).status, 503);
     assert!(backup == fs::read(directory.path().join("backups/db.sqlite")).unwrap(), "the backup was replaced");
 
@@ -327,13 +330,13 @@ fn a_single_node_whose_write_has_met_damage_serves_sound_pages_and_is_restored()
     assert_eq!(node.query("SELECT a FROM later"), [json!([9])]);
 }
 
-/// After a restart, the node can't replay the write that has met the damage, but it has to archive its log all the same.
+/// After a restart, the node can't replay the write that ran into the damage, but it must still archive its log.
 #[test]
 fn the_restore_that_a_node_advises_has_every_acknowledged_write() {
     for is_killed in [false, true] {
         let directory = tempfile::tempdir().unwrap();
         let mut node = backed_up_and_harmed(directory.path());
-        // From now on, nothing is uploaded without a reason.
+        // With these long intervals, no periodic upload happens during the test.
         backups(directory.path(), json!({"interval": "24h", "history": {"every": "1h"}}));
         node.start();
         node.wait_until(|node| node.status("auto_backups.history.index") != 0);

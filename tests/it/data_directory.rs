@@ -1,4 +1,5 @@
-//! Data directories that a node must refuse and leave as they are. It prints one line that says why, and exits with 1.
+//! Data directories that a node must refuse, without changing them. The node prints one line that says why, and exits
+//! with 1.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -22,7 +23,7 @@ fn a_directory_in_use_is_refused() {
     check_refused(&other, &format!("data directory {data_dir} is in use by another process"));
     node.execute("INSERT INTO t VALUES(1)");
 
-    // The lock ends with its process, however that ends.
+    // The lock is released when its process ends, even by SIGKILL.
     node.kill();
     node.start();
     assert_eq!(node.query("SELECT a FROM t"), [serde_json::json!([1])]);
@@ -99,8 +100,8 @@ fn a_directory_of_another_node_or_of_a_newer_format_is_refused_and_untouched() {
     }
 }
 
-/// A start that fails leaves the database as it is, and can be tried again (`docs/design/hazards.md#s22`). It may
-/// have written the end of the log once more, with the same content.
+/// A start that fails leaves the database as it is, and can be tried again (`docs/design/hazards.md#s22`). The failed
+/// start may have rewritten the end of the log, with the same content.
 #[test]
 fn s22_a_start_that_fails_leaves_the_database_as_it_is() {
     let mut node = Node::started(&[]);
@@ -135,7 +136,8 @@ fn s22_a_start_that_fails_leaves_the_database_as_it_is() {
     assert_eq!(node.query("SELECT a FROM t"), [serde_json::json!([1]), serde_json::json!([2])]);
 }
 
-/// The log of the node itself is often there, because the shell creates it first.
+/// A new data directory isn't always empty. For example, it often has the node's own log output, because the shell
+/// creates that file before the node starts.
 #[test]
 fn files_from_before_the_first_start_stay() {
     let mut node = Node::temporary(&[]);
@@ -168,7 +170,7 @@ fn a_node_without_an_id_keeps_the_one_that_its_directory_knows() {
     assert_eq!(get(&node, "/status?key=store.node_id").json(), id.as_str());
 }
 
-/// A copy for tests would otherwise take the place of its original, if that is down.
+/// Otherwise a copy that was made for tests would replace the original node in its cluster while that node is down.
 #[test]
 fn a_copy_without_an_id_does_not_take_that_of_its_original() {
     let directory = tempfile::tempdir().unwrap();
@@ -190,7 +192,7 @@ fn a_copy_without_an_id_does_not_take_that_of_its_original() {
         ),
     );
 
-    // From then on, this is the directory of the node.
+    // Once the copy has been started with the id, it counts as the node's own directory.
     node.add_flags(&["-node-id", &id]);
     node.start();
     node.kill();
@@ -200,7 +202,7 @@ fn a_copy_without_an_id_does_not_take_that_of_its_original() {
     assert!(node.query("SELECT a FROM t").is_empty());
 }
 
-/// The node would change or remove these files later.
+/// These files have names that the node uses itself, so it would later change or remove them.
 #[test]
 fn a_directory_in_which_a_name_is_taken_is_refused_and_untouched() {
     for theirs in ["db/1.sqlite", "db/2.sqlite-wal", "tmp/load-7", "raft/vote", "raft/peers.json", "reserve"] {
@@ -266,7 +268,7 @@ fn files_that_the_node_did_not_make_stay() {
     assert_eq!(logged, 1, "{}", node.log());
 }
 
-/// If a part is missing, the node would otherwise start with an empty database, or find its log damaged later.
+/// Otherwise a node with a missing part would start with an empty database, or would find its log damaged later.
 #[test]
 fn a_directory_without_one_of_its_parts_is_refused() {
     let directory = tempfile::tempdir().unwrap();

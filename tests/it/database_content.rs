@@ -5,7 +5,8 @@ use std::path::Path;
 
 use rusqlite::types::Value;
 
-/// Schema and rows. The row ids of tables without INTEGER PRIMARY KEY aren't part of it, because `sqlite3` doesn't dump them.
+/// The schema and the rows. The rowids of tables without an INTEGER PRIMARY KEY are left out, because `sqlite3` doesn't
+/// dump them.
 #[derive(Debug, PartialEq)]
 pub struct Content {
     schema: Vec<String>,

@@ -1,5 +1,5 @@
-//! Clusters in containers, started as Kubernetes and Compose do it: with our files in `packaging/`, and with what rqlite's own
-//! manifests, chart and Compose files say. Those must work with our image as they are.
+//! Clusters in containers, started as Kubernetes and Compose start them. The tests use both our files in `packaging/`
+//! and the settings of rqlite's own manifests, Helm chart and Compose files, which must work unchanged with our image.
 
 use std::fs;
 
@@ -40,7 +40,7 @@ fn variables(variables: &[(&str, &str)]) -> Vec<(String, String)> {
     variables.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect()
 }
 
-/// Returns the arguments for our image, which are those of its entrypoint.
+/// Returns the command that our image runs for `arguments`: its entrypoint, followed by the arguments.
 fn image(arguments: &[String]) -> Vec<String> {
     [words(&["/bin/docker-entrypoint.sh"]), arguments.to_vec()].concat()
 }
@@ -73,7 +73,7 @@ impl Set<'_> {
         format!("{}-{pod}.{}.default.svc.cluster.local", self.name, self.internal)
     }
 
-    /// Where a pod says that others reach it: at its full name, unless the manifest names another one.
+    /// Returns the Raft address that a pod advertises: its full DNS name, unless the manifest gives another address.
     fn raft_address(&self, pod: usize) -> String {
         let given = self.environment.iter().find(|(name, _)| name == "RAFT_ADV_ADDR");
         match given {
@@ -165,7 +165,7 @@ fn rqlites_manifests_form_a_cluster() {
     };
     let network = Network::new();
     let mut pods = set.form(&network);
-    // A pod that is replaced has another address, and its old name and volume.
+    // A pod that is replaced gets a new address, but keeps its name and its volume.
     drop(pods.pop());
     let host = FIRST + 10;
     set.publish(&network, &[FIRST, FIRST + 1, host]);
@@ -175,7 +175,7 @@ fn rqlites_manifests_form_a_cluster() {
 
 #[test]
 fn rqlites_chart_forms_a_cluster() {
-    // The chart's own script does something first, and passes its arguments on.
+    // The chart's own script removes a file first, and then passes its arguments to the entrypoint.
     let script = r#"rm -f /rqlite/raft/peers.info; exec /bin/docker-entrypoint.sh "$0" "$@""#;
     let arguments = [
         "-disco-mode=dns-srv",
@@ -195,12 +195,12 @@ fn rqlites_chart_forms_a_cluster() {
     };
     let network = Network::new();
     for pod in 0..3 {
-        // The volume is a whole file system.
+        // The volume is a whole file system, so it has `lost+found`.
         fs::create_dir(network.files(&format!("rqlite-{pod}")).join("rqlite/lost+found")).unwrap();
     }
     let _pods = set.form(&network);
     assert!(network.files("rqlite-0").join("rqlite/node.json").exists(), "the data is in the volume");
-    // Without users, the chart's probes have an empty header.
+    // If no users are configured, the chart's probes send an empty `Authorization` header.
     let url = format!("http://{}:4001/readyz", Network::address(FIRST));
     assert_eq!(network.curl(&[&url, "-H", "Authorization;"]).0, 200);
 }

@@ -10,7 +10,7 @@ use serde_json::Value;
 const MISSING_HERE: &[(&str, &str)] =
     &[("store.request_marshaler", "commands aren't compressed"), ("memstats", "Go's memory manager")];
 
-/// What rqlite doesn't show.
+/// Keys that we show and rqlite doesn't.
 const OURS: &[&str] = &[
     "build.release",
     "health",
@@ -133,7 +133,7 @@ fn compare(path: &str, want: &Value, got: &Value, found: &mut Vec<String>) {
             let below = |key: &str| if path.is_empty() { key.to_string() } else { format!("{path}.{key}") };
             for (key, want) in want {
                 match got.get(key) {
-                    // We have no numbers of Go's memory manager, so the object is empty.
+                    // We have no statistics of Go's memory manager, so our object is empty.
                     Some(got) if key == "memstats" && got.as_object().is_some_and(|got| got.is_empty()) => {
                         found.push("memstats is missing".into());
                     }

@@ -1,4 +1,4 @@
-//! Disaster recovery: all nodes are lost, and a new cluster begins with the newest state in the store.
+//! Disaster recovery: all nodes are lost, and a new cluster starts from the newest state in the object store.
 
 mod gaps;
 mod manifest;
@@ -30,12 +30,13 @@ use crate::auto_backups::wait_until_backed_up;
 const BUCKET: &str = "backups";
 const NAME: &str = "db.gz";
 
-/// Gives each read of an object the fate of the first rule whose text is in its key, and notes the keys.
+/// Faults for the object store. Each read gets the outcome of the first rule whose string is part of the object's key,
+/// and the key is recorded.
 #[derive(Default)]
 struct Reads {
     rules: Mutex<Vec<(String, Outcome)>>,
     keys: Mutex<BTreeSet<String>>,
-    /// The fates of the next requests of any kind.
+    /// The outcomes of the next requests, of any kind.
     burst: Mutex<Vec<Outcome>>,
     /// The only object that the account may access, if there is such a limit.
     only: Mutex<Option<&'static str>>,
@@ -60,7 +61,8 @@ impl Faults for Reads {
     }
 }
 
-/// A store, and a file with settings for it: daily full backups, and a log archive that is written quickly.
+/// An object store, and a directory for nodes and configuration files. The default settings are daily full backups, and
+/// a log archive that is uploaded every 50 ms.
 struct Site {
     store: S3,
     reads: Arc<Reads>,
@@ -87,7 +89,7 @@ impl Site {
         write_config(self.directory.path(), &self.new_name(), &settings)
     }
 
-    /// Returns a new node that has the settings in each of these `flags`. It isn't started.
+    /// Returns a new node that isn't started. Each of the `flags` is passed with the path of the settings as its value.
     fn node(&self, flags: &[&str], more: Value) -> Node {
         let (directory, settings) = (self.directory.path().join(self.new_name()), self.settings(more));
         fs::create_dir(&directory).unwrap();
@@ -102,7 +104,7 @@ impl Site {
 
     /// Starts a node whose full backup has the row 1. Its log archive has the `later` rows too, each in a segment of its own.
     fn production(&self, later: &[i64]) -> Node {
-        // The first full backup is due at once when a node begins to lead.
+        // The first full backup is due as soon as a node becomes the leader.
         let mut node = self.node(&["-auto-backup"], json!({"interval": "100ms"}));
         node.start();
         node.execute("CREATE TABLE t AS SELECT 1 AS a");
@@ -144,7 +146,8 @@ impl Site {
         *self.reads.only.lock() = Some(key);
     }
 
-    /// From now on only the objects whose keys contain one of these texts are in cold storage.
+    /// From now on, exactly the objects whose keys contain one of `parts` can't be read, as if they were in cold
+    /// storage.
     fn freeze(&self, parts: &[&str]) {
         *self.reads.rules.lock() = parts.iter().map(|part| (part.to_string(), Outcome::Refused(403))).collect();
     }
@@ -171,7 +174,7 @@ fn cluster_id(node: &Node) -> String {
     node.status("store.cluster_id").as_str().unwrap().into()
 }
 
-/// Plays `docs/guide/disaster-recovery.md` with the settings that the guide recommends.
+/// Follows `docs/guide/disaster-recovery.md`, with the settings that the guide recommends.
 #[test]
 fn no_more_is_lost_than_the_drill_has_said() {
     let site = Site::new();
@@ -221,7 +224,8 @@ fn a_successor_goes_on_with_the_backups_and_can_be_lost_too() {
     let mut first = site.production(&[2]);
     let first_id = cluster_id(&first);
     first.kill();
-    // For five minutes, each of these waits whether the first cluster still lives, and makes no full backup.
+    // Each successor waits five minutes to see whether the first cluster is still alive, and makes no full backup in
+    // that time.
     for row in [3, 4] {
         let successor = site.start(&["-auto-restore", "-auto-backup"]);
         assert_eq!(rows(&successor), (1..row).collect::<Vec<_>>());
@@ -255,7 +259,7 @@ fn what_other_clusters_have_written_is_not_recovered() {
     assert_eq!(site.latest(), Ok(vec![1, 2, 3]));
     assert_eq!(site.restore("latest", json!({"cluster": cluster_id(&copy)})), Ok(vec![-2, -1, 1, 2]));
 
-    // In the hurry, somebody forgets -auto-restore.
+    // In the hurry of a recovery, the operator forgets `-auto-restore`.
     let empty = site.start(&["-auto-backup"]);
     empty.execute("CREATE TABLE t AS SELECT -3 AS a");
     wait_for_archive(&empty);
@@ -263,7 +267,8 @@ fn what_other_clusters_have_written_is_not_recovered() {
     assert!(!is_ok && said.contains("several clusters may have") && said.contains(&cluster_id(&empty)), "{said}");
     assert_eq!(site.restore("latest", json!({"cluster": production_id})), Ok(vec![1, 2, 3]));
 
-    // This one may be an experiment, or the new production.
+    // A cluster that starts from an older state may be an experiment or the new production, so a recovery can't choose
+    // by itself.
     let mut older = site.node(&["-auto-restore", "-auto-backup"], json!({"at": "backup"}));
     older.start();
     insert(&older, &[-4]);
@@ -280,7 +285,7 @@ fn a_successor_is_never_passed_over() {
     insert(&successor, &[3, 4]);
     let id = cluster_id(&successor);
     successor.kill();
-    // A copy of the store has the heartbeat of the first cluster as its newest object.
+    // In a copy of the object store, the first cluster's heartbeat can be the most recently written object.
     let heartbeat = site.store.objects.get(BUCKET, "db.gz.owner/sign").unwrap();
     site.store.objects.put(BUCKET, "db.gz.owner/sign", heartbeat.body, heartbeat.metadata);
     assert_eq!(site.latest(), Ok(vec![1, 2, 3, 4]));

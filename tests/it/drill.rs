@@ -1,4 +1,4 @@
-//! `-drill`: recovers the database from the store, and reports what that has shown.
+//! `-drill`: recovers the database from the object store as a test, and reports the result.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use crate::archive::{config_file, wait_for_archive};
 use crate::auto_backups::wait_until_backed_up;
 
-/// A store with a backup and a log archive of a node that is lost.
+/// Returns a directory whose object store has a backup and a log archive. The node that wrote them has been killed.
 fn store() -> TempDir {
     let directory = tempfile::tempdir().unwrap();
     configure(&directory);
@@ -35,7 +35,7 @@ fn configure(directory: &TempDir) {
     write_config(directory.path(), "backup.json", &config);
 }
 
-/// Runs a drill, which must leave nothing behind, and change nothing in the store.
+/// Runs a drill, which must leave no temporary files, and change nothing in the object store.
 fn drill(directory: &TempDir, arguments: &[&str]) -> (Output, String) {
     let (temporary, store) = (tempfile::tempdir().unwrap(), directory.path().join("backups"));
     let before = content(&store);

@@ -10,13 +10,14 @@ use harness::programs::program;
 use crate::database_content::Content;
 use crate::system_sqlite;
 
-/// The cases in which rqlite's dump can't be loaded, or loses rows or parts of texts.
+/// The cases in which rqlite's dump can't be loaded, or loses rows or parts of strings.
 const BROKEN: &[&str] = &["02", "07", "12", "13", "16", "17", "21", "22", "28"];
 
-/// Those in which it lacks a part of the data, so that no load can bring that back.
+/// The cases in which rqlite's dump lacks a part of the data, so that no load can restore it.
 const INCOMPLETE: &[&str] = &["04", "16", "17", "21"];
 
-/// Returns what our dump of a case has to be, to the byte: rqlite's, with the sign of a zero that it loses.
+/// Returns the exact bytes that our dump of a case must have. That is rqlite's dump, except that we keep the sign of a
+/// negative zero.
 fn expected(case: &Path) -> String {
     let rqlite = fs::read_to_string(case.with_extension("rqlite-dump.sql")).unwrap();
     rqlite.replace(r#""r" VALUES(3,0.0,0.0)"#, r#""r" VALUES(3,0.0,-0.0)"#)

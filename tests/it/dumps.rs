@@ -1,4 +1,5 @@
-//! Dumps of what `random_dumps` doesn't make, loads into databases that aren't new, and what is refused.
+//! Dumps of databases that `tests/it/random_dumps.rs` doesn't generate, loads into databases that aren't new, and the
+//! loads that are refused.
 
 use std::fs;
 use std::path::PathBuf;
@@ -216,7 +217,7 @@ fn texts_never_change_with_the_encoding() {
     }
 }
 
-/// Earlier versions wrote the bytes of each text as they were.
+/// Earlier versions wrote the bytes of each string into the dump unescaped, even if they weren't valid UTF-8.
 #[test]
 fn older_dumps_load_unless_they_may_be_in_a_code_page() {
     let setup = Setup::new();
@@ -249,7 +250,7 @@ fn a_dump_that_is_cut_anywhere_changes_nothing() {
     assert_eq!(setup.ask("PRAGMA user_version; SELECT count(*) FROM sqlite_schema;"), "0\n0\n");
 }
 
-/// A text of 16 MiB takes another way into the database.
+/// An SQL text of more than 16 MiB is loaded by a different code path.
 #[test]
 fn the_shell_restores_a_long_dump() {
     let setup = Setup::new();

@@ -1,4 +1,4 @@
-//! Automatic backups to object stores that others have written: moto, which behaves like S3, and an emulator of Google
+//! Automatic backups to third-party emulators of object stores: moto, which behaves like S3, and an emulator of Google
 //! Cloud Storage. `cargo xtask servers` installs both.
 
 use std::path::{Path, PathBuf};
@@ -82,7 +82,7 @@ fn restored(config: &Path, rows: i64) {
     assert_eq!(node.query("SELECT count(*) FROM t"), [json!([rows])]);
 }
 
-/// Makes backups in a store and restores them. `sub` returns the settings for an object with the given name.
+/// Makes backups in an object store and restores them. `sub` returns the settings for an object with the given name.
 fn live_with(kind: &str, sub: impl Fn(&str) -> Value) {
     let directory = tempdir().unwrap();
     let config = |file: &str, name: &str, more: Value| {
@@ -109,7 +109,7 @@ fn live_with(kind: &str, sub: impl Fn(&str) -> Value) {
     wait_until_backed_up(second);
     restored(&plain, 2);
 
-    // Another cluster must leave this backup as it is, and gets a place of its own.
+    // Another cluster must leave this backup as it is, and gets a backup prefix of its own.
     let elsewhere = tempdir().unwrap();
     let mut other = Node::new(elsewhere.path(), &["-auto-backup", plain.to_str().unwrap()]);
     other.start();
@@ -130,7 +130,7 @@ fn live_with(kind: &str, sub: impl Fn(&str) -> Value) {
     restored(&timed, 1);
     other.kill();
 
-    // Another process goes on with the log archive.
+    // After each restart, the new process continues the log archive.
     let archived = config("backup.json", "archived/db", json!({"history": {"every": "50ms"}}));
     other.set_flags(&["-auto-backup", archived.to_str().unwrap()]);
     for n in 2..4 {

@@ -1,5 +1,5 @@
-//! Backups that are encrypted for a key of age. Debian's `age` makes the key, and can decrypt them; `cargo xtask test`
-//! unpacks it.
+//! Backups that are encrypted with age. Debian's `age` program generates the keys, and can decrypt the backups. `cargo
+//! xtask test` unpacks that program.
 
 use std::fs;
 use std::io::Read;
@@ -64,7 +64,7 @@ fn only_who_has_a_key_can_read_what_is_uploaded() {
         assert!(body.starts_with(b"age-encryption.org/v1\n"), "{name}");
     }
 
-    // Whoever has one of the keys needs nothing but age and gunzip.
+    // With either of the keys, age and gunzip are enough to read the backup.
     let backup = directory.path().join("db.gz.age").display().to_string();
     fs::write(&backup, store.objects.get("backups", "db.gz").unwrap().body).unwrap();
     for file in [&key_file, &safe] {
@@ -76,7 +76,7 @@ fn only_who_has_a_key_can_read_what_is_uploaded() {
         assert!(database.windows(22).any(|part| part == b"a secret of this table"));
     }
 
-    // A new cluster starts from it, and from the log archive.
+    // A new cluster can start from the backup, or from the log archive.
     for at in [json!(null), json!(last_recovery_point(&config))] {
         let more = json!({"decrypt_with": safe, "at": at});
         let elsewhere = tempfile::tempdir().unwrap();
@@ -84,7 +84,7 @@ fn only_who_has_a_key_can_read_what_is_uploaded() {
         let mut new = Node::new(elsewhere.path(), &["-auto-restore", &restore]);
         new.start();
         assert_eq!(new.query("SELECT a FROM t"), [json!(["a secret of this table"])]);
-        // From then on, nobody needs the key.
+        // Once the node has restored the database, it restarts without the key.
         new.kill();
         fs::rename(&safe, directory.path().join("away")).unwrap();
         new.start();
@@ -106,7 +106,7 @@ fn last_recovery_point(config: &str) -> String {
     format!("{}/{}", words[1], words.last().unwrap())
 }
 
-/// A store in which a backup can't be replaced while the flag is set.
+/// An object store in which the backup can't be replaced while the flag is set.
 #[derive(Default)]
 struct Unreplaced(AtomicBool);
 
@@ -117,7 +117,8 @@ impl Faults for Unreplaced {
     }
 }
 
-/// The copy is encrypted, so it isn't equal to what it was made from.
+/// The node saves a copy of a foreign backup before it replaces that backup. On a retry it must recognise its copy,
+/// although the copy is encrypted and so differs from the original.
 #[test]
 fn a_copy_of_a_foreign_backup_is_known_again() {
     let directory = tempfile::tempdir().unwrap();

@@ -8,7 +8,8 @@ use harness::node::{Node, write_config};
 use harness::programs;
 use serde_json::json;
 
-/// Adds the SQL function `twice`. SQLite passes a table of its functions, whose order never changes.
+/// An extension that adds the SQL function `twice`. It needs no SQLite headers: it calls SQLite's functions by their
+/// positions in the API table, which never change.
 const SOURCE: &str = r#"
     typedef void (*function)(void);
     static const function *api;

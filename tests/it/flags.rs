@@ -1,4 +1,4 @@
-//! Flags of rqlited that no other test looks at: each changes what a node does.
+//! Tests the effect of those flags of rqlited that no other test covers.
 
 use harness::cluster::Cluster;
 use harness::node::{Node, get, try_post};

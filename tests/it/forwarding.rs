@@ -15,7 +15,8 @@ fn error(node: &Node, path: &str) -> Value {
     get(node, path).json()["error"].clone()
 }
 
-/// A follower answers with its own rows if it has heard from its leader lately. Otherwise it refuses the read as stale.
+/// A follower answers with its own rows if it has heard from its leader recently. Otherwise it refuses the read as
+/// stale.
 #[test]
 fn a_read_is_as_fresh_as_it_was_asked_to_be() {
     let mut cluster = Cluster::form(3);
@@ -67,7 +68,8 @@ fn a_node_that_was_removed_answers_only_at_none() {
             let answer = removed.request("POST", path, &[], br#"["SELECT 1"]"#.into());
             answer.headers().get("x-rqlite-served-by").is_some_and(|by| by == removed.http())
         };
-        // A leader goes on for a moment, and has each read confirmed.
+        // A removed leader stays the leader for a moment, and can still answer reads that it has confirmed. Wait until
+        // that is over.
         removed.wait_until(|node| {
             get(node, "/readyz").text().contains("was removed") && node.status("store.raft.state") != "Leader"
         });
@@ -76,12 +78,14 @@ fn a_node_that_was_removed_answers_only_at_none() {
     }
 }
 
-/// Otherwise a later statement could show a write that this node has applied as a follower, and that the next leader doesn't show yet.
+/// Otherwise a later statement of the request could show a write that this node has since applied as a follower, but
+/// that the next leader doesn't show yet.
 #[test]
 fn all_statements_of_a_read_show_the_state_that_was_confirmed() {
     let node = Node::started(&[]);
     node.execute("CREATE TABLE t AS SELECT 0 AS v");
-    // Its result is larger than the buffers of a connection, and it reads no table.
+    // This query's result is larger than a connection's buffers, so the next statement has to wait for the client. The
+    // query reads no table.
     let long = "WITH RECURSIVE s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s WHERE i < 30000) SELECT printf('%01000d', i) FROM s";
     for (before, level) in ["weak", "linearizable", "strong"].into_iter().enumerate() {
         let body = json!([long, "SELECT v FROM t"]).to_string();
@@ -132,7 +136,7 @@ fn a_stale_connection_is_seen_by_nobody() {
     eventually("somebody else leads", || [follower, other].contains(&cluster.leader(follower)));
     cluster.nodes[leader].spawn();
     eventually("the leader is back", || {
-        // Doesn't ask the follower, because the test is about its connections.
+        // Don't send the request to the follower, because that would renew the stale connection that the test is about.
         let asked = cluster.leader(other);
         let body = json!({"id": (leader + 1).to_string()}).to_string().into_bytes();
         let json = [("content-type", "application/json")];
@@ -167,8 +171,8 @@ fn queued_writes_go_through_a_follower_in_order() {
     assert_eq!(status, last["sequence_number"]);
 }
 
-/// A write that was queued while nobody led is written as soon as there is a leader. It can't have been written before,
-/// so it may be tried again.
+/// A write that was queued while there was no leader is written as soon as there is one. Retrying it is safe, because
+/// an attempt without a leader can't have written anything.
 #[test]
 fn queued_writes_wait_for_a_leader() {
     let mut cluster = Cluster::form(3);

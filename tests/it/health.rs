@@ -1,4 +1,4 @@
-//! `/readyz`, `/status`, `/metrics` and the log agree on how a node is.
+//! `/readyz`, `/status`, `/metrics` and the log agree on a node's health.
 
 use std::fs;
 
@@ -10,10 +10,11 @@ use serde_json::json;
 use crate::ailments::{backups, behind_firewall, problem};
 use crate::prometheus::ALERTS;
 
-/// Waits until everything says that the node has this problem, and whether it is ready. `line` is a part of the log's line about it.
+/// Waits until the log and all endpoints report the problem `kind`, and report the node's readiness as `is_ready`.
+/// `line` is a part of the log line about the problem.
 #[track_caller]
 fn check(node: &Node, kind: &str, is_ready: bool, line: &str) {
-    // Nobody has asked the node yet.
+    // Check the log first: the node must log the problem by itself, before any request asks about its health.
     node.wait_until(|node| node.log().contains(line));
     node.wait_until(|node| {
         let (metrics, ready) = (get(node, "/metrics").text(), u8::from(is_ready));
@@ -53,7 +54,7 @@ fn the_log_tells_of_a_first_start_a_failover_and_a_removal() {
     let told = |node: &Node| node.log().matches(" is the leader").count() + node.log().matches("is now Leader").count();
     survivor.wait_until(|node| told(node) >= 2);
 
-    // It never gets the entry that removes it.
+    // The old leader is down, so it never receives the entry that removes it.
     let body = json!({"id": (old + 1).to_string()}).to_string().into_bytes();
     survivor.wait_until(|node| node.request("DELETE", "/remove", &[], body.clone()).status() == 200);
     let new = cluster.leader((old + 1) % 3);

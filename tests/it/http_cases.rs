@@ -73,7 +73,7 @@ fn a_disallowed_pragma_fails_the_request_in_any_spelling() {
         "\u{feff}PRAGMA [wal_checkpoint]",
     ] {
         let answer = node.post("/db/execute", json!([pragma, "CREATE TABLE t(a)"]).to_string());
-        // Where rqlite wouldn't refuse the request, its clients need a result.
+        // For spellings that rqlite doesn't refuse, its clients expect an entry in `results`.
         let results = if pragma.starts_with("PRAGMA") { json!([]) } else { json!([{"error": "disallowed pragma"}]) };
         assert_eq!(answer.json(), json!({"results": results, "error": "disallowed pragma"}), "{pragma}");
     }
@@ -114,7 +114,7 @@ fn answers_without_a_leader_are_those_of_rqlite() {
     assert_eq!(same, 9);
 }
 
-/// The cases need these users. None of them is prepared, so the database needn't be emptied.
+/// The cases need these users. No case has setup requests, so the database needn't be emptied.
 #[test]
 fn answers_to_users_are_those_of_rqlite() {
     let directory = tempfile::tempdir().unwrap();
@@ -136,7 +136,7 @@ fn answers_to_users_are_those_of_rqlite() {
 /// The nodes that get the requests.
 #[derive(Clone, Copy)]
 struct Asked<'a> {
-    /// Also gets the requests that prepare a case.
+    /// The leader also gets the setup requests of each case.
     leader: &'a Node,
     follower: Option<&'a Node>,
 }
@@ -166,7 +166,7 @@ fn replay(topology: &str, asked: Asked<'_>) -> usize {
         let got = send(node, request);
         let is_queued = |request: &Value| request["path"].as_str().unwrap().contains("queue");
         if setup.iter().chain([request]).any(is_queued) && topology != "noleader" {
-            // What is still queued would be written in the middle of the next case.
+            // Flush the queue. Otherwise queued writes would be applied in the middle of the next case.
             assert_eq!(node.post("/db/execute?queue&wait", "[]").status, 200);
         }
         let difference = compare(asked, node, &got, want, case["ignore"].as_array().unwrap());
@@ -202,7 +202,7 @@ fn send(node: &Node, request: &Value) -> Response<Vec<u8>> {
 /// Returns how an answer differs from the recorded one, if it does.
 fn compare(asked: Asked<'_>, node: &Node, got: &Response<Vec<u8>>, want: &Value, ignored: &[Value]) -> Option<String> {
     let hide = |text: &str| {
-        // If a follower is asked, the leader's addresses have names of their own in the recording.
+        // If there is a follower, the recording has separate placeholders for the leader's addresses.
         let text = match asked.follower {
             Some(_) => asked.leader.hide_addresses(text).replace("${", "${LEADER_"),
             None => text.to_string(),
@@ -234,8 +234,8 @@ fn compare(asked: Asked<'_>, node: &Node, got: &Response<Vec<u8>>, want: &Value,
     (body != want).then(|| format!("{body}\n  not {want}"))
 }
 
-/// Hides the values at these paths, such as `$.results[0].time`, because they vary. Returns text, so that the order of
-/// keys is compared too.
+/// Masks the values at these paths, such as `$.results[0].time`, because they vary. Returns a string, so that the order
+/// of keys is compared too.
 fn masked(mut document: Value, paths: &[Value]) -> String {
     for path in paths {
         let pointer = path.as_str().unwrap().trim_start_matches('$').replace(['.', '['], "/").replace(']', "");

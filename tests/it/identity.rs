@@ -71,7 +71,8 @@ fn a_copy_of_the_directory_of_a_running_node_does_not_start() {
     check_in_use(&mut other, 2, &cluster.nodes[1].raft());
 }
 
-/// Two nodes wait with the same id. If they could form a cluster, there might be two clusters, one with each of them.
+/// Two nodes with the same id wait to bootstrap. If that were allowed, two clusters might form, each with one of these
+/// nodes.
 #[test]
 fn two_that_wait_with_the_same_id_form_nothing() {
     let directory = tempfile::tempdir().unwrap();

@@ -60,7 +60,7 @@ fn write_until_killed(node: &Node, rows: &Rows) {
     }
 }
 
-/// Waits until that many writes are acknowledged, and some more. How many more differs from kill to kill.
+/// Waits until at least `acknowledged` writes are acknowledged, plus a number that differs from kill to kill.
 fn wait_for(rows: &Rows, acknowledged: usize, kill: u64) {
     let started = Instant::now();
     let acknowledged = acknowledged + (kill * 7 % 50) as usize;

@@ -1,5 +1,6 @@
-//! Loads SQL texts with /db/load: long ones, into an empty database and into one that has tables, and texts as tools and people
-//! save them. Tables go through the endpoint of the console.
+//! Loads SQL texts with /db/load: long texts, both into an empty database and into one that has tables, and texts in
+//! the encodings and forms in which tools and people save them. Table files, such as CSV, are imported through the
+//! console's endpoint.
 
 use std::fmt::Write;
 use std::io::Write as _;
@@ -13,7 +14,8 @@ const DUMP: &str = "-- customers of the shop\nPRAGMA foreign_keys=OFF;\nBEGIN TR
                     CREATE TABLE t(id INTEGER PRIMARY KEY, name TEXT);\nINSERT INTO t VALUES(1,'Zoë Müller');\n\
                     INSERT INTO t VALUES(2,'José García''s');\nCOMMIT;\n";
 
-/// Each way of saving a dump gives the same table, or an answer that names the cause. Then nothing changes.
+/// Each way of saving a dump gives either the same table, or an error that names the cause. After an error, the
+/// database is unchanged.
 #[test]
 fn texts_as_tools_and_people_save_them() {
     let node = Node::started(&[]);
@@ -73,7 +75,8 @@ fn texts_as_tools_and_people_save_them() {
     }
 }
 
-/// The nodes cut a text as `sqlite3_complete` does, which differs from SQLite's parser.
+/// The nodes split a text into statements as `sqlite3_complete` does. Its rules differ from those of SQLite's parser,
+/// and no statement may be lost through that difference.
 #[test]
 fn no_spelling_hides_a_statement() {
     let node = Node::started(&["-fk"]);
@@ -101,7 +104,8 @@ fn no_spelling_hides_a_statement() {
     assert_eq!(node.query("SELECT count(*) FROM t")[0].to_string(), "[2]");
 }
 
-/// Migration tools rebuild a table with foreign keys switched off. SQLite ignores that in a transaction, so it is refused.
+/// Migration tools rebuild a table with foreign keys switched off, but SQLite ignores that pragma inside a transaction.
+/// The node must either honour the pragma or refuse the request, so that `DROP TABLE` never cascades.
 #[test]
 fn a_rebuild_never_deletes_rows_of_other_tables() {
     let node = Node::started(&["-fk"]);
@@ -131,7 +135,7 @@ fn a_rebuild_never_deletes_rows_of_other_tables() {
     assert_eq!(state(&node), ("[2]".into(), "[1]".into()));
     assert_eq!(node.query("PRAGMA foreign_keys")[0].to_string(), "[1]");
 
-    // Some tools first add a column elsewhere, where the pragma would come too late.
+    // Some tools first add a column to another table. In SQLite, the pragma would then come too late to have an effect.
     let late = format!("ALTER TABLE posts ADD title;\n{}", rebuild.join(";\n"));
     let answer = node.post("/db/load", &late).text();
     assert!(!answer.contains("error"), "{answer}");
@@ -158,7 +162,7 @@ fn a_script_cannot_switch_foreign_keys_in_a_transaction() {
     assert_eq!(String::from_utf8_lossy(&shell.stdout).lines().last(), Some("1"));
 }
 
-/// The console sends a file as it is. The node that gets it needn't lead.
+/// The console uploads a file unchanged. The node that receives it needn't be the leader.
 #[test]
 fn tables_are_read_and_imported_through_any_node() {
     let cluster = Cluster::form(3);
@@ -178,7 +182,7 @@ fn tables_are_read_and_imported_through_any_node() {
     let rows: Vec<String> = node.query(rows).iter().map(ToString::to_string).collect();
     assert_eq!(rows, [r#"["Zoë Müller",1.5,"01067"]"#, r#"["José García",2.25,"20095"]"#]);
 
-    // The columns of an existing table count, also in a preview.
+    // The column types of an existing table are checked, even in a preview.
     let columns = "columns=%5B%5B%22zip%22,%22INTEGER%22,0,0%5D%5D";
     let answer = node.post(&format!("/console/table?{columns}"), "zip\n20095\n01067\n");
     assert!(answer.status == 400 && answer.text().starts_with("line 3: column zip has '01067'"), "{}", answer.text());
@@ -192,7 +196,7 @@ fn tables_are_read_and_imported_through_any_node() {
     let answer = node.post("/console/table?table=crew", "id,name\n7,Hal\n1,Ada\n").text();
     assert!(answer.contains("UNIQUE constraint failed: crew.id"), "{answer}");
     assert_eq!(node.query("SELECT count(*) FROM crew")[0].to_string(), "[3]");
-    // The console restores what isn't a table.
+    // A file that isn't a table gets a 415. The console then restores it instead of importing it.
     assert_eq!(node.post("/console/table", DUMP).status, 415);
     let database = include_bytes!("../../fixtures/sqlite/chinook/chinook.sqlite");
     assert_eq!(node.post("/console/table", database).status, 415);

@@ -44,7 +44,7 @@ impl Old {
         self.is_unchanged();
     }
 
-    /// The same, where SQLite says what is wrong.
+    /// Like `refuses`, for errors whose exact message comes from SQLite.
     #[track_caller]
     fn refuses_as_invalid(&mut self, body: &[u8]) {
         for path in ["/db/load", "/boot"] {
@@ -119,7 +119,7 @@ mod s29_bad_loads {
     #[test]
     fn empty_garbage_and_gzip() {
         let mut old = Old::new();
-        // That is what is left of a load after most clients have followed a 301.
+        // Most clients drop the body when they follow a 301, so an empty body usually means a redirect.
         let empty = old.node.post("/db/load", "");
         assert!(empty.status == 400 && empty.text().contains("redirect"), "{}", empty.text());
         old.refuses(b"", 400, &empty.text());
@@ -178,7 +178,8 @@ mod s29_bad_loads {
         old.refuses_as_invalid(&lacking);
     }
 
-    /// `PRAGMA integrity_check` doesn't look at these places if a view comes first in SQLite's list of tables.
+    /// `PRAGMA integrity_check` skips the freelist and the auto-vacuum data if a view comes first in SQLite's list of
+    /// tables.
     #[test]
     fn damage_that_a_view_hides_from_the_check() {
         let mut old = Old::new();
@@ -319,7 +320,7 @@ mod s48_good_loads {
         is_loaded(&format!("{ROWS} DELETE FROM t WHERE id > 20"));
         is_loaded("CREATE TABLE t(a); DROP TABLE t");
         is_loaded("PRAGMA auto_vacuum=INCREMENTAL; CREATE TABLE t(k TEXT PRIMARY KEY, v) WITHOUT ROWID");
-        // SQLite has moved roots of tables, and the file has several pointer maps.
+        // In this file SQLite has moved the root pages of tables, and there are several pointer maps.
         is_loaded(&format!(
             "PRAGMA page_size=512; PRAGMA auto_vacuum=FULL; CREATE TABLE a(x); CREATE TABLE b(x UNIQUE); {ROWS}
              CREATE TABLE c(x UNIQUE); DROP TABLE a; INSERT INTO b SELECT id FROM t; CREATE VIEW v AS SELECT * FROM b"

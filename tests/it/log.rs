@@ -1,4 +1,4 @@
-//! `/db/log`: what was written, the newest first.
+//! `/db/log`: the list of writes, the newest first.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use harness::cluster::Cluster;
@@ -73,7 +73,7 @@ fn writes_are_listed_with_what_they_did() {
     );
 }
 
-/// Returns a time with all digits of its fraction, so that texts are in the order of their times.
+/// Pads the fraction of a time to nine digits, so that comparing the strings compares the times.
 fn comparable(time: &Value) -> String {
     let time = time.as_str().unwrap().trim_end_matches('Z');
     let (seconds, fraction) = time.split_once('.').unwrap_or((time, ""));
@@ -95,7 +95,8 @@ fn writes_are_found_by_text_table_and_time() {
     assert_eq!(texts(&log(&node, "from=10m")).len(), 5);
     assert!(texts(&log(&node, "until=10m")).is_empty());
 
-    // A load empties the log, and only the recent past or a log archive knows what came before.
+    // A load purges the log. The earlier writes can then be listed only from the node's recent past or from a log
+    // archive.
     let (with_past, _other_directory) = written();
     for node in [&node, &with_past] {
         assert_eq!(node.post("/db/load", "CREATE TABLE other(a);").status, 200);
@@ -201,12 +202,12 @@ fn pages_lead_from_the_log_into_the_archive() {
     let point = deleted["writes"][0]["before"].as_str().unwrap();
     assert_eq!(crate::archive::restored(&directory, point, "before.db"), (0..7).collect::<Vec<_>>());
 
-    // A time is found without reading what came later.
+    // A search by time doesn't have to read the later writes.
     let time = deleted["writes"][0]["time"].as_str().unwrap();
     let until = log(&node, &format!("text=insert&limit=1&until={time}"));
     assert!(comparable(&until["writes"][0]["time"]) < comparable(&deleted["writes"][0]["time"]), "{until}");
 
-    // A database may have changed any table.
+    // The load of a database file matches every table filter, because it may have changed any table.
     assert_eq!(node.post("/db/load", get(&node, "/db/backup").body).status, 200);
     wait_for_archive(&node);
     let loaded = log(&node, "table=t&limit=1");

@@ -1,5 +1,6 @@
-//! Each line of the log names the part of the server that wrote it. Operators filter by these names, so they don't follow
-//! the crates: in text they are short, as in rqlite, and in JSON they are paths below `rqlite`.
+//! Each log line names the part of the server that wrote it. Operators filter by these names, so the names are
+//! independent of the crates. In the text format they are short, as in rqlite, and in JSON they are paths below
+//! `rqlite`.
 
 use harness::cluster::Cluster;
 use harness::node::{Node, get, write_config};
@@ -48,7 +49,7 @@ fn the_types_of_errors_in_rafts_lines_have_such_paths_too() {
     }
 }
 
-/// Has a node write all [`LINES`], and returns its log.
+/// Makes a node write all [`LINES`], and returns its log.
 fn log(format: &str) -> String {
     let directory = tempfile::tempdir().unwrap();
     let sub = json!({"dir": directory.path().join("backups"), "name": "db.gz"});
@@ -61,7 +62,7 @@ fn log(format: &str) -> String {
     let from_a_page = [("Origin", "http://other.example"), ("Content-Type", "text/plain")];
     node.request("POST", "/db/execute", &from_a_page, b"DROP TABLE t".to_vec());
     node.wait_until(|node| LINES.iter().all(|(message, ..)| node.log().contains(message)));
-    // Only then is the last line sure to be whole.
+    // Stop the node first, so that the last line of the log is complete.
     node.stop();
     node.log()
 }

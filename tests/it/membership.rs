@@ -64,8 +64,8 @@ fn a_new_node_says_that_no_leader_reaches_it() {
     eventually("the node says so", || new.log().contains(&want));
 }
 
-/// The cluster has no leader at the moment, so it can't take in a node that comes without data. The node has to wait
-/// for it.
+/// While the cluster has no leader, it can't add a node that comes without data. That node must wait for a leader,
+/// instead of bootstrapping a cluster of its own.
 #[test]
 fn a_node_that_lost_its_data_forms_no_cluster_of_its_own() {
     let mut cluster = Cluster::form(2);
@@ -96,7 +96,8 @@ fn an_address_that_another_node_has_is_refused() {
     assert!(third.log().contains(&want), "{}", third.log());
 }
 
-/// Go accepts this address. That nobody is there shows only when the node asks to join.
+/// rqlite's parser accepts the address `http://nonsense`, and so does ours. The mistake shows only when the node tries
+/// to join.
 #[test]
 fn a_node_that_tries_to_join_answers_meanwhile() {
     let directory = tempfile::tempdir().unwrap();
@@ -271,8 +272,8 @@ fn a_node_is_removed_through_any_other() {
     }
 }
 
-/// When one of two nodes leaves, it takes its vote with it, so that the other can go on alone. It doesn't matter which
-/// of them leads.
+/// When one of two nodes leaves, it is removed from the voters, so that the other node has a quorum alone. It doesn't
+/// matter which of them is the leader.
 #[test]
 fn a_node_that_leaves_takes_its_vote_along() {
     for leaves in ["the leader", "the other"] {

@@ -119,7 +119,7 @@ fn the_headers_of_a_request_choose_format_and_compression() {
 fn an_alert_fires_when_backups_stop() {
     let directory = tempfile::tempdir().unwrap();
     let node = start(directory.path());
-    // The slice `alerts` waits as long as the rules say.
+    // The rules' `for` durations are set to zero here. The slice `alerts` tests them with the real durations.
     let prometheus = Prometheus::start(&ALERTS.replace("for: ", "for: 0s # "), &[("only", vec![&node])]);
     let value = |query: &str| prometheus.query(query).first()?["value"][1].as_str().map(String::from);
     let fires = || prometheus.firing().contains(&("only".into(), "RqliteBackupsStopped".into()));
@@ -136,7 +136,7 @@ fn an_alert_fires_when_backups_stop() {
     node.wait_until(|_| !fires());
 }
 
-/// The collector is made of OpenTelemetry's own definitions.
+/// The collector is built from OpenTelemetry's own protobuf definitions.
 #[test]
 #[ignore = "needs an OTLP collector: `cargo xtask ci stores` runs it"]
 fn counters_are_reported_to_a_collector() {

@@ -1,4 +1,4 @@
-//! `/recovery-points`: names for states that are kept on purpose.
+//! `/recovery-points`: recovery points that a user has named, so that they are kept.
 
 use std::fs;
 use std::process::Command;
@@ -17,11 +17,11 @@ const NAMED: &str = "/recovery-points?name=before-v2";
 #[test]
 fn a_name_works_wherever_a_recovery_point_does() {
     let directory = tempdir().unwrap();
-    // Only the request for the name can have uploaded the writes.
+    // With this long interval, the writes are uploaded only because a request names a recovery point.
     configure(&directory, "1h");
     let config = config_file(&directory);
     let mut cluster = Cluster::form_with(1, &["-auto-backup", &config]);
-    // This node has no access to the store, and has to ask the leader.
+    // This node has no access to the object store, and has to ask the leader.
     let node = &*cluster.join(&["-raft-non-voter"]);
     assert!(node.post(NAMED, "").text().contains("nothing has been written yet"));
     node.execute("CREATE TABLE t(a)");

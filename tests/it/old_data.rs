@@ -1,5 +1,5 @@
-//! What older versions have written opens with this one, whole. `cargo xtask old-data` makes such data; its documentation
-//! describes the files.
+//! The current version opens the data that older versions have written, without losing anything. `cargo xtask old-data`
+//! creates such data, and `xtask/src/old_data.rs` describes the files.
 
 use std::fs;
 use std::io::Read;
@@ -19,7 +19,7 @@ use crate::database_content::Content;
 
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/old-data");
 
-/// Unpacks `case` of each older version that has it. Returns the directory, and what to call it in a failure.
+/// Unpacks `case` of each older version that has it. Returns each directory, with a name for failure messages.
 fn each(case: &str) -> Vec<(TempDir, String)> {
     let mut archives: Vec<PathBuf> = fs::read_dir(FIXTURES).unwrap().map(|file| file.unwrap().path()).collect();
     archives.sort();
@@ -27,7 +27,7 @@ fn each(case: &str) -> Vec<(TempDir, String)> {
         let directory = tempfile::tempdir().unwrap();
         let mut tar = program("tar");
         tar.arg("-xJf").arg(archive).arg("-C").arg(directory.path()).arg(format!("./{case}"));
-        // It fails if the archive has no such case.
+        // tar fails if the archive has no such case.
         let is_there = tar.stderr(Stdio::null()).status().unwrap().success();
         is_there.then(|| (directory, format!("{case} of {}", archive.file_name().unwrap().display())))
     };
@@ -51,7 +51,8 @@ fn check_file(found: &Path, expected: &Path, what: &str) {
     Content::of(expected).assert_almost(&Content::of(found), what);
 }
 
-/// Nothing in a data directory depends on its path or on the node's addresses: both are others here.
+/// Nothing in a data directory depends on its path or on the node's addresses. Here, both differ from when the data was
+/// written.
 #[test]
 fn a_node_goes_on_with_the_data_of_an_older_version() {
     for case in ["stopped", "killed", "loading", "changes", "history"] {
@@ -142,7 +143,7 @@ fn the_object_store_of_an_older_version_is_read_and_continued() {
         new.start();
         check(&new, &directory.join("content.sqlite"), &what);
 
-        // A recovery has to infer the newest state, because these stores have no manifest.
+        // These object stores have no manifest, so a recovery has to infer which state is the newest.
         let drill = Command::new(programs::rqlited()).args(["-drill", &backups]).output().unwrap();
         assert!(drill.status.success(), "{what}: {drill:?}");
 
@@ -154,7 +155,7 @@ fn the_object_store_of_an_older_version_is_read_and_continued() {
     }
 }
 
-/// Returns the name of a file without what follows its last dot.
+/// Returns the name of a file without its extension.
 fn name(path: &Path) -> String {
     path.file_stem().unwrap().display().to_string()
 }
@@ -190,7 +191,7 @@ fn users_of_an_older_version_keep_their_passwords() {
             node.request("GET", "/db/query?level=none&q=SELECT+1", &[("Authorization", authorization)], Vec::new())
                 .status()
         };
-        // fiona:correct horse
+        // The credentials are `fiona:correct horse`, in base64.
         eventually(&what, || {
             node.log().contains("node HTTP API available") && status("Basic ZmlvbmE6Y29ycmVjdCBob3JzZQ==") == 200
         });

@@ -86,7 +86,8 @@ fn what_is_no_database_is_refused_and_leaves_nothing() {
     eventually("nothing is left", || std::fs::read_dir(node.data_dir.join("tmp")).unwrap().count() == 0);
 }
 
-/// Files of other programs have a journal instead of a WAL, other pages, or another encoding.
+/// Files of other programs may have a rollback journal instead of a WAL, a different page size, or a different
+/// encoding.
 #[test]
 fn files_of_all_kinds_are_compared() {
     let directory = tempfile::tempdir().unwrap();

@@ -1,4 +1,5 @@
-//! Files of another SQLite: what it computed differently is rebuilt, on every way in, and damage is still refused.
+//! Database files that another version of SQLite has written. Indexes and stored columns that the other version
+//! computed differently are rebuilt, however the file is loaded. Files with real damage are still refused.
 
 use std::fs;
 
@@ -50,7 +51,7 @@ fn warning(answer: &Answer) -> String {
     warnings[0].clone()
 }
 
-/// Returns the warnings of a load, without that about the function `own`, which no load can mend.
+/// Returns the warnings of a load, except the warning about the unknown function `own`, which no load can fix.
 fn warnings(answer: &Answer) -> Vec<String> {
     let warnings: Vec<String> = serde_json::from_value(answer.json()["warnings"].clone()).unwrap_or_default();
     warnings.into_iter().filter(|warning| !warning.ends_with("will fail: own")).collect()
@@ -64,7 +65,7 @@ fn what_differs_by_version_is_rebuilt() {
         ("CREATE INDEX i ON item(round(price, 2))", index, "item INDEXED BY i WHERE round(price, 2) = 2.67", 1),
         ("PRAGMA journal_mode=WAL; CREATE INDEX i ON item(price || '')", index, "item WHERE price || '' = '0.3'", 0),
         ("CREATE INDEX i ON item(id) WHERE round(price, 2) = 2.67", index, "item WHERE round(price, 2) = 2.67", 1),
-        // `integrity_check` doesn't notice an entry too many in a partial index.
+        // `integrity_check` doesn't detect a surplus entry in a partial index.
         ("CREATE INDEX i ON item(id) WHERE round(price, 2) = 2.68", index, "item WHERE round(price, 2) = 2.68", 0),
         ("ALTER TABLE item ADD v TEXT AS (price); CREATE INDEX i ON item(v)", index, "item WHERE v = '0.3'", 0),
         (
@@ -104,7 +105,7 @@ fn what_differs_by_version_is_rebuilt() {
     }
     assert!(node.log().contains(index));
 
-    // Stored values are data. They stay if no index depends on them.
+    // The values of stored generated columns count as data. They aren't recomputed unless an index depends on them.
     let stored = older("CREATE TABLE s(price, cents AS (round(price, 2)) STORED); INSERT INTO s VALUES(2.675)");
     assert_eq!(node.post("/db/load", stored).text(), r#"{"results":[]}"#);
     assert_eq!(node.query("SELECT cents FROM s"), [json!([2.68])]);
@@ -184,7 +185,7 @@ fn damage_and_what_cannot_be_rebuilt_are_refused() {
             &["CHECK constraint failed in t"],
         ),
     ] {
-        // An index that can be rebuilt hides nothing.
+        // Each file also has an index that can be rebuilt. That index must not hide the other problem.
         let answer = node.post("/db/load", older(&format!("{ITEMS} {CENTS} {sql}")));
         assert!(answer.status == 400 && said.iter().all(|part| answer.text().contains(part)), "{sql}: {}", answer.text());
         assert_eq!(node.query("SELECT name FROM sqlite_schema"), [json!(["old"])]);
@@ -226,7 +227,7 @@ fn all_nodes_begin_with_the_rebuilt_backup() {
     }
 }
 
-/// Whichever version this machine has.
+/// The file is written by whichever version of `sqlite3` this machine has.
 #[test]
 fn a_file_of_stock_sqlite_is_sound_after_its_load() {
     let directory = tempdir().unwrap();

@@ -1,4 +1,5 @@
-//! No client stops the others: work ends with its client, long reads hold back nothing, and cursors stream.
+//! No client can stop the others: work is cancelled when its client leaves, long reads block neither checkpoints nor
+//! backups, and cursors stream their rows.
 //!
 //! Source: `docs/guide/operations.md#overload`.
 
@@ -15,7 +16,7 @@ use crate::workbook::workbook;
 
 const NUMBERS: &str = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n)";
 
-/// Sends a request, and returns its connection. The client hangs up when that is dropped.
+/// Sends a request, and returns its connection. Dropping the connection makes the client hang up.
 fn begin(node: &Node, path: &str, body: impl AsRef<[u8]>) -> TcpStream {
     let (mut connection, body) = (node.connect(), body.as_ref());
     let head = format!("POST {path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n", body.len());
@@ -77,7 +78,7 @@ fn writes_whose_clients_have_left_leave_little_work_behind() {
     let node = Node::started(&[]);
     node.execute("CREATE TABLE t(v)");
     let costly = format!("INSERT INTO t {NUMBERS} SELECT count(*) FROM (SELECT i FROM n LIMIT 2000000)");
-    // The writer's recent past says that writes are cheap.
+    // Run cheap writes first, so that the node expects the next writes to be cheap too.
     (0..50).for_each(|_| node.execute("INSERT INTO t VALUES (0)"));
     let arrived = || get(&node, "/debug/vars").json()["http"]["execute_stmts_rx"].as_u64().unwrap();
     let before = arrived();
@@ -111,7 +112,7 @@ fn a_client_that_has_stopped_reading_gives_up_its_reader() {
     eventually("the read has begun", || readers_in_use(&node) == 1);
     eventually("others can read", || node.post("/db/query", r#"["SELECT 1"]"#).status == 200);
     assert!(node.log().contains("ended a read whose client"), "{}", node.log());
-    // The response is cut off, so that the client can't take it for complete.
+    // The response ends without its last chunk, so that the client can't mistake it for a complete response.
     let mut rest = Vec::new();
     let _ = (&stalled).read_to_end(&mut rest);
     assert!(rest.len() > 1000 && !rest.ends_with(b"\r\n0\r\n\r\n"));
@@ -126,7 +127,8 @@ fn a_cursor_sends_rows_before_its_query_has_ended() {
     eventually("the query has ended", || readers_in_use(&cluster.nodes[cluster.leader(0)]) == 0);
 }
 
-/// The rows before the write wait in a file, and those after it are streamed. The baton knows of the write.
+/// The rows before the write are buffered in a file, and the rows after it are streamed. The baton, which is sent
+/// first, already reflects the write.
 #[test]
 fn a_long_cursor_has_all_entries_in_order() {
     let node = Node::started(&[]);

@@ -26,7 +26,8 @@ pub fn text(value: &Value) -> String {
     value.as_str().unwrap().into()
 }
 
-/// Returns what the entrypoint runs on a machine that is called `pod-0`, in short.
+/// Runs the entrypoint on a fake machine called `pod-0`, with a stub for `rqlited`. Returns the command line that the
+/// entrypoint has started.
 fn started(environment: &[(&str, &str)], arguments: &[&str]) -> String {
     let directory = tempdir().unwrap();
     for (name, script) in [
@@ -70,7 +71,7 @@ fn the_entrypoint_takes_the_arguments_and_variables_of_rqlites_image() {
         &node("-extensions-path=/x,/y.so -node-id=pod-0 /rqlite/file/data"),
     );
 
-    // Others reach the node at the port on which it listens.
+    // The advertised address gets the port on which the node listens.
     let moved = addresses("0.0.0.0:80", &format!("{pod}:80"), "h:81", "h:81");
     check(&[("HTTP_ADDR", "0.0.0.0:80"), ("RAFT_ADDR", "h:81")], "", &(moved + "-node-id=pod-0 /rqlite/file/data"));
     let moved = addresses(":80", "a:1", "[::]:81", &format!("{pod}:81"));
@@ -78,12 +79,13 @@ fn the_entrypoint_takes_the_arguments_and_variables_of_rqlites_image() {
     let environment = [("HTTP_ADDR", "b:2"), ("HTTP_ADV_ADDR", "a:1")];
     check(&environment, flags, &format!("{moved}-node-id=pod-0 {flags} /rqlite/file/data"));
 
-    // Anything else is a program.
+    // Any other first argument is run as a program.
     check(&[], "rqlited -fk /data", "rqlited -fk /data");
     check(&[], "echo -H host", "-H host");
 }
 
-/// The id of a node doesn't change, but a container that is replaced can have another name.
+/// A container that is replaced can have a new host name, but the node's id must not change. The entrypoint therefore
+/// sets no default id if the data directory exists.
 #[test]
 fn a_node_keeps_its_id_in_a_new_container() {
     let directory = tempdir().unwrap();
@@ -113,7 +115,7 @@ fn the_manifests_are_valid() {
     assert!(checked.status.success(), "{}", String::from_utf8_lossy(&checked.stdout));
 }
 
-/// Without users, nobody but those who are named may reach a port.
+/// The packaged setups have no users, so their ports must be reachable only from explicitly allowed sources.
 #[test]
 fn the_packages_are_closed() {
     let compose = &read("packaging/compose.yaml")[0];

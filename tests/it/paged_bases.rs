@@ -1,4 +1,5 @@
-//! Base backups of pages: what they send, what a query of the past fetches, and what happens if an object is lost.
+//! Base backups that consist of pages: how much they upload, how much a time-travel query fetches, and what happens if
+//! an object is lost.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -24,7 +25,7 @@ impl Faults for PageReads {
     }
 }
 
-/// A node with a database of 20 MB, which has its past only in the store.
+/// A node with a database of 20 MB. It keeps no recent past, so its earlier states are only in the object store.
 struct Site {
     node: Node,
     store: S3,
@@ -82,7 +83,7 @@ fn base_backups_and_queries_move_few_pages() {
     let stored = |site: &Site| site.pages().iter().map(|(.., size)| size).sum::<usize>();
     let whole = stored(&site);
     let then = site.write("UPDATE t SET a = 1 WHERE rowid % 2000 = 77");
-    // The next process knows the base backup only from the store.
+    // After the restart, the node knows the last base backup only from the object store.
     site.node.kill();
     site.node.start();
     site.write("UPDATE t SET a = 2 WHERE rowid % 2000 = 77");
@@ -94,10 +95,10 @@ fn base_backups_and_queries_move_few_pages() {
     site.reads.0.store(0, Ordering::Relaxed);
     assert_eq!(site.query(&then, "SELECT a FROM t WHERE rowid = 2077").as_deref(), Ok("a\n1\n"));
     assert!(site.reads.0.load(Ordering::Relaxed) < 15, "{:?}", site.reads.0);
-    // A scan reads ahead.
+    // A scan reads ahead, so it needs few requests.
     assert_eq!(site.query("latest", "SELECT sum(a) AS s FROM t").as_deref(), Ok("s\n20\n"));
     assert!(site.reads.0.load(Ordering::Relaxed) < 200, "{:?}", site.reads.0);
-    // Reads all over the file fetch it in blocks, and only once.
+    // Scattered reads fetch the file in blocks, and each block only once.
     site.reads.0.store(0, Ordering::Relaxed);
     let scattered = "WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 40000) \
                      SELECT sum((SELECT a FROM t WHERE rowid = i * 7919 % 20000)) AS s FROM n";
@@ -127,7 +128,8 @@ fn a_lost_or_damaged_object_is_healed_from_the_local_file() {
             _ => site.store.objects.put(bucket, key, body, Default::default()),
         }
         eventually("the gap is reported", || site.node.log().contains(&format!("the log archive has a gap: {key}")));
-        // Any entry is followed by a base backup, so a new one may still be older than the report.
+        // Here every entry is followed by a base backup, so a new base backup may still be from before the gap was
+        // reported. Wait for one that can be restored.
         eventually("the object is replaced", || {
             let history = site.node.status("auto_backups.history");
             let at = format!("{}/{}", history["line"].as_str().unwrap(), history["base_index"]);
@@ -139,7 +141,8 @@ fn a_lost_or_damaged_object_is_healed_from_the_local_file() {
         });
         assert!(number > 0 || site.node.status("auto_backups.history.restorable_from") != from);
     }
-    // The node has the pages that haven't changed since. Nobody else has.
+    // The node can still answer, because its own file has the pages that haven't changed since. A query without the
+    // node fails.
     assert_eq!(value(&site.node, &then, "SELECT sum(a) FROM t"), 1);
     assert!(site.query(&then, "SELECT sum(a) FROM t").is_err_and(|why| why.contains("/pages/")));
     site.write("UPDATE t SET a = 2");

@@ -33,7 +33,7 @@ fn a_parameter_of_ours_is_refused_where_it_is_not_described() {
             described.extend(names);
         }
     }
-    // rqlite's own are ignored.
+    // rqlite's own parameters are ignored where they don't apply.
     for name in described.iter().filter(|name| !OURS.contains(name)) {
         let path = format!("/licenses?freshness=0&{name}=0&unknown=");
         assert_eq!(ask(&node, "GET", &path, "").0, 200, "{path}");

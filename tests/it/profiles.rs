@@ -62,7 +62,8 @@ fn a_running_node_can_be_profiled() {
     let node = Node::started(&[]);
     let profile = |name: &str| get(&node, &format!("/debug/pprof/{name}?seconds=2")).body;
     let (cpu, memory) = std::thread::scope(|scope| {
-        // Each profile has its own load: on a busy machine, one `WORK` can take longer than a profile.
+        // Each profile is taken under its own load, because on a busy machine one `WORK` can take longer than a whole
+        // profile.
         let under = |name: &'static str, sql: &str| {
             let taken = scope.spawn(move || profile(name));
             while !taken.is_finished() {
@@ -70,7 +71,8 @@ fn a_running_node_can_be_profiled() {
             }
             taken.join().unwrap()
         };
-        // The node holds the whole statement in memory. What SQLite itself allocates isn't in the profile.
+        // For the heap profile, a long statement makes the node allocate memory. SQLite's own allocations aren't in the
+        // profile.
         (under("profile", WORK), under("heap", &format!("SELECT length('{}')", "x".repeat(4_000_000))))
     });
     check(&cpu, &memory);

@@ -10,10 +10,10 @@ use tempfile::TempDir;
 
 pub const ALERTS: &str = include_str!("../../docs/monitoring/alerts.yaml");
 
-/// `cargo xtask servers` unpacks it there.
+/// `cargo xtask servers` unpacks Prometheus at this path.
 const PROGRAM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/prometheus/usr/bin/prometheus");
 
-/// It is killed when it goes out of scope.
+/// A running Prometheus, which is killed when it goes out of scope.
 pub struct Prometheus {
     process: Child,
     address: String,
@@ -28,7 +28,8 @@ impl Drop for Prometheus {
 }
 
 impl Prometheus {
-    /// The nodes of each group get its name as the label `cluster`.
+    /// Starts Prometheus with these alerting `rules`. The nodes of each group get the group's name as their label
+    /// `cluster`.
     pub fn start(rules: &str, groups: &[(&str, Vec<&Node>)]) -> Self {
         let directory = tempfile::tempdir().unwrap();
         fs::write(directory.path().join("alerts.yaml"), rules).unwrap();

@@ -130,7 +130,7 @@ fn kill_during_backups(settings: Settings, choose: fn(&Cluster) -> &Node) {
     olds.iter().for_each(|old| assert!(fs::read(old).unwrap() == b"yesterday's", "{old:?} was replaced"));
 }
 
-/// Tries what the guide says that the settings are for. The first of the three nodes is down.
+/// Checks that the guide's settings do what the guide says. The first of the three nodes behind the proxy is down.
 fn serve_clients(settings: Settings) {
     let program = settings.program();
     let cluster = Cluster::form_with(1, &["-http-allow-hosts", "db.example.com"]);

@@ -1,7 +1,8 @@
-//! Random databases come back from their dumps, whole and by table, in a node and in `sqlite3`. Stock SQLite makes the databases, and
-//! says whether they are equal.
+//! Random databases are restored correctly from their dumps, whole and by table, both in a node and in `sqlite3`. Stock
+//! SQLite creates the databases, and compares the results with the originals.
 //!
-//! `SEEDS=0..500 cargo test --workspace --test it -- random_dumps::` tries more of them. The files of a seed that fails are kept.
+//! `SEEDS=0..500 cargo test --workspace --test it -- random_dumps::` tries more databases. The files of a seed that
+//! fails are kept.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -19,8 +20,8 @@ use crate::system_sqlite::{self, exactly};
 /// The errors with which a generated write may fail.
 const CONSTRAINTS: [&str; 2] = ["constraint failed", "datatype mismatch"];
 
-/// Makes scripts with many transactions fast. A dump runs without it: `sqlite3` only allows `writable_schema` if it recognises a
-/// dump by the first two statements.
+/// Speeds up scripts with many transactions. It isn't put before a dump, because `sqlite3` allows `writable_schema`
+/// only if it recognises a dump by its first two statements.
 const NO_SYNC: &str = "PRAGMA synchronous=OFF;\n";
 
 fn seeds() -> Range<u64> {
@@ -38,7 +39,7 @@ fn random_databases_come_back() {
         load(&node, &fs::read(&case.original).unwrap());
         let whole = dump(&node, "");
         assert!(whole == dump(&node, ""), "seed {seed}: two dumps differ");
-        // The parameter can't name a table that has a comma.
+        // The parameter `tables` can't name a table whose name has a comma.
         let mut named = case.generator.some_tables(&case.schema);
         named.retain(|table| !table.name.contains(','));
         let names: Vec<_> = named.iter().map(|table| table.name.to_ascii_uppercase()).collect();
@@ -51,7 +52,8 @@ fn random_databases_come_back() {
         let all = describe_all(&case.schema);
         let restored = case.check(&node, "whole", &whole, &all, &all);
 
-        // Counters and triggers show in what later writes do. SQLite leaves open in which order foreign keys act.
+        // Wrong AUTOINCREMENT counters or triggers only show in the effect of later writes. Foreign keys are off,
+        // because SQLite doesn't define the order of their actions.
         let writes = format!("PRAGMA foreign_keys=OFF;\n{}", case.writes(30));
         let [want, got] = [&case.original, &restored].map(|file| {
             write(file, &writes);
@@ -62,7 +64,7 @@ fn random_databases_come_back() {
     }
 }
 
-/// The generator makes all that applications have, and stock SQLite confirms it.
+/// The generator produces every feature in the lists below, as stock SQLite confirms.
 #[test]
 fn the_generator_leaves_nothing_out() {
     let mut features = vec![
@@ -166,8 +168,8 @@ impl Case {
         (0..count).map(|_| self.generator.write(&self.schema) + ";\n").collect()
     }
 
-    /// Loads a dump into a new database of the node and of `sqlite3`. There, the script `got` has to print what `want` prints for
-    /// the original. Returns the path of the node's database.
+    /// Loads a dump into a new database, both in the node and in `sqlite3`. In each, the script `got` must print what
+    /// the script `want` prints for the original. Returns the path of the node's database.
     fn check(&self, node: &Node, name: &str, dump: &[u8], want: &str, got: &str) -> PathBuf {
         let path = |end: &str| self.original.with_file_name(format!("{name}{end}"));
         let (by_node, by_stock) = (path("-by-node.sqlite"), path("-by-stock.sqlite"));
@@ -186,7 +188,7 @@ impl Case {
 
 fn write(file: &Path, writes: &str) {
     let (_, errors) = system_sqlite::try_run(file, format!("{NO_SYNC}{writes}"));
-    // A name in a message can have a line break.
+    // The errors aren't split by lines, because a name in a message can contain a line break.
     let unexpected =
         errors.split("error near line ").skip(1).find(|error| !CONSTRAINTS.iter().any(|text| error.contains(text)));
     assert_eq!(unexpected, None, "{}", file.display());
@@ -196,14 +198,15 @@ fn write(file: &Path, writes: &str) {
 fn describe_all(schema: &Schema) -> String {
     let mut script = describe(&schema.tables.iter().collect::<Vec<_>>(), "1");
     script += "PRAGMA user_version; PRAGMA application_id;\n";
-    // This creates the table if it is missing.
+    // `ANALYZE sqlite_schema` creates `sqlite_stat1` if that table is missing.
     script + "BEGIN; ANALYZE sqlite_schema; SELECT * FROM sqlite_stat1 ORDER BY 1, 2; ROLLBACK;\n"
 }
 
 /// Returns a script that prints what a dump of the `named` tables has to restore. Unless it `skips_others`, it also prints the
 /// schema of any other table.
 fn describe_some(schema: &Schema, named: &[&Table], skips_others: bool) -> String {
-    // A view comes without its tables, but a search index with its content.
+    // The dump of a view doesn't include the view's tables, but the dump of a full-text index includes its content
+    // table.
     let sources = named.iter().filter(|table| table.kind != Kind::View).flat_map(|table| &table.sources);
     let names: Vec<&String> = named.iter().map(|table| &table.name).chain(sources).collect();
     let is_readable =

@@ -1,7 +1,9 @@
-//! Random mistakes in random databases are undone after random later writes. Stock SQLite says what each state has, and judges the undo,
-//! its repetition, the undo of the undo, and each refusal.
+//! Makes random mistakes in random databases, and undoes them after random later writes. Stock SQLite reads the content
+//! of each state. From these contents, the test checks the undo, a repeated undo, the undo of the undo, and each
+//! refusal.
 //!
-//! `SEEDS=0..5000 cargo test --workspace --test it -- random_undo:: --nocapture` tries more of them. The files of a seed that fails are kept.
+//! `SEEDS=0..5000 cargo test --workspace --test it -- random_undo:: --nocapture` tries more seeds. The files of a seed
+//! that fails are kept.
 
 mod content;
 mod live;
@@ -47,7 +49,7 @@ struct Case<'a> {
     generator: Generator,
     schema: Schema,
     directory: PathBuf,
-    /// What the node and stock SQLite begin their writes with.
+    /// The `PRAGMA foreign_keys` statement that both the node and stock SQLite run before their writes.
     pragma: String,
 }
 
@@ -56,7 +58,7 @@ struct Mistake {
     name: String,
     before: Lines,
     after: Lines,
-    /// What has followed it in its entry.
+    /// The statements that followed the mistake in the same log entry.
     later: Vec<String>,
 }
 
@@ -92,7 +94,8 @@ impl<'a> Case<'a> {
         content::read(&file, "")
     }
 
-    /// Lets stock SQLite make the file `name` of the file `from`.
+    /// Copies the file `from` to the file `name`, runs `statements` on the copy with stock SQLite, and returns its
+    /// content.
     fn stock(&self, from: &str, statements: &[String], name: &str) -> Lines {
         fs::copy(self.directory.join(from), self.directory.join(name)).unwrap();
         content::read(&self.directory.join(name), &self.script(statements))
@@ -108,7 +111,8 @@ impl<'a> Case<'a> {
         get(self.node, "/db/log?limit=1").json()["writes"][0]["index"].take()
     }
 
-    /// `None`: there is no write that stock SQLite could judge.
+    /// Makes a random mistake on the node. Returns `None` if nothing was written, or if stock SQLite can't reproduce
+    /// the write.
     fn mistake(&mut self) -> Option<Mistake> {
         let count = self.generator.below(4);
         let mut statements = self.writes(count);
@@ -141,7 +145,8 @@ impl<'a> Case<'a> {
                 fs::rename(self.directory.join("before"), self.directory.join("start")).unwrap();
                 let (before, after) =
                     (self.stock("start", &earlier, "before"), self.stock("before", &statements, "after"));
-                // Versions of SQLite differ, for example in what they allow in a migration.
+                // Skip the seed if stock SQLite gets a different result. Versions of SQLite differ, for example in what
+                // they allow in a migration.
                 let agrees = self.stock("after", &later, "end") == self.state("own end");
                 return agrees.then(|| Mistake { name: format!("{}.2", self.last_write()), before, after, later });
             }
@@ -151,7 +156,8 @@ impl<'a> Case<'a> {
         Some(Mistake { name, before, after: self.state("after"), later: Vec::new() })
     }
 
-    /// Returns whether no later write conflicts with the mistake, and the answer.
+    /// Makes a mistake, undoes it, and checks the result. Returns whether the mistake is free of conflicts with later
+    /// writes, and the answer to the undo.
     fn run(&mut self) -> Option<(bool, Value)> {
         let Mistake { name, before, after, later: mut all_later } = self.mistake()?;
         let count = [0, 0, 1, 2, 4, 8][self.generator.below(6)];
@@ -168,7 +174,8 @@ impl<'a> Case<'a> {
                 self.node.start();
                 unvacuumed.clone()
             }
-            // The first runs in parts, and the second is SQLite's own, which gives new rowids.
+            // A VACUUM alone in its request runs in parts. Together with another statement it is SQLite's own VACUUM,
+            // which assigns new rowids.
             choice @ 1..=8 => {
                 self.send("/db/execute", if choice <= 4 { json!(["VACUUM"]) } else { json!(["SELECT 1", "VACUUM"]) });
                 self.state("now")
@@ -205,7 +212,8 @@ impl<'a> Case<'a> {
         if all_later.is_empty() && now == after {
             same(&result, &before, "without later writes, the database is not as it was");
         }
-        // Without the mistake, the later writes would have done the same, and to other rows.
+        // The mistake is free of conflicts if the later writes would have had the same effect without it, and have
+        // changed only other rows.
         let (mistaken, written) = (before.visible().step_to(&after.visible()), after.visible().step_to(&now.visible()));
         let unmistaken = self.stock("before", &all_later, "unmistaken").visible();
         let altered = mistaken.only(&["schema"]);

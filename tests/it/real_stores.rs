@@ -1,4 +1,4 @@
-//! Backups, the log archive, drills and restores on object stores that people run: Ceph's gateway, SeaweedFS and MinIO, and on
+//! Backups, the log archive, drills and restores on real object stores (Ceph's gateway, SeaweedFS and MinIO), and on
 //! Microsoft's emulator of Azure. `cargo xtask servers` installs them.
 
 mod azurite;
@@ -58,7 +58,8 @@ fn a_database_is_recovered_from_minio() {
     store.reads_encrypted_pages();
 }
 
-/// Plays the section on a second destination in `docs/guide/disaster-recovery.md`. A directory keeps no metadata of S3.
+/// Follows the section on a second destination in `docs/guide/disaster-recovery.md`. The copy is a directory, so it
+/// lacks the objects' S3 metadata.
 #[test]
 #[ignore = "starts MinIO and rclone: `cargo xtask ci stores` runs it"]
 fn a_copy_that_rclone_makes_while_the_cluster_writes_is_a_second_backup() {
@@ -92,7 +93,7 @@ fn a_copy_that_rclone_makes_while_the_cluster_writes_is_a_second_backup() {
             .arg(&copy)
             .env_remove("AWS_CA_BUNDLE");
         let mut rclone = rclone.spawn().unwrap();
-        // It fails if an object changes while it is copied, and the copy has to restore nevertheless.
+        // rclone fails if an object changes while it is being copied. The copy must be restorable even then.
         while rclone.try_wait().unwrap().is_none() {
             node.execute("INSERT INTO t VALUES(randomblob(100))");
             written += 1;
@@ -105,7 +106,7 @@ fn a_copy_that_rclone_makes_while_the_cluster_writes_is_a_second_backup() {
     }
 }
 
-/// A store on loopback with the bucket `backups`. Its processes end when it goes out of scope.
+/// An object store on loopback with the bucket `backups`. Its processes are killed when it goes out of scope.
 struct Store {
     processes: Vec<Child>,
     address: String,
@@ -290,7 +291,7 @@ impl Store {
         self
     }
 
-    /// Returns a command that sends a PUT request to `rest` behind the URL of the bucket.
+    /// Returns a command that sends a PUT request to the bucket's URL followed by `rest`.
     fn put(&self, rest: &str, body: &str) -> Command {
         let digest = "printf %s \"$0\" | openssl md5 -binary | openssl base64";
         let digest = succeed(Command::new("sh").args(["-c", digest, body]));
@@ -303,14 +304,15 @@ impl Store {
         curl
     }
 
-    /// Writes the settings for backups to this store, with this `interval`. Returns the path of the file.
+    /// Writes the settings for backups to this object store, with this `interval`. Returns the path of the file.
     fn config(&self, interval: Value) -> String {
         let mut config = self.settings.clone();
         (config["interval"], config["history"]) = (interval, json!({"every": "200ms"}));
         write_config(self.directory.path(), "backup.json", &config)
     }
 
-    /// Tests the store, makes backups, loses the node, and recovers its database in each way. Returns the report of the test.
+    /// Runs `-auto-backup-test`, makes backups, kills the node, and recovers its database in each possible way. Returns
+    /// the report of `-auto-backup-test`.
     fn recover(&self) -> String {
         let config = self.config(json!("1s"));
         let said = tested(&config);
@@ -360,7 +362,8 @@ impl Store {
         said
     }
 
-    /// Makes encrypted base backups that share pages, proves them, and queries each state without a node.
+    /// Makes encrypted base backups that share pages, verifies them with `-prove`, and queries their states without a
+    /// node.
     fn reads_encrypted_pages(&self) {
         let directory = tempdir().unwrap();
         let (key_file, public) = key(directory.path(), "key");
@@ -390,7 +393,8 @@ impl Store {
         }
     }
 
-    /// Turns versioning and a harmful lifecycle rule on. The test of the store and a node have to warn of both.
+    /// Turns on versioning and a harmful lifecycle rule. Both `-auto-backup-test` and a running node must warn of the
+    /// two settings.
     fn warns_of_its_settings(&self) {
         let versioning = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
         succeed(&mut self.put("?versioning=", versioning));

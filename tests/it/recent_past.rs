@@ -1,4 +1,5 @@
-//! The recent past: time travel on a node that has nothing but its directory.
+//! The *recent past*: time travel without a log archive, from the old pages that a node keeps in its own data
+//! directory.
 
 use std::fs;
 use std::path::PathBuf;
@@ -12,7 +13,7 @@ use crate::time_travel::{query, value};
 
 const SUM: &str = "SELECT sum(a) FROM t";
 
-/// Writes, and returns the recovery point after that.
+/// Runs a write, and returns the recovery point after it.
 fn write(node: &Node, sql: &str) -> String {
     format!("recent/{}", node.post("/db/execute?raft_index", json!([sql]).to_string()).json()["raft_index"])
 }

@@ -58,7 +58,8 @@ fn s27_all_addresses_of_a_cluster_change_at_once_and_settings_stay() {
         assert_eq!(nodes[number], json!({"id": (number + 1).to_string(), "addr": node.raft(), "suffrage": "voter"}));
     }
 
-    // Now this is a cluster like any other. It goes on without its leader, and takes in a new node, which can restart.
+    // From here on this is an ordinary cluster. It survives the loss of its leader, and accepts a new node, which can
+    // restart.
     let leader = cluster.leader(0);
     cluster.nodes[leader].kill();
     let other = &cluster.nodes[(leader + 1) % 3];
@@ -110,14 +111,16 @@ fn survivors_wait_for_the_one_that_has_most() {
         eventually("what was acknowledged is there", || sum(node, "none") == json!(7));
     }
 
-    // A node that didn't get the file still has the history from before the recovery.
+    // A node that didn't get the file still has its log from before the recovery, so it can't take part in the
+    // recovered cluster.
     start(&mut cluster, &[0]);
     eventually("node 1's refusal", || cluster.nodes[0].log().contains("data from before and after a recovery or boot"));
     assert_eq!(write(&cluster.nodes[4], 1)["results"][0]["rows_affected"], 1);
     assert_eq!(sum(&cluster.nodes[0], "none"), json!(7));
 }
 
-/// The node that the file was forgotten on has the last write. It must not be replaced by an empty one.
+/// The operator forgets to put `peers.json` on the node that has the last write. An empty node with the same id must
+/// not complete the recovery in its place, because the write would be lost.
 #[test]
 fn an_empty_node_does_not_complete_a_recovery() {
     let mut cluster = Cluster::form(3);
@@ -174,7 +177,8 @@ fn one_of_three_goes_on_alone() {
     eventually("the node has everything", || sum(&cluster.nodes[0], "none") == json!(8));
 }
 
-/// Clients know that address. Somebody listens there, but it is the recovered node itself.
+/// An operator may reuse a lost node's address, because clients know it. The recovery finds a node listening at that
+/// address, and must recognise that this is the recovered node itself.
 #[test]
 fn a_recovered_node_may_have_the_address_of_a_lost_one() {
     let mut cluster = Cluster::form(3);
@@ -212,7 +216,8 @@ fn a_node_is_not_recovered_while_the_others_run() {
     eventually("the node is a member again", || sum(&cluster.nodes[2], "strong") == json!(7));
 }
 
-/// Each file leaves out the others, so each node would be a cluster of its own, and accept writes.
+/// Each node's `peers.json` lists only that node. Without a check, each node would become a separate cluster and accept
+/// writes.
 #[test]
 fn nodes_that_are_each_recovered_alone_stay_one_cluster() {
     let mut cluster = Cluster::form(3);
@@ -222,7 +227,7 @@ fn nodes_that_are_each_recovered_alone_stay_one_cluster() {
     for at in 0..3 {
         give_peers(&cluster, &[at]);
     }
-    // Nobody else runs, so this may be all that is left.
+    // No other node is running, so this node may be the only survivor, and its recovery succeeds.
     start(&mut cluster, &[0]);
     wait_until_formed(&mut cluster.nodes[0]);
     let leads = |node: &Node| try_get(&node.agent(), &node.url("/readyz")).is_ok_and(|answer| answer.status == 200);
@@ -237,14 +242,14 @@ fn nodes_that_are_each_recovered_alone_stay_one_cluster() {
         let want = "failed to recover node: node 1 is running at ";
         assert!(cluster.nodes[at].log().contains(want), "{}", cluster.nodes[at].log());
     }
-    // At most one of those that start at the same moment goes on.
+    // If two such nodes start at the same moment, at most one of them recovers.
     cluster.nodes[0].kill();
     start(&mut cluster, &[1, 2]);
     let refused = |node: &Node| node.log().matches("failed to recover node").count() == 2;
     eventually("both have decided", || cluster.nodes[1..].iter().all(|node| leads(node) || refused(node)));
     assert!(cluster.nodes[1..].iter().any(refused));
 
-    // The operator insists.
+    // The operator can override the refusal with `"force": true`.
     let at = if refused(&cluster.nodes[1]) { 1 } else { 2 };
     cluster.nodes[at].wait();
     let peers = json!([{"id": (at + 1).to_string(), "address": cluster.nodes[at].raft(), "force": true}]);

@@ -1,5 +1,5 @@
-//! Nodes find each other through etcd and Consul. etcd is the real one; `cargo xtask servers` unpacks it. Consul's key-value
-//! store is played by a small server.
+//! Nodes find each other through etcd and Consul. The etcd is real, and `cargo xtask servers` unpacks it. Consul's
+//! key-value store is imitated by a small server.
 
 use std::collections::BTreeMap;
 use std::process::{Child, Command, Stdio};
@@ -74,7 +74,7 @@ fn consul(keys: &Keys) -> Router {
     Router::new().route("/v1/kv/{*key}", get(read).put(write)).with_state(keys.clone())
 }
 
-/// Starts a web server. Returns its address, and what keeps it running.
+/// Starts a web server. Returns its address, and the runtime that keeps it running.
 fn serve(router: Router) -> (String, tokio::runtime::Runtime) {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
@@ -92,7 +92,7 @@ fn nodes_find_each_other_through_consul() {
     assert!(leader["api_addr"].as_str().unwrap().starts_with("http://127.0.0.1:"), "{leader}");
 }
 
-/// All nodes of an rqlite have new addresses, and the key names the old one of its leader.
+/// All nodes of the rqlite cluster have new addresses, and Consul's key still has the old address of its leader.
 #[test]
 fn the_nodes_of_a_takeover_find_each_other_through_consul() {
     let stale = json!({"id": "2", "api_addr": "", "addr": free_address()}).to_string();
@@ -115,7 +115,8 @@ fn the_nodes_of_a_takeover_find_each_other_through_consul() {
     }
 }
 
-/// The key still names the node, with its id and its addresses. But the data belongs to the others now.
+/// Consul's key still names this node as the leader, with its id and its addresses. But only the other nodes have the
+/// data, so the node must join them.
 #[test]
 fn a_leader_that_has_lost_its_disk_forms_no_second_cluster() {
     let keys = Keys::default();
@@ -172,7 +173,8 @@ fn consul_is_found_through_the_environment() {
 /// The pauses between requests grow, and the log says once what is wrong.
 #[test]
 fn a_server_that_is_no_registry_is_asked_rarely() {
-    // With the number of requests up to the third look. After Consul's key was missing, the node tries to create it.
+    // The last field is the number of requests until the node's third lookup. Consul gets more, because the node tries
+    // to create the key each time it finds it missing.
     let strangers = [("consul-kv", "address", StatusCode::NOT_FOUND, 5), ("etcd-kv", "endpoints", StatusCode::OK, 3)];
     let asked = strangers.map(|(mode, field, status, requests)| {
         let times = Arc::<Mutex<Vec<Instant>>>::default();

@@ -44,7 +44,8 @@ fn a_read_that_comes_again_has_its_own_parameters() {
     }
 }
 
-/// SQLite takes these from the schema that a connection has in memory. Migration tools copy constraints by them.
+/// SQLite answers pragmas and EXPLAIN from the schema that the connection has in memory, which may be stale. Migration
+/// tools rely on these answers when they copy constraints.
 #[test]
 fn pragmas_and_explain_see_the_schema_as_it_is() {
     let node = Node::started(&[]);
@@ -54,7 +55,7 @@ fn pragmas_and_explain_see_the_schema_as_it_is() {
         ("a UNIQUE, b REFERENCES p(id)", r#"["p"]"#, "SEARCH t USING COVERING INDEX sqlite_autoindex_t_1 (a=?)"),
         ("b REFERENCES q(id), a", r#"["q"]"#, "SCAN t"),
     ] {
-        // A reader knows the schema now.
+        // This query makes a reader load the schema before it changes.
         node.query("SELECT count(*) FROM sqlite_schema");
         node.execute("DROP TABLE IF EXISTS t");
         node.execute(&table(columns));

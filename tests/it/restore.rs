@@ -10,7 +10,7 @@ use tempfile::TempDir;
 
 use crate::archive::{config_file, configure, now, start, wait_for_archive};
 
-/// Compares or restores, and returns the answer.
+/// Checks that a comparison or restore has succeeded, and returns its JSON.
 #[track_caller]
 fn done(answer: &Answer) -> Value {
     assert!(answer.is_success(), "{} {}", answer.status, answer.text());
@@ -108,12 +108,12 @@ fn the_rows_of_a_wrong_write_come_back_and_nothing_later_is_lost() {
     undo(&node, &undone);
     assert_eq!(node.query("SELECT customer FROM orders WHERE id = 1"), [json!(["Ada"])]);
 
-    // Nothing is left to do, so there is nothing to undo.
+    // Repeating the restore changes nothing, so its answer has no link for an undo.
     let answer = done(&restore(&node, &format!("write={deleted}")));
     assert_eq!((&answer["undo"], &answer["index"]), (&Value::Null, &Value::Null), "{answer}");
 }
 
-/// This takes another way through the log.
+/// A large restore goes through the log as a load, rather than as a single entry.
 #[test]
 fn a_large_table_comes_back_beside_new_rows() {
     let directory = tempfile::tempdir().unwrap();

@@ -75,7 +75,7 @@ fn ten_rolling_restarts_fail_no_request() {
                 scope.spawn(|| work(url, statements))
             });
             let clients: Vec<_> = clients.collect();
-            // Also if the restart fails, or the scope would wait for the clients for ever.
+            // Stop the clients even if the restart panics. Otherwise the scope would wait for them for ever.
             let end = SetOnDrop(&is_over);
             eventually("all clients work", || started.load(SeqCst) == CLIENTS.len() as u64);
             cluster.nodes[restarted].stop();

@@ -1,4 +1,5 @@
-//! Stores as they are in practice: several clusters and programs use them, objects vanish, and accounts may do little.
+//! Object stores as they are in practice: several clusters and programs share them, objects vanish, and accounts have
+//! few permissions.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -40,7 +41,7 @@ fn a_copy_of_a_cluster_that_lives_gets_a_backup_prefix_of_its_own() {
         production.execute("INSERT INTO t VALUES('of production')");
         production.wait_until(|node| counter(node, "num_uploads_ok") > uploads);
 
-        // Also after a restart, and although production is lost by now.
+        // The copy keeps its own prefix after a restart, even though production is gone by then.
         production.kill();
         copy.kill();
         copy.start();
@@ -115,13 +116,13 @@ fn an_account_that_may_only_write_makes_backups() {
     }
 }
 
-/// An account that may not list objects. S3 doesn't tell it which objects are missing.
+/// An account that may not list objects. For such an account, S3 answers 403 instead of 404 if an object is missing.
 struct NoList;
 
 impl Faults for NoList {
     fn fate(&self, what: &'static str, key: &str) -> Outcome {
         let is_list = ["ListObjectsV2", "ListMultipartUploads"].contains(&what);
-        // There is only one cluster, so it has no place beside that of another one.
+        // There is only one cluster here, so the heartbeat of any other backup prefix is missing.
         let is_missing = what == "HeadObject" && key.ends_with(".owner/sign") && key != format!("{NAME}.owner/sign");
         if is_list || is_missing { Outcome::Refused(403) } else { Outcome::Done }
     }
@@ -156,7 +157,7 @@ fn objects_have_checksums_if_the_store_wants_them() {
     assert!(tested.status.success(), "{}", String::from_utf8_lossy(&tested.stdout));
     let mut node = node(directory.path(), &store, json!({}));
     node.start();
-    // One request is enough for the first backup, but not for the second one.
+    // The first backup is uploaded in one request, and the second one in parts.
     node.execute("CREATE TABLE t(a)");
     wait_for_backup(&node, &store);
     node.execute("INSERT INTO t VALUES(randomblob(9000000))");
@@ -216,7 +217,7 @@ fn a_log_archive_that_somebody_removes_begins_again() {
     for (bucket, name) in store.objects.names().into_iter().filter(|(_, name)| name.contains(".history/")) {
         store.objects.remove(&bucket, &name);
     }
-    // Nothing has to be written for that.
+    // The node notices the loss without any further write.
     eventually("another line", || line(&node) != before);
     assert!(node.log().contains("so some recovery points are lost"), "{}", node.log());
 }
@@ -236,7 +237,7 @@ fn a_cluster_that_follows_is_newer_whatever_clocks_say() {
     wait_until_backed_up(&lost);
     lost.kill();
     remove_heartbeats(&store);
-    // As if its clock had been ahead.
+    // Rename the backup, as if the lost cluster's clock had been far ahead.
     let name = newest().unwrap();
     let backup = store.objects.get("backups", &name).unwrap();
     store.objects.put("backups", "dir/20991231235959_db.sqlite3.gz", backup.body, backup.metadata);
@@ -296,7 +297,8 @@ fn stores_are_reached_through_a_proxy() {
     }
 }
 
-/// FTS4 calls its index malformed as soon as a row isn't in it, which is allowed.
+/// FTS4 reports its index as malformed if a row of the content table is missing from it, although that state is
+/// allowed.
 #[test]
 fn full_text_tables_with_rows_outside_the_index_are_restored() {
     let (directory, store) = (tempdir().unwrap(), S3::start());

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::cluster::{CREATE, sum};
 
-/// The shell talks to a follower, which passes everything on to the leader.
+/// The shell talks to a follower, which forwards everything to the leader.
 #[test]
 fn a_transaction_of_the_shell_ends_with_its_leader() {
     let cluster = Cluster::form(3);

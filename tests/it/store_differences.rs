@@ -1,4 +1,5 @@
-//! Stores that differ from S3 in what they do with conditions, and in how often they let an object be written.
+//! Object stores that differ from S3 in how they handle conditional writes, and in how often they let an object be
+//! written.
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -16,14 +17,15 @@ use tempfile::tempdir;
 
 use crate::auto_backups::{NAME, node, status, wait_for_backup};
 
-/// Gets the operation and the condition of a write, and returns the status that refuses it.
+/// Takes the operation and the condition of a write. Returns the status with which the write is refused, or `None` to
+/// accept it.
 type Refusal = fn(&str, &str) -> Option<u16>;
 
 struct Quirky {
     refusal: Refusal,
     /// Whether the account may write the test object.
     may_probe: bool,
-    /// The operations that were let through, each with its condition without quotes.
+    /// The operations that were accepted, each with its condition without quotes.
     taken: Mutex<Vec<(&'static str, String)>>,
 }
 
@@ -56,7 +58,8 @@ fn report(store: &S3) -> String {
     said
 }
 
-/// Replaces a small backup by a small one, and that by one in parts. `keeps_conditions`: the store takes them in some form.
+/// Replaces a small backup by another small backup, and then by a multipart upload. `keeps_conditions` says whether the
+/// object store accepts conditions in some form, so that the node keeps sending them.
 fn backups_go_on(refusal: Refusal, may_probe: bool, keeps_conditions: bool) {
     let quirky = Arc::new(Quirky { refusal, may_probe, taken: Mutex::default() });
     let (directory, store) = (tempdir().unwrap(), S3::start_with(quirky.clone()));
@@ -147,7 +150,7 @@ fn the_test_tells_whether_conditions_are_enforced() {
     assert!(said.contains("ok      write a large object"), "{said}");
 }
 
-/// A store that takes one write a second to each name.
+/// An object store that accepts only one write a second to each key.
 #[derive(Default)]
 struct Throttled(Mutex<BTreeMap<String, Instant>>);
 

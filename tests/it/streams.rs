@@ -1,13 +1,14 @@
-//! A stream is a connection to SQLite. Random requests on several streams go to a node, and to connections to a file in WAL mode.
-//! Both must give the same answers and the same codes, and have the same content at the end.
+//! A Hrana stream must behave like a connection to SQLite. Random requests on several streams are sent both to a node
+//! and to real SQLite connections to a file in WAL mode. Both sides must give the same answers and the same error
+//! codes, and have the same content at the end.
 //!
 //! ```text
 //! workload ─► request ─┬─► client ─► node ───────────────┬─► equal?
 //!                      └─► model ─► connection ─► file ──┘
 //! ```
 //!
-//! One thread drives all streams and nobody waits for a lock, so a seed always gives the same run, and locks are compared too.
-//! [`model`] has the intended differences.
+//! One thread drives all streams, and no stream waits for a lock. A seed therefore always gives the same run, and the
+//! locking behaviour is compared too. [`model`] lists the intended differences.
 //!
 //! `SEEDS=0..500 cargo test --workspace --test it -- streams::` tries more seeds.
 
@@ -63,7 +64,7 @@ fn run(node: &Node, seed: u64) -> Result<(), String> {
     let streams = (0..STREAMS).map(|_| (Client::new(node), Model::new(&file))).collect();
     let mut comparison = Comparison { node, streams, history: String::new() };
     let compared = comparison.run(&mut workload);
-    // An open transaction would keep its lock during the next seed.
+    // Close all streams, because an open transaction would keep its lock during the next seed.
     for (client, _) in &mut comparison.streams {
         client.send(&Request { closes: true, ..Request::new(Form::Pipeline, Vec::new()) });
     }
@@ -92,15 +93,17 @@ impl Comparison<'_> {
             if workload.random.percent(2) {
                 self.checkpoint();
             }
-            // A stream that is locked out can do little, so it soon gives way.
+            // A stream can do little while another stream has the write lock, so switch to another stream sooner in
+            // that case.
             if workload.random.percent(if self.situation(stream).is_locked_out { 70 } else { 35 }) {
                 stream = workload.random.below(STREAMS as u32) as usize;
             }
             let request = workload.request(self.situation(stream));
             self.compare(stream, &request)?;
             if self.streams[stream].1.has_failed_before_reading() {
-                // The server keeps such a transaction from seeing a schema with which the statement would succeed. SQLite
-                // doesn't. This read gives both the same snapshot.
+                // After a statement has failed, the server doesn't let the transaction see a later schema with which
+                // that statement would succeed. SQLite does, because the transaction has no snapshot yet. This read
+                // gives both sides the same snapshot.
                 self.compare(stream, &Request::new(Form::Pipeline, vec![Statement::new("SELECT count(*) FROM late")]))?;
             }
         }
@@ -110,7 +113,7 @@ impl Comparison<'_> {
                 &Request { closes: true, ..Request::new(Form::Pipeline, vec![Statement::new("COMMIT")]) },
             )?;
         }
-        // These show what a copy of the rows doesn't: rowids, and the results of searches.
+        // These queries compare what the final comparison of the rows doesn't: rowids, and the results of searches.
         self.compare(0, &Request::new(Form::Pipeline, workload.all_queries()))
     }
 

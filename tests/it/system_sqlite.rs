@@ -1,4 +1,5 @@
-//! The `sqlite3` program of this machine. It judges dumps, because it shares no code and no options with our build of SQLite.
+//! The `sqlite3` program of this machine. Tests use it as an independent check of dumps, because it shares no code and
+//! no options with our build of SQLite.
 
 use std::fs;
 use std::io::{Seek, Write};
@@ -13,7 +14,8 @@ pub fn version() -> u32 {
     text.split(['.', ' ']).take(3).fold(0, |version, part| version * 1000 + part.parse::<u32>().unwrap())
 }
 
-/// Whether it reads each real number as the nearest one. Older versions are sometimes wrong in the last place.
+/// Whether this `sqlite3` parses each real number to the nearest floating-point value. Older versions are sometimes
+/// wrong in the last bit.
 pub fn reads_numbers_exactly() -> bool {
     version() >= 3_053_000
 }

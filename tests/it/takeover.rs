@@ -25,7 +25,8 @@ struct Sample {
 }
 
 impl Sample {
-    /// Gives the nodes free ports, also in rqlite's files. No checksum covers the addresses.
+    /// Unpacks a sample, and gives its nodes free ports. The addresses in rqlite's files are patched in place, which
+    /// works because no checksum covers them.
     fn unpack(name: &str) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let archive = format!("{SAMPLES}/{name}.tar.xz");
@@ -70,7 +71,8 @@ impl Sample {
         self.nodes.iter_mut().for_each(Node::wait_until_ready);
     }
 
-    /// Asks each node for its own copy. Returns the answers that are open, but the same on all nodes.
+    /// Checks the expected queries on each node's own copy of the database. Returns the answers to the `same` queries,
+    /// which have no expected value but must be equal on all nodes.
     fn check(&self) -> Vec<Value> {
         let own = |node: &Node, sql: &Value| {
             let answer = node.post("/db/query?level=none", json!([sql]).to_string());
@@ -133,7 +135,7 @@ pub(crate) fn task(node: &Node, flag: &str) -> (bool, String) {
     (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
 }
 
-/// Both a check and a start say `why`, and change nothing.
+/// Checks that both `-check-takeover` and a start refuse the directory with the message `why`, and change nothing.
 #[track_caller]
 pub(crate) fn check_refused(mut node: Node, why: &str) {
     let before = files(&node.data_dir);
@@ -145,7 +147,8 @@ pub(crate) fn check_refused(mut node: Node, why: &str) {
     assert!(files(&node.data_dir) == before && !node.data_dir.join("takeover").exists());
 }
 
-/// Answers at `address` as rqlite does. Returns the largest length that it has been told to allocate.
+/// Answers connections at `address` as rqlite does. Returns the largest message length that a caller has announced,
+/// which the real rqlite would allocate.
 fn imitate_rqlite(address: &str) -> Arc<AtomicU64> {
     let (listener, largest) = (TcpListener::bind(address).unwrap(), Arc::<AtomicU64>::default());
     let serve = |mut stream: TcpStream, largest: Arc<AtomicU64>| {
@@ -183,7 +186,8 @@ fn what_rqlite_has_written_is_taken_over_whole() {
     }
 }
 
-/// A node that has joined a running rqlite keeps the checksum of a WAL that rqlite has since merged into the database.
+/// An rqlite node that has joined a running cluster keeps the checksum file of a WAL, even after it has merged that WAL
+/// into the database.
 #[test]
 fn the_checksum_of_a_merged_wal_is_no_damage() {
     let mut node = Node::temporary(&[]);
@@ -194,7 +198,7 @@ fn the_checksum_of_a_merged_wal_is_no_damage() {
     files.push((name.replace("data.db", "data-00000000.wal"), checksum));
     files.push(theirs::log(11, &[(2, Entry::sql(&["DELETE FROM Artist WHERE ArtistId > 7"]))]));
     put(&node, &files);
-    // A WAL that somebody has deleted would look the same.
+    // The takeover still warns, because a WAL that somebody has deleted would look the same.
     let warning = "has data-00000000.wal.crc32 beside it, but no WAL";
     let (is_ok, said) = task(&node, "-check-takeover");
     assert!(is_ok && said.contains(warning), "{said}");
@@ -482,7 +486,8 @@ fn nodes_with_new_addresses_find_each_other_through_dns() {
     }
 }
 
-/// Two nodes have gone back to rqlite and taken writes, while the third still runs with the first takeover.
+/// Some nodes have been rolled back to rqlite and have accepted writes, while others still run with the data of the
+/// first takeover.
 #[test]
 fn newer_writes_of_rqlite_do_not_give_way_to_an_earlier_takeover() {
     let mut nodes = ["1", "2", "3"].map(|id| Node::temporary(&["-node-id", id]));
@@ -526,6 +531,7 @@ fn the_data_of_rqlite_counts_for_more_than_a_backup_to_start_from() {
     node.add_flags(&["-auto-backup", &settings, "-auto-restore", &settings]);
     node.start();
     assert_eq!(node.query("SELECT v FROM t"), [json!([1])]);
-    // Nothing was written since, but rqlite's last backup may lack its last writes.
+    // A backup is made although nothing was written since the takeover, because rqlite's last backup may lack its last
+    // writes.
     node.wait_until(|_| directory.path().join("backup").exists());
 }

@@ -1,6 +1,7 @@
-//! A takeover compares its replay with rqlite's own `db.sqlite`, and the voters' copies with each other.
+//! A takeover compares its replay of the log with rqlite's own `db.sqlite`, and the voters' copies with each other.
 //!
-//! Here SQLite itself plays rqlite: it runs the statements of the log on one connection in WAL mode, and never checkpoints by itself.
+//! These tests imitate rqlite with a plain SQLite connection, which runs the statements of the log in WAL mode, and
+//! never checkpoints by itself.
 
 use std::fs;
 
@@ -12,7 +13,7 @@ use tempfile::TempDir;
 
 use crate::takeover::{check_refused, put, task};
 
-/// The key, the time and the token of each row depend on chance or on the clock.
+/// A table whose keys are random and whose times come from the clock, so that a replay gives different values.
 const CUSTOMERS: &str = "CREATE TABLE customers(id TEXT PRIMARY KEY DEFAULT (hex(randomblob(8))), name UNIQUE, visits DEFAULT 0, \
                          at DEFAULT CURRENT_TIMESTAMP)";
 const VISIT: &str = "UPDATE customers SET visits = visits + 1";
@@ -81,7 +82,8 @@ impl Rqlite {
     }
 }
 
-/// Checks and starts `node`. Both have to say `evidence`. Returns the only value of `sql`.
+/// Runs `-check-takeover` on `node`, and then starts it. The output of both must contain `evidence`. Returns the only
+/// value of the query `sql`.
 #[track_caller]
 fn take_over(mut node: Node, evidence: &str, sql: &str) -> Value {
     let (is_ok, said) = task(&node, "-check-takeover");
@@ -91,7 +93,8 @@ fn take_over(mut node: Node, evidence: &str, sql: &str) -> Value {
     node.query(sql)[0][0].clone()
 }
 
-/// In rqlite, the last statement has done something else than it does here. After the checkpoint, no WAL shows that the file is complete.
+/// The last statement had a different effect in rqlite than it has in the replay. After the checkpoint, there is no WAL
+/// that could prove that the file is complete.
 #[test]
 fn a_wrong_replay_is_refused_until_a_flag_chooses() {
     let mut rqlite = Rqlite::new();
@@ -119,7 +122,7 @@ fn a_wrong_replay_is_refused_until_a_flag_chooses() {
     check_refused(rqlite.killed(), why);
 }
 
-/// The flag would lose a write here.
+/// Here the file provably lacks the last write, so obeying `-takeover-from file` would lose that write.
 #[test]
 fn the_flag_does_not_overrule_evidence() {
     let mut rqlite = Rqlite::new();
@@ -129,7 +132,8 @@ fn the_flag_does_not_overrule_evidence() {
     assert_eq!(take_over(node, "at the end of the log that rqlite's db.sqlite lacks: 1", "SELECT v FROM t"), 2);
 }
 
-/// The file is behind by `unapplied` entries. With a checkpoint, its WAL doesn't begin at the snapshot, so counting doesn't help.
+/// The file is behind the log by `unapplied` entries. After a checkpoint, its WAL doesn't begin at the snapshot, so
+/// counting the WAL's commits can't show how far the file has got.
 #[test]
 fn what_clients_have_seen_stays_and_the_rest_is_applied_once() {
     for (has_checkpoint, unapplied) in [(false, 0), (false, 3), (true, 0), (true, 3)] {
@@ -152,7 +156,8 @@ fn what_clients_have_seen_stays_and_the_rest_is_applied_once() {
     }
 }
 
-/// The last write changes only a column that the comparison can't judge. So nothing shows whether the file has it.
+/// The last write changes only a column with random values, which the comparison has to ignore. Nothing therefore shows
+/// whether the file contains that write.
 #[test]
 fn a_place_that_is_not_certain_is_refused() {
     let mut rqlite = Rqlite::new();
@@ -161,7 +166,8 @@ fn a_place_that_is_not_certain_is_refused() {
     check_refused(rqlite.killed(), "customers has other values in at, id");
 }
 
-/// Returns a node of rqlite with one customer, and a write that names her random key. In a replay, that finds no row.
+/// Returns a node of rqlite with one customer, and a write that selects the customer by the random key. In a replay the
+/// key is different, so the write finds no row.
 fn with_customer() -> (Rqlite, String) {
     let mut rqlite = Rqlite::new();
     rqlite.run(&[CUSTOMERS, "INSERT INTO customers(name) VALUES('ann')"]);
@@ -300,7 +306,8 @@ fn snapshots_that_are_half_merged_are_taken_over() {
     }
 }
 
-/// Returns three nodes of rqlite that have drawn different keys, and the key of each. The third was the last leader.
+/// Returns three nodes of rqlite that have drawn different random keys, and the key of each. The third node was the
+/// last leader.
 fn drifted() -> ([Node; 3], Vec<String>) {
     let nodes = ["1", "2", "3"].map(|id| Node::temporary(&["-node-id", id]));
     let members: Vec<_> = nodes.iter().zip(1..).map(|(node, id)| (format!("{id}"), node.raft(), true)).collect();
@@ -328,7 +335,8 @@ fn the_copy_of_the_last_leader_wins_even_if_it_comes_late() {
     assert!(nodes[2].log().contains(report), "{}", nodes[2].log());
 }
 
-/// The followers could go on, since their files agree with their logs.
+/// The leader's file differs from its log, so it needs `-takeover-from`. The followers' files agree with their logs,
+/// but they must still wait for the leader.
 #[test]
 fn the_others_wait_for_a_leader_that_needs_a_choice() {
     let mut nodes = ["1", "2", "3"].map(|id| Node::temporary(&["-node-id", id]));
@@ -340,7 +348,7 @@ fn the_others_wait_for_a_leader_that_needs_a_choice() {
             .apply_only(&format!("CREATE TABLE t AS SELECT {value} AS v"));
         put(node, &rqlite.checkpoint().files(&members, Some(&members[2].1)));
     }
-    // A follower that has met no leader would go on without it.
+    // Start the leader first. A follower that has never reached the leader would continue without it.
     nodes[2].spawn();
     nodes[2].wait_until(|node| node.log().contains("voters run this program"));
     nodes[..2].iter_mut().for_each(Node::spawn);

@@ -1,4 +1,4 @@
-//! `at`: reads and backups of the database as it was.
+//! The parameter `at`: reads and backups of the database as it was at a recovery point.
 
 use std::fs::{self, File};
 use std::io;
@@ -26,7 +26,7 @@ pub fn value(node: &Node, at: &str, sql: &str) -> Value {
     answer.json()["results"][0]["values"][0][0].clone()
 }
 
-/// The copies that a node has now.
+/// Returns the number of restored recovery points that the node has in `tmp/`.
 fn copies(node: &Node) -> usize {
     let names = fs::read_dir(node.data_dir.join("tmp")).unwrap().map(|entry| entry.unwrap().file_name());
     names.filter(|name| name.to_str().unwrap().starts_with("restore-")).count()
@@ -61,12 +61,12 @@ fn a_query_sees_the_database_as_it_was() {
     let deleted = get(&node, "/db/log?text=delete").json()["writes"][0].clone();
     assert_eq!(value(&node, deleted["before"].as_str().unwrap(), COUNT), 3);
 
-    // Nobody can change the past, or the present through it.
+    // A write with `at` is refused, and changes neither the past nor the present.
     let refused = query(&node, &before, "DELETE FROM t");
     assert!(refused.text().contains("attempt to change database via query operation"), "{}", refused.text());
     assert_eq!(node.query(COUNT), [json!([1])]);
 
-    // Three copies are enough, and a start removes what a crash has left.
+    // The node keeps only three copies, and a start removes the copies that a crash has left.
     eventually("only three copies are there", || copies(&node) == 3);
     node.kill();
     node.start();
@@ -105,7 +105,8 @@ fn requests_and_backups_see_the_database_as_it_was() {
     let opened = opened["at"].as_str().unwrap();
     check_request_and_backups(&node, opened, 2);
 
-    // The present doesn't decide what can be read, and a write that it can't judge fails all the same.
+    // The current schema doesn't affect what can be read at a recovery point. A write is refused even if the current
+    // schema lacks its table, so that the node can't classify it in advance.
     node.execute("DROP TABLE t");
     check_request_and_backups(&node, &before, 3);
     let refused = node.post(&format!("/db/request?at={opened}"), json!(["DELETE FROM u"]).to_string()).text();
@@ -156,7 +157,8 @@ fn an_entry_after_the_end_of_the_log_is_refused() {
     }
 }
 
-/// Who doesn't want to wait gets the progress, and the answer later.
+/// A client with a short timeout gets a 503 with the progress. The restore continues, so a later request gets the
+/// answer.
 #[test]
 fn a_recovery_point_is_restored_while_nobody_waits() {
     let directory = tempfile::tempdir().unwrap();
@@ -200,7 +202,7 @@ fn a_recovery_point_since_the_last_checkpoint_needs_no_store() {
     let older = now();
     node.execute("DELETE FROM t");
     wait_for_archive(&node);
-    // The objects are still there, so the log archive goes on, but none of them can be read.
+    // Truncate the base backups. The objects still exist, so the log archive continues, but they can't be read.
     let archive = directory.path().join("backups/db.gz.history");
     let spoil = "find \"$0\" -path '*/base/*.gz' -exec truncate -s 20 {} +";
     assert!(std::process::Command::new("sh").args(["-c", spoil]).arg(archive).status().unwrap().success());

@@ -14,7 +14,7 @@ use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, 
 use serde_json::json;
 use tempfile::TempDir;
 
-/// Signs certificates.
+/// A certificate authority for the tests.
 struct Authority {
     issuer: CertifiedIssuer<'static, KeyPair>,
     directory: TempDir,
@@ -74,7 +74,7 @@ fn start(directory: &Path, pair: &Pair, flags: &[&str]) -> Node {
     node.add_flags(&pair.flags("http").each_ref().map(String::as_str));
     node.spawn();
     eventually("the node serves HTTPS", || node.log().contains("node HTTP API available at https://"));
-    // That line doesn't wait for the election.
+    // The line above is logged before the election has ended.
     eventually("the node leads", || node.log().contains("is now Leader"));
     node
 }
@@ -106,7 +106,7 @@ fn clients_use_http_1_and_http_2() {
         let answer = text(&curl(&node, "/db/execute", &[&arguments[..3], &write].concat()));
         assert!(answer.contains(r#""rows_affected":1"#), "{answer}");
     }
-    // A refusal that doesn't need the body.
+    // The node refuses these requests without reading their bodies. The client must still get the response.
     for _ in 0..20 {
         let arguments = ["--cacert", &ca, "--http2", "-d", "[]", "-w", "%{http_code}"];
         assert_eq!(text(&curl(&node, "/nope", &arguments)), "404");
@@ -138,7 +138,8 @@ fn unusual(name: &str) -> String {
     format!("{}/fixtures/tls/unusual/{name}", env!("CARGO_MANIFEST_DIR"))
 }
 
-/// ring has no P-521, and webpki no certificates of version 1. rqlite has both.
+/// ring doesn't support the curve P-521, and webpki doesn't support X.509 version 1 certificates. rqlite supports both,
+/// so we have to as well.
 #[test]
 fn keys_on_p521_and_certificates_of_version_1_work() {
     let (directory, ca) = (tempfile::tempdir().unwrap(), unusual("ca.crt"));
@@ -224,7 +225,7 @@ fn a_renewed_certificate_is_used_without_a_failed_request() {
             }
         });
         let renewed = new.issue("server");
-        // For a moment, the key doesn't belong to the certificate.
+        // The certificate is replaced before the key, so for a moment the two don't match.
         fs::copy(&renewed.certificate, &pair.certificate).unwrap();
         eventually("the node notices that", || node.log().contains("private key does not match public key"));
         fs::copy(&renewed.key, &pair.key).unwrap();
@@ -272,7 +273,7 @@ fn nodes_talk_only_to_those_with_the_right_certificate() {
     eventually("the refusal is in the log", || cluster.nodes[0].log().contains(reason));
 }
 
-/// `openssl req -x509` makes certificates like this one.
+/// `openssl req -x509` makes self-signed certificates like this one.
 #[test]
 fn nodes_can_share_a_certificate_that_signs_itself() {
     let authority = Authority::new();
@@ -287,7 +288,7 @@ fn nodes_can_share_a_certificate_that_signs_itself() {
     cluster.follower().execute("CREATE TABLE t (a)");
 }
 
-/// `openssl req -x509` makes certificates that sign themselves and may sign others.
+/// The member's certificate is like those of `openssl req -x509`: self-signed, and allowed to sign other certificates.
 #[test]
 fn a_failed_join_names_an_untrusted_certificate() {
     let (authority, directory) = (Authority::new(), tempfile::tempdir().unwrap());
@@ -352,7 +353,8 @@ fn a_node_with_unusable_certificates_does_not_start() {
     }
 }
 
-/// The collector asks for a certificate. The node checks the collector's, unless it is told not to.
+/// The collector requires a client certificate. The node verifies the collector's certificate, unless `-otlp-no-verify`
+/// is set.
 #[test]
 #[ignore = "needs an OTLP collector: `cargo xtask ci stores` runs it"]
 fn counters_are_reported_over_tls() {

@@ -31,7 +31,7 @@ impl Stream {
         Self { agent: node.agent(), url: node.url("/v3/pipeline"), baton: Value::Null }
     }
 
-    /// Sends requests, and returns their results. An error says why there are none.
+    /// Sends requests, and returns their results. Returns an error if the HTTP request as a whole fails.
     fn send(&mut self, requests: Value) -> Result<Vec<Value>, String> {
         let body = json!({"baton": self.baton, "requests": requests}).to_string();
         let answer = try_post(&self.agent, &self.url, body.as_bytes()).map_err(|error| error.to_string())?;
@@ -108,7 +108,7 @@ fn a_transaction_reads_decides_and_writes() {
     one.run("ROLLBACK").unwrap();
     assert_eq!(one.number("SELECT count(*) FROM t").unwrap(), 1);
 
-    // Both read the same, and only one can be right.
+    // Both transactions read the same count and then change it, so only one of them can commit.
     for stream in [&mut one, &mut other] {
         stream.run("BEGIN").unwrap();
         let count = stream.number("SELECT count(*) FROM t").unwrap();
@@ -116,12 +116,12 @@ fn a_transaction_reads_decides_and_writes() {
     }
     one.run("COMMIT").unwrap();
     assert!(other.run("COMMIT").unwrap_err().starts_with("SQLITE_BUSY: conflict"));
-    // Some clients roll back what has failed.
+    // Some clients send a ROLLBACK after a failed COMMIT, so one ROLLBACK succeeds.
     other.run("ROLLBACK").unwrap();
     assert!(other.run("ROLLBACK").is_err());
     assert_eq!(other.number("SELECT count(*) FROM t").unwrap(), 2);
 
-    // A foreign key can be mended.
+    // After a COMMIT has failed on a deferred foreign key, the client can fix the violation and commit again.
     one.run("BEGIN").unwrap();
     one.run("INSERT INTO c VALUES (9)").unwrap();
     assert!(one.run("COMMIT").unwrap_err().starts_with("SQLITE_CONSTRAINT: FOREIGN KEY"));
@@ -162,7 +162,7 @@ fn a_real_argument_is_stored_exactly() {
 fn the_whole_protocol() {
     let node = Node::started(&[]);
     assert_eq!(node.request("GET", "/v2", &[], Vec::new()).status(), 200);
-    // Clients that ask for protobuf then use JSON.
+    // This 404 makes clients that ask for protobuf fall back to JSON.
     assert_eq!(node.request("GET", "/v3-protobuf", &[], Vec::new()).status(), 404);
     let mut stream = Stream::new(&node);
     let mut send = |requests: Value| stream.send(requests).unwrap();
@@ -197,7 +197,7 @@ fn the_whole_protocol() {
     let described = &results[6]["response"]["result"];
     assert_eq!((&described["params"], &described["is_readonly"]), (&json!([{"name": ":b"}]), &json!(true)));
 
-    // A batch is a transaction that needs one request.
+    // A batch with conditions runs a whole transaction in one request.
     let step = |sql: &str, condition: Value| json!({"stmt": {"sql": sql}, "condition": condition});
     let batch = |second: &str| {
         json!({"type": "batch", "batch": {"steps": [
@@ -218,7 +218,8 @@ fn the_whole_protocol() {
         assert_eq!(node.query("SELECT count(*) FROM u"), [json!([count])]);
     }
 
-    // The rest of a pipeline doesn't run without the transaction that it belongs to.
+    // Once a statement has rolled the transaction back, its remaining statements in the pipeline are refused, rather
+    // than run on their own.
     let execute = |sql: &str| json!({"type": "execute", "stmt": {"sql": sql}});
     let results = send(json!([
         execute("BEGIN"),
@@ -239,7 +240,7 @@ fn the_whole_protocol() {
     assert_eq!(kinds, ["step_begin", "row", "row", "step_end"]);
 }
 
-/// A client that thinks for long keeps nobody from reading.
+/// An idle transaction doesn't occupy a reader connection, so it keeps nobody from reading.
 #[test]
 fn an_idle_transaction_takes_no_place() {
     let node = Node::started(&["-db-max-ro-conns", "1", "-write-lock-idle-timeout", "10ms"]);
@@ -253,7 +254,7 @@ fn an_idle_transaction_takes_no_place() {
     assert_eq!(node.query("SELECT count(*) FROM t"), [json!([1])]);
 }
 
-/// A client that has waited in vain for the answer to its COMMIT can ask again.
+/// A client that didn't get the answer to its COMMIT can send the same request again.
 #[test]
 fn a_commit_that_is_sent_again_gets_the_same_answer() {
     let node = Node::started(&[]);
@@ -271,7 +272,8 @@ fn a_commit_that_is_sent_again_gets_the_same_answer() {
     let first = node.post("/v3/pipeline", &body).text();
     assert!(first.contains(r#""type":"ok""#) && !first.contains("error"), "{first}");
     assert_eq!((node.post("/v3/pipeline", &body).text(), count()), (first, 1));
-    // Another request doesn't get this answer, but isn't told either that nothing was written.
+    // A different request with the same baton doesn't get the COMMIT's answer. It also must not be told that nothing
+    // was written.
     for sql in ["SELECT 1", "INSERT INTO t VALUES (1)", "ROLLBACK"] {
         let mut other = Stream { baton: stream.baton.clone(), ..Stream::new(&node) };
         assert!(other.run(sql).unwrap_err().starts_with("ANSWER_LOST"), "{sql}");
@@ -287,7 +289,7 @@ fn a_commit_that_is_sent_again_gets_the_same_answer() {
     assert!(answer.contains(r#""type":"ok""#) && !answer.contains("error"), "{answer}");
     assert_eq!(count(), 2);
 
-    // A conflict stays one.
+    // A repeated COMMIT that had a conflict gets the same conflict again.
     let (mut one, mut other) = (begin("SELECT count(*) FROM t"), begin("SELECT count(*) FROM t"));
     other.run("INSERT INTO t VALUES (3)").unwrap();
     one.run("INSERT INTO t VALUES (4)").unwrap();
@@ -298,8 +300,8 @@ fn a_commit_that_is_sent_again_gets_the_same_answer() {
     assert_eq!(count(), 3);
 }
 
-/// The entry is still in the log, but the new process begins behind it, and doesn't know its outcome.
-/// The client can't know whether its first statement has run. So the transaction must not go on without that statement.
+/// The client can't know whether its first statement has run, so the transaction must not continue without that
+/// statement.
 #[test]
 fn a_transaction_does_not_begin_again_after_a_lost_response() {
     let node = Node::started(&[]);
@@ -352,7 +354,7 @@ fn permissions_within_a_transaction() {
     let code = |answer: &Value| answer["results"][0]["error"]["code"].clone();
     assert_eq!(code(&send("ann", &Value::Null, "CREATE TABLE t(v)")), Value::Null);
 
-    // Nobody goes on with the transaction of another user.
+    // A user can't continue another user's transaction.
     let begun = send("ann", &Value::Null, "BEGIN");
     assert_eq!(code(&send("bob", &begun["baton"], "DELETE FROM t")), "SQLITE_BUSY");
     let written = send("ann", &begun["baton"], "INSERT INTO t VALUES (1)");
@@ -368,7 +370,7 @@ fn permissions_within_a_transaction() {
     assert_eq!(code(&send("bob", &bob["baton"], "DELETE FROM t")), "SQLITE_AUTH");
     assert_eq!(send("bob", &Value::Null, "EXPLAIN DELETE FROM t")["results"][0]["type"], "ok");
 
-    // The permission counts when the transaction is committed.
+    // The permission is checked again when the transaction commits.
     write(&["query"]);
     eventually("the file is read again", || code(&send("ann", &Value::Null, "DELETE FROM t")) == "SQLITE_AUTH");
     assert_eq!(code(&send("ann", &written["baton"], "COMMIT")), "SQLITE_AUTH");

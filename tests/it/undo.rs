@@ -1,4 +1,5 @@
-//! What an undo says about itself, and how it meets queued writes, the list of writes and other nodes. All nodes run without flags for it.
+//! What an undo reports, and how it interacts with queued writes, the list of writes and other nodes. No node needs a
+//! flag to enable undo.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -13,7 +14,7 @@ fn last_write(node: &Node) -> Value {
     get(node, "/db/log?limit=1").json()["writes"][0].take()
 }
 
-/// Returns the index of the write.
+/// Runs a write, and returns its log index.
 fn mistake(node: &Node, sql: &str) -> Value {
     node.execute(sql);
     last_write(node)["index"].take()
@@ -41,7 +42,8 @@ fn a_part_is_never_undone_in_silence() {
     assert!(refusal.starts_with("nothing was changed: a row of accounts would stay as it is, because it was changed"));
     let shown = get(&node, &format!("/db/compare?write={transfer}")).json();
     let agreed = format!("write={transfer}&accept={}", shown["conflicts"].as_str().unwrap());
-    // As many rows would stay, but not the same.
+    // After this write, the number of conflicting rows is the same, but they aren't the conflicts that the client has
+    // accepted.
     node.execute("UPDATE accounts SET balance = 12 - balance");
     assert!(restore(&node, &agreed).unwrap_err().starts_with("nothing was changed: the conflicts are others now"));
     node.execute("UPDATE accounts SET balance = 12 - balance");
@@ -84,7 +86,7 @@ fn a_request_that_comes_again_leaves_newer_rows_alone() {
     let undo = restore(&node, &request).unwrap()["index"].take();
     assert_eq!(last_write(&node)["rows_deleted"], 1);
     assert_eq!(restore(&node, &request).unwrap(), json!({"complete": true, "tables": []}));
-    // It applies again once its undo is undone.
+    // The same request works again once the first undo has itself been undone.
     restore(&node, &format!("write={undo}")).unwrap();
     let undo = restore(&node, &request).unwrap()["index"].take();
     node.execute("INSERT INTO t(a) VALUES('x')");
@@ -109,7 +111,7 @@ fn the_way_back_from_a_rollback_outlasts_further_ones() {
     assert_eq!(value(&node, "SELECT a FROM t"), "later");
 }
 
-/// The states alone can't tell a new row with the old number from a changed one.
+/// By comparing states alone, an undo can't distinguish a changed parent row from a new row that reuses the old rowid.
 #[test]
 fn rows_only_come_back_to_a_changed_parent_if_nothing_was_deleted() {
     for (later, is_complete) in [
@@ -175,7 +177,7 @@ fn the_answer_says_how_a_time_was_read() {
     assert!(time[..19] >= node.status("store.recent_past.from").as_str().unwrap()[..19], "{time}");
 }
 
-/// A plan of more than 2 MiB takes another way through the log.
+/// Both ways through the log are tested: a small plan is one entry, and a plan of more than 2 MiB is sent as a load.
 #[test]
 fn all_nodes_and_the_consumers_of_changes_see_an_undo() {
     let endpoint = Endpoint::start();
@@ -218,7 +220,8 @@ fn a_range_of_writes_is_undone_in_the_named_tables() {
     }
 }
 
-/// The plan is large enough to travel as a load, and each of the other writes changes one of its rows.
+/// The plan is large enough to be sent through the log as a load, and each concurrent write changes one of the plan's
+/// rows.
 #[test]
 fn a_large_undo_finishes_while_others_write_the_same_values() {
     let cluster = Cluster::form(3);

@@ -1,8 +1,9 @@
-//! A cluster of machines that differ in all that may differ: processors, stacks, time zones, languages, flags, and
-//! builds. They are restarted at random while clients send random statements. All must have the same data.
+//! A cluster of machines that differ in every way that is allowed: processors, stack sizes, time zones, locales, flags,
+//! and builds. The nodes are restarted at random while clients send random statements. All nodes must have the same
+//! data.
 //!
-//! To run it for long, with another build on one of the machines:
-//! `OTHER_RQLITED=$PWD/target/release/rqlited cargo xtask test --test it unequal_machines -- --ignored`.
+//! To run it for a long time, with another build on one of the machines: `OTHER_RQLITED=$PWD/target/release/rqlited
+//! cargo xtask test --test it unequal_machines -- --ignored`.
 
 use std::cell::Cell;
 use std::path::Path;
@@ -30,7 +31,7 @@ struct Machine {
 
 const MACHINES: [Machine; 3] = [
     Machine {
-        // The C library takes the processor for an older one.
+        // Makes the C library treat the processor as an older one, without AVX2 and FMA.
         environment: &[("GLIBC_TUNABLES", "glibc.cpu.hwcaps=-AVX2,-FMA,-FMA4"), ("TZ", "Asia/Tokyo")],
         limits: &["-s 2048"],
         flags: &["-raft-snap", "64", "-raft-snap-int", "50ms"],
@@ -45,12 +46,13 @@ const MACHINES: [Machine; 3] = [
 
 const CLIENTS: u64 = 3;
 
-/// Tables that have the largest rowid, so that SQLite draws the rowid of each further row.
+/// Tables that already have the largest possible rowid, so that SQLite chooses the rowid of each further row at random.
 const WITH_LARGEST_ROWID: &str =
     "CREATE TABLE drawn(id INTEGER PRIMARY KEY, v); CREATE TABLE drawn_too(v); CREATE TABLE renamed(a);
     INSERT INTO drawn VALUES (9223372036854775807, 0); INSERT INTO drawn_too(rowid) VALUES (9223372036854775807)";
 
-/// Statements that make a process prepare something when it runs them for the first time. The rowids after them must not depend on that.
+/// Statements for which a process does extra preparation the first time it runs them. The random rowids that are drawn
+/// afterwards must not depend on that.
 const FIRST_USES: [&str; 5] = [
     "PRAGMA cache_size=2000",
     "ALTER TABLE renamed RENAME COLUMN a TO b; ALTER TABLE renamed RENAME COLUMN b TO a",
@@ -70,7 +72,8 @@ fn what_an_entry_draws_does_not_depend_on_what_the_process_has_done_before() {
     let mut node = Node::started(&["-raft-snap-int", "1h"]);
     node.execute(WITH_LARGEST_ROWID);
     for first_use in FIRST_USES {
-        // The process runs the statement once before the entry that draws. The next one begins with that entry.
+        // This process runs the statement once before the entry that draws a rowid. The restarted process replays only
+        // that entry, so there the statement runs for the first time.
         node.execute(first_use);
         assert_eq!(node.post("/snapshot", "").status, 200);
         let answer = node.post("/db/execute", json!([first_use, "INSERT INTO drawn(v) VALUES (1)"]).to_string());
@@ -82,7 +85,8 @@ fn what_an_entry_draws_does_not_depend_on_what_the_process_has_done_before() {
     }
 }
 
-/// The content grows with each statement, and with it the time for the next one. So there are many short rounds.
+/// The content grows with each statement, and so does the time that a statement takes. The test therefore runs many
+/// short rounds.
 #[test]
 #[ignore = "takes TEST_SECONDS, or half an hour: `cargo xtask ci unequal-machines` runs it"]
 fn unequal_machines_have_the_same_data_for_long() {
@@ -93,7 +97,8 @@ fn unequal_machines_have_the_same_data_for_long() {
     }
 }
 
-/// Forms a cluster, and moves its nodes to their machines. The second node gets another build, if there is one.
+/// Forms a cluster, and restarts each node with the settings of one of the `MACHINES`. The second node gets
+/// `other_build`, if there is one.
 fn form(other_build: Option<&Path>) -> Cluster {
     let mut cluster = Cluster::form_with(3, &["-fk"]);
     if let Some(program) = other_build {
@@ -196,7 +201,8 @@ fn compare(cluster: &Cluster, seed: u64) {
         is_complete
     });
 
-    // A node that differed has been healed by now. It has kept its old database.
+    // Equal digests aren't enough: a node that differed would have been repaired by now. But it would have kept a copy
+    // of its old database, so check for that.
     for node in &cluster.nodes {
         let [kept, _] = Paths::new(&node.data_dir).different();
         assert!(!kept.exists(), "seed {seed}: a node had other data than the others\n{}", node.log());

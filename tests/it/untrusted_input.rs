@@ -1,5 +1,6 @@
-//! What somebody can do who has no password, an old one, or only the permission to read: from a page of another site, with
-//! names and texts that look like something else, and by looking at what the node shows.
+//! What somebody can do with no password, an old password, or only the permission to read. The tests send requests from
+//! a page of another site, send names and strings that imitate something else, and look for secrets in what the node
+//! shows.
 
 use std::fs;
 use std::process::Command;
@@ -89,7 +90,7 @@ fn an_old_password_keeps_nobody_else_out() {
         for number in 0..50 {
             let (has_ended, query) = (&has_ended, &query);
             scope.spawn(move || {
-                // Half of them have the same password, and half of them guess.
+                // Half of the clients repeat the same old password, and the other half guess a new one each time.
                 for n in 0.. {
                     let password = if number % 2 == 0 { "old".into() } else { format!("{number}-{n}") };
                     assert_ne!(query(&format!("shop:{password}")), 200);
@@ -212,7 +213,7 @@ fn nothing_from_the_database_controls_a_terminal() {
     for nasty in NASTY {
         node.execute(&format!("INSERT INTO nasty VALUES('{nasty}')"));
         node.execute(&format!("CREATE TABLE \"{nasty}\"(\"{nasty}\")"));
-        // The shell takes a line break for the end of a command, so the name is in a statement.
+        // The shell treats a line break as the end of a dot command, so the name is passed in an SQL statement.
         commands.push(format!("SELECT * FROM \"there is no {nasty}\";"));
     }
     for mode in ["column", "table", "box", "markdown", "csv", "json", "jsonl", "line", "insert", "quote"] {

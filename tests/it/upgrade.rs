@@ -1,5 +1,5 @@
-//! The SQLite of a cluster changes while clients write. Here an extension makes the difference, which is a part of what
-//! voters must have in common.
+//! A cluster's SQLite fingerprint changes while clients write. The tests change it by adding an extension, because
+//! extensions are a part of the fingerprint that all voters must share.
 
 use std::sync::{Arc, Mutex};
 use std::thread;
@@ -16,7 +16,7 @@ fn fingerprint(node: &Node) -> String {
     get(node, "/status?key=store.sqlite3.engine").text()
 }
 
-/// A tool that restarts the nodes may look at nothing but `/readyz`.
+/// The test waits only for `/readyz`, because a tool that restarts the nodes may check nothing else.
 #[test]
 fn the_last_old_node_is_not_needed_once_the_others_are_ready() {
     let built = tempfile::tempdir().unwrap();
@@ -50,7 +50,8 @@ fn nodes_are_restarted_one_by_one_with_another_sqlite() {
     let is_running = Arc::new(());
     let runs = Arc::downgrade(&is_running);
     thread::scope(|scope| {
-        // A panic drops this too. Otherwise the scope would wait for the writer for ever.
+        // The writer stops when this is dropped, which also happens on a panic. Otherwise the scope would wait for the
+        // writer for ever.
         let _is_running = is_running;
         scope.spawn(|| {
             for value in 0.. {

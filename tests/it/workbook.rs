@@ -1,4 +1,4 @@
-//! Makes workbooks of Excel.
+//! Builds Excel workbooks for tests.
 
 use std::io::{Cursor, Write};
 

@@ -16,7 +16,7 @@ fn uploader(node: &Node, name: &str) -> i64 {
     vars["uploader"][name].as_i64().unwrap()
 }
 
-/// Returns the time within which 99 of 100 writes are done. Writes go on at least until `goes_on` returns false.
+/// Returns the p99 latency of writes. Writes until `goes_on` returns false, and at least 200 times.
 fn latency(node: &Node, mut goes_on: impl FnMut() -> bool) -> Duration {
     let mut times = Vec::new();
     while goes_on() || times.len() < 200 {
@@ -66,7 +66,8 @@ fn a_gigabyte_is_uploaded_in_little_memory() {
     let idle = latency(&node, || false);
     node.forget_peak_memory();
     let before = node.peak_memory();
-    // The node first checks the whole file. On a busy machine that takes minutes, so each wait is for another part of that work.
+    // The node first checks the whole file. On a busy machine that takes longer than the timeout of a single wait, so
+    // each wait only requires the node to have used two more seconds of CPU time.
     while store.objects.unfinished() == 0 {
         let later = node.processor_time() + Duration::from_secs(2);
         node.wait_until(|node| store.objects.unfinished() > 0 || node.processor_time() > later);
@@ -96,7 +97,8 @@ fn a_gigabyte_of_pages_is_stored_and_read_in_little_memory() {
         assert!(more <= 96, "{what}: {more} MiB");
     };
     let base_index = || node.status("auto_backups.history.base_index").as_u64().unwrap_or(0);
-    // Compressing a gigabyte takes minutes on a busy machine, so each wait is for another part of it.
+    // Compressing a gigabyte takes minutes on a busy machine, so each wait only requires that more bytes have been
+    // stored.
     let wait_for_base = |index: u64| {
         while base_index() < index {
             let stored = stored_bytes(&directory.path().join("store"));
@@ -108,7 +110,7 @@ fn a_gigabyte_of_pages_is_stored_and_read_in_little_memory() {
     wait_for_base(1);
     check("the first base backup");
 
-    // Now only the store has the old pages.
+    // After these updates, only the object store has the pages of the recovery point `at`.
     let at = format!("{}/{}", node.status("auto_backups.history.line").as_str().unwrap(), base_index());
     for part in 0..16 {
         node.execute(&format!("UPDATE t SET a = substr(a, 2) WHERE (rowid - 1) >> 16 = {part}"));

@@ -27,7 +27,8 @@ fn clients_that_stop_reading_backups_leave_room_for_writes() {
         client.read_exact(&mut start).unwrap();
         assert_eq!(&start, b"HTTP/1.1 200 OK", "backup {n}");
         stalled.push(client);
-        // This makes the next backup one of another state, which needs a copy of its own.
+        // After this write and checkpoint, the next backup has a different state, and so needs its own copy of the
+        // database.
         node.execute(&format!("INSERT INTO t VALUES({n})"));
         let checkpoint = node.post("/snapshot", "");
         assert_eq!(checkpoint.status, 200, "{}", checkpoint.text());
@@ -37,7 +38,8 @@ fn clients_that_stop_reading_backups_leave_room_for_writes() {
     let _ballast = disk.fill_up_to(20);
     let (started, mut rows) = (Instant::now(), 85);
     loop {
-        // A copy has more than 70 MB. Until one is removed, the node accepts writes only if it hasn't noticed the full disk.
+        // A copy has more than 70 MB. Until a copy is removed, a write succeeds only if the node hasn't noticed the
+        // full disk yet, so such a success doesn't end the test.
         let is_removed = disk.free() > 60;
         let answer = node.post("/db/execute", r#"["INSERT INTO t VALUES(6)"]"#);
         if answer.is_success() {

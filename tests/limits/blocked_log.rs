@@ -1,4 +1,4 @@
-//! Whoever reads the node's log stands still: a terminal after Ctrl-S, or a program that collects logs and hangs.
+//! The reader of the node's log output stops reading, like a terminal after Ctrl-S or a log collector that hangs.
 
 use std::io::{BufRead, BufReader};
 use std::process::ChildStderr;
@@ -9,7 +9,8 @@ use std::time::Duration;
 use harness::node::Node;
 use serde_json::json;
 
-/// Each statement counts as slow, so it is logged. These are more lines than the pipe and the node's memory for them can hold.
+/// Makes the node log more lines than the pipe and the node's log buffer can hold. With `-log-slow 1ns`, each statement
+/// counts as slow and is logged.
 fn log_much(node: &Node) {
     let statement = format!("SELECT '{}'", "x".repeat(2000));
     for _ in 0..20 {

@@ -1,4 +1,5 @@
-//! More clients than the node may have open files. The log, checkpoints and other nodes must still get theirs.
+//! More clients connect than the node has file descriptors for. The log, checkpoints and connections to other nodes
+//! must still get the descriptors that they need.
 
 use std::io::Write;
 use std::net::TcpStream;
@@ -10,7 +11,8 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 /// A low limit on open files, which the node can't raise.
 const FEW: &[&str] = &["-n 1024"];
 
-/// Starts reads, and never takes their rows. These don't fit into the buffer of a socket.
+/// Starts `count` reads, and never fetches their rows. The rows don't fit into a socket's buffer, so the reads stay
+/// open.
 fn stall(node: &Node, count: usize, path: &str) -> Vec<TcpStream> {
     let body = r#"["SELECT b FROM t"]"#;
     let stall = |_| {
@@ -34,8 +36,8 @@ fn raise_own_limit() {
     assert!(most > 4000, "this test needs 4000 descriptors (`ulimit -Hn`)");
 }
 
-/// Checks that the node writes, is ready and takes snapshots. It may need some time for that: rows that nobody takes
-/// have to be written to the disk first, and the machine may be busy.
+/// Checks that the node accepts writes, is ready and takes snapshots. That may take some time: rows that no client
+/// fetches must first be written to the disk, and the machine may be busy.
 #[track_caller]
 fn check_serves(node: &Node) {
     for _ in 0..20 {
@@ -62,7 +64,8 @@ fn clients_leave_descriptors_to_the_log_and_checkpoints() {
     assert!(node.query("SELECT count(*) FROM u")[0][0].as_u64() >= Some(40));
 }
 
-/// Numbers take 4 bytes in JSON and 11 in a batch, and a leader takes only batches of a limited size.
+/// Each of these numbers takes 4 bytes in JSON but 11 in a batch. The request is therefore small enough for HTTP, but
+/// larger than any batch that a leader accepts.
 #[test]
 fn a_queued_request_that_fits_into_no_batch_is_refused() {
     let node = Node::started(&[]);

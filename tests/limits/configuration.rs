@@ -10,7 +10,7 @@ fn backups(field: &str, directory: &Path) -> Value {
     json!({"type": "file", field: "100ms", "sub": {"dir": directory, "name": "db"}})
 }
 
-/// The node reads them again by itself. Operators send the signal all the same.
+/// The node rereads changed settings by itself, but operators send SIGHUP anyway, and so does this test.
 #[test]
 fn changed_backup_settings_are_used_unless_they_are_wrong() {
     let directory = tempfile::tempdir().unwrap();

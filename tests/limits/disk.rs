@@ -70,12 +70,12 @@ fn a_transaction_that_outgrows_the_disk_ends_and_frees_its_space() {
 fn a_vacuum_without_room_is_refused_by_all_and_ends_nobody() {
     let Some(disk) = SmallDisk::mount(DISK) else { return };
     let mut node = start(&disk);
-    // The node looks up the free space only once a second, so it may expect too much. But a VACUUM needs far more than
-    // that in any case.
+    // The node checks the free space only once a second, so it may overestimate what is left. But a VACUUM needs far
+    // more space in any case.
     node.execute(&insert(20));
     let answer = node.post("/db/execute", r#"["SELECT 1", "VACUUM"]"#);
     assert!(answer.text().contains("database or disk is full"), "{}", answer.text());
-    // By itself, it is done in parts, which need no room.
+    // A VACUUM that is alone in its request is done in parts, which need no extra space.
     let answer = node.post("/db/execute", r#"["VACUUM"]"#);
     assert!(!answer.text().contains("error"), "{}", answer.text());
     node.execute("INSERT INTO t(b) VALUES(1)");
@@ -88,7 +88,7 @@ fn a_vacuum_without_room_is_refused_by_all_and_ends_nobody() {
 fn a_node_whose_disk_others_have_filled_comes_back_by_itself() {
     let Some(disk) = SmallDisk::mount(DISK) else { return };
     let mut node = start(&disk);
-    // An upgrade replaces the file of the program while the node runs.
+    // Replace the program's file while the node runs, as an upgrade does.
     let built = &programs::rqlited();
     let directory = tempfile::tempdir_in(built.parent().unwrap()).unwrap();
     let program = directory.path().join("rqlited");
@@ -101,8 +101,9 @@ fn a_node_whose_disk_others_have_filled_comes_back_by_itself() {
     install();
     let write =
         |node: &Node, sql: &str| try_post(&node.agent(), &node.url("/db/execute"), json!([sql]).to_string().as_bytes());
-    // The node looks up the free space only once a second. So it lets the next entry take more than is left on the full
-    // disk. If it happens to look just then, it refuses the entry, and this tries again.
+    // The node checks the free space only once a second, so right after the disk is filled, it accepts an entry that
+    // needs more space than is left. If the node happens to check at that moment, it refuses the entry, and the test
+    // tries again.
     let surprised = (0..20).find_map(|_| {
         node.wait_until(|node| write(node, "INSERT INTO t(b) VALUES(1)").is_ok_and(|answer| answer.is_success()));
         let rows = count(&node);
@@ -119,7 +120,7 @@ fn a_node_whose_disk_others_have_filled_comes_back_by_itself() {
     let (agent, url) = (node.agent(), node.url("/readyz"));
     let why = "free some space";
     node.wait_until(|_| try_get(&agent, &url).is_ok_and(|answer| answer.text().contains(why)));
-    // Until then the node reads, and says why it doesn't write.
+    // Until space is freed, the node serves reads, and says why it refuses writes.
     for level in ["none", "weak", "strong"] {
         let answer = node.post(&format!("/db/query?level={level}"), r#"["SELECT count(*) FROM t"]"#);
         assert_eq!(answer.json()["results"][0]["values"], json!([[rows]]), "{level}");
@@ -131,14 +132,14 @@ fn a_node_whose_disk_others_have_filled_comes_back_by_itself() {
     assert_eq!(count(&node), rows + 20 * 1024);
 }
 
-/// Each write is small, and each has to leave room for the checkpoint of all of them.
+/// Each write is small, but must leave enough space for a checkpoint of all writes so far.
 #[test]
 fn small_writes_are_refused_before_the_disk_is_full() {
     let Some(disk) = SmallDisk::mount(120) else { return };
     check_refuses_in_time(Node::new(disk.path(), &[]));
 }
 
-/// systemd sets it with `LimitFSIZE`. The free disk space doesn't show it.
+/// systemd sets such a limit with `LimitFSIZE`. The limit doesn't show in the free disk space.
 #[test]
 fn a_limit_on_the_size_of_files_is_like_a_full_disk() {
     let mut node = Node::temporary(&[]);
@@ -147,7 +148,8 @@ fn a_limit_on_the_size_of_files_is_like_a_full_disk() {
     check_refuses_in_time(node);
 }
 
-/// The free disk space doesn't show the quota, so a write fails before the node has refused one.
+/// A quota doesn't show in the free disk space, so the node can't refuse writes in advance: it learns of the quota when
+/// a write fails.
 #[test]
 fn a_node_with_a_quota_goes_on_once_that_is_raised() {
     let Some(disk) = Quota::mount(100) else { return };
@@ -166,7 +168,7 @@ fn a_node_with_a_quota_goes_on_once_that_is_raised() {
     assert!(count(&node) > written);
 }
 
-/// Writes until the node refuses that. It must go on reading, and start again.
+/// Writes until the node refuses a write. The node must then still serve reads, and be able to restart.
 #[track_caller]
 fn check_refuses_in_time(mut node: Node) {
     node.start();

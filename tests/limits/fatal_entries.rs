@@ -1,4 +1,5 @@
-//! Entries that end the process which applies them. They are committed, so each start applies them again.
+//! Entries during which the node's process ends. Such an entry is already committed, so the node applies it again at
+//! each start.
 
 use std::fs;
 use std::thread;
@@ -9,7 +10,8 @@ use harness::node::{Node, try_get, try_post};
 const LONG: &str = "INSERT INTO t WITH RECURSIVE n(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM n WHERE n < 20000000) \
                     SELECT max(n) FROM n";
 
-/// The index of the first entry that is being applied, as the node notes it in a file; 0 if there is none.
+/// Returns the index of the first entry that is being applied, which the node records in the file `applying`. Returns 0
+/// if there is none.
 pub fn applying(node: &Node) -> u64 {
     let note = fs::read(node.data_dir.join("applying")).unwrap_or_default();
     note.get(..8).map_or(0, |first| u64::from_le_bytes(first.try_into().unwrap()))
@@ -61,7 +63,7 @@ fn an_entry_can_be_passed_over_for_good() {
     assert!(node.query("SELECT a FROM t").is_empty());
     node.execute("INSERT INTO t VALUES(1)");
 
-    // The log still has the entry. A start without the flag must pass over it too.
+    // The log still has the entry. A start without the flag must skip it too.
     node.kill();
     node.set_flags(&[]);
     node.start();

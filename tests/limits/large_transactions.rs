@@ -21,7 +21,7 @@ pub(crate) fn run_step_by_step(node: &Node, statements: &[&str]) -> Result<(), S
     Ok(())
 }
 
-/// Rebuilds a table of this many times 64 MB in one transaction, and then changes all of its rows in another one.
+/// Rebuilds a table of `parts` times 64 MB in one transaction, and then changes all of its rows in another transaction.
 fn rebuild(parts: u64) {
     const MEMORY: u64 = 128 << 20;
     const ROWS: u64 = 64_000;
@@ -42,7 +42,7 @@ fn rebuild(parts: u64) {
         "COMMIT",
     ];
     run_step_by_step(&node, &migration).unwrap();
-    // Unlike new pages, those that exist go to the journal too.
+    // The migration wrote mostly new pages. This UPDATE changes existing pages, which are also written to the journal.
     run_step_by_step(&node, &["BEGIN", "UPDATE t SET n = 3", "COMMIT"]).unwrap();
     assert_eq!(node.query("SELECT sum(n), (SELECT count(*) FROM child) FROM t"), [json!([3 * parts * ROWS, 1])]);
     assert!(node.peak_memory() < MEMORY, "{} MiB", node.peak_memory() >> 20);

@@ -1,5 +1,6 @@
-//! Tests of the real binary when something is scarce: open files, memory, stack, threads or disk space. The simulation
-//! has none of these limits. Others are about what operators and supervisors do: signals, kills and mistakes in files.
+//! Tests of the real binary when a resource is scarce: open files, memory, stack, threads or disk space. The simulation
+//! has none of these limits. Other tests here cover what operators and supervisors do: signals, kills, and mistakes in
+//! configuration files.
 //!
 //! Slow tests are ignored by `cargo test` and run by `cargo xtask ci limits`.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]

@@ -7,7 +7,8 @@ use harness::node::Node;
 /// Number of tables.
 const TABLES: usize = 15_000;
 
-/// A build without optimisation takes 115 ms. If the node read the whole schema anew each time, even an optimised one would take 450 ms.
+/// Maximum CPU time for a schema change and a write. A build without optimisation takes 115 ms. If the node reloaded
+/// the whole schema each time, even an optimised build would take 450 ms.
 const MOST: Duration = Duration::from_millis(300);
 
 #[test]

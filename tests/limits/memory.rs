@@ -20,7 +20,7 @@ fn repeated(first: &str, item: &str, last: &str, bytes: usize) -> Vec<u8> {
     body
 }
 
-/// Posts a body to a node with little memory. The node must answer, go on, and be able to start again with the same
+/// Posts a body to a node with little memory. The node must answer, keep running, and be able to restart with the same
 /// limit.
 #[track_caller]
 fn check(path: &str, body: &[u8], is_answer: impl Fn(u16, &str) -> bool) {
@@ -40,8 +40,8 @@ fn check(path: &str, body: &[u8], is_answer: impl Fn(u16, &str) -> bool) {
     assert_eq!(node.query("SELECT count(*) FROM t WHERE a = 2")[0][0], 1);
 }
 
-/// An entry is committed before it runs. If this one needed too much memory, it would end every node, and again at each
-/// start.
+/// An entry is committed before it runs. If this entry needed too much memory, it would crash every node, and again at
+/// each start.
 #[test]
 fn a_statement_that_makes_large_values() {
     let body = br#"["INSERT INTO t SELECT hex(zeroblob(400000000))"]"#;
@@ -50,7 +50,8 @@ fn a_statement_that_makes_large_values() {
     check("/db/execute", body, |status, text| status == 200 && text.contains("rows_affected"));
 }
 
-/// SQLite takes a hundred times the size of such a statement to prepare it. The leader has that much, but a follower doesn't.
+/// To prepare a statement with a long list, SQLite needs a hundred times the statement's size in memory. The leader has
+/// that much, but the follower doesn't.
 #[test]
 fn a_long_list_stays_out_of_the_log() {
     let mut cluster = Cluster::form(1);
@@ -66,7 +67,7 @@ fn a_long_list_stays_out_of_the_log() {
     assert!(refused.contains("needs more than 84 MiB"), "{refused}");
 }
 
-/// `ulimit -v` also counts addresses that are only reserved.
+/// `ulimit -v` also counts address space that is reserved but not used.
 #[test]
 fn a_large_request_under_a_limit_on_addresses() {
     let mut node = Node::temporary(&[]);
@@ -77,14 +78,15 @@ fn a_large_request_under_a_limit_on_addresses() {
     assert_eq!(node.post("/db/execute?transaction", repeated("[", &statement, "]", 52 << 20)).status, 200);
 }
 
-/// `randomblob()` is our own function, so the limit has to hold for its memory too.
+/// We replace `randomblob()` with our own function, whose allocations must count against the limit too.
 #[test]
 fn a_random_value_beyond_the_limit() {
     let body = br#"["INSERT INTO t VALUES(max(randomblob(400000000), randomblob(1000000000)))"]"#;
     check("/db/execute", body, |status, text| status == 200 && text.contains("needs more than 431 MiB"));
 }
 
-/// All nodes must refuse such a statement, also those that have enough memory for it.
+/// All nodes must refuse a statement that is too large for one voter, including the nodes that have enough memory for
+/// it.
 #[test]
 fn the_voter_with_the_least_memory_decides() {
     let directory = tempfile::tempdir().unwrap();
@@ -92,7 +94,8 @@ fn the_voter_with_the_least_memory_decides() {
     let cluster = Cluster::form_in(directory, 3, |node| node.set_limits(limits.next().unwrap()));
     let nodes = &cluster.nodes;
     nodes[0].execute("CREATE TABLE t(a)");
-    // The leader first has to hear from all. Any node can apply this statement.
+    // Wait until the leader has learned the memory of all voters. This probe is harmless, because every node has enough
+    // memory to apply it.
     let want = "needs more than 174 MiB";
     let probe = br#"["INSERT INTO t SELECT 1 WHERE length(randomblob(200000000)) = 0"]"#;
     nodes[0].wait_until(|node| node.post("/db/execute", probe).text().contains(want));
@@ -120,16 +123,18 @@ fn reads_that_build_large_values_share_the_memory() {
     });
     assert!(statuses.iter().all(|status| [200, 503].contains(status)), "{statuses:?}");
 
-    // `ulimit -d` counts what allocators keep, and the stacks of threads until these have ended. The C library keeps up to 40 MiB of those.
+    // Wait until the memory is released. `ulimit -d` also counts what the allocators keep, and the stacks of threads
+    // until the threads have ended. The C library caches up to 40 MiB of such stacks.
     node.wait_until(|node| node.memory("VmData:") < idle + (64 << 20));
-    // So a read that is alone gets what it needs.
+    // Once the memory is free, a single read gets what it needs.
     assert!(node.post("/db/query", read).text().len() > 60_000_000);
     let larger = node.post("/db/query", r#"["SELECT hex(randomblob(200000000))"]"#);
     assert!(larger.text().contains("out of memory"), "{}", larger.status);
     node.execute("CREATE TABLE t(a)");
 }
 
-/// The value itself, and its base64, which is a third longer. This one is a little too long for a buffer that has grown by doubling.
+/// The node needs memory for the value itself and for its base64, which is a third longer. This blob's base64 is just
+/// too long for a buffer that grows by doubling, which is the worst case for such a buffer.
 #[test]
 fn a_large_blob_takes_little_more_than_it_has_to() {
     let node = Node::started(&[]);

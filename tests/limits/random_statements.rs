@@ -1,5 +1,5 @@
-//! Sends random statements to a node with little memory, and others read beside them. Whatever they do, the node must go on, and have
-//! the same content after a kill.
+//! Sends random statements to a node with little memory, while other clients read. Whatever the statements do, the node
+//! must keep running, and must have the same content after a kill.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -10,7 +10,7 @@ use serde_json::json;
 /// Number of statements between two kills.
 const LIFE: usize = 5_000;
 
-/// What a run is about.
+/// The parameters of a run.
 struct Run {
     count: usize,
     /// Number of clients that read beside the writes.
@@ -27,7 +27,7 @@ fn two_thousand_random_statements_end_no_node() {
 #[test]
 #[ignore = "slow: `cargo xtask ci limits` runs it"]
 fn a_hundred_thousand_random_statements_end_no_node() {
-    // There is a new seed each day, to find more. A failure prints it.
+    // The seed changes each day, so that repeated runs cover more cases. A failure prints the seed.
     let seed = std::env::var("SEED").ok().and_then(|seed| seed.parse().ok());
     let today = || std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() / 86_400;
     // 512 MiB.
@@ -63,7 +63,7 @@ fn run(seed: u64, &Run { count, readers, memory }: &Run) {
     }
 }
 
-/// Ends the readers, also if a test fails.
+/// Stops the readers when it is dropped, even if the test panics.
 struct End<'a>(&'a AtomicBool);
 
 impl Drop for End<'_> {
@@ -83,7 +83,7 @@ fn write(node: &Node, random: &mut Random) -> Result<usize, String> {
     answered.map(|_| statements.len()).map_err(|error| format!("{error}\n{path}{options} {body}"))
 }
 
-/// Reads until `is_over`. Each request gets an answer, even if it is too busy.
+/// Reads until `is_over`. Each request must get an answer, even if that only says that the node is too busy.
 fn read(node: &Node, mut random: Random, is_over: &AtomicBool) {
     let (agent, url) = (node.agent(), node.url("/db/query?level=none&db_timeout=100ms"));
     while !is_over.load(Ordering::Relaxed) {
@@ -104,7 +104,7 @@ fn dump(node: &Node) -> Vec<u8> {
 /// A random generator: xorshift.
 struct Random(u64);
 
-/// Functions with the number of their arguments. Some calls get another number.
+/// SQL functions, each with its number of arguments. Some generated calls deliberately get a different number.
 const FUNCTIONS: &[(&str, u64)] = &[
     ("abs", 1),
     ("char", 3),

@@ -1,6 +1,7 @@
 //! Every route stays within the memory limit, at its largest allowed input and just above it.
 //!
-//! Each route has a row in [`inputs`], which says how its requests become large. A new route fails the first test until it has one.
+//! Each route has a row in [`inputs`], which says how its requests can become large. The test
+//! `each_route_has_its_largest_inputs` fails for a new route until it has such a row.
 
 use std::io::{self, BufRead, BufReader, Write};
 use std::thread;
@@ -28,10 +29,11 @@ const RETURNING: &str = "UPDATE filler SET b = b WHERE rowid <= 30000 RETURNING 
 enum Input {
     /// A GET, with these parameters and with the longest URL. The database is larger than the memory.
     Get(&'static str),
-    /// A body that the node holds in memory: its beginning, an item that is repeated, and its end. The test looks for the size from which
-    /// it is refused.
+    /// A body that the node holds in memory, given as its beginning, an item that is repeated, and its end. The test
+    /// searches for the size at which the node begins to refuse it.
     Held(&'static str, &'static str, &'static str),
-    /// A request with these parameters and this body, which is or causes more than the node may hold.
+    /// A POST with these parameters and this body. Either the body itself, or the data that it makes the node process,
+    /// is larger than the memory.
     Post(&'static str, fn(&Node) -> Vec<u8>),
 }
 
@@ -135,7 +137,7 @@ fn with_long_cell(bytes: usize) -> Vec<u8> {
 fn send(node: &Node, method: &str, target: &str, body: &[u8]) -> u16 {
     let connection = node.connect();
     connection.set_read_timeout(None).unwrap();
-    // Only `/leader` needs this, and a load would take it for the type of its file.
+    // Only `/leader` needs this header. A load would interpret it as the type of the uploaded file.
     let kind = if target.starts_with("/leader") { "Content-Type: application/json\r\n" } else { "" };
     let head = format!(
         "{method} {target} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{kind}Content-Length: {}\r\n\r\n",

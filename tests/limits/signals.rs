@@ -34,7 +34,8 @@ fn most_signals_end_nothing() {
     node.stop();
 }
 
-/// A statement can't be interrupted once it is in the log. So the node doesn't wait for it, and applies it again at its next start.
+/// A statement can't be interrupted once it is in the log. The node therefore stops without waiting for it, and applies
+/// it again at the next start.
 #[test]
 #[ignore = "slow: `cargo xtask ci limits` runs it"]
 fn a_stop_takes_a_minute_at_most() {
@@ -51,7 +52,7 @@ fn a_stop_takes_a_minute_at_most() {
     client.join().unwrap();
 }
 
-/// Opening a named pipe blocks until somebody writes to it, as opening a file does on a disk that hangs.
+/// The named pipe imitates a disk that hangs: opening it blocks until somebody writes to it.
 #[test]
 #[ignore = "slow: `cargo xtask ci limits` runs it"]
 fn a_node_that_hangs_ends_within_a_minute_of_the_signal() {

@@ -1,5 +1,5 @@
-//! Statements that take SQLite's recursion to each of its limits, on the writer and on readers. Each must have an
-//! answer, and the node must go on, also after a restart that runs them again.
+//! Statements that drive SQLite's recursion to each of its limits, on the writer and on readers. Each statement must
+//! get an answer without a stack overflow, also when a restart runs it again.
 
 use harness::node::Node;
 use serde_json::{Value, json};
@@ -83,7 +83,7 @@ fn selects_at_every_limit_have_an_answer() {
 fn writes_that_set_off_a_thousand_others_have_an_answer() {
     let mut node = Node::started(&[]);
     node.execute("PRAGMA foreign_keys=1");
-    // From the first table on, the chain has ten levels more than SQLite follows.
+    // Counted from the first table, the chain is ten levels deeper than SQLite's limit.
     let last = CHAIN + 20;
     set_up(&node, (0..=last).map(|n| format!("CREATE TABLE t{n}(x)")).collect());
     let trigger =

@@ -13,7 +13,8 @@ fn written(node: &Node) -> Option<SystemTime> {
     databases.filter_map(|file| file.metadata().ok()?.modified().ok()).max()
 }
 
-/// An interrupted checkpoint makes the next start check the database. A full-text index that lacks rows is no damage.
+/// An interrupted checkpoint makes the next start check the database. That check must not treat a full-text index that
+/// lacks rows as corruption.
 #[test]
 fn a_full_text_index_without_all_rows_survives_kills_during_checkpoints() {
     let mut node = Node::started(&[]);

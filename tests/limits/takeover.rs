@@ -9,7 +9,7 @@ use harness::node::Node;
 const ROWS: u64 = 1_000_000;
 const MEMORY_MAX: u64 = 96 << 20;
 
-/// Also prints how long that takes, and how long a durable copy of the file takes.
+/// Also prints how long the takeover takes and, for comparison, how long a durable copy of the file takes.
 #[test]
 #[ignore = "slow: `cargo xtask ci limits` runs it"]
 fn a_gigabyte_is_taken_over_in_constant_memory() {

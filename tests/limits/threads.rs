@@ -1,4 +1,4 @@
-//! The system gives the node no more threads: requests wait, and the node goes on.
+//! The system refuses to give the node more threads. Requests then wait, and the node keeps running.
 
 use std::thread;
 
@@ -7,7 +7,7 @@ use serde_json::json;
 
 const READS: usize = 200;
 
-/// Each of these reads would get a thread of its own, but the process may not have the memory for so many stacks.
+/// Each of these reads would get its own thread, but the memory limit doesn't allow that many stacks.
 #[test]
 fn reads_without_threads_wait_for_those_that_there_are() {
     let mut node = Node::temporary(&["-db-max-ro-conns", "1000"]);
@@ -25,7 +25,7 @@ fn reads_without_threads_wait_for_those_that_there_are() {
         // Writes and the log have threads of their own.
         node.execute("INSERT INTO t VALUES (1)");
     });
-    // The memory of the reads that have ended isn't free at once.
+    // Retry, because the memory of the finished reads isn't released at once.
     node.wait_until(|node| {
         let answer = node.post("/db/query?level=strong", json!(["SELECT count(*) FROM t"]).to_string());
         answer.is_success() && answer.json()["results"][0]["values"] == json!([[1]])

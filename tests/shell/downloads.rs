@@ -1,4 +1,5 @@
-//! Answers that HTTP calls complete, but that aren't what was asked for: a proxy has hidden a broken connection, or sends its own page.
+//! Responses that are complete as far as HTTP can tell, but aren't what the shell asked for: a proxy has hidden a
+//! broken connection, or has sent its own page.
 
 use std::fs;
 

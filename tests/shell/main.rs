@@ -1,4 +1,5 @@
-//! Runs the shell as a process, with `rqlited`, and with prepared answers where `rqlited` can't give them.
+//! Runs the shell as a process. Most tests connect it to `rqlited`; a stub server gives the answers that `rqlited`
+//! can't be made to give.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod downloads;
@@ -111,7 +112,7 @@ fn a_session_that_succeeds_exits_with_0() {
     assert_eq!((ran.code, ran.stdout.as_str()), (0, "1 row affected\n"));
 }
 
-/// What people paste and pipe, with what they expect.
+/// Scripts of the kind that people paste or pipe into the shell, with their expected output.
 #[test]
 fn scripts() {
     let node = Node::start();

@@ -42,7 +42,7 @@ fn values_are_shown_as_they_are_stored() {
     "#);
 }
 
-/// Older nodes, and rqlite, ignore the parameter `stored`.
+/// Older nodes, and rqlite, ignore the parameter `stored` and send converted values. The shell then warns about that.
 #[test]
 fn converted_values_are_named() {
     let stub = Stub::start(|_| {

@@ -31,14 +31,14 @@ pub fn shell(directory: &Path, arguments: &[&str]) -> Command {
 }
 
 /// Pipes `lines` into a shell that is connected to `address`. Each line is a command or a whole statement, and an error
-/// doesn't end the shell. What it prints is in `stdout`, errors too. The port is hidden there.
+/// doesn't end the shell. All output, including errors, is returned in `stdout`, with the port replaced by `PORT`.
 pub fn run(directory: &Path, address: SocketAddr, arguments: &[&str], lines: &str) -> Ran {
     let port = address.port().to_string();
     let arguments = [&["-p", &port, "--keep-going"], arguments].concat();
     let (mut printed, writer) = std::io::pipe().unwrap();
     let mut command = shell(directory, &arguments);
     let mut child = command.stdout(writer.try_clone().unwrap()).stderr(writer).spawn().unwrap();
-    // The pipe ends when nobody can write to it any more.
+    // `command` holds the pipe's writing end, and the read below ends only when all writers are closed.
     drop(command);
     let mut stdin = child.stdin.take().unwrap();
     let ended = |line: &str| if line.starts_with('.') { format!("{line}\n") } else { format!("{line};\n") };

@@ -20,7 +20,7 @@ pub struct Reply {
     pub body: Vec<u8>,
     /// Number of bytes that the Content-Length announces, but that are never sent.
     pub missing: usize,
-    /// The connection stays open until this gets a message, or until its sender is dropped.
+    /// After the reply, the connection stays open until this receiver gets a message, or until its sender is dropped.
     pub hold: Option<Receiver<()>>,
 }
 
@@ -42,7 +42,7 @@ impl Stub {
         let (seen, mut answer) = (requests.clone(), answer);
         std::thread::spawn(move || {
             for stream in listener.incoming() {
-                // An error is no problem: in some tests the client goes away.
+                // Errors are ignored, because in some tests the client disconnects.
                 let _ = serve(&mut stream.unwrap(), &seen, &mut answer);
             }
         });

@@ -53,7 +53,8 @@ impl Terminal {
     #[track_caller]
     fn runs(&mut self, lines: &str) {
         self.session.send_line(lines).unwrap();
-        // The prompt of these lines is printed again while they are typed, but not after the line break that ends them.
+        // The editor redraws the current prompt while the lines are typed. Wait for the line break that ends them
+        // first, so that a redrawn prompt isn't mistaken for the next one.
         self.shows("\r\n");
         self.shows_prompt();
     }
@@ -71,7 +72,8 @@ impl Terminal {
         self.shows(&prompt);
     }
 
-    /// rexpect returns each byte as a character.
+    /// Appends `text` to the output. rexpect returns each byte as a separate character, so the characters are converted
+    /// back to bytes.
     fn keep(&mut self, text: &str) {
         self.output.extend(text.chars().map(|byte| byte as u8));
     }
@@ -120,7 +122,8 @@ fn a_session_at_a_terminal() {
     assert!(!history.contains("unfinished"), "{history}");
 }
 
-/// As in sqlite3, a transaction goes on after an error. If it can't, nothing that was meant for it runs by itself.
+/// As in sqlite3, a transaction continues after an error. If the error has rolled it back, later statements that were
+/// meant for the transaction must not run outside of it.
 #[test]
 fn errors_in_a_transaction() {
     let node = Node::start();
@@ -202,7 +205,7 @@ fn a_wide_table_is_shown_as_records() {
     let node = Node::start();
     let directory = tempfile::tempdir().unwrap();
     let mut terminal = Terminal::start(directory.path(), node.address, (24, 80), &[]);
-    // What follows on the next line has a prompt of its own.
+    // The continuation line of a statement has a different prompt.
     terminal.types("SELECT 40 +", "...> ");
     terminal.types("2 AS sum;", " 42 ");
     let columns: Vec<String> = (1..=9).map(|n| format!("{n} * 1111111 AS column{n}")).collect();
@@ -228,7 +231,7 @@ fn ctrl_c_ends_a_statement() {
     was_asked.recv().unwrap();
     terminal.presses('c');
     terminal.shows("interrupted");
-    // The stub answers one request after the other.
+    // The stub answers one request at a time, so the held reply must end before the next statement.
     drop(release);
     for (answer, want) in [("n", "nothing was changed"), ("y", "7 rows affected")] {
         terminal.types("DELETE FROM t;", "This has no WHERE, so it deletes all rows of t. Continue? [y/N]");
@@ -259,7 +262,7 @@ fn every_mode() {
     insta::assert_snapshot!("every_mode_in_a_pipe", ran.stdout);
 }
 
-/// The picture in the guide is what the shell shows now. `INSTA_UPDATE=always` draws it again.
+/// The picture in the guide must match what the shell shows. `INSTA_UPDATE=always` redraws the picture.
 #[test]
 fn the_picture_in_the_guide() {
     let node = Node::start();

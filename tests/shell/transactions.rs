@@ -9,7 +9,7 @@ use std::process::{Child, ChildStdin, ChildStdout};
 use crate::process::{Node, Ran, run_exact, shell};
 use crate::stub::{Reply, Stub};
 
-/// Runs a script with `arguments`, and results without names and frames.
+/// Runs a script with `arguments`. Results are printed without column names and table borders.
 fn run(address: SocketAddr, directory: &Path, arguments: &[&str], script: &str) -> Ran {
     run_exact(directory, address, arguments, &format!(".mode list\n.headers off\n{script}"))
 }
@@ -67,7 +67,8 @@ fn a_script_sees_what_it_has_written() {
         ROLLBACK TO b; SELECT count(*) FROM crew; ROLLBACK TO a; RELEASE a; SELECT count(*) FROM crew;";
     assert!(run(&[], script).ends_with("\n1\n0 row affected\n0\n0 row affected\n1\ncode 0"), "{}", run(&[], script));
 
-    // After an error, nothing of a transaction happens, whether its statements were sent before COMMIT or not.
+    // After an error, nothing of the transaction is written, whether the shell has already sent its statements (because
+    // of a read) or has buffered them until COMMIT.
     for read in ["", "SELECT 'read';\n"] {
         let script = format!(
             "BEGIN;\nINSERT INTO crew VALUES(2, 'Bo');\nINSERT INTO crew VALUES(1, 'Cy');\n{read}\
@@ -98,7 +99,7 @@ fn a_script_sees_what_it_has_written() {
     assert_eq!(run(&[], "SELECT count(*) FROM crew;"), "3\ncode 0");
 }
 
-/// Within a transaction, results arrive through Hrana. They look the same.
+/// Within a transaction, results arrive through Hrana. They must be printed exactly like other results.
 #[test]
 fn results_look_the_same_in_a_transaction() {
     let node = Node::start();
@@ -134,7 +135,7 @@ fn a_conflict_is_reported_and_nothing_is_written() {
         driver.ask("UPDATE account SET balance = 0 WHERE id = 1; SELECT sum(balance) FROM account;"),
         "1 row affected"
     );
-    // Nobody else sees the change, or waits for its end.
+    // Other clients neither see the uncommitted change nor wait for the transaction to end.
     assert_eq!(
         run("SELECT sum(balance) FROM account; UPDATE account SET balance = 50 WHERE id = 1;"),
         "100\n1 row affected\n"
@@ -195,8 +196,10 @@ fn a_node_without_interactive_transactions() {
     let requests = stub.requests();
     let targets: Vec<&str> = requests.lines().map(|line| line.split([' ', '?']).nth(1).unwrap()).collect();
     let transaction = ["/v3/cursor", "/db/request", "/db/query", "/db/request", "/db/execute"];
-    // A script that reads nothing doesn't ask what the node can do.
-    // rqlite's /db/request would commit the rest of a transaction in which a statement doesn't compile.
+    // The second transaction reads nothing, so the shell doesn't probe `/v3/cursor` for it.
+    //
+    // Transactions are sent to `/db/execute`, because rqlite's `/db/request` would commit the rest of a transaction in
+    // which a statement doesn't compile.
     assert_eq!(targets, [&transaction[..], &["/db/execute", "/v3/cursor"]].concat());
     assert!(requests.lines().all(|line| line.contains("AUTH=Basic YTpi")), "{requests}");
 }
@@ -211,7 +214,8 @@ fn a_large_transaction_with_a_read() {
     assert_eq!((ran.stdout.as_str(), ran.stderr.as_str()), ("0 row affected\n10 rows affected\n10\n10\n", ""));
 }
 
-/// Other streams enforce foreign keys by default. Here the `SELECT` alone would then decide what the `DELETE` does.
+/// Hrana streams enforce foreign keys by default, but the shell's stream must follow the cluster's setting. Otherwise
+/// adding a `SELECT`, which moves the transaction to a stream, would change what the `DELETE` does.
 #[test]
 fn a_transaction_on_the_node_treats_foreign_keys_like_other_statements() {
     let node = Node::start();
@@ -236,7 +240,8 @@ fn a_script_can_switch_auto_vacuum_on() {
     assert_eq!(ran.stdout.lines().last(), Some("2"));
 }
 
-/// If the answer to a COMMIT is lost, the same request is sent once more, which the node answers as before.
+/// If the answer to a COMMIT is lost, the shell sends the same request once more. The node then repeats its earlier
+/// answer.
 #[test]
 fn a_commit_without_an_answer() {
     for (answers, want) in [(1, ""), (2, "ERR! line 5: transfer incomplete: end of file before message length reached")]

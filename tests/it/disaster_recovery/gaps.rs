@@ -6,7 +6,8 @@ use serde_json::json;
 
 use super::{BUCKET, Site, insert, rows};
 
-/// Returns the first and the last recovery point of each stretch that `-history` offers, by entry and by time.
+/// Returns the first and the last recovery point of each gapless range that `-history` lists, each both by entry and by
+/// time.
 fn offered(site: &Site) -> Vec<String> {
     let (is_ok, said) = site.run("-history", json!({}), &[]);
     assert!(is_ok, "{said}");
@@ -22,7 +23,7 @@ fn last_rows(site: &Site) -> Vec<i64> {
     offered(site).iter().map(|at| *site.restore(at, json!({})).unwrap().last().unwrap()).collect()
 }
 
-/// Returns the key of the segment that has the last write but `back`.
+/// Returns the key of the log segment that is `back` places before the newest one. Each write has its own segment.
 fn segment(site: &Site, back: usize) -> String {
     site.keys("/log/").into_iter().nth_back(back).unwrap()
 }
@@ -36,7 +37,7 @@ fn a_gap_is_reported_and_healed() {
     };
     let site = Site::new();
     let mut node = site.production(&[2, 3, 4, 5, 6, 7]);
-    // The next leader knows nothing but what the store has.
+    // After the restart, the leader knows only what is in the object store.
     node.kill();
     let first = segment(&site, 3);
     removed(&site, &first);

@@ -1,4 +1,5 @@
-//! A recovery takes the newest state or refuses, whatever the store's listings, rights and metadata are like.
+//! A recovery either restores the newest state or refuses, whatever is wrong with the object store's listings,
+//! permissions and metadata.
 
 use std::fs;
 use std::process::Command;
@@ -15,14 +16,14 @@ use crate::archive::wait_for_archive;
 use crate::auto_backups::wait_until_backed_up;
 
 impl Site {
-    /// Returns what the manifest calls the line that the cluster `id` has written last.
+    /// Returns the `standing` that the manifest gives to the last timeline of the cluster `id`.
     pub(super) fn standing(&self, id: &str) -> Value {
         let manifest = self.store.objects.get(BUCKET, "db.gz.owner/manifest.json").unwrap();
         let manifest: Value = serde_json::from_slice(&manifest.body).unwrap();
         manifest["lines"].as_array().unwrap().iter().rfind(|line| line["cluster"] == id).unwrap()["standing"].clone()
     }
 
-    /// Copies these objects to another store, without their metadata.
+    /// Copies these objects to another object store, without their metadata.
     fn copy_to(&self, other: &S3, keys: &[String]) {
         for key in keys {
             other.objects.put(BUCKET, key, self.store.objects.get(BUCKET, key).unwrap().body, Default::default());
@@ -67,7 +68,8 @@ fn a_copy_that_is_made_while_the_cluster_writes_restores() {
         node.start();
         node.execute("CREATE TABLE t AS SELECT 1 AS a");
         assert_eq!(node.post("/auto-backup?full", "").status, 200);
-        // The objects are listed first. The manifest and the full backup have changed by the time they are copied.
+        // A copy tool lists the objects first. By the time it copies them, the manifest and the full backup have
+        // changed.
         let listed = site.keys("");
         insert(&node, &[2, 3]);
         wait_until_backed_up(&node);
@@ -121,7 +123,7 @@ fn one_file_serves_the_first_start_and_a_recovery_but_not_an_outage() {
         node.start();
         node.execute("CREATE TABLE IF NOT EXISTS t(a)");
         assert_eq!(rows(&node), Vec::from_iter(1..row));
-        // The stop waits for the archive, although the timeline may not have begun.
+        // A graceful stop waits until this write is archived, even if the timeline hasn't begun yet.
         node.execute(&format!("INSERT INTO t VALUES({row})"));
         node.stop();
     }
@@ -160,7 +162,8 @@ fn a_script_rebuilds_a_base_backup_from_the_documented_format() {
     let store = directory.path().join("store");
     let settings = json!({"type": "file", "history": {"every": "50ms", "base_every": "1ms"}, "if_exists": true, "sub": {"dir": store, "name": NAME}});
     let settings = write_config(directory.path(), "backup.json", &settings);
-    // The second life shares the pages of the first. There are enough of them for a tree with two levels.
+    // The second cluster's base backup shares pages with the first cluster's. There are enough pages for a tree with
+    // two levels.
     let filler = "CREATE TABLE IF NOT EXISTS filler AS WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 3000) \
                   SELECT iif(i < 1000, randomblob(900), zeroblob(900)) FROM n";
     for life in 1..=2 {
@@ -247,7 +250,8 @@ fn a_cluster_that_was_shut_down_is_not_taken_if_another_has_gone_on() {
     let new = site.start(&["-auto-restore", "-auto-backup"]);
     wait_for_archive(&new);
     eventually("the old cluster has shown that it runs", || site.standing(&cluster_id(&old)) == "current");
-    // A cluster that goes on after another was copied from it looks like production beside a test copy.
+    // If a cluster keeps writing after another cluster was restored from it, the two look like production and a test
+    // copy.
     insert(&old, &[3]);
     old.stop();
     insert(&new, &[4]);

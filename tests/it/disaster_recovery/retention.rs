@@ -1,4 +1,5 @@
-//! What stays in the store, and what health says about it: cold pages, refused removals, keys that change, and old timelines.
+//! Which objects stay in the object store, and which health problems are reported. The cases are pages in cold storage,
+//! refused removals, a change of encryption keys, and old timelines.
 
 use std::fs;
 
@@ -51,7 +52,7 @@ fn a_removal_that_fails_is_a_problem_of_its_own_until_it_works() {
     eventually("it ends without a write", || !has_problem(&node, "cleanup_fails") && site.keys("/base/").len() == 2);
 }
 
-/// Plays the steps in `docs/guide/automatic-backups.md`.
+/// Follows the steps in `docs/guide/automatic-backups.md`.
 #[test]
 fn after_a_change_of_keys_the_new_one_is_enough() {
     let site = Site::new();
@@ -99,7 +100,7 @@ fn timelines_of_earlier_releases_go_only_by_prune() {
     wait_for_archive(&first);
     let id = cluster_id(&first);
     first.kill();
-    // Earlier releases have left no manifest.
+    // Remove the manifest, because earlier releases didn't write one.
     site.keys(".owner/").iter().for_each(|key| site.store.objects.remove(BUCKET, key));
     let short = || -> Value { json!({"history": {"every": "50ms", "base_every": "1ms", "keep": "1ms"}}) };
     let mut successor = site.node(&["-auto-restore", "-auto-backup"], short());

@@ -1,4 +1,5 @@
-//! The network between a proxy and a node. It passes bytes on unchanged, but a test can hold up long responses, or lose one.
+//! The network between a proxy and a node. It forwards bytes unchanged, but a test can stall long responses, or drop a
+//! response.
 
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -47,7 +48,7 @@ impl Relay {
         relay
     }
 
-    /// Makes long responses wait in their middle, until [`Relay::resume`].
+    /// Makes long responses stall midway, until [`Relay::resume`].
     pub fn stall(&self) {
         self.state.is_stalling.store(true, SeqCst);
     }
@@ -61,7 +62,7 @@ impl Relay {
         self.state.is_stalling.store(false, SeqCst);
     }
 
-    /// Closes the connection on which the node answers the next write, instead of passing the answer on.
+    /// Drops the node's answer to the next write, and closes that connection.
     pub fn lose_next_write_answer(&self) {
         self.state.loses_answer.store(true, SeqCst);
     }

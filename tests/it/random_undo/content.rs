@@ -1,4 +1,4 @@
-//! What a database has, as stock SQLite prints it.
+//! Reads the content of a database with stock SQLite.
 
 use std::path::Path;
 
@@ -6,7 +6,8 @@ use generator::lines::Lines;
 
 use crate::system_sqlite::{self, exactly};
 
-/// Writes a query for each table, whatever a migration has made of the schema, and runs these.
+/// A script that generates a query for each table, and then runs these queries. It works whatever a migration has done
+/// to the schema.
 const SCRIPT: &str = r#"
 CREATE TEMP VIEW listed AS SELECT l.*, sql, printf('"%w"', l.name) AS quoted, l.type = 'virtual' AND sql LIKE '% USING fts%' AS is_search,
     l.type = 'virtual' AND (sql LIKE '%content=%' OR sql LIKE '%content =%') AS is_index,
@@ -38,7 +39,8 @@ pub fn read(file: &Path, writes: &str) -> Lines {
     let script = SCRIPT
         .replace("QUERIES", &queries.display().to_string())
         .replace("EXACTLY", &generator::literal(&exactly("#")));
-    // Writes fail by constraints, and checks because a migration has left a table out. Then their lines are missing.
+    // Errors are expected. A write may violate a constraint, and a check may fail because a migration has dropped a
+    // table, in which case the check's lines are missing.
     let (lines, _) = system_sqlite::try_run(file, format!("PRAGMA synchronous=OFF;\n{writes}{script}"));
     let lines: Lines = lines.lines().map(|line| (line.to_string(), 1)).collect();
     assert!(lines.only(&["pragma"]).size() == 1, "{}: {lines:?}", file.display());

@@ -1,5 +1,6 @@
-//! Accidents in a shop are undone while its customers go on writing, before the undo and during it. Stock SQLite is the judge: it runs the
-//! same writes without the accident. An undo is *exact* if the database is then the same, and one that says `complete` has to be.
+//! Accidents in a shop are undone while its customers keep writing, both before and during the undo. Stock SQLite
+//! computes the expected result: it runs the same writes without the accident. An undo is *exact* if the database then
+//! equals that result. An undo that reports `complete` must be exact.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -63,7 +64,8 @@ fn accidents_are_undone_while_others_write() {
         println!("{kind:?}: {} of {} accidents were undone exactly", exact(outcomes), outcomes.len());
     }
     let of_rows = Vec::from_iter(outcomes.range(..Kind::Migration).flat_map(|(_, outcomes)| outcomes).copied());
-    // Which writes come before the undo depends on the machine, so a short run gets some room below nine in ten.
+    // Nine in ten undos should be exact. Which writes come before the undo depends on the machine's timing, so a short
+    // run needs only seven in ten.
     assert!(exact(&of_rows) * 10 >= of_rows.len() * if of_rows.len() < 100 { 7 } else { 9 });
 }
 
@@ -84,7 +86,8 @@ fn is_undone_exactly(node: &Node, seed: u64, accident: &str) -> bool {
             for number in (ROWS + 1..).take_while(|_| !is_over.load(Ordering::Relaxed)).take(2000) {
                 let sql = customer(&mut random, number);
                 let result = node.post("/db/execute", json!([sql]).to_string()).json()["results"][0].take();
-                // A customer whose row was missing has been told so, and has written nothing.
+                // Record only the writes that had an effect. A customer whose row was missing has been told so, and has
+                // written nothing.
                 if result["error"].is_null() && result["rows_affected"].as_u64() > Some(0) {
                     writes += &format!("{sql};\n");
                 }
@@ -150,8 +153,8 @@ fn shop(random: &mut Random) -> String {
     format!("PRAGMA synchronous=OFF;\n{}", tables.map(create).concat())
 }
 
-/// Returns a write of a customer, or sometimes of the staff. It doesn't compute with a value that an accident has changed, because no undo
-/// could know of that. `number` is new each time.
+/// Returns a write of a customer, or sometimes of the staff. The write never derives a value from one that an accident
+/// has changed, because no undo could detect that. `number` is different in each call.
 fn customer(random: &mut Random, number: usize) -> String {
     let [row, other] = [(); 2].map(|()| 1 + random.below(ROWS));
     match random.below(100) {

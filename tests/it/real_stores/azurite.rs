@@ -1,4 +1,4 @@
-//! Azure Blob Storage, as Microsoft's emulator Azurite plays it.
+//! Azure Blob Storage, tested with Microsoft's emulator Azurite.
 
 use std::process::Command;
 
@@ -44,7 +44,7 @@ fn sas_token() -> String {
     )
 }
 
-/// Starts the emulator with the container `backups`. The settings lack their credentials.
+/// Starts the emulator with the container `backups`. The returned settings have no credentials; the caller adds them.
 fn azurite() -> Store {
     assert_installed(AZURITE);
     let (mut store, [account, key]) = (Store::new(), KEYS);

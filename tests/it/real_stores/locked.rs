@@ -1,5 +1,5 @@
-//! Plays `docs/guide/automatic-backups.md` and `disaster-recovery.md` on MinIO: a bucket with an object lock, accounts that have only the
-//! policies of the guide, and server-side encryption that one of these demands.
+//! Follows `docs/guide/automatic-backups.md` and `docs/guide/disaster-recovery.md` on MinIO. The bucket has an object
+//! lock, the accounts have only the guide's policies, and one of these policies demands server-side encryption.
 
 use std::fs;
 use std::process::Command;
@@ -47,7 +47,8 @@ impl Store {
         store
     }
 
-    /// Returns a command of MinIO's client. It calls the store `s` for the administrator, and `w` for the writer.
+    /// Returns a command of MinIO's client. In `arguments`, the alias `s` is the object store as the administrator, and
+    /// `w` as the writer.
     fn mc(&self, arguments: &str) -> Command {
         let mut mc = Command::new(MC);
         mc.arg("--config-dir").arg(self.directory.path().join("mc")).args(arguments.split(' '));
@@ -92,7 +93,8 @@ fn a_database_is_recovered_after_the_writer_has_deleted_everything() {
     let mut node = Node::started(&["-auto-backup", &config]);
     node.execute("CREATE TABLE t AS SELECT 1 AS a");
     assert_eq!(node.post("/recovery-points?name=audit", "").status, 200);
-    // Retention copies the named root, and removes the others.
+    // Retention copies the root object of the named base backup to `kept/`, and removes the roots of other expired base
+    // backups.
     eventually("the named base backup has expired", || {
         node.execute("UPDATE t SET a = a + 1");
         let names = succeed(&mut store.mc("find s/backups"));

@@ -8,7 +8,7 @@ use ureq::Agent;
 
 use super::request::{Answer, Arguments, Codes, Condition, Form, Request, Response, Rows, Statement};
 
-/// A stream closes its stored texts when it has more than these.
+/// A stream closes its stored SQL texts when it has more than this number.
 const TEXTS_MAX: usize = 8;
 
 pub(super) struct Client {
@@ -62,7 +62,7 @@ impl Client {
         Response { answers, is_autocommit }
     }
 
-    /// Returns Hrana's requests for the statements. Those that store their texts are added to `before`.
+    /// Returns the Hrana requests for the statements. The `store_sql` requests that they need are added to `before`.
     fn encode(&mut self, request: &Request, before: &mut Vec<Json>) -> Vec<Json> {
         let statements = request.statements.iter();
         match request.form {

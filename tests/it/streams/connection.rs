@@ -1,5 +1,6 @@
-//! An ordinary connection to a SQLite file in WAL mode. It uses the library that the server is linked with, because versions differ
-//! in their counts and codes, but none of the server's own code: no VFS, no hooks, no authorizer.
+//! An ordinary connection to a SQLite file in WAL mode. It uses the SQLite library that the server is linked with,
+//! because other versions report different row counts and error codes. It uses none of the server's own code: no VFS,
+//! no hooks, no authorizer.
 
 use std::path::Path;
 use std::time::Duration;
@@ -50,7 +51,7 @@ impl Connection {
                 values.iter().map(|(name, value)| (prepared.parameter_index(name).unwrap(), value)).collect()
             }
         };
-        // SQLite would take NULL for a missing argument. The server refuses, as libSQL does.
+        // SQLite would use NULL for a missing argument. The server refuses the statement, as libSQL does.
         if values.len() != prepared.parameter_count() || values.iter().any(|(index, _)| index.is_none()) {
             return Err(Codes::primary("ARGS_INVALID"));
         }
@@ -133,7 +134,7 @@ fn value(value: ValueRef<'_>) -> Value {
         ValueRef::Null => Value::Null,
         ValueRef::Integer(integer) => Value::Integer(integer),
         ValueRef::Real(real) => Value::Real(real),
-        // JSON has only valid Unicode.
+        // The node's JSON can only carry valid Unicode, so invalid bytes are replaced here too.
         ValueRef::Text(text) => Value::Text(String::from_utf8_lossy(text).into()),
         ValueRef::Blob(blob) => Value::Blob(blob.into()),
     }

@@ -18,20 +18,20 @@ pub(super) struct Model {
     file: PathBuf,
     connection: Connection,
     transaction: Transaction,
-    /// The error for the remaining statements in this request of a transaction that has ended.
+    /// If the transaction has ended early, the error that its remaining statements in this request get.
     refusal: Option<Codes>,
-    /// Whether the last statement was a BEGIN that has failed, or one that was refused after it.
+    /// Whether the last statement was a failed BEGIN, or was refused because of a failed BEGIN.
     has_begin_failed: bool,
 }
 
 /// The last transaction that was begun.
 #[derive(Default)]
 struct Transaction {
-    /// The values of [`PRAGMAS`] before it.
+    /// The values of [`PRAGMAS`] before the transaction.
     pragmas: [bool; 5],
-    /// Its statements, each with the counts before it and what the client has learned from it.
+    /// The transaction's statements, each with the counts before it and the answer that the client has seen.
     steps: Vec<(Statement, Counts, Answer)>,
-    /// The statement that commits it, if it began with a savepoint.
+    /// If the transaction began with a savepoint, the `RELEASE` statement that commits it.
     release: Option<String>,
 }
 
@@ -87,7 +87,7 @@ impl Model {
         }
     }
 
-    /// Answers a statement. The `following` ones are in the same request.
+    /// Answers a statement. `following` are the later statements of the same request.
     fn statement(&mut self, statement: &Statement, following: &[Statement]) -> Answer {
         if statement.sql == "ROLLBACK" {
             self.refusal = None;
@@ -118,7 +118,8 @@ impl Model {
     }
 
     fn load_schema(&self) {
-        // The end of a read would switch this pragma off.
+        // Loading the schema is a read, and the end of a read resets `defer_foreign_keys`. Save the value and restore
+        // it.
         let is_deferred = self.connection.pragma("defer_foreign_keys");
         self.connection.load_schema();
         if is_deferred {
@@ -135,7 +136,7 @@ impl Model {
         self.transaction = Transaction { pragmas, release, ..Transaction::default() };
 
         let mut answer = self.connection.run(statement);
-        // This pragma takes the write lock, and does nothing else here.
+        // `PRAGMA incremental_vacuum` is only used to take the write lock. It does nothing else in this database.
         if answer.is_ok()
             && is_whole
             && !self.connection.pragma("query_only")
@@ -171,8 +172,8 @@ impl Model {
         answer
     }
 
-    /// Runs the transaction again on a new connection. If the client would have learned the same there, it goes on there with
-    /// `counts`.
+    /// Replays the transaction on a new connection, which sees the current state. If all answers are the same, the
+    /// transaction continues on that connection with `counts`, and this returns true.
     fn move_to_current_state(&mut self, counts: Counts) -> bool {
         let connection = Connection::open(&self.file);
         connection.load_schema();
@@ -195,7 +196,7 @@ impl Model {
     }
 }
 
-/// Runs a statement. If it may not write, the counts stay as they are.
+/// Runs a statement. If it fails with `SQLITE_BUSY` or `SQLITE_READONLY`, the counts stay as they were.
 fn run(connection: &Connection, statement: &Statement) -> Answer {
     let counts = connection.counts();
     let answer = connection.run(statement);

@@ -8,7 +8,7 @@ use rusqlite::types::Value;
 pub(super) struct Request {
     pub form: Form,
     pub statements: Vec<Statement>,
-    /// Whether the stream is closed after them. The next request opens a new one.
+    /// Whether the stream is closed after the statements. The next request then opens a new stream.
     pub closes: bool,
 }
 
@@ -66,7 +66,7 @@ pub(super) struct Rows {
     pub last_rowid: i64,
 }
 
-/// The names of an error's primary code, and of its extended one if that is another.
+/// The name of an error's primary code, and the name of its extended code if that differs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Codes(pub String, pub Option<String>);
 

@@ -14,7 +14,8 @@ use rusqlite::types::Value;
 use super::connection::PRAGMAS;
 use super::request::{Arguments, Condition, Form, Request, Statement};
 
-/// Tables beside those of the generator. Their keys are few, so that streams meet at the same rows.
+/// Tables in addition to those of the generator. They have few distinct keys, so that different streams often touch the
+/// same rows.
 const TABLES: &[&str] = &[
     "CREATE TABLE parent(id INTEGER PRIMARY KEY, name UNIQUE, n NOT NULL DEFAULT 0 CHECK (n < 12))",
     "CREATE TABLE child(id INTEGER PRIMARY KEY AUTOINCREMENT, parent REFERENCES parent ON DELETE CASCADE ON UPDATE CASCADE)",
@@ -28,8 +29,8 @@ const TABLES: &[&str] = &[
     "INSERT INTO parent(id, name) VALUES(1, 1), (2, 2), (3, 3), (4, 4)",
 ];
 
-/// In these lists, `#` stands for a small number, `%` for a way to resolve conflicts, and `~` for the name of a table that comes and
-/// goes.
+/// In these lists, `#` stands for a small number, `%` for a conflict clause, and `~` for the name of a table that is
+/// created and dropped during the run.
 const WRITES: &[&str] = &[
     "INSERT% INTO parent(id, name) VALUES(#, #)",
     "INSERT% INTO parent(name) VALUES(#), (#), (#)",
@@ -52,7 +53,7 @@ const WRITES: &[&str] = &[
     "DELETE FROM notes WHERE notes MATCH '#'",
 ];
 
-/// These may fail before they run, because of the schema.
+/// These statements may already fail when they are prepared, depending on the schema.
 const MIGRATIONS: &[&str] = &[
     "CREATE TABLE ~(id INTEGER PRIMARY KEY, parent REFERENCES parent ON DELETE SET NULL)",
     "CREATE TABLE IF NOT EXISTS ~(id INTEGER PRIMARY KEY, parent REFERENCES ~ ON DELETE CASCADE)",
@@ -104,7 +105,8 @@ pub(super) struct Situation {
     /// Whether another stream has the write lock.
     pub is_locked_out: bool,
     pub is_query_only: bool,
-    /// Whether the statement is the only one of its request. Otherwise the others may change the state.
+    /// Whether the statement is the only one of its request. If not, the other statements may change the state before
+    /// it runs.
     pub is_alone: bool,
 }
 

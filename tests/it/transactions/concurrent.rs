@@ -131,13 +131,13 @@ const SCHEMA: &str =
 /// An open transaction of the random test.
 struct Open {
     stream: Stream,
-    /// What it has done, for stock SQLite: its inserts name the ids that its client was told.
+    /// The transaction's statements, for stock SQLite. Each insert explicitly has the id that the client was told.
     script: String,
     counted_ids: Vec<i64>,
 }
 
-/// Four transactions are open at any time, beside single writes. Stock SQLite then runs what was committed, in the order of the commits. It
-/// chooses the ids of the single writes itself, and fails if an id was given out twice.
+/// Up to four transactions are open at a time, while single writes run too. Stock SQLite then runs what was committed,
+/// in commit order. It chooses the ids of the single writes itself, and fails if an id was given out twice.
 #[test]
 fn random_transactions_leave_what_stock_sqlite_makes_of_their_commits() {
     let (node, directory) = (Node::started(&[]), tempfile::tempdir().unwrap());

@@ -1,4 +1,5 @@
-//! A stream has the state of a connection to SQLite, and keeps it to itself.
+//! A stream has the same state as a connection to SQLite, such as pragmas and counters, and other streams don't see
+//! that state.
 
 use harness::node::Node;
 use serde_json::{Value, json};
@@ -137,7 +138,8 @@ fn a_repeated_request_writes_once() {
     let (insert, failing) = ("INSERT INTO t VALUES (random()) RETURNING v", "INSERT INTO t VALUES (NULL)");
     assert_eq!(send(&node, insert).unwrap(), send(&node, insert).unwrap());
     assert!(send(&node, failing).unwrap_err().starts_with("SQLITE_CONSTRAINT"));
-    // The next process applies the entries again, and the one after it finds them in the log.
+    // After SIGKILL, the restarted node applies the entries again. After SIGTERM, they are in a checkpoint, and the
+    // node only finds them in the log.
     for signal in [libc::SIGKILL, libc::SIGTERM] {
         node.signal(signal);
         node.wait();
@@ -172,7 +174,7 @@ fn results_count_against_the_memory_of_the_node() {
     };
     for begin in ["SELECT 1", "BEGIN"] {
         assert_eq!(send(begin, "SELECT 1", 1000), Value::Null);
-        // Another try wouldn't help.
+        // The code is `SQLITE_NOMEM` rather than `SQLITE_BUSY`, because a retry wouldn't help.
         assert_eq!(send(begin, "SELECT hex(zeroblob(250000))", 70), "SQLITE_NOMEM");
     }
 }
@@ -187,7 +189,7 @@ fn pages_and_savepoints_beyond_the_memory_go_to_files() {
         stream.script(&format!("SAVEPOINT s{n}; UPDATE t SET n = {n}, v = unhex(format('%.2000000c', '{}'))", n % 10));
     }
     stream.script("ROLLBACK TO s8");
-    // The last row fails, so the others are undone from the journal of the statement.
+    // The last row fails, so the other rows are rolled back from the statement journal.
     let failing = "UPDATE t SET v = iif(rowid < 5, randomblob(1000000), abs(-9223372036854775808))";
     assert_eq!(stream.code(failing), "SQLITE_ERROR");
     let sevens = "SELECT count(*) FROM t WHERE n = 7 AND v = unhex(format('%.2000000c', '7'))";

@@ -1,4 +1,4 @@
-//! Programs that were written for SQLite's write lock have no retry loop.
+//! The write lock. Programs that were written for SQLite rely on it, and have no retry loop for conflicts.
 
 use std::thread;
 
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::Stream;
 
-/// However busy the machine is, no holder loses the lock.
+/// Long timeouts, so that no transaction loses the lock, however busy the machine is.
 const PATIENT: [&str; 4] = ["-write-lock-idle-timeout", "1h", "-write-lock-timeout", "1h"];
 
 /// Returns the request that libSQL's clients send for a whole transaction.
@@ -41,7 +41,7 @@ fn workers_of_all_kinds_never_conflict() {
             let results = stream.send(batch("BEGIN DEFERRED", &INCREMENT)).unwrap();
             assert_eq!(results[0]["response"]["result"]["step_errors"], json!([null, null, null, null]));
         },
-        // This one goes on after an error, so it runs step by step.
+        // This worker continues after an error, so the node runs its transaction step by step rather than as one entry.
         |stream| {
             let all = ["BEGIN", INCREMENT[0], "INSERT INTO nowhere VALUES (1)", INCREMENT[1], "COMMIT"];
             let results = stream.send(all.map(|sql| json!({"type": "execute", "stmt": {"sql": sql}})).into()).unwrap();
@@ -75,7 +75,7 @@ fn the_busy_timeout_ends_a_wait() {
     other.run("SELECT * FROM t").unwrap();
     assert_eq!(other.code("INSERT INTO t VALUES (1)"), "SQLITE_BUSY");
     holder.script("INSERT INTO t VALUES (2); COMMIT");
-    // It can't write any more, but keeps its snapshot.
+    // The other transaction can't write any more, but keeps its snapshot.
     assert!(other.run("INSERT INTO t VALUES (1)").unwrap_err().contains("conflict"));
     assert_eq!(other.number("SELECT count(*) FROM t"), Ok(0));
     other.run("COMMIT").unwrap();

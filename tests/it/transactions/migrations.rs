@@ -1,4 +1,4 @@
-//! Applications get the foreign keys that they expect of libSQL, and their migrations cost no rows.
+//! Applications get the foreign key behaviour that they expect from libSQL, and their migrations lose no rows.
 
 use harness::cluster::Cluster;
 use harness::node::Node;
@@ -56,7 +56,7 @@ fn a_cluster_keeps_its_default_for_streams_until_the_flag_changes_it() {
     };
     let is_warned = |node: &Node| node.status("store.differences").to_string().contains(WARNING);
     node.execute("CREATE TABLE unrelated(a)");
-    // Without the flag, the node is like one that was upgraded.
+    // Without the flag, the node is like a node that was upgraded: it keeps the cluster's setting.
     restart(&mut node, &[]);
     assert!(!is_warned(&node));
     node.execute(SCHEMA);
@@ -75,7 +75,7 @@ fn a_lost_pragma_costs_no_rows() {
     for flags in [&[][..], &["-fk"]] {
         let node = Node::started(flags);
         node.execute(&format!("{SCHEMA}; {RESTRICTING}"));
-        // Each statement has a stream of its own.
+        // Each statement has a stream of its own, so the pragma doesn't reach the later statements.
         for sql in ["PRAGMA foreign_keys=OFF"].iter().chain(&REBUILD) {
             Stream::new(&node).run(sql).unwrap();
         }
@@ -86,12 +86,12 @@ fn a_lost_pragma_costs_no_rows() {
         ] {
             let mut stream = Stream::new(&node);
             before.iter().chain(&REBUILD).for_each(|sql| _ = stream.run(sql).unwrap());
-            // As in SQLite, they are still enforced.
+            // As in SQLite, foreign keys are still enforced.
             assert_eq!(stream.code("INSERT INTO post VALUES (9)"), "SQLITE_CONSTRAINT");
             stream.run("COMMIT").unwrap();
         }
         Stream::new(&node).script(&format!("BEGIN; {}; COMMIT", REBUILD.join(";")));
-        // The older recipe renames first.
+        // An older recipe for rebuilding a table renames the old table first.
         Stream::new(&node).script(
             "PRAGMA legacy_alter_table=ON; BEGIN; ALTER TABLE author RENAME TO old; CREATE TABLE author(id INTEGER PRIMARY KEY, name); \
              INSERT INTO author SELECT * FROM old; DROP TABLE old; COMMIT",
@@ -142,7 +142,8 @@ fn the_transaction_of_a_request_can_switch_foreign_keys_off() {
     let text = "BEGIN; PRAGMA foreign_keys=OFF; INSERT INTO note VALUES (NULL); COMMIT; INSERT INTO post VALUES (9)";
     assert_eq!(execute(&node, "/db/execute", json!([text]))["results"][0]["error"], "FOREIGN KEY constraint failed");
     assert_eq!(node.query("PRAGMA foreign_keys"), [json!([1])]);
-    // Its client must expect it to last. Some clients look for an error only in the results.
+    // A client that sends only this pragma expects it to last, so the request is refused. The error is also in
+    // `results`, because some clients look only there.
     let answer = execute(&node, "/db/execute?transaction", json!(["PRAGMA foreign_keys=OFF", "SELECT 1"]));
     assert!(answer["error"].as_str().unwrap().contains("would end with this transaction"), "{answer}");
     assert_eq!(answer["results"], json!([{"error": answer["error"]}]));
@@ -192,15 +193,16 @@ fn a_temporary_table_that_would_stay_is_refused_and_nothing_is_lost() {
     assert!(node.post("/db/load", first_half.join(";") + ";").text().contains(REASON));
     let mut stream = Stream::new(&node);
     assert!(stream.run(first_half[0]).unwrap_err().contains(REASON));
-    // The client can still drop it.
+    // The failed COMMIT leaves the transaction open, so the client can still drop the temporary table.
     stream.script(&format!("BEGIN; {}; INSERT INTO t VALUES (NULL)", first_half[0]));
     assert!(stream.run("COMMIT").unwrap_err().contains(REASON));
     stream.script("DROP TABLE saved; COMMIT");
-    // Now the copy fails, after the table was dropped.
+    // Here the copy back into `t` fails after the old table was dropped. The rows must not be lost.
     let failed = stream.send(json!([{"type": "sequence", "sql": THROUGH_TEMPORARY.join(";")}])).unwrap();
     assert!(failed[0]["error"]["message"].as_str().unwrap().contains("NOT NULL constraint failed"), "{failed:?}");
     assert_eq!(stream.run("SELECT v FROM t").unwrap(), [[json!("7")], [Value::Null]]);
-    // These statements have no conditions.
+    // These statements have no conditions, so each would run even after an earlier one has failed. All of them must be
+    // refused.
     let steps = [first_half[0], "BEGIN", "DELETE FROM t", "COMMIT", "DROP TABLE saved"];
     let results =
         stream.send(steps.iter().map(|sql| json!({"type": "execute", "stmt": {"sql": sql}})).collect()).unwrap();
@@ -208,7 +210,7 @@ fn a_temporary_table_that_would_stay_is_refused_and_nothing_is_lost() {
         results.iter().all(|result| result["error"]["message"].as_str().unwrap().contains("across BEGIN")),
         "{results:?}"
     );
-    // A trigger that is left behind fires for nobody else.
+    // A temporary trigger that a request leaves behind must not fire for other clients.
     let trigger = "CREATE TEMP TRIGGER g AFTER INSERT ON t BEGIN DELETE FROM t; END";
     assert!(stream.run(trigger).unwrap_err().contains("the temporary trigger g would outlast"));
     node.execute("INSERT INTO t VALUES (8)");

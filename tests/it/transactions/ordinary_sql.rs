@@ -1,11 +1,13 @@
-//! What applications send beside their queries works on every path, or is refused in a form that they show.
+//! The statements that applications send besides their queries, such as pragmas, work on every endpoint, or are refused
+//! in a form that client libraries display.
 
 use harness::node::{Node, get, write_config};
 use serde_json::{Value, json};
 
 use super::Stream;
 
-/// Pragmas that only ask, or that set what holds anyway, and the first value of their answers.
+/// Pragmas that only query a value, or set the value that applies anyway. Each is paired with the first value of its
+/// answer.
 const HARMLESS: [(&str, Option<&str>); 11] = [
     ("PRAGMA journal_mode", Some("wal")),
     ("PRAGMA main.journal_mode = 'WAL'", Some("wal")),
@@ -117,7 +119,8 @@ fn refusals_have_the_form_that_clients_show() {
     assert_eq!(answer.json(), json!({"results": [{"error": "disallowed pragma"}], "error": "disallowed pragma"}));
 }
 
-/// Returns a database file. Its schema says `real` wherever `sql` has the stand-in that this SQLite knows.
+/// Returns a database file whose schema uses features that our SQLite lacks. `sql` is run with stand-ins that our
+/// SQLite knows, and `replacements` then swaps each stand-in for the real name in the stored schema.
 fn file_of_another_program(sql: &str, replacements: &[(&str, &str)]) -> Vec<u8> {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("app.db");

@@ -20,7 +20,8 @@ const CLIENTS: [(&str, &[&str]); 3] = [
     ("py", &["target/python/bin/python", "fixtures/clients/libsql/shop.py"]),
 ];
 
-/// A client. It ends with this value, since it would try for ever to reach its nodes.
+/// A client process. It is killed when this value is dropped, because it would otherwise try for ever to reach its
+/// nodes.
 struct Client(Child);
 
 impl Client {
