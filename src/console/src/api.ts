@@ -1,7 +1,7 @@
 /** Requests to the node that serves this page. */
 import { capitalize } from './format';
 
-/** Integers that a JavaScript number can't hold are a bigint. */
+/** A value in the database. Integers that a JavaScript number can't represent exactly become a bigint. */
 export type Value = null | boolean | number | bigint | string;
 
 /** SQL, alone or with its parameters. */
@@ -18,7 +18,7 @@ export interface Result {
   error?: string;
   /** Whether dates or booleans may differ from the stored values, because an older node has answered. */
   isConverted?: boolean;
-  /** The log entry of the request that the statement was a part of. */
+  /** The index of the log entry for the request that contained this statement. */
   index?: number;
 }
 
@@ -44,13 +44,13 @@ export interface Status {
     upload_destination: string;
     upload_interval: string;
   };
-  /** `version` is that of rqlite's API. Older nodes omit `release`. */
+  /** `version` is the version of rqlite's API. Older nodes omit `release`. */
   build: { release?: string; version: string };
   node: { start_time: string; uptime: string };
   store: {
-    /** Whether all nodes have the same data. Older nodes omit it. */
+    /** The result of checking that all nodes have the same data. Older nodes omit this field. */
     attestation?: { different: string[]; equal_at: string; equal_index: number; inspected_at: string };
-    /** How the node's flags differ from those of the cluster. Older nodes omit it. */
+    /** How the node's flags differ from the cluster's flags. Older nodes omit this field. */
     differences?: string[];
     dir: string;
     dir_size: number;
@@ -58,7 +58,7 @@ export interface Status {
     leader: { node_id: string };
     node_id: string;
     raft: { applied_index: number; commit_index: number; last_log_index: number; state: string; term: number; voter: boolean };
-    /** Older nodes omit it. */
+    /** Older nodes omit this field. */
     recent_past?: { from: string };
     sqlite3: { db_size: number; version: string; wal_size: number };
   };
@@ -77,19 +77,20 @@ export type OnProgress = (progress: string) => void;
 const RETRY_DELAY_MS = 1000;
 
 /**
- * Sends a request. The path is relative to the API, which may be behind a proxy that adds a path of its own.
+ * Sends a request. The path is relative to the API, which may be behind a proxy that adds a path prefix.
  *
- * With `onProgress`, the request is retried while the node restores a recovery point. That is safe: it has no other effect yet.
+ * With `onProgress`, the request is retried while the node restores a recovery point. Retrying is safe, because the
+ * request has no other effect until the recovery point is ready.
  */
 export async function send(path: string, options?: RequestInit, onProgress?: OnProgress): Promise<Response> {
-  // No form can have this type, so the node's CSRF check passes, even behind a proxy.
+  // An HTML form can't send this content type, so the node's CSRF check accepts the request, even behind a proxy.
   const headers = { 'Content-Type': 'application/octet-stream', ...options?.headers };
   const response = await fetch(`../${path}`, { ...options, headers }).catch((error: Error) => {
     throw error.name === 'AbortError' ? error : new Error("This node is unreachable.");
   });
   if (response.status === 401) throw new Error('Your user lacks the permission for this.');
   if (onProgress && response.status === 503 && response.headers.has('Retry-After')) {
-    // The part after the semicolon is advice for programs.
+    // The part after the semicolon is advice for API clients, and is of no use in the console.
     onProgress(capitalize((await response.text()).trim().replace(/;.*/s, '')));
     await new Promise((resolve) => setTimeout(resolve, RETRY_DELAY_MS));
     return send(path, options, onProgress);
@@ -103,12 +104,12 @@ export async function get<T>(path: string, options?: RequestInit, onProgress?: O
   return parse(await read(await send(path, options, onProgress))) as T;
 }
 
-/** Types of columns whose values older nodes convert. */
+/** The column types whose values older nodes convert, instead of returning them as stored. */
 const CONVERTED_TYPES = /^(boolean|date|datetime|timestamp)$/;
 
 /** Runs SQL statements, and returns a result for each. `options` is a query string. */
 export function run(statements: string[], options = '', signal?: AbortSignal): Promise<Result[]> {
-  // Some users may only read.
+  // Pure reads go to `/db/query`, because some users only have the permission to read.
   const isRead = statements.every((statement) => /^(SELECT|VALUES|EXPLAIN)\b/i.test(statement));
   return isRead ? post('db/query', statements, options, signal) : post('db/request', statements, `raft_index&${options}`, signal);
 }
@@ -116,7 +117,8 @@ export function run(statements: string[], options = '', signal?: AbortSignal): P
 /** Runs time-travel queries at the recovery point `at`. */
 export async function runAt(at: string, statements: string[], onProgress: OnProgress, signal?: AbortSignal): Promise<Result[]> {
   const options = new URLSearchParams({ at });
-  // A short timeout makes the node report its progress every second. If this fails, the queries report why.
+  // Wait for the recovery point with a trivial query, whose short timeout makes the node report its progress every
+  // second. An error is ignored here, because the real queries report it too.
   await send(`db/query?${options}&q=SELECT+1&timeout=1s`, { signal }, onProgress).catch(() => undefined);
   return post('db/query', statements, options.toString(), signal, onProgress);
 }
@@ -145,11 +147,11 @@ interface Results {
   raft_index?: number;
 }
 
-/** Which database a read uses, and how the caller follows it. */
+/** Which database a read uses, and how the caller cancels the read and receives its progress. */
 export interface Source {
-  /** A recovery point. Without one, it is the current database. */
+  /** The recovery point to read. Without it, the current database is read. */
   at?: string;
-  /** Whether a `scan` reads this node's data, because `query` has found no leader. */
+  /** Whether `scan` reads this node's local data, because `query` has found no leader. */
   isLocal?: boolean;
   signal?: AbortSignal;
   onProgress?: OnProgress;
@@ -167,7 +169,7 @@ export async function query(statements: string[], source: Source = {}): Promise<
   }
 }
 
-/** Limits a read that the console sends of its own accord. A view may never end. */
+/** The timeout for reads that the console sends by itself, such as row counts. A query on a view may never end. */
 const SCAN_TIMEOUT = '2m';
 
 /** Runs a read that may scan a whole table, and returns its rows. */
@@ -209,7 +211,10 @@ async function read(response: Response): Promise<string> {
   }
 }
 
-/** Parses JSON without rounding large integers. An infinite number becomes a text, because JSON can't hold it. */
+/**
+ * Parses JSON without rounding large integers. An infinite number becomes a string, because JSON can't represent
+ * infinity.
+ */
 function parse(text: string): unknown {
   const exact = (_: string, value: unknown, { source }: { source?: string }) => {
     if (typeof value !== 'number' || Number.isSafeInteger(value)) return value;

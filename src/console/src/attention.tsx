@@ -15,11 +15,12 @@ interface Merged extends Problem {
   nodes: string[];
 }
 
-/** Lists what the nodes say needs a person, with links to the remedies. */
+/** Lists the problems that the nodes report for an operator to act on, with links to the remedies. */
 export function Attention({ cluster: { own, members, outsider } }: { cluster: ClusterState }) {
   const reports: Report[] = outsider ? [{ id: own ?? 'this node', health: outsider }, ...members] : members;
   const problems = merge(reports);
-  // Without its id, it is unknown whether the node that serves this page is among the members.
+  // Without the id of the node that serves this page, we can't tell whether that node is among the members, and
+  // therefore don't claim that all is well.
   const isCalm =
     own !== undefined &&
     !outsider &&

@@ -13,7 +13,7 @@ export interface Catalog {
   /** The size of the database, with its free pages. */
   totalBytes: number;
   freeBytes: number;
-  /** Whether these are the node's own tables, because there is no leader. */
+  /** Whether the list comes from this node's local database, because there is no leader. */
   isLocal: boolean;
 }
 

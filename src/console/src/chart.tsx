@@ -4,7 +4,7 @@ import uPlot from 'uplot';
 import 'uplot/dist/uPlot.min.css';
 import { useEffectEvent } from './hooks';
 
-/** Whether the page is `light` or `dark`. A chart is drawn again when that changes. */
+/** Whether the page is `light` or `dark`. Charts are redrawn when the theme changes. */
 export const Theme = createContext('light');
 
 interface Props {

@@ -61,7 +61,7 @@ export function Badge({ text }: { text: string }) {
   return <span class={`badge ${text.toLowerCase().replace(' ', '-')}`}>{text}</span>;
 }
 
-/** Says who leads, and how many voters the cluster can still lose. */
+/** Shows which node is the leader, and how many voters the cluster can still lose. */
 function Quorum({ members, leader }: { members: Member[]; leader?: Member }) {
   const voters = members.filter((member) => member.voter);
   const reachableCount = voters.filter((member) => member.reachable).length;

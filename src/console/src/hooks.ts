@@ -3,7 +3,8 @@ import type { Source } from './api';
 
 /**
  * Returns a function that calls the latest `callback`, so that an effect can use props and state without running again
- * when they change. Linters know it by this name. Preact's layer for React has it too, but changes how events are handled.
+ * when they change. The hook has the name of React's hook, because linters recognize that name. Preact's React
+ * compatibility layer provides the hook too, but importing that layer changes how events are handled.
  */
 export function useEffectEvent<A extends unknown[], R>(callback: (...args: A) => R): (...args: A) => R {
   const latestRef = useRef(callback);
@@ -13,7 +14,7 @@ export function useEffectEvent<A extends unknown[], R>(callback: (...args: A) =>
   return useCallback((...args: A) => latestRef.current(...args), []);
 }
 
-/** What was loaded last, and why the last attempt failed if it did. */
+/** The last value that was loaded, and the error if the last attempt failed. */
 export interface Polled<T> {
   value?: T;
   error?: string;
@@ -54,7 +55,10 @@ export interface Loaded<T> extends Polled<T> {
   progress: string;
 }
 
-/** Calls `load` once it exists, and again when the JSON of `inputs` changes. That cancels the earlier call, and drops its answer. */
+/**
+ * Calls `load` as soon as it is defined, and again whenever the JSON of `inputs` changes. A new call cancels the
+ * previous call, and discards its result.
+ */
 export function useLoaded<T>(load: ((request: Source) => Promise<T>) | undefined, inputs: unknown[]): Loaded<T> {
   const key = load && JSON.stringify(inputs);
   const [state, setState] = useState<Loaded<T> & { key?: string }>({ progress: '' });
@@ -75,8 +79,8 @@ export function useLoaded<T>(load: ((request: Source) => Promise<T>) | undefined
 }
 
 /**
- * A state that the browser keeps until the next visit, or in `sessionStorage` only until the tab is closed. If the storage
- * changes, the state moves there, and nothing stays in the other one.
+ * A state that is saved in the browser: in `localStorage` it lasts until the next visit, and in `sessionStorage` only
+ * until the tab is closed. If `storage` changes, the state is moved to the new storage and removed from the old one.
  */
 export function useStored<T>(name: string, first: T, storage = localStorage): [T, (value: T) => void] {
   const key = `rqlite.${name}`;

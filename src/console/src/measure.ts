@@ -1,10 +1,13 @@
-/** Counts rows and measures tables. Both read a whole table, so nothing here is polled, and slow results are reused. */
+/**
+ * Counts rows and measures the size of tables. Both need a full table scan, so nothing here is polled, and the results
+ * of slow scans are cached.
+ */
 import { scan, type Source, type Statement } from './api';
 import type { TableEntry } from './catalog';
 
 export interface Measured<T> {
   value: T;
-  /** When it was measured, if that was for an earlier visit of the page. */
+  /** The time of the measurement, if the value comes from the cache. */
   earlier?: string;
 }
 
@@ -13,7 +16,7 @@ export interface Size {
   indexBytes: number;
 }
 
-/** A scan that takes longer isn't repeated for `REUSE_MS`. */
+/** The result of a scan that takes longer than this is cached for `REUSE_MS`. */
 const SLOW_MS = 500;
 const REUSE_MS = 10 * 60_000;
 
@@ -30,7 +33,7 @@ export async function countRows(statement: Statement, source: Source): Promise<M
   return { value: value[0]!, earlier };
 }
 
-/** Measures the pages of a table and its indexes. Those of a virtual table are in its shadow tables. */
+/** Measures the size of a table and its indexes. The pages of a virtual table are in its shadow tables. */
 export async function measureSize({ name, shadows }: TableEntry, source: Source): Promise<Measured<Size>> {
   const sum = (type: string) =>
     'SELECT total((SELECT pgsize FROM dbstat WHERE aggregate = 1 AND name = m.name)) FROM sqlite_schema m ' +

@@ -1,7 +1,7 @@
 /** The nodes of the cluster, and what each says about itself. */
 import { get, type Node, type Status } from './api';
 
-/** Something that needs a person. Only the server decides that. */
+/** A problem that an operator should act on. Only the server decides what counts as a problem. */
 export interface Problem {
   kind: string;
   severity: 'error' | 'warning' | 'advice';
@@ -11,7 +11,7 @@ export interface Problem {
   help?: string;
 }
 
-/** A node's judgement of its health, or why that is unknown. */
+/** A node's own report of its health, or the reason why its health is unknown. */
 export type Health = { ready: boolean; problems: Problem[] } | { unknown: string };
 
 /** A node, with its status if it is reachable. */
@@ -30,7 +30,7 @@ export interface ClusterState {
   outsider?: Health;
 }
 
-/** Limits the wait for another node. */
+/** The timeout for requests that this node forwards to other nodes. */
 const TIMEOUT = 'timeout=2s';
 const STATUS_WAIT_MS = 3000;
 
@@ -66,7 +66,8 @@ export function readiness(health: Health): string {
 async function fetchMember(node: Node): Promise<Member> {
   if (!node.reachable) return { ...node, health: { unknown: 'it is unreachable' } };
   const path = `status?${TIMEOUT}&node=${encodeURIComponent(node.id)}`;
-  // The status waits for a busy database, and must not hold up the health.
+  // The full status has to wait while the database is busy. It gets a timeout, so that it doesn't delay the health
+  // report.
   const signal = AbortSignal.timeout(STATUS_WAIT_MS);
   const [status, health] = await Promise.all([get<Status>(path, { signal }).catch(() => undefined), fetchHealth(path)]);
   // A node that is starting hasn't opened its database yet.

@@ -10,7 +10,10 @@ interface NamedPoint {
   time: string;
 }
 
-/** Names the present state, and lists the names. `mayRestore`: the user may compare a point with the database, and remove a name. */
+/**
+ * Lets the user give the present state a name, and lists the named recovery points. `mayRestore` says whether the user
+ * may compare a point with the database, and remove a name.
+ */
 export function NamedPoints({ mayRestore }: { mayRestore: boolean }) {
   const [name, setName] = useState('');
   const [request, setRequest] = useState<{ isRunning?: boolean; text?: string; error?: string }>({});

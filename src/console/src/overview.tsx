@@ -58,7 +58,10 @@ export function Overview({ catalog, point }: { catalog: Catalog; point?: Recover
   );
 }
 
-/** Sends one request at a time, so that the application's reads aren't crowded out. A view may take any time, and is left out. */
+/**
+ * Measures all tables, with one request at a time so that the application's reads aren't crowded out. Views are
+ * skipped, because a query on a view can take arbitrarily long.
+ */
 async function measureAll(tables: TableEntry[], source: Source, add: (table: string, more: Figures) => void): Promise<void> {
   for (const table of tables.filter(({ type }) => type !== 'view')) {
     try {

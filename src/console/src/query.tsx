@@ -8,19 +8,22 @@ import { ResultView } from './results';
 import { writesAllRows } from './statements';
 import { TableList } from './tables';
 
-/** The outcome of a click on Run. Without a `point`, it comes from the current database. */
+/** The outcome of a click on Run. Without a `point`, the results come from the current database. */
 type Outcome = { point?: RecoveryPoint } & ({ statements: string[]; results: Result[] } | { error: string });
 
 /** Number of entries in the query history. */
 const HISTORY_MAX = 100;
 
-/** Number of characters of a statement that a question repeats. */
+/** Maximum number of characters of a statement that a confirmation dialog quotes. */
 const QUOTED_MAX = 300;
 
-/** Delay between typing a time and restoring it, which is expensive. */
+/** Delay before a newly chosen recovery point is read, because restoring a recovery point is expensive. */
 const DEBOUNCE_MS = 1000;
 
-/** Matches devices with a keyboard. On others, the focus would open one that hides half of the page. */
+/**
+ * Matches devices with a physical keyboard. On other devices, focusing the editor would open an on-screen keyboard that
+ * hides half of the page.
+ */
 const HAS_KEYBOARD = '(hover: hover) and (pointer: fine)';
 
 const LEVELS = {
@@ -39,11 +42,15 @@ interface Props {
   mayTimeTravel: boolean;
 }
 
-/** Runs SQL and shows the results. It stays mounted while another page is shown, and so keeps them. */
+/**
+ * Runs SQL and shows the results. The component stays mounted while another page is shown, so that it keeps its
+ * results.
+ */
 export function Query({ hidden, point, onPoint, mayTimeTravel }: Props) {
   const [progress, setProgress] = useState('');
   const editorRef = useRef<Editor | null>(null);
-  // Statements may contain personal data, and others may use the same computer.
+  // By default, statements are forgotten when the tab is closed. They may contain personal data, and other people may
+  // use the same computer.
   const [isKept, setKept] = useStored('keep', false);
   const storage = isKept ? localStorage : sessionStorage;
   const [text, setText] = useStored('sql', 'SELECT name, sql FROM sqlite_schema;', storage);
@@ -92,7 +99,7 @@ export function Query({ hidden, point, onPoint, mayTimeTravel }: Props) {
     if (!hidden && matchMedia(HAS_KEYBOARD).matches) editorRef.current?.focus();
   }, [hidden, restored]);
   useEffect(() => {
-    // On a phone, the results begin below the screen.
+    // On a phone, the results begin below the visible part of the page.
     if (outcome && matchMedia('(max-width: 40rem)').matches) results.current?.scrollIntoView();
   }, [outcome]);
 
@@ -234,7 +241,7 @@ export function Query({ hidden, point, onPoint, mayTimeTravel }: Props) {
 /** The tables, and the names that the editor completes. */
 type Schema = Catalog & { names: Names };
 
-/** The same object each time, so that the editor doesn't configure itself again. */
+/** A constant, because a new object on each render would make the editor reconfigure itself. */
 const NO_NAMES: Names = {};
 
 async function readSchema(source: Source): Promise<Schema> {

@@ -103,14 +103,17 @@ interface TimeProps {
   time?: string;
   /** Whether the field gets the focus when it appears. */
   isFocused?: boolean;
-  /** Whether the name of a recovery point is passed on as it is. */
+  /** Whether the field also accepts the name of a recovery point. A name is passed to `onPick` unchanged. */
   takesName?: boolean;
   onPick: (time?: string) => void;
 }
 
 const focus = (field: HTMLElement | null) => field?.focus();
 
-/** A field for a time as people type it. It shows how the node has read it. `onPick` gets the time in UTC, or nothing if it is empty. */
+/**
+ * An input field for a time in an informal format, such as `10m ago`. The node parses the input, and the field then
+ * shows the result. `onPick` gets the time in UTC, or `undefined` if the field is empty.
+ */
 export function TimeInput({ time, isFocused, takesName, onPick }: TimeProps) {
   const [refused, setRefused] = useState<{ text: string; why: string }>();
   const pick = async (text: string) => {
@@ -139,7 +142,7 @@ export function TimeInput({ time, isFocused, takesName, onPick }: TimeProps) {
   );
 }
 
-/** Lets the node read a time in the browser's time zone. */
+/** Asks the node to parse a time in the browser's time zone. */
 async function read(text: string): Promise<string> {
   const ask = async (date: Date) => {
     const minutes = Math.abs(date.getTimezoneOffset());
@@ -148,14 +151,15 @@ async function read(text: string): Promise<string> {
     return new Date((await get<{ from: string }>(`db/log?${query}`)).from);
   };
   const time = await ask(new Date());
-  // The clocks may have been changed since then.
+  // Because of daylight saving time, the UTC offset at that time may differ from today's. If so, ask again with the
+  // offset of that time.
   return (time.getTimezoneOffset() === new Date().getTimezoneOffset() ? time : await ask(time)).toISOString();
 }
 
 /** Formats a time in the browser's time zone, without an offset. */
 function inField(time: string): string {
   const date = new Date(time);
-  // A link may name a recovery point in any way that the API takes.
+  // A link may specify a recovery point in any form that the API accepts. Anything but a timestamp is shown unchanged.
   if (local(time) === time || Number.isNaN(date.getTime())) return time;
   return new Date(date.getTime() - date.getTimezoneOffset() * 60_000).toISOString().slice(0, 19).replace('T', ' ');
 }

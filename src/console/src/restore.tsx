@@ -19,16 +19,16 @@ interface Counts {
   /** Rows that stay as they are. */
   kept: number;
   columns?: string[];
-  /** The first of these. */
+  /** The first few of the `kept` rows. */
   kept_rows?: Sample[];
 }
 
-/** A row that a restore changes. If it is `changed`, `now` is what it was replaced with. */
+/** A row that a restore changes. For a `changed` row, `now` holds the values that have replaced `row`. */
 interface Sample {
   change: Change;
   row: Value[];
   now?: Value[];
-  /** Why it stays as it is, if it does. */
+  /** If the row can't be restored, the reason. */
   reason?: string;
 }
 
@@ -38,7 +38,7 @@ interface SchemaChange {
   change: Change;
 }
 
-/** Changes of the schema that can't go back. */
+/** Schema changes that can't be reverted. */
 interface KeptSchema {
   reason: string;
   changes: SchemaChange[];
@@ -165,7 +165,10 @@ export function Restore({ target, write }: Props) {
   );
 }
 
-/** The node names its parameters, but this page has a form for them. */
+/**
+ * Removes the advice about API parameters from the node's error message, because this page has a form for those
+ * parameters.
+ */
 const withoutWayOut = (refusal: string) => refusal.replace(/(; \/db\/compare shows.*)?\. Any table can still be restored.*/, '.');
 
 function Done({ restored, onUndo }: { restored: Restored; onUndo: (path: string) => void }) {
@@ -196,7 +199,7 @@ function Done({ restored, onUndo }: { restored: Restored; onUndo: (path: string)
 interface FormProps {
   target: string;
   comparison: Comparison;
-  /** Unless it `leavesConflicts`, the restore is all or nothing. */
+  /** The restore is all or nothing, unless `leavesConflicts` is set. */
   onRestore: (query: string, leavesConflicts?: boolean) => void;
 }
 
@@ -293,7 +296,10 @@ function RestoreForm({ target, comparison, onRestore }: FormProps) {
   );
 }
 
-/** Words the rule that what has changed since stays. It also covers what others write from now on. */
+/**
+ * Returns the label of the checkbox that accepts a partial restore, which skips values that have changed since. That
+ * includes values that other clients change after the comparison.
+ */
 function leaving(kept: number, hasKeptSchema: boolean): string {
   if (!kept && !hasKeptSchema) return 'If values change meanwhile, leave them and restore the rest.';
   const what = !kept ? 'the schema as it is' : kept === 1 ? 'this row as it is' : `these ${plural(kept, 'row')} as they are`;
@@ -308,7 +314,7 @@ function SchemaStays({ reason, changes }: KeptSchema) {
   );
 }
 
-/** Offers to copy a table as it was to a new one. That works whatever has happened since. */
+/** Offers to copy the old contents of a table into a new table. Later writes can't conflict with such a copy. */
 function Beside({ target, comparison: { schema, kept_schema: keptSchema, tables, refusal }, onRestore }: FormProps) {
   const changed = [...schema, ...(keptSchema?.changes ?? [])].filter(({ type }) => type === 'table');
   const isNew = (table: string) => changed.some(({ name, change }) => name === table && change === 'removed');
@@ -362,7 +368,7 @@ function KeptRows({ tables }: { tables: Counts[] }) {
   });
 }
 
-/** Says how many rows of a table change. `tense` is 0 before it, and 1 after. */
+/** Describes how many rows of a table change. `tense` is 0 before the restore, and 1 after it. */
 function summary(table: Counts, tense: 0 | 1): string {
   const changes = (Object.keys(CHANGE_TEXTS) as (keyof typeof CHANGE_TEXTS)[]).filter((change) => table[change]);
   const parts = changes.map((change) => `${plural(table[change], 'row')} ${CHANGE_TEXTS[change][tense]}`);

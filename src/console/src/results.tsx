@@ -6,7 +6,10 @@ import { Table } from './table';
 interface Props {
   statement: string;
   result: Result;
-  /** Whether other statements were sent with it. They are one write, and are undone together. */
+  /**
+   * Whether the request contained other statements too. All statements of a request are one write, and are undone
+   * together.
+   */
   hasCompany: boolean;
 }
 
@@ -15,7 +18,7 @@ export function ResultView({ statement, result, hasCompany }: Props) {
   const { columns, types, values = [], error, time, rows_affected, last_insert_id, isConverted, index } = result;
   const took = time === undefined ? '' : `, ${(time * 1000).toLocaleString('en', { maximumSignificantDigits: 3 })} ms`;
   const isPlan = /^EXPLAIN\s+QUERY\s+PLAN\b/i.test(statement);
-  // For other statements, SQLite repeats the numbers of the last one that changed rows.
+  // For any other statement, SQLite reports the row count and rowid of the last statement that changed rows.
   const changesRows = /^(INSERT|REPLACE|UPDATE|DELETE|WITH)\b/i.test(statement);
   return (
     <section class="result">
@@ -64,12 +67,12 @@ export function ResultView({ statement, result, hasCompany }: Props) {
   );
 }
 
-/** Warns of values that aren't those in the database. */
+/** Warns that the displayed values may differ from the stored values. */
 function Converted() {
   return <p class="warning">Dates and booleans may differ from what is stored: the node that answered runs an older version.</p>;
 }
 
-/** Shows the steps of a query plan as a tree. Each has an id, the id of the step that it belongs to, and a text. */
+/** Shows the steps of a query plan as a tree. Each step has an id, the id of its parent step, and a description. */
 function Plan({ steps, parent }: { steps: Value[][]; parent: Value }) {
   const own = steps.filter((step) => step[1] === parent);
   return own.length ? (
@@ -84,7 +87,7 @@ function Plan({ steps, parent }: { steps: Value[][]; parent: Value }) {
   ) : null;
 }
 
-/** Downloads a text as a file. */
+/** Downloads a string as a file. */
 function save(name: string, type: string, text: string) {
   const link = document.createElement('a');
   link.href = URL.createObjectURL(new Blob([text], { type }));
@@ -93,7 +96,7 @@ function save(name: string, type: string, text: string) {
   URL.revokeObjectURL(link.href);
 }
 
-/** Escapes a text that a spreadsheet would run as a formula: see `cell` in `src/base/escape.rs`. */
+/** Escapes a string that a spreadsheet would run as a formula. See `cell` in `src/base/escape.rs`. */
 function withoutFormula(value: Value): Value {
   return typeof value === 'string' && /^[=+\-@\t\r＝＋－＠]/.test(value) ? `'${value}` : value;
 }

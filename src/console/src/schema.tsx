@@ -76,7 +76,7 @@ function TableDefinition({ definition: { table, parts, columns, error }, point, 
     if (item === table) go(schemaUrl(''));
     else onChange();
   };
-  // At a recovery point, the button would drop the present table.
+  // There is no button at a recovery point, because it would drop the table of the current database.
   const dropButton = (item: Item) =>
     !point && (
       <button type="button" class="danger" onClick={() => drop(item).catch(({ message }: Error) => setFailure(message))}>

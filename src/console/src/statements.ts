@@ -2,8 +2,8 @@ import { SQLite } from '@codemirror/lang-sql';
 import type { EditorState } from '@codemirror/state';
 
 /**
- * Splits the text of an editor into SQL statements. As in SQLite's shell, a `;` ends a statement, but one that creates a
- * trigger only ends at a `;` after END.
+ * Splits the text of an editor into SQL statements. As in SQLite's shell, a `;` ends a statement, except that CREATE
+ * TRIGGER only ends at a `;` after END.
  */
 export function statements(state: EditorState, from: number, to: number): string[] {
   const found: string[] = [];
@@ -12,8 +12,8 @@ export function statements(state: EditorState, from: number, to: number): string
     if (start >= 0) found.push(state.sliceDoc(start, at));
     [start, words] = [-1, []];
   };
-  // The grammar knows where strings, quoted names and comments are. The editor's own syntax tree won't do, because it only reaches a
-  // little beyond what has been on the screen.
+  // Parse the whole text, to find out where strings, quoted names and comments are. The editor's own syntax tree isn't
+  // enough, because it only covers a little more than what has been on the screen.
   SQLite.language.parser.parse(state.doc.toString()).iterate({
     from,
     to,

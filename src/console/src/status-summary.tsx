@@ -3,7 +3,7 @@ import type { Status } from './api';
 import { age, bytes, duration, local } from './format';
 
 interface Props {
-  /** A node that is starting lacks most of it. */
+  /** Most fields are missing while the node is starting. */
   status: Partial<Omit<Status, 'store'>> & { store?: Partial<Status['store']> };
   freeBytes?: number;
 }

@@ -73,7 +73,9 @@ async function fetchFreeBytes(query: string): Promise<number | undefined> {
   return digits === undefined ? undefined : Number(digits);
 }
 
-/** Returns the part of a tree whose paths, such as `store.raft.term`, or values contain the lower-case text `wanted`. */
+/**
+ * Returns the part of a tree whose paths, such as `store.raft.term`, or values contain the lower-case text `wanted`.
+ */
 function matching(tree: Tree, path: string, wanted: string): Tree | undefined {
   if (path.toLowerCase().includes(wanted)) return tree;
   if (typeof tree !== 'object' || tree === null) return String(tree).toLowerCase().includes(wanted) ? tree : undefined;

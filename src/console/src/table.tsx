@@ -22,17 +22,20 @@ interface Props {
   rows: Value[][];
   /** Decides how a cell looks. By default it is shown as it is. */
   show?: (value: Value, column: number, row: Value[]) => ComponentChildren;
-  /** Set if `rows` are only a part of a table: then the caller sorts, because other rows may come first. */
+  /**
+   * Set if `rows` are only one page of a table. The caller then does the sorting, because rows of other pages may come
+   * first.
+   */
   sorting?: { order?: Order; onSort: (order: Order) => void };
-  /** Whether `rows` are all that there are. Otherwise a note says that the browser has sorted only these. */
+  /** Whether `rows` is the complete data. If not, a note warns that the browser has sorted only these rows. */
   isComplete?: boolean;
-  /** The columns that hold numbers, if `rows` may not show that yet. */
+  /** The numeric columns, for callers whose `rows` may not contain the numbers yet. */
   numeric?: number[];
-  /** A last column, which holds no values. */
+  /** An extra column at the end, for content other than database values, such as links. */
   extra?: { title: string; show: (row: Value[]) => ComponentChildren };
 }
 
-/** A table that can be sorted by each column. Its cells have one line, unless the user wants to see long texts. */
+/** A table that can be sorted by each column. Each cell shows one line, unless the user chooses to wrap long texts. */
 export function Table({ columns, notes, rows, show = plain, sorting, isComplete, numeric, extra }: Props) {
   const [ownOrder, setOwnOrder] = useState<Order>();
   const [isWhole, setWhole] = useState(false);

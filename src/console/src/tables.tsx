@@ -11,7 +11,7 @@ interface Props {
   current?: string;
 }
 
-/** A list of tables that can be searched. Each leads to its rows. */
+/** A searchable list of tables. Each entry links to the table's rows. */
 export function TableList({ polled: { value, error }, point, current }: Props) {
   const [filter, setFilter] = useState('');
   const found = value?.tables.filter(({ name }) => name.toLowerCase().includes(filter.toLowerCase()));

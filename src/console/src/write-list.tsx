@@ -23,7 +23,9 @@ interface Props {
   onTimeTravel: (point: RecoveryPoint) => void;
 }
 
-/** Lists writes, and undoes them. It stays mounted while another page is shown, and so keeps its results. */
+/**
+ * Lists writes, and undoes them. The component stays mounted while another page is shown, so that it keeps its results.
+ */
 export function WriteList({ hidden, chosen, missing, onTimeTravel }: Props) {
   const [filter, setFilter] = useState(NO_FILTER);
   const [found, setFound] = useState<Found>();
@@ -48,7 +50,7 @@ export function WriteList({ hidden, chosen, missing, onTimeTravel }: Props) {
       searchRef.current?.abort();
     };
   });
-  // An equal filter starts no new search.
+  // Compare filters by value, so that a new but equal filter object doesn't start a new search.
   const filterKey = JSON.stringify(filter);
   useEffect(() => (isList ? searchSoon() : undefined), [isList, filterKey]);
 

@@ -67,7 +67,7 @@ export function Item({ write, onTable, onTimeTravel, mayUndo }: Props) {
   );
 }
 
-/** Number of characters that are shown of a long write at first. */
+/** Number of characters of a long write that are shown until the user expands it. */
 const PREVIEW_LENGTH = 300;
 
 /** Shows what a write has done, in SQL if it had some. */
@@ -102,7 +102,7 @@ export function Sql({ write }: { write: Write }) {
   );
 }
 
-/** Lists the parameters of a statement behind it, in a comment. */
+/** Formats the parameters of a statement as an SQL comment, which is shown after the statement. */
 function values(parameters?: Value[] | Record<string, Value>): string {
   if (!parameters) return '';
   const text = (value: Value) => (typeof value === 'bigint' ? `${value}` : JSON.stringify(value));

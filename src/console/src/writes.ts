@@ -5,13 +5,13 @@ export interface Write {
   index: number;
   time: string;
   kind: 'execute' | 'request' | 'transaction' | 'load' | 'boot' | 'vacuum' | 'undo';
-  /** What an undo has taken back, as a parameter of `/db/restore`. */
+  /** For an undo, what it has reverted, as a parameter of `/db/restore`. */
   undone?: string;
-  /** How many queued requests share it, if several do. */
+  /** The number of queued requests that were batched into this write, if there are several. */
   requests?: number;
   user?: string;
   address?: string;
-  /** The tables that it changes, as far as its SQL names them. */
+  /** The tables that the write changes, as far as its SQL names them. */
   tables?: string[];
   /** May be unknown for writes from before the node's start. */
   rows_changed?: number;
@@ -21,17 +21,20 @@ export interface Write {
   /** The recovery point right before the write, if the node still has it. */
   before?: string;
   statements?: { sql: string; parameters?: Value[] | Record<string, Value>; request?: number }[];
-  /** Whether it is longer than what is shown. */
+  /** Whether the write is longer than `statements` shows. */
   truncated?: true;
 }
 
-/** Which writes to list. An empty text matches any write. */
+/** Which writes to list. An empty string matches any write. */
 export interface Filter {
   text: string;
   table: string;
   from?: string;
   until?: string;
-  /** Only writes that changed, or deleted, more rows. Writes with an unknown row count match too. */
+  /**
+   * Lists only writes that changed or deleted (see `counted`) more rows than this. Writes with an unknown row count
+   * match too.
+   */
   rows: string;
   counted: 'changed' | 'deleted';
 }
@@ -44,14 +47,20 @@ export interface Found {
   known_since?: string;
 }
 
-/** Returns the query string of `/db/restore` that undoes a write or one `request` of it, if that can be undone. */
+/**
+ * Returns the query string of `/db/restore` that undoes a write, or only one `request` of the write. Returns
+ * `undefined` if the write can't be undone.
+ */
 export function target({ index, kind, before, requests }: Write, request?: number): string | undefined {
   if (!before || kind === 'vacuum') return undefined;
   const timeline = before.slice(0, before.lastIndexOf('/'));
   return new URLSearchParams({ write: `${timeline}/${index}${requests ? `.${request ?? 'all'}` : ''}` }).toString();
 }
 
-/** Returns the query string that undoes the listed writes, and all between them. It is limited to the `table` of the filter, if that has one. */
+/**
+ * Returns the query string that undoes the listed writes, and all writes between them. If the filter has a `table`, the
+ * undo is limited to that table.
+ */
 export function rangeTarget(writes: Write[], { table }: Filter): string | undefined {
   const timeline = ({ before = '' }: Write) => before.slice(0, before.lastIndexOf('/'));
   const [newest, oldest] = [writes[0], writes.at(-1)];
@@ -59,20 +68,20 @@ export function rangeTarget(writes: Write[], { table }: Filter): string | undefi
   return new URLSearchParams({ write: `${timeline(oldest)}/${oldest.index}..${newest.index}`, ...(table && { table }) }).toString();
 }
 
-/** Says which writes the parameters of an undo name. */
+/** Describes, for display, the writes that the parameters of an undo select. */
 export function describeWrites(query: URLSearchParams): string {
   const [first, last] = (query.get('write') ?? '').replace(/.*\//, '').split('..');
   const tables = query.getAll('table').join(', ');
   return (last ? `All writes from ${first} to ${last}` : `Write ${first}`) + (tables && ` in ${tables}`);
 }
 
-/** Returns one of the queued requests that share a write. */
+/** Returns one of the queued requests that were batched into a write. */
 export function part(write: Write, request: number): Write {
   const statements = write.statements?.filter((statement) => statement.request === request);
   return { ...write, statements, truncated: request === write.statements?.at(-1)?.request ? write.truncated : undefined };
 }
 
-/** Returns the numbers of the queued requests that are shown of a write. */
+/** Returns the numbers of the queued requests whose statements are included in a write's description. */
 export function requests({ statements = [] }: Write): number[] {
   return [...new Set(statements.flatMap(({ request }) => request ?? []))];
 }

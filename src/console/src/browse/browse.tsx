@@ -15,7 +15,7 @@ export function Browse({ route, mayTimeTravel }: { route: Route; mayTimeTravel: 
   const catalog = useLoaded((request) => readCatalog({ ...request, at: point?.at }), [point?.at, refreshes]);
   const tables = catalog.value?.tables ?? [];
   const wanted = view.table || tables[0]?.name;
-  // A foreign key may spell its table in another case.
+  // The link of a foreign key may spell the table's name in a different letter case.
   const entry = tables.find(({ name }) => name === wanted) ?? tables.find(({ name }) => name.toLowerCase() === wanted?.toLowerCase());
   const table = entry?.name ?? wanted;
   return (
@@ -30,7 +30,8 @@ export function Browse({ route, mayTimeTravel }: { route: Route; mayTimeTravel: 
       <div class="split">
         <TableList polled={catalog} point={point} current={table} />
         {table !== undefined && catalog.value && (
-          // The key keeps the rows of one table or recovery point from passing for those of another.
+          // The key resets the component when the table or the recovery point changes. Otherwise the old rows would be
+          // shown as if they belonged to the new table or point.
           <Rows key={JSON.stringify([table, point?.at])} view={{ ...view, table }} entry={entry} />
         )}
       </div>

@@ -1,4 +1,4 @@
-/** Fetches a value with its exact type and digits, and only the beginning of a huge one. */
+/** Fetches a value with its exact type and digits. Of a huge value, only the beginning is fetched. */
 
 export interface Cell {
   type: 'number' | 'text' | 'blob';
@@ -11,7 +11,10 @@ export interface Cell {
 const TEXT_LENGTH_MAX = 10_000;
 const BLOB_BYTES_MAX = 64;
 
-/** Returns SQL that encodes a value for `parseCell`: a letter for its type, its size if it is cut off, a colon and the value. */
+/**
+ * Returns SQL that encodes a value for `parseCell`: a letter for the type, the full size if the value is truncated, a
+ * colon, and the value.
+ */
 export function cellSql(column: string): string {
   const size = `octet_length(${column})`;
   return (

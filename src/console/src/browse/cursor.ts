@@ -1,15 +1,16 @@
 /**
- * A cursor holds the values by which a row is ordered. A page that begins after a cursor, unlike one at an offset, is quick
- * anywhere in a table, and neither repeats nor skips rows while others write.
+ * Keyset pagination. A cursor holds a row's values in the columns by which the table is ordered. Compared with an
+ * offset, a cursor has two advantages: a page loads quickly anywhere in the table, and rows are neither repeated nor
+ * skipped when other clients write.
  */
 import { quote } from '../api';
 import { columnSql, type Parameters } from './sql';
 import type { Term } from './structure';
 
-/** A row with a larger value has no cursor, because it wouldn't fit into a URL. */
+/** A row with a larger value gets no cursor, because the cursor wouldn't fit into a URL. */
 const VALUE_BYTES_MAX = 1000;
 
-/** The order of a table's rows: by the user's column if there is one, and then by the key. */
+/** The order of a table's rows: by the column that the user has chosen, if any, and then by the key. */
 export interface Ordering {
   column?: string;
   key: Term[];
@@ -49,7 +50,7 @@ export function afterSql(cursor: string, ordering: Ordering, parameters: Paramet
     return `(${left.join(', ')}) ${ordering.isUp ? '>' : '<'} (${right.join(', ')})`;
   };
   if (ordering.column === undefined) return follows(0);
-  // NULL comes before all values, but no comparison with it is true.
+  // NULL sorts before all other values, but a comparison with NULL is never true, so NULL needs separate conditions.
   const column = columnSql(ordering.column);
   if (values[0] === 'n') return ordering.isUp ? `(${column} IS NOT NULL OR ${follows(1)})` : `${column} IS NULL AND ${follows(1)}`;
   return ordering.isUp ? follows(0) : `(${follows(0)} OR ${column} IS NULL)`;

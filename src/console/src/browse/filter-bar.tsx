@@ -8,7 +8,7 @@ interface Props {
   onChange: (filters: Filter[]) => void;
 }
 
-/** Adds and removes filters. A filter may scan the whole table, so it applies on Enter, not with each key. */
+/** Adds and removes filters. A filter may scan the whole table, so it is applied on Enter, not on each keystroke. */
 export function FilterBar({ columns, filters, onChange }: Props) {
   const [chosen, setChosen] = useState<string>();
   const [operator, setOperator] = useState('contains');
@@ -23,7 +23,7 @@ export function FilterBar({ columns, filters, onChange }: Props) {
   };
   const remove = (filter: Filter) => {
     onChange(filters.filter((other) => other !== filter));
-    // The button that has the focus disappears.
+    // The focused button disappears with its filter, so move the focus to the submit button.
     submitRef.current?.focus();
   };
   return (

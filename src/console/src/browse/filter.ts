@@ -41,7 +41,10 @@ export function filterSql({ column, operator, value }: Filter, columns: Column[]
   return `${left} ${COMPARISONS[operator]} ${meanings.at(-1)}`;
 }
 
-/** Returns what a typed value may mean: a text, or also a BLOB or a number. SQLite itself converts a text for a column of numbers. */
+/**
+ * Returns SQL for each value that the user's input may mean: always a string, and possibly also a BLOB or a number. A
+ * numeric column needs only the string, because SQLite converts the string for the comparison.
+ */
 function meaningsOf(value: string, type: string, parameters: Parameters): string[] {
   const text = parameters.text(value);
   const hex = /^x'((?:[\da-f]{2})*)'$/i.exec(value)?.[1];

@@ -14,10 +14,11 @@ interface Props {
   rows: Row[];
 }
 
-/** Shows a page of rows, with links along their foreign keys. */
+/** Shows a page of rows, with links that follow their foreign keys. */
 export function Grid({ view, structure: { columns, parents, children }, rows }: Props) {
   const names = columns.map(({ name }) => name);
-  // A column that several keys share, such as a tenant, usually comes first in them.
+  // Choose the foreign key that each column links to, and prefer a key that ends with the column. A column that several
+  // keys share, such as a tenant id, usually comes first in those keys.
   const parentOf = names.map(
     (name) => parents.find(({ columns }) => columns.at(-1) === name) ?? parents.find(({ columns }) => columns.includes(name)),
   );
@@ -65,7 +66,10 @@ export function Grid({ view, structure: { columns, parents, children }, rows }: 
   );
 }
 
-/** Returns a value from which the table picks a cell's alignment and width. It may be rounded, and isn't shown. */
+/**
+ * Returns a value from which `Table` picks a cell's alignment and width. The value may be rounded, but it isn't
+ * displayed.
+ */
 function valueOf(cell: Cell | null): Value {
   return cell && (cell.type === 'number' ? Number(cell.text) : cell.text);
 }

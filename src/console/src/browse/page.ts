@@ -1,4 +1,4 @@
-/** Reads a page of a table. The server filters, sorts and cuts it. */
+/** Reads a page of a table. The server does the filtering, sorting and paging. */
 import { quote, scan, type Source, type Statement } from '../api';
 import { type Cell, cellSql, parseCell } from './cell';
 import { afterSql, cursorSql, type Ordering, orderSql, termSql } from './cursor';
@@ -13,11 +13,14 @@ export type Row = (Cell | null)[];
 
 export interface Page {
   rows: Row[];
-  /** Number of rows before this page. Writes since the first page don't change it. */
+  /**
+   * Number of rows before this page. It is computed from the page number, so it ignores writes since the first page was
+   * loaded.
+   */
   skipped: number;
   previous?: Position;
   next?: Position;
-  /** Number of all rows that pass the filters, if reading the page has shown it. */
+  /** Total number of rows that match the filters, if reading the page has revealed that number. */
   total?: number;
 }
 
@@ -40,7 +43,7 @@ export async function readPage(view: View, structure: Structure, source: Source)
   const offset = isBackward || cursor !== undefined ? 0 : (number - 1) * PAGE_ROWS;
   const size = page === 'last' ? total! % PAGE_ROWS || PAGE_ROWS : PAGE_ROWS;
 
-  // One more row shows whether there is another page.
+  // Read one extra row, to find out whether there is another page.
   const range = { isBackward, cursor, offset, limit: size + 1 };
   const found = (await scan(rowsStatement(view, structure, range), source)) as (string | null)[][];
   const hasMore = found.length > size;
@@ -71,7 +74,8 @@ function rowsStatement(view: View, structure: Structure, { isBackward, cursor, o
   const cells = columns.map(({ name }) => cellSql(columnSql(name))).join(', ');
   const cut = `LIMIT ${limit} OFFSET ${offset}`;
   if (!key.length) {
-    // Without a key, all columns break ties. Unsorted, a view keeps its own order.
+    // Without a key, ties are broken by all columns. If the user hasn't chosen a sort column, a view keeps its own
+    // order.
     const all = columns.map(({ name }) => ({ name, collation: 'BINARY' }));
     const order = column === undefined ? '' : `ORDER BY ${orderSql({ column, key: all, isUp })}`;
     return [`SELECT NULL, ${cells} FROM (SELECT * ${fromSql(view, structure, parameters)} ${order} ${cut}) t`, ...parameters.values];
@@ -79,7 +83,7 @@ function rowsStatement(view: View, structure: Structure, { isBackward, cursor, o
   const ordering: Ordering = { column: column === key[0]!.name ? undefined : column, key, isUp };
   const reading = { ...ordering, isUp: isUp !== isBackward };
   const from = fromSql(view, structure, parameters, cursor === undefined ? [] : [afterSql(cursor, reading, parameters)]);
-  // Only keys go through the sort, which is much faster than whole rows.
+  // Sort only the keys, and then join them with the table. That is much faster than sorting whole rows.
   const named = key.map(({ name }, at) => `${columnSql(name)} AS k${at}`);
   const keys = `SELECT ${named.join(', ')} ${from} ORDER BY ${orderSql(reading)} ${cut}`;
   const isSame = key.map((term, at) => `${termSql(term)} = k.k${at}`).join(' AND ');

@@ -4,7 +4,7 @@ import type { Page } from './page';
 import type { Position } from './view';
 
 interface Props {
-  /** It is missing while it loads, and after an error. */
+  /** Undefined while the page loads, and after an error. */
   page?: Page;
   isFailed: boolean;
   count?: Measured<number>;
@@ -12,9 +12,9 @@ interface Props {
   onGo: (position?: Position) => void;
 }
 
-/** Says which rows are shown, and turns the pages. */
+/** Shows the range of the displayed rows, and the buttons for paging. */
 export function Pager({ page, isFailed, count, isFiltered, onGo }: Props) {
-  // A button that is `disabled` would lose the keyboard's focus.
+  // Use `aria-disabled`, because a button that becomes `disabled` loses the keyboard focus.
   const button = (name: string, isEnabled: boolean, position?: Position) => (
     <button type="button" aria-disabled={!isEnabled} onClick={() => isEnabled && onGo(position)}>
       {name}
@@ -36,7 +36,7 @@ function describe({ rows, skipped, total }: Page, count: Measured<number> | unde
   if (!rows.length) return 'There are no more rows.';
   const range = `${(skipped + 1).toLocaleString('en')}–${(skipped + rows.length).toLocaleString('en')}`;
   const all = total ?? count?.value;
-  // Others may have added rows since the count.
+  // The count may be too low, because other clients may have added rows since it was taken.
   if (all === undefined || all < skipped + rows.length) return `Rows ${range}`;
   const when = total === undefined && count?.earlier ? ` (counted at ${local(count.earlier)})` : '';
   return `${range} of ${plural(all, isFiltered ? 'matching row' : 'row')}${when}`;

@@ -21,7 +21,8 @@ export function Rows({ view, entry }: { view: View; entry?: TableEntry }) {
   const source = { at, isLocal: structure?.isLocal };
   const page = useLoaded(structure && ((request) => readPage(view, structure, { ...request, ...source })), [view]);
 
-  // These scan the table, so they wait for the first rows. Neither a sort nor another page repeats them.
+  // The row count and the size both need a table scan, so they are only requested once the first rows are shown.
+  // Sorting or paging doesn't request them again.
   const isShown = !!page.latest;
   const count = useLoaded(
     structure && isShown ? (request) => countRows(countStatement(view, structure), { ...request, ...source }) : undefined,
@@ -34,7 +35,8 @@ export function Rows({ view, entry }: { view: View; entry?: TableEntry }) {
 
   const articleRef = useRef<HTMLElement>(null);
   useEffect(() => {
-    // A link along a foreign key has disappeared with its table, and the keyboard would begin at the top again.
+    // After the user follows a foreign key, the focused link disappears with the old table. Take the focus, or else
+    // keyboard navigation would restart at the top of the page.
     if (document.activeElement === document.body) articleRef.current?.focus({ preventScroll: true });
   }, []);
   useEffect(() => {

@@ -1,7 +1,10 @@
 /** Builds SQL with bound parameters. The table that is browsed has the alias `t`. */
 import { quote } from '../api';
 
-/** Names a column. Without the alias, SQLite would take an unknown name for a string. */
+/**
+ * Returns a column's name, qualified with the alias. Without the alias, SQLite would treat an unknown name as a string
+ * literal.
+ */
 export function columnSql(name: string): string {
   return `t.${quote(name)}`;
 }
@@ -10,12 +13,18 @@ export function columnSql(name: string): string {
 export class Parameters {
   readonly values: string[] = [];
 
-  /** The API takes a string such as `x'00'` for a BLOB, so a text travels behind another character. */
+  /**
+   * The API interprets a string such as `x'00'` as a BLOB. To prevent that, the string is sent with a prefix character,
+   * which the SQL removes again.
+   */
   text(text: string): string {
     return `substr(${this.add(`.${text}`)}, 2)`;
   }
 
-  /** JavaScript would round a large integer, so SQLite reads the digits. The `+` removes the affinity of the cast. */
+  /**
+   * JavaScript would round a large integer, so the digits are sent as a string, and SQLite converts them. The `+`
+   * removes the affinity of the cast.
+   */
   number(digits: string, type: 'INTEGER' | 'REAL' | 'NUMERIC'): string {
     return `+CAST(${this.add(digits)} AS ${type})`;
   }

@@ -29,7 +29,9 @@ export interface Structure {
   isLocal: boolean;
 }
 
-/** Virtual tables whose rowid belongs to a row. Others may just number the rows of each query. */
+/**
+ * Matches the virtual tables whose rowid identifies a row. Other virtual tables may just number the rows of each query.
+ */
 const HAS_STABLE_ROWID = /\bUSING\s+(fts[345]|rtree|rtree_i32|geopoly)\b/i;
 
 /** A column of a foreign key. `to` is null if the parent lacks the table or the column. */
@@ -44,7 +46,7 @@ export async function readStructure(table: string, source: Source): Promise<Stru
       `SELECT l.type, l.wr, m.sql FROM pragma_table_list(${name}) l LEFT JOIN sqlite_schema m ON m.name = l.name AND m.type = 'table'`,
       `SELECT name, type, pk, hidden FROM pragma_table_xinfo(${name})`,
       `SELECT x.name, x.coll FROM pragma_index_list(${name}) i, pragma_index_xinfo(i.name) x WHERE i.origin = 'pk' AND x.key ORDER BY x.seqno`,
-      // A key that names no columns refers to the parent's primary key.
+      // A foreign key that names no parent columns refers to the parent's primary key.
       `SELECT m.name, f.id, f."table", f."from", (SELECT name FROM pragma_table_xinfo(f."table") ` +
         `WHERE iif(f."to" IS NULL, pk = f.seq + 1, name = f."to" COLLATE NOCASE)), ${isChild}, ${isParent} ` +
         `FROM sqlite_schema m, pragma_foreign_key_list(m.name) f WHERE m.type = 'table' AND (${isChild} OR ${isParent}) ` +
@@ -60,12 +62,13 @@ export async function readStructure(table: string, source: Source): Promise<Stru
   const key = (): Term[] => {
     if (type === 'view' || (type === 'virtual' && !HAS_STABLE_ROWID.test(String(sql)))) return [];
     if (isWithoutRowid) return indexed;
-    // A primary key without an index is the rowid. Any other may be NULL in several rows.
+    // A primary key without an index is an alias of the rowid. Any other primary key may be NULL in several rows, so
+    // the rowid is used instead.
     const alias = indexed.length ? undefined : all.find(({ pk }) => pk)?.name;
     const rowid = alias ?? ['rowid', '_rowid_', 'oid'].find((rowid) => all.every(({ name }) => name.toLowerCase() !== rowid));
     return rowid === undefined ? [] : [{ name: rowid }];
   };
-  // The hidden columns of a virtual table have 1, generated columns 2 or 3.
+  // `hidden` is 1 for the hidden columns of a virtual table, and 2 or 3 for generated columns, which are shown.
   const columns = all.filter(({ hidden }) => hidden !== 1);
   return { columns, key: key(), ...relations(rows(results[3]) as KeyPart[]), isLocal };
 }

@@ -11,7 +11,10 @@ export interface View {
   position?: Position;
 }
 
-/** A page of rows. With a cursor, the page begins or ends next to that row, and `page` only numbers the rows. */
+/**
+ * Identifies a page of rows. With a cursor (`after` or `before`), the page begins or ends next to the cursor's row, and
+ * `page` is only used to number the rows.
+ */
 export interface Position {
   page: number | 'last';
   after?: string;
