@@ -93,8 +93,8 @@ fn a_database_is_recovered_after_the_writer_has_deleted_everything() {
     let mut node = Node::started(&["-auto-backup", &config]);
     node.execute("CREATE TABLE t AS SELECT 1 AS a");
     assert_eq!(node.post("/recovery-points?name=audit", "").status, 200);
-    // Retention copies the root object of the named base backup to `kept/`, and removes the roots of other expired base
-    // backups.
+    // Retention moves the root of the named base backup to `kept/`, and the roots of other expired base backups to
+    // `retired/`.
     eventually("the named base backup has expired", || {
         node.execute("UPDATE t SET a = a + 1");
         let names = succeed(&mut store.mc("find s/backups"));
