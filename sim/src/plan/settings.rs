@@ -106,9 +106,10 @@ mod tests {
         ),
         ("row_ids_only table_filter", "the model needs all rows to check the changes"),
         (
-            "history.keep_daily history.keep_weekly history.keep_monthly",
+            "history.keep_daily history.keep_weekly history.keep_monthly history.keep_yearly",
             "like keep_hourly, for periods that no run lasts",
         ),
+        ("bandwidth", "a run uploads too little to reach a useful limit; `sim/tests/it/bandwidth.rs` tests it"),
         ("if_exists", "it matters only if the store is empty, and a run recovers only from a store that has a backup"),
         ("cluster", "no disaster hits a cluster that has a neighbour"),
     ];

@@ -20,6 +20,28 @@ fn the_log_is_kept_for_the_rest_of_a_backlog() {
     script::with_store("0..1", fail_within_a_backlog);
 }
 
+/// A new leader reads the last segment to find the end of the timeline. It must not wait for one that stays unreadable.
+#[test]
+fn the_archive_goes_on_if_its_last_segment_is_cold() {
+    script::with_store("0..1", async |scene: Scene| {
+        let mut nodes = scene.start_three(&json!({"history": {"every": "1s"}}), &[]).await;
+        let leader = nodes.iter().position(Node::leads).unwrap();
+        nodes[leader].write().await;
+        nodes[leader].wait_for_archive().await;
+        nodes[leader].write().await;
+        nodes[leader].wait_for_archive().await;
+        let names = scene.objects.names().into_iter().map(|(_, name)| name);
+        names.filter(|name| name.contains("/log/")).for_each(|name| scene.objects.make_cold(&name));
+        let before = nodes[leader].wait_for_archive().await;
+        nodes[leader].post("/leader?wait", json!({}), Duration::from_secs(10)).await;
+        nodes[(leader + 1) % 3].write().await;
+        let leader = nodes.iter_mut().find(|node| node.leads()).unwrap();
+        let after = leader.wait_for_archive().await;
+        assert_ne!(before.split('/').next(), after.split('/').next(), "the timeline is the same");
+        leader.end_invariants();
+    });
+}
+
 /// The node must not retry the upload blindly: an object store that ignores conditions would let the retry replace the
 /// segment that another leader has written.
 #[test]

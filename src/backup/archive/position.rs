@@ -38,7 +38,8 @@ impl Archiver {
             let directory = timelines::directory(&self.location, cluster_id, timeline);
             let found = self.open_timeline(bucket, &directory).await?;
             let why = match self.resume(bucket, &found, progress).await {
-                Err(Failure::Read(fetch::Error::Damaged(why))) => why,
+                // Neither passes by itself, so waiting would stop the archive for good.
+                Err(Failure::Read(fetch::Error::Damaged(why) | fetch::Error::Store(Error::Cold(why)))) => why,
                 position => match position? {
                     Some(position) => return Ok(position),
                     None => "this node's log doesn't continue it".into(),
