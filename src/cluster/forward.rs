@@ -51,7 +51,7 @@ const CHUNK_BYTES_MAX: usize = 256 << 10;
 pub(crate) const BATCH_MAX: usize = BODY_MAX + (64 << 20);
 
 /// The headers that are forwarded, with a request or with its answer.
-const HEADERS: [&str; 12] = [
+const HEADERS: [&str; 13] = [
     "accept",
     "content-type",
     "content-length",
@@ -61,6 +61,7 @@ const HEADERS: [&str; 12] = [
     "x-request-id",
     "x-rqlite-at",
     "x-rqlite-at-time",
+    "x-rqlite-error-lines",
     "x-rqlite-foreign-keys",
     "x-rqlite-raft-index",
     "x-rqlite-served-by",

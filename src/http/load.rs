@@ -8,6 +8,10 @@ use super::render::{Render, Trailer};
 use super::results::served_by;
 use super::{proxy, response};
 
+/// The header that names the line in which a SQL text has failed, or its lines as `FIRST-LAST`. The body has no field for
+/// this, because it is rqlite's.
+pub(crate) const ERROR_LINES: &str = "x-rqlite-error-lines";
+
 parameters! {
     pub(crate) struct Load {
         /// The encoding of an SQL text that isn't Unicode, such as `windows-1252`.
@@ -40,6 +44,9 @@ pub(crate) async fn handle(call: Call, Params(params): Params<Load>, body: Body)
     let mut response = response::finished(render.finish(trailer))?;
     // Quirk: this JSON is sent as text/plain. rqlite sets no Content-Type here, and Go's HTTP server guesses text/plain.
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(response::TEXT));
+    if let Some(lines) = executed.error_lines {
+        response.headers_mut().insert(ERROR_LINES, lines.to_string().try_into().expect("digits are valid in a header"));
+    }
     served_by(&call, &mut response);
     Ok(response)
 }

@@ -134,7 +134,8 @@ fn check_memory(statement: &[u8], options: Options) -> Result<(), Error> {
     Ok(())
 }
 
-/// Reads a whole text. If there is an `out`, writes the statements that SQLite has to run to it.
+/// Reads a whole text. If there is an `out`, writes the statements that SQLite has to run to it. Each of them stays in its
+/// line, so that the line of an error is that of the user's file.
 pub fn clean(mut text: impl Read, options: Options, out: Option<&mut dyn Write>) -> Result<TextSummary, Error> {
     let mut splitter = Splitter::for_input();
     let mut lines = 0;
@@ -150,7 +151,7 @@ pub fn clean(mut text: impl Read, options: Options, out: Option<&mut dyn Write>)
         mender: Mender::new(options.has_dumped_virtual_tables),
     };
     if options.has_late_pragma {
-        cleaner.write(b"PRAGMA foreign_keys=OFF;\n")?;
+        cleaner.write(b"PRAGMA foreign_keys=OFF;")?;
     }
     loop {
         let mut chunk = Vec::new();
@@ -277,6 +278,7 @@ impl Cleaner<'_> {
                 Action::SkipLines(count) => {
                     self.content.skipped += 1;
                     self.lines += count;
+                    self.write(&b"\n".repeat(count))?;
                     self.second_splitter.get_or_insert_with(Splitter::for_input);
                     let end = memchr::memchr_iter(b'\n', statement).nth(count - 1).expect("these lines are there");
                     statement = &statement[end + 1..];
@@ -291,8 +293,11 @@ impl Cleaner<'_> {
                     )));
                 }
             }
-            self.lines += memchr::memchr_iter(b'\n', statement).count();
-            return if is_skipped { Ok(()) } else { self.write(mended.as_ref().map_or(statement, String::as_bytes)) };
+            let line_breaks = memchr::memchr_iter(b'\n', statement).count();
+            self.lines += line_breaks;
+            let Some(changed) = mended.or(is_skipped.then(String::new)) else { return self.write(statement) };
+            let missing = line_breaks.saturating_sub(changed.matches('\n').count());
+            return self.write((changed + &"\n".repeat(missing)).as_bytes());
         }
     }
 
@@ -365,19 +370,19 @@ mod tests {
         let recovered = ".dbconfig defensive off\nBEGIN;\nPRAGMA writable_schema = on;\nPRAGMA encoding = 'UTF-8';\n\
                          PRAGMA page_size = '4096';\nPRAGMA user_version = '4';\nCREATE TABLE t(a);\nCOMMIT;\n";
         check(recovered, {
-            "BEGIN;\nPRAGMA writable_schema = on;\nPRAGMA user_version = '4';\nCREATE TABLE t(a);\nCOMMIT;"
+            "\nBEGIN;\nPRAGMA writable_schema = on;\n\n\nPRAGMA user_version = '4';\nCREATE TABLE t(a);\nCOMMIT;"
         });
-        check("PRAGMA synchronous = OFF;\nPRAGMA main.journal_mode = MEMORY;\nBEGIN;\nEND;", "\nBEGIN;\nEND;");
-        check("INSERT INTO t VALUES('PRAGMA encoding;');\nVACUUM;\n", "INSERT INTO t VALUES('PRAGMA encoding;');");
-        check("PRAGMA \"Journal_Mode\"(OFF);\nVACUUM main;\nSELECT 1;", "\nSELECT 1;");
+        check("PRAGMA synchronous = OFF;\nPRAGMA main.journal_mode = MEMORY;\nBEGIN;\nEND;", "\n\nBEGIN;\nEND;");
+        check("INSERT INTO t VALUES('PRAGMA encoding;');\nVACUUM;\n", "INSERT INTO t VALUES('PRAGMA encoding;');\n");
+        check("PRAGMA \"Journal_Mode\"(OFF);\nVACUUM main;\nSELECT 1;", "\n\nSELECT 1;");
         check("PRAGMA case_sensitive_like=ON;", "PRAGMA case_sensitive_like=ON;");
         check("-- old Mac\rCREATE TABLE t(a);\r", "-- old Mac\nCREATE TABLE t(a);");
         check("ALTER TABLE a ADD b;\nPRAGMA foreign_keys=OFF;\nDROP TABLE c;\nPRAGMA foreign_keys=ON;", {
-            "PRAGMA foreign_keys=OFF;\nALTER TABLE a ADD b;\nDROP TABLE c;"
+            "PRAGMA foreign_keys=OFF;ALTER TABLE a ADD b;\n\nDROP TABLE c;\n"
         });
         check("SELECT 1", "SELECT 1");
         check(".mode csv\n\u{feff}CREATE TRIGGER g DELETE ON t BEGIN SELECT 1; END \u{feff};SELECT 2", {
-            "   CREATE TRIGGER g DELETE ON t BEGIN SELECT 1; END    ;SELECT 2"
+            "\n   CREATE TRIGGER g DELETE ON t BEGIN SELECT 1; END    ;SELECT 2"
         });
         check("CREATE TABLE t(a);\0\nINSERT INTO t VALUES(1);\0", "CREATE TABLE t(a); \nINSERT INTO t VALUES(1);");
         check("INSERT INTO t VALUES('a\rb');", "INSERT INTO t VALUES('a\rb');");

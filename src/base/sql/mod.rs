@@ -10,6 +10,7 @@ mod cost;
 mod quote;
 pub mod split;
 mod token;
+mod values;
 mod virtual_table;
 
 pub use alter_column::{AlterColumn, ColumnDefinition, TableDefinition};
@@ -18,4 +19,5 @@ pub use cost::{TOKEN_BYTES, bytes_to_prepare, hash_shape};
 pub use quote::{identifier, identifier_bytes, literal, write_quoted};
 pub use split::{Splitter, statements};
 pub use token::{Token, TokenKind, tokens, words};
+pub use values::{Lines, inserted_rows, line_breaks};
 pub use virtual_table::VirtualTable;

@@ -25,7 +25,7 @@ use super::value::{StatementResult, Value, ValueRef};
 use super::writer::{MAKES_CACHE_STALE, Writer};
 use super::{SqlError, alter_column, budget, entry, read_memory};
 use crate::command::{Execute, Limits, Parameter, RowCounts, StreamState};
-use rqlite_base::sql::AlterColumn;
+use rqlite_base::sql::{AlterColumn, Lines};
 
 /// Limit in bytes on the rows that one request returns, if its entry sets no lower one. A statement that exceeds it fails, on every node.
 const ROWS_BYTES_MAX: usize = 64 << 20;
@@ -55,6 +55,8 @@ pub struct Executed {
     /// The part of `total_changes()` that DELETE statements have caused, including the changes by their triggers and
     /// foreign key actions.
     pub rows_deleted: u64,
+    /// For a loaded SQL text: where the statement is that has failed.
+    pub error_lines: Option<Lines>,
 }
 
 /// What a request returns for its reads.

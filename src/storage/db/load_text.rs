@@ -17,6 +17,7 @@
 use std::io;
 use std::path::Path;
 
+use rusqlite::ffi;
 use tokio::time::Instant;
 
 use super::SqlError;
@@ -31,7 +32,7 @@ use super::growth::{self, Count};
 use super::value::StatementResult;
 use super::writer::{OPTIMIZE, Writer};
 use crate::command::Limits;
-use rqlite_base::sql::Splitter;
+use rqlite_base::sql::{Lines, Splitter, inserted_rows, line_breaks};
 use rqlite_base::world::lanes::check_cancelled;
 use rqlite_base::world::{Disk, File, Open};
 use rqlite_import::foreign_keys::is_on_in_load;
@@ -56,6 +57,8 @@ struct Script<'a> {
     has_begun: bool,
     /// Whether all statements so far were pragmas, BEGIN or COMMIT.
     is_preamble: bool,
+    /// The line in which the text continues after the last statement.
+    line: u64,
     last: Option<StatementResult>,
     /// Collects the counts while the text runs.
     executed: &'a mut Executed,
@@ -91,6 +94,7 @@ impl Writer {
             length,
             has_begun: false,
             is_preamble: true,
+            line: 1,
             last: None,
             executed: &mut executed,
         };
@@ -165,12 +169,12 @@ impl Script<'_> {
             splitter.push(&piece);
             drop(piece);
             while let Some(statement) = splitter.next_statement() {
-                self.statement(statement)?;
+                self.located_statement(statement)?;
             }
             self.check_length(splitter.pending())?;
         }
         if let Some(statement) = splitter.finish() {
-            self.statement(statement)?;
+            self.located_statement(statement)?;
         }
         if self.has_begun {
             return Err(Failure::Result("the SQL text ends inside a transaction: nothing was loaded".into()));
@@ -190,7 +194,50 @@ impl Script<'_> {
             return Ok(());
         }
         let message = format!("the SQL text has a statement of more than {} MiB", self.length >> 20);
-        Err(Failure::Result(SqlError::new(rusqlite::ffi::SQLITE_TOOBIG, message)))
+        Err(Failure::Result(SqlError::new(ffi::SQLITE_TOOBIG, message)))
+    }
+
+    /// Runs the next statement of the text. If it fails, notes its lines for the client.
+    fn located_statement(&mut self, sql: &[u8]) -> Result<(), Failure> {
+        let ran = self.statement(sql);
+        if let Err(Failure::Result(error)) = &ran {
+            let row = self.failing_row(sql, error)?;
+            self.executed.error_lines =
+                Some(row.unwrap_or_else(|| Lines::of(&String::from_utf8_lossy(sql), self.line)));
+        }
+        self.line += line_breaks(sql);
+        ran
+    }
+
+    /// Returns the lines of the row that has made an `INSERT` with several rows fail with `error`.
+    ///
+    /// SQLite doesn't say which row it was, so the rows are inserted again one by one. That changes nothing, because the
+    /// caller rolls back the whole load afterwards.
+    fn failing_row(&mut self, sql: &[u8], error: &SqlError) -> Result<Option<Lines>, Fault> {
+        let connection = &self.writer.connection;
+        // ON CONFLICT ROLLBACK has ended the transaction, so further rows would be committed. ON CONFLICT FAIL has kept the
+        // earlier rows, which would now conflict with themselves.
+        let is_undone = !connection.is_autocommit() && connection.raw.changes() == 0;
+        let is_about_a_row = [ffi::SQLITE_CONSTRAINT, ffi::SQLITE_MISMATCH].contains(&error.primary());
+        let Some(sql) = str::from_utf8(sql).ok().filter(|_| is_undone && is_about_a_row) else { return Ok(None) };
+        let rows = inserted_rows(sql);
+        // Each row repeats the beginning of the statement, which must not take long.
+        let Some(first) = rows.first().filter(|first| rows.len() > 1 && first.start < PIECE) else { return Ok(None) };
+        let start = &sql[..first.start];
+        for row in rows {
+            match self.statement([start, &sql[row.clone()]].concat().as_bytes()) {
+                Ok(()) => {}
+                Err(Failure::Result(again)) if again == *error => {
+                    return Ok(Some(Lines::of(
+                        &sql[row.clone()],
+                        self.line + line_breaks(&sql.as_bytes()[..row.start]),
+                    )));
+                }
+                Err(Failure::Fault(fault)) => return Err(fault),
+                Err(_) => break,
+            }
+        }
+        Ok(None)
     }
 
     /// Runs one statement of the text.
