@@ -96,8 +96,13 @@ async fn load(mut call: Call, params: load::Load, text: SqlText) -> Result<Respo
     call.uri = Uri::from_static("/db/load");
     call.headers.insert(CONTENT_LENGTH, HeaderValue::from(text.length));
     call.headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/sql"));
+    let keeps_lines = text.keeps_lines;
     let body = Body::from_stream(call.store()?.uploads().read_text(text));
-    load::handle(call, Params(params), body).await
+    let mut response = load::handle(call, Params(params), body).await?;
+    if !keeps_lines {
+        response.headers_mut().remove(load::ERROR_LINES);
+    }
+    Ok(response)
 }
 
 #[cfg(test)]

@@ -191,6 +191,8 @@ pub(crate) struct Response {
     pub status: StatusCode,
     pub version: Option<String>,
     pub has_retry_after: bool,
+    /// The lines in which a loaded SQL text has failed.
+    pub error_lines: Option<String>,
     /// Length of the body, if the server sent it.
     pub length: Option<u64>,
     body: Incoming,
@@ -323,10 +325,11 @@ impl Client {
     }
 
     fn response(&self, response: hyper::Response<Incoming>) -> Response {
-        let version = response.headers().get("x-rqlite-version");
+        let header = |name| Some(response.headers().get(name)?.to_str().ok()?.to_string());
         Response {
             status: response.status(),
-            version: version.and_then(|version| Some(version.to_str().ok()?.to_string())),
+            version: header("x-rqlite-version"),
+            error_lines: header("x-rqlite-error-lines"),
             has_retry_after: response.headers().contains_key(RETRY_AFTER),
             length: response.body().size_hint().exact(),
             body: response.into_body(),

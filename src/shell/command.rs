@@ -60,7 +60,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     command!(".consistency", "[none|weak|linearizable|strong]", "Show or set read consistency level", set::consistency),
     command!(".dump", "[FILE [TABLE,TABLE...]]", "Dump the database in SQL text to FILE, optionally limited to TABLEs", async backup::dump),
     command!(".exit", "", "Exit this program", exit),
-    command!(".export", "[--no-formulas] FILE TABLE|QUERY", "Write a table or the result of a query to FILE; its extension sets the format", async export::export),
+    command!(".export", "[OPTIONS] FILE TABLE|QUERY", "Write a table or the result of a query to FILE; its extension sets the format", async export::export),
     command!(".expvar", "", "Show expvar (Go runtime) information for connected node", async cluster::expvar),
     command!(".extensions", "", "Show loaded SQLite extensions", async cluster::extensions),
     command!(".forcewrites", "[on|off]", "Show setting, or set all statements to be executed via /db/execute", set::force_writes),

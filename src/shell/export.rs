@@ -1,23 +1,28 @@
 //! The command `.export`, which writes a table or the result of a query to a file.
 
+mod csv;
+mod rows;
+
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use rusqlite::types::ValueRef;
 
-use super::csv::{Csv, Quotes};
+use self::csv::Quotes;
+use self::rows::{Field, Kind, Rows};
 use super::error::Error;
+use super::interrupt::Interrupts;
 use super::measure::Measure;
 use super::names;
 use super::render::Writer;
-use super::results::{Sink, Value};
+use super::results::{Names, Sink, Value};
 use super::session::Session;
 use super::settings::{Mode, Settings};
 use super::sql::query;
 use super::target_file::TargetFile;
-use rqlite_base::escape::cell;
-use rqlite_base::sql::{Class, classify, identifier};
+use rqlite_base::escape;
+use rqlite_base::sql::{Class, classify, identifier, literal};
 use rqlite_storage::db::dump::write_value;
 
 /// Formats by the extension of the file.
@@ -30,185 +35,221 @@ const FORMATS: &[(&str, Mode)] = &[
     ("sql", Mode::Insert),
 ];
 
-/// The option that escapes texts which a spreadsheet would run as formulas.
-const NO_FORMULAS: &str = "--no-formulas ";
+/// What the user has asked for, beside the file and the rows.
+#[derive(Clone, Copy, Default)]
+struct Options {
+    /// Whether texts that a spreadsheet would run as formulas get an apostrophe before them.
+    escapes_formulas: bool,
+    /// Whether the file begins with a byte-order mark. Without one, Excel doesn't read a CSV file as UTF-8.
+    has_bom: bool,
+    /// Whether BLOBs are written as hex instead of base64.
+    has_hex: bool,
+}
 
 pub(crate) async fn export(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
-    let argument = argument.map(str::trim_start);
-    let without_option = argument.and_then(|argument| argument.strip_prefix(NO_FORMULAS));
-    let has_formulas = without_option.is_none();
-    let (name, what) = without_option
-        .or(argument)
-        .map(names::first)
-        .filter(|(_, what)| !what.is_empty())
-        .ok_or_else(|| Error::Usage("please specify a file, and a table or a query".into()))?;
+    let (options, rest) = options(argument.unwrap_or_default())?;
+    let (name, what) = names::first(rest);
+    if what.is_empty() {
+        return Err(Error::Usage("please specify a file, and a table or a query".into()));
+    }
     let path = Path::new(&name);
     let extension = names::extension(path);
-    let (_, mode) = FORMATS.iter().find(|(known, _)| *known == extension).ok_or_else(|| {
+    let &(_, mode) = FORMATS.iter().find(|(known, _)| *known == extension).ok_or_else(|| {
         let known: Vec<&str> = FORMATS.iter().map(|(extension, _)| *extension).collect();
         Error::Usage(format!("the format depends on the file's name: it must end with one of {}", known.join(", ")))
     })?;
-    let is_query = classify(what) == Class::Select;
+    if options.has_bom && mode != Mode::Csv {
+        return Err(Error::Usage("--bom is for .csv files".into()));
+    }
+    let table = (classify(what) != Class::Select).then(|| names::only(what));
     // The line break ends a comment.
-    let table = (!is_query).then(|| names::only(what));
     let source = table.as_deref().map_or_else(|| format!("({}\n)", what.trim_end_matches([';', ' '])), identifier);
     let file = TargetFile::create(path)?;
 
     // An empty field is NULL in most programs, and in `.import`.
-    let null = session.settings.null.clone().or_else(|| (*mode == Mode::Csv).then(String::new));
-    let table = table.or_else(|| session.settings.table.clone());
-    let settings = Settings { mode: *mode, null, table, timer: false, widths: Vec::new(), ..session.settings.clone() };
+    let null = session.settings.null.clone().or_else(|| (mode == Mode::Csv).then(String::new));
+    let target = table.clone().or_else(|| session.settings.table.clone());
+    let settings = Settings { mode, null, table: target, timer: false, widths: Vec::new(), ..session.settings.clone() };
     let mut columns = Columns::default();
     query(session, &settings, &format!("SELECT * FROM {source} LIMIT 0")).await?.parse(&mut columns)?;
-    let values: Vec<String> = columns.names.iter().map(|name| exact(name)).collect();
-    let sql = format!("SELECT {} FROM {source}", values.join(", "));
-    let mut spool = query(session, &settings, &sql).await?;
-    let mut measure = Measure::new(&settings);
-    let mut inexact = false;
-    session.parse(&mut spool, &mut AsJson { sink: &mut measure, has_formulas, inexact: &mut inexact })?;
-    let rows = measure.rows();
-    let mut out = BufWriter::new(file);
-    match mode {
-        Mode::Insert => {
-            let table = identifier(settings.table.as_deref().unwrap_or("table"));
-            let start = format!("INSERT INTO {table}({}) VALUES(", columns.names.join(","));
-            session.parse(&mut spool, &mut Inserts { out: &mut out, start })?;
-        }
-        Mode::Csv => {
-            let mut quotes = Quotes::new(&settings, &columns.types);
-            session.parse(&mut spool, &mut AsJson { sink: &mut quotes, has_formulas, inexact: &mut inexact })?;
-            let sink = &mut Csv { out: &mut out, quotes };
-            session.parse(&mut spool, &mut AsJson { sink, has_formulas, inexact: &mut inexact })?;
-        }
-        _ => {
-            let sink = &mut Writer::new(&mut out, None, measure).in_order();
-            session.parse(&mut spool, &mut AsJson { sink, has_formulas, inexact: &mut inexact })?;
-        }
+    if let Some(table) = table.filter(|_| mode == Mode::Insert) {
+        // SQLite refuses an INSERT that names a generated column.
+        let sql = format!("SELECT name FROM pragma_table_xinfo({}) WHERE hidden IN (2, 3)", literal(&table));
+        let mut generated = Names::default();
+        query(session, &settings, &sql).await?.parse(&mut generated)?;
+        columns.names.retain(|name| !generated.0.contains(name));
     }
-    if inexact && *mode != Mode::Insert {
+    let mut rows = fetch(session, &settings, &columns, &source).await?;
+
+    let mut out = BufWriter::with_capacity(64 << 10, file);
+    let mut export =
+        Export { rows: &mut rows, interrupts: &session.interrupts, options, has_blobs: false, has_lost_bytes: false };
+    let count = match mode {
+        Mode::Insert => export.inserts(&columns.names, &settings, &mut out)?,
+        Mode::Csv => export.csv(&columns, &settings, &mut out)?,
+        _ => export.rendered(&columns.names, &settings, &mut out)?,
+    };
+    if export.has_blobs {
+        let notation = if options.has_hex { "hex" } else { "base64" };
         eprintln!(
-            "Warning: BLOBs are written as base64, and come back only into a BLOB column; texts that aren't UTF-8 are changed. A \
-             .sql file keeps both"
+            "Warning: BLOBs are written as {notation}, and come back only into a BLOB column. A .sql file keeps them"
         );
+    }
+    if export.has_lost_bytes {
+        eprintln!("Warning: texts that aren't UTF-8 are changed. A .sql file keeps them");
     }
     out.flush()?;
     out.into_inner().map_err(|error| error.into_error())?.finish()?;
-    session.print(&format!("{rows} {} exported\n", if rows == 1 { "row" } else { "rows" }))
+    session.print(&format!("{count} {} exported\n", if count == 1 { "row" } else { "rows" }))
 }
 
-/// Returns an expression for the exact value of a column. JSON can't hold all texts and numbers, and a node changes the
-/// values of dates, booleans and some BLOBs. So a text comes as `T` and its bytes in hexadecimal digits, and everything
-/// else as SQL.
-fn exact(column: &str) -> String {
-    format!("CASE typeof({column}) WHEN 'text' THEN 'T' || hex({column}) ELSE quote({column}) END AS {column}")
-}
-
-/// A value that [`exact`] has encoded.
-enum Exact {
-    Text(Vec<u8>),
-    Blob(Vec<u8>),
-    /// A number or NULL, as SQL.
-    Other(String),
-}
-
-impl From<&Value> for Exact {
-    fn from(value: &Value) -> Exact {
-        let text = value.text();
-        let digits = |from: usize, to: usize| {
-            let pairs = text.as_bytes()[from..to].chunks(2).map(|pair| std::str::from_utf8(pair).unwrap_or_default());
-            pairs.map(|pair| u8::from_str_radix(pair, 16).unwrap_or_default()).collect()
-        };
-        match text.as_bytes().first() {
-            Some(b'T') => Exact::Text(digits(1, text.len())),
-            Some(b'X') => Exact::Blob(digits(2, text.len() - 1)),
-            _ => Exact::Other(text),
+/// Parses the options at the beginning of `text`, and returns what follows them.
+fn options(mut text: &str) -> Result<(Options, &str), Error> {
+    let mut options = Options::default();
+    while text.trim_start().starts_with("--") {
+        let (name, rest) = names::first(text.trim_start());
+        let (value, after_value) = names::first(rest);
+        text = rest;
+        match (name.as_str(), value.as_str()) {
+            ("--no-formulas", _) => options.escapes_formulas = true,
+            ("--bom", _) => options.has_bom = true,
+            ("--blobs", "hex" | "base64") => {
+                options.has_hex = value == "hex";
+                text = after_value;
+            }
+            _ => {
+                let known = "--no-formulas, --bom, --blobs hex and --blobs base64";
+                return Err(Error::Usage(format!("unknown option {name}; there are {known}")));
+            }
         }
     }
+    Ok((options, text.trim()))
 }
 
-/// Writes rows as `INSERT` statements.
-struct Inserts<'a> {
-    out: &'a mut dyn Write,
-    start: String,
+/// Fetches the rows in the fastest way that gives their exact values.
+async fn fetch(session: &mut Session, settings: &Settings, columns: &Columns, source: &str) -> Result<Rows, Error> {
+    if columns.are_stored && session.script.stage().is_none() {
+        let mut rows = Rows::stored(session, settings, &columns.names, source).await?;
+        if !rows.may_have_lost_bytes()? {
+            return Ok(rows);
+        }
+    }
+    Rows::encoded(session, settings, &columns.names, source).await
 }
 
-impl Sink for Inserts<'_> {
-    fn row(&mut self, row: &[Value]) -> io::Result<()> {
-        let mut line = self.start.clone().into_bytes();
-        for (n, value) in row.iter().enumerate() {
-            if n > 0 {
-                line.push(b',');
-            }
-            match Exact::from(value) {
-                // A script has to be UTF-8.
-                Exact::Text(text) if std::str::from_utf8(&text).is_err() => {
-                    line.extend(b"CAST(");
-                    write_value(ValueRef::Blob(&text), &mut line);
-                    line.extend(b" AS TEXT)");
+/// Writes rows in one of the formats. Each method returns the number of rows.
+struct Export<'a> {
+    rows: &'a mut Rows,
+    interrupts: &'a Interrupts,
+    options: Options,
+    /// Whether a BLOB was written as a text.
+    has_blobs: bool,
+    /// Whether a text that isn't UTF-8 was changed.
+    has_lost_bytes: bool,
+}
+
+impl Export<'_> {
+    fn inserts(&mut self, names: &[String], settings: &Settings, out: &mut impl Write) -> Result<u64, Error> {
+        let table = identifier(settings.table.as_deref().unwrap_or("table"));
+        let names: Vec<String> = names.iter().map(|name| identifier(name)).collect();
+        let mut line = format!("INSERT INTO {table}({}) VALUES", names.join(",")).into_bytes();
+        let start = line.len();
+        self.rows.for_each(self.interrupts, |row| {
+            line.truncate(start);
+            for (at, field) in row.iter().enumerate() {
+                line.push(if at == 0 { b'(' } else { b',' });
+                match field.kind {
+                    Kind::Null => line.extend(b"NULL"),
+                    Kind::Text => write_value(ValueRef::Text(&field.bytes), &mut line),
+                    Kind::Blob => write_value(ValueRef::Blob(&field.bytes), &mut line),
+                    Kind::Number => line.extend(&field.bytes),
                 }
-                Exact::Text(text) => write_value(ValueRef::Text(&text), &mut line),
-                Exact::Blob(blob) => write_value(ValueRef::Blob(&blob), &mut line),
-                Exact::Other(sql) => line.extend(sql.bytes()),
             }
+            line.extend(b");\n");
+            out.write_all(&line)
+        })
+    }
+
+    fn csv(&mut self, columns: &Columns, settings: &Settings, out: &mut impl Write) -> Result<u64, Error> {
+        let mut quotes = Quotes::new(settings, columns.names.len(), &columns.types);
+        self.for_each_as_text(|row| {
+            quotes.add(row);
+            Ok(())
+        })?;
+        if self.options.has_bom {
+            out.write_all("\u{feff}".as_bytes())?;
         }
-        line.extend(b");\n");
-        self.out.write_all(&line)
+        quotes.write_names(&self.names(&columns.names), out)?;
+        self.for_each_as_text(|row| quotes.write_row(row, out))
     }
-}
 
-/// Passes the values on as a node would send them if their columns had no types: a BLOB is base64.
-struct AsJson<'a> {
-    sink: &'a mut dyn Sink,
-    /// Whether a text may be a formula for a spreadsheet.
-    has_formulas: bool,
-    /// Is set if a value can't be written as it is.
-    inexact: &'a mut bool,
-}
-
-impl Sink for AsJson<'_> {
-    fn columns(&mut self, columns: &[Value]) -> io::Result<()> {
-        if self.has_formulas {
-            return self.sink.columns(columns);
+    /// Writes JSON or Markdown, as the shell shows them.
+    fn rendered(&mut self, names: &[String], settings: &Settings, out: &mut dyn Write) -> Result<u64, Error> {
+        let names: Vec<Value> = self.names(names).iter().map(|name| Value::string(name)).collect();
+        let value = |field: &Field| match field.kind {
+            Kind::Null => Value::number("NULL"),
+            Kind::Number => Value::number(&field.text()),
+            Kind::Text | Kind::Blob => Value::string(&field.text()),
+        };
+        let mut measure = Measure::new(settings);
+        measure.columns(&names)?;
+        if settings.mode == Mode::Markdown {
+            self.for_each_as_text(|row| measure.row(&Vec::from_iter(row.iter().map(value))))?;
         }
-        let columns: Vec<Value> = columns.iter().map(|name| Value::string(&cell(&name.text()))).collect();
-        self.sink.columns(&columns)
+        let mut writer = Writer::new(out, None, measure).in_order();
+        writer.columns(&names)?;
+        let count = self.for_each_as_text(|row| writer.row(&Vec::from_iter(row.iter().map(value))))?;
+        writer.end(None)?;
+        Ok(count)
     }
 
-    fn row(&mut self, row: &[Value]) -> io::Result<()> {
-        let row: Vec<Exact> = row.iter().map(Exact::from).collect();
-        let is_inexact = |value: &Exact| match value {
-            Exact::Text(text) => std::str::from_utf8(text).is_err(),
-            value => matches!(value, Exact::Blob(_)),
-        };
-        *self.inexact |= row.iter().any(is_inexact);
-        let json = |value| match value {
-            Exact::Text(text) if self.has_formulas => Value::string(&String::from_utf8_lossy(&text)),
-            Exact::Text(text) => Value::string(&cell(&String::from_utf8_lossy(&text))),
-            Exact::Blob(blob) => Value::string(&BASE64_STANDARD.encode(blob)),
-            Exact::Other(sql) => Value::number(&sql),
-        };
-        self.sink.row(&row.into_iter().map(json).collect::<Vec<_>>())
+    fn names(&self, names: &[String]) -> Vec<String> {
+        let name = |name: &String| if self.options.escapes_formulas { escape::cell(name).into() } else { name.clone() };
+        names.iter().map(name).collect()
     }
 
-    fn end(&mut self, seconds: Option<f64>) -> io::Result<()> {
-        self.sink.end(seconds)
+    /// Calls `take` with each row, in which BLOBs and other bytes have become UTF-8 texts.
+    fn for_each_as_text(&mut self, mut take: impl FnMut(&[Field]) -> io::Result<()>) -> Result<u64, Error> {
+        self.rows.for_each(self.interrupts, |row| {
+            for field in row.iter_mut() {
+                if field.kind == Kind::Blob {
+                    self.has_blobs = true;
+                    let hex = || field.bytes.iter().map(|byte| format!("{byte:02X}")).collect();
+                    let text: String = if self.options.has_hex { hex() } else { BASE64_STANDARD.encode(&field.bytes) };
+                    *field = Field { kind: Kind::Text, bytes: text.into() };
+                } else if !field.bytes.is_ascii() && str::from_utf8(&field.bytes).is_err() {
+                    self.has_lost_bytes = true;
+                    field.bytes = field.text().into_owned().into();
+                }
+                if self.options.escapes_formulas && field.kind == Kind::Text {
+                    field.bytes = escape::cell(&field.text()).into_owned().into();
+                }
+            }
+            take(row)
+        })
     }
 }
 
-/// The quoted names of a result's columns, and their types.
+/// The names and the declared types of a result's columns.
 #[derive(Default)]
 struct Columns {
     names: Vec<String>,
     types: Vec<String>,
+    /// Whether the node sends values as they are stored.
+    are_stored: bool,
 }
 
 impl Sink for Columns {
     fn columns(&mut self, names: &[Value]) -> io::Result<()> {
-        self.names = names.iter().map(|name| identifier(&name.text())).collect();
+        self.names = names.iter().map(Value::text).collect();
         Ok(())
     }
 
     fn types(&mut self, types: &[String]) {
         self.types = types.into();
+    }
+
+    fn stored(&mut self) {
+        self.are_stored = true;
     }
 }

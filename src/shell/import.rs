@@ -1,8 +1,8 @@
 //! The command `.import`, which writes the table in a file to a table of the database. All rows are written, or none.
 //!
-//! [`Table`] reads the file. Nothing is sent before the whole file is parsed. A small table is sent as one transaction with
-//! parameters, so that the node names the row that fails; it can also join the open transaction. A large table is sent as
-//! SQL text, which goes through the log in chunks.
+//! [`Table`] reads the file. Nothing is sent before the whole file is parsed. A small table is sent as one transaction with a
+//! statement for each row, which needs no permission to load and can also join the open transaction. A large table is sent
+//! as SQL text, which goes through the log in chunks. Either way, the node's response tells which row has failed.
 
 use std::fs::File;
 use std::io::{BufWriter, IsTerminal, Seek};
@@ -20,10 +20,10 @@ use super::session::Session;
 use super::source_file::{self, temporary};
 use super::sql::query;
 use super::transaction;
-use super::upload::{Upload, loaded};
+use super::upload::{Upload, loaded, place};
 use rqlite_base::escape;
 use rqlite_base::sql::{literal, words};
-use rqlite_import::table::sql::{insert, list};
+use rqlite_import::table::sql::write_list;
 use rqlite_import::table::{Limits, Options, Table, Target, Value as Stored, separator};
 
 /// Number of bytes up to which all rows are sent in one request.
@@ -53,18 +53,19 @@ pub(crate) async fn import(session: &mut Session, argument: Option<&str>) -> Res
     let options = Options { table: columns(session, &target).await?, ..options };
     let may_drop_rows = !options.table.is_empty() && resolves_conflicts(session, &target).await?;
     let path = PathBuf::from(&name);
-    let read =
-        move || Table::open(source_file::open(&path)?, options, Limits::default()).map_err(Error::file_content(&path));
-    let table = tokio::task::spawn_blocking(read).await.map_err(std::io::Error::other)??;
+    let into = target.clone();
+    let read = move || {
+        let mut table =
+            Table::open(source_file::open(&path)?, options, Limits::default()).map_err(Error::file_content(&path))?;
+        let rows = Payload::new(&mut table, &into, &path)?;
+        Ok::<_, Error>((table, rows))
+    };
+    let (table, rows) = tokio::task::spawn_blocking(read).await.map_err(std::io::Error::other)??;
     report(&name, &table);
     if may_drop_rows {
         eprint_escaped(&format!("Warning: {target} has ON CONFLICT or a trigger that may ignore or replace rows"));
     }
 
-    let count = table.count;
-    let path = PathBuf::from(&name);
-    let write = move || Payload::new(table, &target, &path);
-    let rows = tokio::task::spawn_blocking(write).await.map_err(std::io::Error::other)??;
     let notice = InterruptNotice((!is_in_transaction).then_some("either all rows were imported, or none"));
     let sent = match rows {
         Payload::Request { body, lines } if is_in_transaction => {
@@ -74,10 +75,10 @@ pub(crate) async fn import(session: &mut Session, argument: Option<&str>) -> Res
             Err(Error::Usage(format!("{name} is too long for a transaction; type COMMIT or ROLLBACK first")))
         }
         Payload::Request { body, lines } => send(session, body, &lines, &name).await.map(Some),
-        Payload::Text(file) => load(session, file, &name).await.map(|()| None),
+        Payload::Text(file) => load(session, file, &name, table.keeps_lines(&target)).await.map(|()| None),
     };
     notice.dismiss();
-    let count = sent?.filter(|_| may_drop_rows).unwrap_or(count);
+    let count = sent?.filter(|_| may_drop_rows).unwrap_or(table.count);
     session.print(&format!("{count} {} imported\n", if count == 1 { "row" } else { "rows" }))
 }
 
@@ -160,10 +161,12 @@ async fn add_to_transaction(session: &mut Session, body: &[u8], lines: &[u64], n
     }
 }
 
-async fn load(session: &mut Session, file: File, name: &str) -> Result<(), Error> {
+/// Sends SQL text. `keeps_lines` says whether its lines are those of the imported file.
+async fn load(session: &mut Session, file: File, name: &str, keeps_lines: bool) -> Result<(), Error> {
     let response = Upload::new(file, false)?.send(session, "db/load", Some("text/plain")).await?;
     let written = loaded(response).await?;
     let failed = written.results.into_iter().find_map(|write| write.error);
+    let name = place(name, written.lines.as_deref().filter(|_| keeps_lines));
     match (failed, written.error) {
         (Some(why), _) => Err(Error::Sql(format!("{name}: {why}; nothing was imported"))),
         (None, Some(why)) => Err(Error::Request(format!("{name}: {why}"))),
@@ -180,27 +183,10 @@ enum Payload {
 
 impl Payload {
     /// Makes statements of the whole table in the file at `path`.
-    fn new(mut table: Table<File>, target: &str, path: &Path) -> Result<Payload, Error> {
-        let mut body = vec![b'['];
-        let mut lines = vec![1];
-        add(&mut body, &[table.definition(target).into()]);
-        let names = table.names();
-        let read = table.rows(&mut |line, values| {
-            let (insert, values) = insert(target, &names, values);
-            let statement = match values.iter().map(parameter).collect::<Option<Vec<_>>>() {
-                Some(values) => [vec![(insert + &list(values.iter().map(|_| "?".into()))).into()], values].concat(),
-                None => vec![(insert + &list(values.iter().map(Stored::literal))).into()],
-            };
-            add(&mut body, &statement);
-            lines.push(line);
-            Ok(body.len() <= REQUEST_MAX)
-        });
-        read.map_err(Error::file_content(path))?;
-        if body.len() <= REQUEST_MAX {
-            body.push(b']');
-            return Ok(Payload::Request { body, lines });
+    fn new(table: &mut Table<File>, target: &str, path: &Path) -> Result<Payload, Error> {
+        if let Some(request) = Payload::request(table, target).map_err(Error::file_content(path))? {
+            return Ok(request);
         }
-        drop((body, lines));
         let mut text = BufWriter::new(temporary()?);
         table.write_sql(target, &mut text).map_err(|error| match error {
             rqlite_import::Error::Write(error) => Error::file("write", &std::env::temp_dir())(error),
@@ -210,25 +196,65 @@ impl Payload {
         let file = finished.and_then(|mut file| file.rewind().map(|()| file));
         file.map(Payload::Text).map_err(Error::file("write", &std::env::temp_dir()))
     }
-}
 
-/// Adds a statement and its parameters to a JSON array.
-fn add(body: &mut Vec<u8>, statement: &[Value]) {
-    if body.len() > 1 {
-        body.push(b',');
+    /// Returns a request with all rows, or `None` if it would be too large.
+    fn request(table: &mut Table<File>, target: &str) -> Result<Option<Payload>, rqlite_import::Error> {
+        if table.bytes > REQUEST_MAX as u64 {
+            return Ok(None);
+        }
+        let mut body = b"[[".to_vec();
+        write_json(&table.definition(target), &mut body);
+        let mut lines = vec![1];
+        let mut inserts = table.inserts(target);
+        // The INSERT with a parameter for each value, as a JSON string.
+        let mut with_parameters = Vec::new();
+        table.rows(&mut |line, row| {
+            let statement = |start: &str, write: fn(&Stored, &mut Vec<u8>), out: &mut Vec<u8>| {
+                let mut sql = start.as_bytes().to_vec();
+                write_list(row, &mut sql, write);
+                write_json(&String::from_utf8_lossy(&sql), out);
+            };
+            if !inserts.prepare(row) {
+                with_parameters.clear();
+                statement(inserts.start(), |_, sql| sql.push(b'?'), &mut with_parameters);
+            }
+            body.extend(b"],[");
+            if row.iter().flatten().all(can_be_parameter) {
+                body.extend(&with_parameters);
+                row.iter().flatten().for_each(|value| add_parameter(value, &mut body));
+            } else {
+                statement(inserts.start(), Stored::write_literal, &mut body);
+            }
+            lines.push(line);
+            Ok(body.len() <= REQUEST_MAX)
+        })?;
+        body.extend(b"]]");
+        Ok((body.len() <= REQUEST_MAX).then_some(Payload::Request { body, lines }))
     }
-    serde_json::to_writer(body, statement).expect("values can be written as JSON");
 }
 
-/// Returns a value as a parameter, unless it has to be in the statement. The API takes a text such as `x'00ff'` for a BLOB.
-fn parameter(value: &Stored) -> Option<Value> {
+fn write_json(value: &impl serde::Serialize, out: &mut Vec<u8>) {
+    serde_json::to_writer(out, value).expect("a vector takes everything");
+}
+
+/// Whether JSON can carry a value exactly. The API takes a text such as `x'00ff'` for a BLOB.
+fn can_be_parameter(value: &Stored) -> bool {
     match value {
-        Stored::Null => Some(Value::Null),
-        Stored::Integer(integer) => Some((*integer).into()),
-        Stored::Real(real) => real.is_finite().then(|| (*real).into()),
-        Stored::Text(text) if text.trim().starts_with(['x', 'X']) && text.trim().ends_with('\'') => None,
-        Stored::Text(text) => Some(text.as_str().into()),
-        Stored::Blob(_) => None,
+        Stored::Null | Stored::Integer(_) => true,
+        Stored::Real(real) => real.is_finite(),
+        Stored::Text(text) => !(text.trim_start().starts_with(['x', 'X']) && text.trim_end().ends_with('\'')),
+        Stored::Blob(_) => false,
+    }
+}
+
+/// Appends a value that [can be a parameter](can_be_parameter) to a JSON array.
+fn add_parameter(value: &Stored, body: &mut Vec<u8>) {
+    body.push(b',');
+    match value {
+        Stored::Null => body.extend(b"null"),
+        Stored::Text(text) => write_json(text, body),
+        // JSON spells numbers as SQL does.
+        number => number.write_literal(body),
     }
 }
 

@@ -25,7 +25,6 @@ mod command;
 mod compare;
 mod completion;
 mod confirm;
-mod csv;
 mod editor;
 mod error;
 mod explain;

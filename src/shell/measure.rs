@@ -51,11 +51,6 @@ impl<'a> Measure<'a> {
         Measure { settings, results: VecDeque::new(), has_convertible: false, is_stored: false }
     }
 
-    /// Returns the number of rows in all results.
-    pub(crate) fn rows(&self) -> usize {
-        self.results.iter().map(|result| result.rows).sum()
-    }
-
     /// Whether the results show dates or booleans that may not be in the database.
     pub(crate) fn is_converted(&self) -> bool {
         self.has_convertible && !self.is_stored

@@ -17,7 +17,7 @@ use super::names;
 use super::query_string::escape;
 use super::results::Writes;
 use super::session::Session;
-use super::upload::{Upload, loaded, warn};
+use super::upload::{Upload, loaded, place, warn};
 
 pub(crate) async fn restore(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     // After `.at`, the argument names tables.
@@ -49,7 +49,7 @@ pub(crate) async fn restore(session: &mut Session, argument: Option<&str>) -> Re
     let response = upload.send(session, &format!("db/load{parameter}"), Some(content_type)).await?;
     let loaded = loaded(response).await?;
     warn(&loaded.warnings);
-    session.print(&describe(loaded)?)
+    session.print(&describe(loaded, &name)?)
 }
 
 pub(crate) async fn boot(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
@@ -92,10 +92,11 @@ async fn is_empty(session: &mut Session) -> bool {
 }
 
 /// Describes the response to a load. It has one result for SQL text, and none for a database file.
-fn describe(loaded: Writes) -> Result<String, Error> {
+fn describe(loaded: Writes, name: &str) -> Result<String, Error> {
     let errors = loaded.results.iter().filter_map(|write| write.error.clone());
     if let Some(error) = errors.chain(loaded.error).next() {
-        return Err(Error::Sql(explained(error, &[])));
+        let place = loaded.lines.map(|lines| place(name, Some(&lines)) + ": ").unwrap_or_default();
+        return Err(Error::Sql(place + &explained(error, &[])));
     }
     let mut text = String::new();
     for write in loaded.results {
@@ -128,7 +129,7 @@ mod tests {
         #[track_caller]
         fn check(json: &str, want: &str) {
             let loaded: Writes = serde_json::from_str(json).unwrap();
-            assert_eq!(describe(loaded).unwrap_or_else(|error| error.to_string()), want);
+            assert_eq!(describe(loaded, "a.sql").unwrap_or_else(|error| error.to_string()), want);
         }
     }
 }

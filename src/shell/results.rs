@@ -45,8 +45,13 @@ impl Spool {
     /// Errors: [`Error::Request`] if the request failed, [`Error::Sql`] if one of its statements failed; otherwise the
     /// errors of `sink`.
     pub(crate) fn parse(&mut self, sink: &mut dyn Sink) -> Result<(), Error> {
+        parse(BufReader::with_capacity(64 << 10, self.reader()?), sink)
+    }
+
+    /// Returns the body from its beginning.
+    pub(crate) fn reader(&mut self) -> io::Result<impl Read> {
         self.0.seek(SeekFrom::Start(0))?;
-        parse(BufReader::with_capacity(64 << 10, &mut self.0), sink)
+        Ok(&mut self.0)
     }
 }
 
@@ -129,6 +134,9 @@ pub(crate) struct Writes {
     #[serde(default)]
     pub warnings: Vec<String>,
     pub error: Option<String>,
+    /// Where a loaded SQL text has failed: a line such as `7`, or lines such as `7-12`.
+    #[serde(skip)]
+    pub lines: Option<String>,
 }
 
 #[derive(Deserialize)]

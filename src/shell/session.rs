@@ -29,7 +29,7 @@ pub(crate) struct Session {
     /// Where only the next result goes.
     pub(crate) once: Option<Target>,
     pub(crate) behaviour: Behaviour,
-    interrupts: Arc<Interrupts>,
+    pub interrupts: Arc<Interrupts>,
     pub(crate) script: Script,
     /// The stack of scripts being read: standard input unless it is a terminal, then each file of `.read`.
     pub(crate) sources: Vec<ScriptSource>,

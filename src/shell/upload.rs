@@ -65,9 +65,12 @@ impl Upload {
 }
 
 /// Returns the results of a load, or the node's reason for refusing it.
-pub(crate) async fn loaded(response: Response) -> Result<Writes, Error> {
+pub(crate) async fn loaded(mut response: Response) -> Result<Writes, Error> {
     match response.status {
-        StatusCode::OK => response.json().await,
+        StatusCode::OK => {
+            let lines = response.error_lines.take();
+            Ok(Writes { lines, ..response.json().await? })
+        }
         StatusCode::UNAUTHORIZED => Err(Error::Unauthorized),
         status => {
             let text = response.error_text().await;
@@ -77,6 +80,11 @@ pub(crate) async fn loaded(response: Response) -> Result<Writes, Error> {
             Err(Error::Response(if text.is_empty() { bare() } else { text }))
         }
     }
+}
+
+/// Returns where in the file `name` an error is, as `name:7`, or only the name if the `lines` aren't known.
+pub(crate) fn place(name: &str, lines: Option<&str>) -> String {
+    lines.map_or(name.into(), |lines| format!("{name}:{lines}"))
 }
 
 /// Prints the node's warnings about a file, such as which indexes it has rebuilt.

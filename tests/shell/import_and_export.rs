@@ -91,7 +91,7 @@ fn imports_and_exports() {
 
 /// `SEEDS=0..500` tries more tables.
 #[test]
-#[ignore = "needs pandas and openpyxl: `cargo xtask ci clients` runs it"]
+#[ignore = "needs pandas, openpyxl and PostgreSQL: `cargo xtask ci clients` runs it"]
 fn random_tables_of_other_programs_keep_their_meaning() {
     let (node, directory, root) = (Node::start(), tempfile::tempdir().unwrap(), env!("CARGO_MANIFEST_DIR"));
     let ran = Command::new(format!("{root}/target/python/bin/python"))
@@ -125,10 +125,59 @@ fn long_imports() {
 
         let unique = format!("DELETE FROM {table} WHERE id < {rows}; CREATE UNIQUE INDEX {table}_id ON {table}(id)");
         let ran = run(&[&unique, &import]);
-        let line = if table == "short" { format!(":{}", rows + 1) } else { String::new() };
-        let why = format!("Error: rows.csv{line}: UNIQUE constraint failed: {table}.id; nothing was imported\n");
+        let why = format!("Error: rows.csv:{}: UNIQUE constraint failed: {table}.id; nothing was imported\n", rows + 1);
         assert!(ran.stderr.ends_with(&why) && ran.code == 1, "{}", ran.stderr);
         assert_eq!(run(&[".mode csv", ".headers off", &count]).stdout, format!("1,{rows},{}\n", length + 1));
+    }
+}
+
+/// The line is that of the user's file, whatever a load leaves out or joins into one statement.
+#[test]
+fn a_failed_restore_names_its_line() {
+    let node = Node::start();
+    let directory = tempfile::tempdir().unwrap();
+    let rows = "INSERT INTO t VALUES(1, 'two\nlines'),\n(2, ''),\n(1, ''),\n(3, '');";
+    for (constraint, statement, want) in [
+        ("", "-- a comment\nINSERT INTO nosuch VALUES(1);", "a.sql:5: no such table: nosuch"),
+        ("", rows, "a.sql:7: UNIQUE constraint failed: t.id"),
+        // These rows can't be tried again one by one.
+        ("ON CONFLICT ROLLBACK", rows, "a.sql:4-8: UNIQUE constraint failed: t.id"),
+        ("ON CONFLICT FAIL", rows, "a.sql:4-8: UNIQUE constraint failed: t.id"),
+    ] {
+        let text =
+            format!(".bail on\nPRAGMA synchronous=OFF;\nCREATE TABLE t(id UNIQUE {constraint}, note);\n{statement}\n");
+        fs::write(directory.path().join("a.sql"), text).unwrap();
+        let commands = [".restore a.sql", ".mode csv", ".headers off", "SELECT count(*) FROM sqlite_schema"];
+        let ran = run_all(&node, directory.path(), &commands, "");
+        assert!(ran.stderr.starts_with(&format!("Error: {want}")), "{}", ran.stderr);
+        assert_eq!(ran.stdout, "0\n");
+    }
+}
+
+/// In a transaction, the values come by another protocol than outside of it.
+#[test]
+fn an_export_has_the_stored_values() {
+    let node = Node::start();
+    let directory = tempfile::tempdir().unwrap();
+    let schema = "PRAGMA encoding='UTF-16be'; CREATE TABLE t(name TEXT, n REAL, twice AS (2 * n), b BLOB);
+        INSERT INTO t VALUES('Müller 山田', -1e999, x'00ff');
+        CREATE TABLE n AS WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 200) SELECT i FROM n;";
+    fs::write(directory.path().join("a.sql"), schema).unwrap();
+    assert_eq!(run_exact(directory.path(), node.address, &[".restore a.sql"], "").code, 0);
+    for begin in [".timer off", "BEGIN"] {
+        let commands = [
+            begin,
+            ".export t.sql t",
+            ".export --bom --blobs hex t.csv SELECT name, b FROM t",
+            ".export n.csv SELECT iif(random() % 2, 'odd', NULL) AS a, 1 AS b FROM n",
+            if begin == "BEGIN" { "ROLLBACK" } else { begin },
+        ];
+        let ran = run_exact(directory.path(), node.address, &commands, "");
+        assert_eq!(ran.code, 0, "{}", ran.stderr);
+        let read = |name: &str| fs::read_to_string(directory.path().join(name)).unwrap();
+        assert_eq!(read("t.sql"), "INSERT INTO \"t\"(\"name\",\"n\",\"b\") VALUES('Müller 山田',-9.0e+999,X'00FF');\n");
+        assert_eq!(read("t.csv"), "\u{feff}name,b\nMüller 山田,00FF\n");
+        assert!(read("n.csv").lines().all(|line| ["a,b", "odd,1", ",1"].contains(&line)), "{}", read("n.csv"));
     }
 }
 

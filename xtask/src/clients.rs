@@ -71,6 +71,8 @@ pub fn run(names: &[String]) -> anyhow::Result<()> {
 }
 
 fn install_python() -> anyhow::Result<()> {
+    // The random tables are also written by PostgreSQL's COPY.
+    install_missing(&[("pg_createcluster", "postgresql")])?;
     install_from_pypi(&format!("{TARGET}/python"), &FROM_PYPI)
 }
 

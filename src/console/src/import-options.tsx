@@ -9,7 +9,8 @@ type Control = [option: string, label: string, input?: Record<string, string> | 
 const CONTROLS: Control[] = [
   ['separator', 'Separator', { ',': 'Comma', ';': 'Semicolon', tab: 'Tab', '|': 'Bar', ':': 'Colon' }],
   ['decimal', 'Numbers', { point: '1,234.5', comma: '1.234,5' }],
-  ['dates', 'Dates', { dmy: 'Day first', mdy: 'Month first' }],
+  ['dates', 'Dates', { dmy: 'Day first', mdy: 'Month first', ymd: 'Year first' }],
+  ['blobs', 'BLOBs', { hex: 'Hex', base64: 'Base64', text: 'Not encoded' }],
   ['encoding', 'Encoding', 'windows-1252'],
   ['sheet', 'Sheet', 'The largest'],
   ['skip', 'Lines to skip', '2'],
@@ -17,6 +18,9 @@ const CONTROLS: Control[] = [
   ['null', 'Text for NULL', 'NA'],
   ['no-names', 'No line with names'],
   ['no-quotes', 'Keep all quotes'],
+  ['escapes', 'Decode backslashes'],
+  ['no-escapes', 'Keep backslashes'],
+  ['uneven', 'Allow uneven rows'],
   ['all', 'Keep totals, empty rows'],
   ['text', 'Store everything as text'],
 ];

@@ -34,7 +34,7 @@ export function ResultView({ statement, result, hasCompany }: Props) {
             <button
               type="button"
               title="CSV with formulas escaped, so that a spreadsheet doesn't run texts that begin with ="
-              onClick={() => save('result.csv', 'text/csv', csv(columns, values.map((row) => row.map(withoutFormula))))}
+              onClick={() => save('result.csv', 'text/csv', spreadsheetCsv(columns, values))}
             >
               CSV for spreadsheets
             </button>
@@ -101,7 +101,12 @@ function withoutFormula(value: Value): Value {
   return typeof value === 'string' && /^[=+\-@\t\r＝＋－＠]/.test(value) ? `'${value}` : value;
 }
 
-function csv(columns: string[], rows: Value[][]): string {
+/** Returns CSV in which neither a name nor a value is a formula. The byte-order mark makes Excel read it as UTF-8. */
+function spreadsheetCsv(columns: string[], rows: Value[][]): string {
+  return `\ufeff${csv(columns.map(withoutFormula), rows.map((row) => row.map(withoutFormula)))}`;
+}
+
+function csv(columns: Value[], rows: Value[][]): string {
   const cell = (value: Value) => {
     const text = value === null ? '' : String(value);
     return value === '' || /[",\r\n]/.test(text) ? `"${text.replaceAll('"', '""')}"` : text;

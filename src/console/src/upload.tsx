@@ -26,7 +26,9 @@ export function upload(path: string, type: string, file: Blob, onSent: (part: nu
     request.onload = () => {
       const { status, responseText } = request;
       const error = status === 200 ? failure(responseText) : responseText.trim() || `The node answered ${status}.`;
-      resolve(error ? { error } : { done: 'Done. The cluster has the data of this file.', answer: responseText });
+      const lines = request.getResponseHeader('X-RQLITE-ERROR-LINES');
+      const place = lines ? `${lines.includes('-') ? 'Lines' : 'Line'} ${lines}: ` : '';
+      resolve(error ? { error: place + error } : { done: 'Done. The cluster has the data of this file.', answer: responseText });
     };
     request.send(file);
   });

@@ -1,5 +1,7 @@
 //! Values as a file has them, and as they are stored.
 
+use crate::Error;
+
 /// A value as it is stored.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Value {
@@ -10,38 +12,60 @@ pub enum Value {
     Blob(Vec<u8>),
 }
 
-/// What the file says about a value.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+/// What the file itself declares about a value.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Form {
-    /// A JSON object doesn't have this name. Then the column has its default.
+    /// A JSON object doesn't have this key, so the column gets its default.
     Absent,
+    #[default]
     Null,
-    /// A value of a text with separators. It may be a number or a date, and spaces around it may be padding.
+    /// A value without quotes in a text file. It may be a number or a date, and spaces around it may be padding.
     Plain,
-    /// The same in quotes, so without padding.
+    /// A value in quotes in a text file. It may be a number or a date too, but its spaces belong to it.
     Quoted,
-    /// A text in a sheet.
+    /// A text cell of a sheet.
     Label,
-    /// A text in JSON, or in a file whose quotes mark texts.
+    /// A string of JSON, or a value in a column whose quotes mark texts.
     Literal,
-    /// A number of JSON or of a sheet, with a decimal point.
+    /// A number of JSON or of a sheet. Its decimal separator is always a point.
     Number,
     Bool,
+    /// A date, a time or a duration of a sheet, already spelled as SQLite spells it.
+    Date,
+    /// A formula of a sheet that no program has computed.
+    Uncomputed,
 }
 
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Cell {
     pub form: Form,
     pub text: String,
 }
 
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Row {
     /// The line of a text or a sheet where the row begins.
     pub line: u64,
-    /// Counts the rows from 1 on, also the empty ones. A row may have several lines.
+    /// The position of the row in the file, from 1, counting empty rows too. A row may span several lines.
     pub number: u64,
     pub cells: Vec<Cell>,
+    /// Whether a formula in this row of a sheet sums up the cells above it.
+    pub has_total: bool,
+}
+
+/// Gets the rows of a file one by one, and returns whether it wants more. It may change the row, which is reused.
+pub(crate) type TakeRow<'a> = &'a mut dyn FnMut(&mut Row) -> Result<bool, Error>;
+
+impl Form {
+    /// Whether the file leaves it open if the value is a text, a number or a date.
+    pub(crate) fn is_untyped(self) -> bool {
+        matches!(self, Form::Plain | Form::Quoted)
+    }
+
+    /// Whether the file says that the value is a text.
+    pub(crate) fn is_text(self) -> bool {
+        matches!(self, Form::Label | Form::Literal)
+    }
 }
 
 impl Cell {
@@ -49,13 +73,9 @@ impl Cell {
         Cell { form, text: text.into() }
     }
 
-    /// Returns the text without what may be padding.
+    /// Returns the text without the spaces that may be padding.
     pub(crate) fn bare(&self) -> &str {
         if matches!(self.form, Form::Plain | Form::Label) { self.text.trim_ascii() } else { &self.text }
-    }
-
-    pub(crate) fn is_untyped(&self) -> bool {
-        matches!(self.form, Form::Plain | Form::Quoted)
     }
 
     pub(crate) fn is_blank(&self) -> bool {
@@ -75,7 +95,9 @@ impl Row {
     }
 }
 
-/// Whether quotes around `text` can only mean that it is a text. Some programs put them around all values with spaces.
+/// Whether quotes around `text` can only mean that it is a text. Quotes around a value with a space don't count,
+/// because some programs quote all such values.
 pub fn are_needless(text: &str) -> bool {
-    !text.is_empty() && !text.contains([',', ';', '\t', '|', '"', '\r', '\n', ' '])
+    !text.is_empty()
+        && !text.bytes().any(|byte| matches!(byte, b',' | b';' | b'\t' | b'|' | b'"' | b'\r' | b'\n' | b' '))
 }

@@ -1,8 +1,7 @@
 //! Converts a cell by the plan for its column. The result is what the database has afterwards: a value that SQLite's affinity would
 //! change is refused.
 
-use base64::prelude::{BASE64_STANDARD, Engine};
-
+use super::blobs::{self, Notation};
 use super::cell::{Cell, Form, Value};
 use super::dates::{self, DateFormat};
 use super::numbers::{self, Decimal};
@@ -19,7 +18,11 @@ pub(crate) enum Affinity {
     Integer,
     Real,
     Numeric,
-    /// Its type, such as DATE, isn't one of numbers. SQLite makes them of texts all the same.
+    /// The remaining types aren't for numbers, but SQLite turns texts that look like numbers into numbers there too.
+    Boolean,
+    Date,
+    /// A time, with or without a date.
+    Time,
     Other,
 }
 
@@ -29,6 +32,15 @@ pub(crate) enum Note {
     Change(&'static str),
     /// The user may not expect this.
     Doubt(&'static str),
+}
+
+/// Whether a date of a sheet is stored with the time 00:00:00. All dates of a column get the same form, because a
+/// comparison of texts would otherwise put `2024-02-01` before `2024-02-01 00:00:00`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Midnight {
+    #[default]
+    Omitted,
+    Written,
 }
 
 /// How the values of a column are stored.
@@ -42,13 +54,23 @@ pub(crate) struct Plan {
     pub date: Option<DateFormat>,
     /// Whether `true` and `false` become 1 and 0.
     pub has_bools: bool,
-    pub is_base64: bool,
+    /// Whether words such as `t` and `no` do so too.
+    pub has_truth_words: bool,
+    pub blobs: Option<Notation>,
+    pub midnight: Midnight,
+    /// Whether every value in quotes is a text.
+    pub quotes_mark_texts: bool,
+    /// Whether an option or the column's type makes numbers even of values that the file calls texts.
+    pub reads_texts_as_numbers: bool,
     pub is_as_written: bool,
     pub trims: bool,
     /// Whether `""` is the empty text instead of NULL, and whether nothing at all is.
     pub keeps_quotes: bool,
     pub keeps_nothing: bool,
 }
+
+/// The spellings of false and true that PostgreSQL accepts. Spreadsheets use some of them too.
+const TRUTH_WORDS: [[&str; 5]; 2] = [["f", "false", "n", "no", "off"], ["t", "true", "y", "yes", "on"]];
 
 impl Affinity {
     /// Source: SQLite, "Datatypes", 3.1.
@@ -60,6 +82,9 @@ impl Affinity {
             ("BLOB", Self::Blob),
             ("REAL FLOA DOUB", Self::Real),
             ("NUM DEC", Self::Numeric),
+            ("BOOL", Self::Boolean),
+            ("TIME", Self::Time),
+            ("DATE", Self::Date),
         ];
         let other = if kind.is_empty() { Self::None } else { Self::Other };
         kinds.into_iter().find(|(words, _)| has(words)).map_or(other, |(_, affinity)| affinity)
@@ -68,58 +93,89 @@ impl Affinity {
     pub(crate) fn is_for_numbers(self) -> bool {
         matches!(self, Self::Integer | Self::Real | Self::Numeric)
     }
+
+    /// Whether SQLite turns a text that looks like a number into one.
+    fn converts_texts(self) -> bool {
+        !matches!(self, Self::None | Self::Blob | Self::Text)
+    }
 }
 
 impl Plan {
     /// Returns the value of `cell`, and adds what has happened to it to `notes`. The error says why it can't be stored.
     pub(crate) fn convert(&self, cell: &Cell, line: u64, notes: &mut Tally<Note>) -> Result<Value, &'static str> {
-        let text = if self.trims { cell.bare() } else { &cell.text };
-        let number = self
-            .decimal
-            .filter(|_| cell.is_untyped() || cell.form == Form::Number)
-            .and_then(|it| numbers::read(text, it));
-        let is_kept = if cell.form == Form::Quoted {
-            self.keeps_quotes
+        let form = if self.quotes_mark_texts && cell.form == Form::Quoted && !cell.text.is_empty() {
+            Form::Literal
         } else {
-            self.keeps_nothing || cell.form == Form::Literal
+            cell.form
         };
-        let (value, change) = match (cell.form, number) {
-            (Form::Null, _) => (Value::Null, "NULL"),
-            _ if text.is_empty() && !is_kept => (Value::Null, "NULL"),
-            _ if self.is_base64 => (Value::Blob(base64(text).unwrap_or_default()), "base64 becomes a BLOB"),
-            (Form::Bool, _) if self.has_bools => {
-                (Value::Integer((text == "true").into()), "true and false become 1 and 0")
-            }
-            (_, Some(number)) if text.ends_with(['-', ')']) => {
-                (number.value, "brackets or a last minus make numbers negative")
-            }
-            (_, Some(number)) if number.first_group > 0 => (number.value, "thousands separators are dropped"),
-            (_, Some(number)) if text.contains(',') => (number.value, "the comma is decimal"),
-            (_, Some(number)) => (number.value, "numbers lose their spelling"),
-            _ => match self.date.and_then(|format| dates::read(text, format)) {
-                Some(date) => (Value::Text(date), "dates are rewritten"),
-                None => (Value::Text(text.into()), "spaces around values are dropped"),
-            },
-        };
+        let text = if self.trims { cell.bare() } else { &cell.text };
+        let (value, change) = self.value(form, text)?;
         let is_same = match &value {
-            Value::Null => cell.text.is_empty() && cell.form != Form::Quoted,
-            Value::Text(stored) => *stored == cell.text,
-            value => cell.form == Form::Number || value.literal() == text,
+            Value::Null => cell.text.is_empty() && form != Form::Quoted,
+            Value::Text(stored) => *stored == cell.text || form == Form::Date,
+            _ => change.is_none(),
         };
         if !is_same {
-            let note = if change.starts_with("spaces") { Note::Doubt(change) } else { Note::Change(change) };
             let quote =
                 if cell.text.is_empty() || text != cell.text || matches!(value, Value::Text(_)) { "'" } else { "" };
+            let note = change.unwrap_or(Note::Doubt("spaces around values are dropped"));
             notes.add(note, line, || format!("{quote}{}{quote} → {}", cell.text, value.literal()));
         }
-        if let Some(doubt) = self.check(cell, &value)? {
+        if let Some(doubt) = self.check(form, &value)? {
             notes.add(Note::Doubt(doubt), line, || value.literal());
         }
         Ok(value)
     }
 
+    /// Returns the value that `text` stands for, and how its spelling changes.
+    fn value(&self, form: Form, text: &str) -> Result<(Value, Option<Note>), &'static str> {
+        let changed = |value, what| Ok((value, Some(Note::Change(what))));
+        let is_kept =
+            if form == Form::Quoted { self.keeps_quotes } else { self.keeps_nothing || form == Form::Literal };
+        if form == Form::Null || (text.is_empty() && !is_kept) {
+            return changed(Value::Null, "NULL");
+        }
+        if let Some(notation) = self.blobs {
+            let bytes = blobs::read(text, notation).ok_or("which isn't written as --blobs says")?;
+            let what = if notation == Notation::Hex { "hex becomes a BLOB" } else { "base64 becomes a BLOB" };
+            return changed(Value::Blob(bytes), what);
+        }
+        if (self.has_truth_words || (self.has_bools && form == Form::Bool))
+            && let Some(truth) =
+                TRUTH_WORDS.iter().position(|words| words.iter().any(|word| word.eq_ignore_ascii_case(text)))
+        {
+            let what = "true and false become 1 and 0";
+            // An export marks a text in this way if the column has it as a text.
+            let note = if form == Form::Literal { Note::Doubt(what) } else { Note::Change(what) };
+            return Ok((Value::Integer(truth as i64), Some(note)));
+        }
+        let decimal = match form {
+            Form::Number => self.decimal.and(Some(Decimal::Point)),
+            _ => self.decimal.filter(|_| form.is_untyped() || (form.is_text() && self.reads_texts_as_numbers)),
+        };
+        if let Some(number) = decimal.and_then(|decimal| numbers::read(text, decimal)) {
+            let what = match () {
+                () if form == Form::Number || number.is_spelled_as_stored(text) => return Ok((number.value, None)),
+                () if text.ends_with(['-', ')']) => "brackets or a last minus make numbers negative",
+                () if number.first_group > 0 => "thousands separators are dropped",
+                () if text.contains(',') => "the comma is decimal",
+                () => "numbers lose their spelling",
+            };
+            return changed(number.value, what);
+        }
+        if form == Form::Date && dates::has_iso_date(text) {
+            let date = text.trim_end_matches(dates::MIDNIGHT);
+            let time = if self.midnight == Midnight::Written && !date.contains(' ') { dates::MIDNIGHT } else { "" };
+            return Ok((Value::Text(format!("{date}{time}")), None));
+        }
+        match self.date.and_then(|format| dates::read(text, format)).filter(|date| date != text) {
+            Some(date) => changed(Value::Text(date), "dates are rewritten"),
+            None => Ok((Value::Text(text.into()), None)),
+        }
+    }
+
     /// Fails if the column contradicts `value`, or would change it. Returns why the user may not expect it there.
-    fn check(&self, cell: &Cell, value: &Value) -> Result<Option<&'static str>, &'static str> {
+    fn check(&self, form: Form, value: &Value) -> Result<Option<&'static str>, &'static str> {
         let text = match (value, self.affinity) {
             (Value::Integer(integer), Affinity::Real) if *integer as f64 as i128 != i128::from(*integer) => {
                 return Err("which the table's column for floating-point numbers would round");
@@ -131,35 +187,41 @@ impl Plan {
             _ => return Ok(None),
         };
         let is_for_numbers = self.affinity.is_for_numbers();
-        if (is_for_numbers || self.affinity == Affinity::Other) && numbers::is_number_for_sqlite(text) {
+        if self.affinity.converts_texts() && numbers::is_number_for_sqlite(text) {
             let number = numbers::read(text.trim(), Decimal::Point).filter(|number| !number.is_doubtful);
             let number = number.filter(|number| is_for_numbers || number.value.literal() == *text);
             let number = number.ok_or("which would lose something as a number, and the table's column makes it one; import it into a TEXT column")?;
-            let doubt = (!cell.is_untyped()).then_some("the table makes numbers of texts");
-            return Ok(self.check(cell, &number.value)?.or(doubt));
+            let doubt = (!form.is_untyped()).then_some("the table makes numbers of texts");
+            return Ok(self.check(form, &number.value)?.or(doubt));
         }
         Ok(match () {
-            () if is_for_numbers && cell.is_untyped() && !self.is_as_written && !text.is_empty() => {
+            () if is_for_numbers && form.is_untyped() && !self.is_as_written && !text.is_empty() => {
                 return Err(
                     "but the table's column is for numbers; --null makes such a text NULL, and --text stores it",
                 );
             }
-            () if cell.form == Form::Number && !self.is_as_written && self.affinity != Affinity::Text => {
+            () if self.has_truth_words && form.is_untyped() && !text.is_empty() => {
+                return Err(
+                    "but the table's column is for true and false; --null makes such a text NULL, and --text stores it",
+                );
+            }
+            () if self.affinity == Affinity::Boolean && !self.is_as_written => {
+                Some("it gets texts, which SQLite takes for false")
+            }
+            () if form == Form::Number && !self.is_as_written && self.affinity != Affinity::Text => {
                 Some("numbers with too many digits stay texts")
+            }
+            () if form.is_text() && (is_for_numbers || self.decimal.is_some()) && numbers::is_number(text) => {
+                Some("numbers that the file calls texts stay texts, and sort after the others; --decimal makes numbers")
             }
             () if is_for_numbers || self.decimal.is_some() => {
                 Some("texts stay among its numbers, and sort after them; --null makes one NULL")
             }
-            () if self.date.is_some_and(|format| dates::read(cell.bare(), format).is_none()) => {
-                Some("other texts stay among its dates")
-            }
+            () if self.date.is_some() && !dates::is_readable(text) => Some("other texts stay among its dates"),
             () if self.is_as_written => None,
+            () if dates::has_unreadable_time(text) => Some("SQLite's functions don't understand its times"),
             () if text.trim_matches(' ') != text => Some("spaces around values are kept"),
-            () => text.contains('\u{a0}').then_some("a no-break space isn't equal to a space"),
+            () => (!text.is_ascii() && text.contains('\u{a0}')).then_some("a no-break space isn't equal to a space"),
         })
     }
-}
-
-pub(crate) fn base64(text: &str) -> Option<Vec<u8>> {
-    BASE64_STANDARD.decode(text).ok()
 }

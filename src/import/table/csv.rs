@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read};
 
 use super::cell::{Cell, Form, Row};
+use super::escapes;
 use crate::Error;
 use crate::encoding::{DetectedEncoding, Utf8};
 
@@ -14,6 +15,9 @@ const UTF_8: DetectedEncoding = DetectedEncoding { encoding: encoding_rs::UTF_8,
 
 /// Spreadsheets have no more columns.
 pub(crate) const COLUMNS_MAX: usize = 16_384;
+
+/// Bytes of memory that a cell keeps for the value in the next row.
+const KEPT_BYTES: usize = 256;
 
 /// The separator of sqlite3's `--ascii`. With it, the byte before it ends a row, and quotes mean nothing.
 pub(crate) const UNIT: u8 = 0x1f;
@@ -27,6 +31,8 @@ pub(crate) struct Rows<R> {
     text: BufReader<Utf8<R>>,
     separator: u8,
     pub has_quotes: bool,
+    /// Whether a backslash escapes the character after it.
+    pub has_escapes: bool,
     /// Number of bytes that a row may have. It must fit into memory.
     row_max: usize,
     /// Number of lines and of rows that were read.
@@ -36,80 +42,118 @@ pub(crate) struct Rows<R> {
     line_end: &'static str,
     /// The lines of the current row, without their ends.
     row: Vec<u8>,
+    /// The current value, if it isn't simply a part of `row`.
+    value: Vec<u8>,
 }
 
 impl<R: Read> Rows<R> {
     pub(crate) fn new(text: Utf8<R>, separator: u8, row_max: usize) -> Rows<R> {
         Rows {
-            text: BufReader::new(text),
+            text: BufReader::with_capacity(64 << 10, text),
             separator,
             has_quotes: separator != UNIT,
+            has_escapes: false,
             row_max,
             lines: 0,
             rows: 0,
             line_end: "",
             row: Vec::new(),
+            value: Vec::new(),
         }
     }
 
-    /// Returns the next row. `None`: the text has ended.
-    pub(crate) fn next(&mut self) -> Result<Option<Row>, Error> {
+    /// Reads the next row into `row`, whose strings are reused. Returns false at the end of the text.
+    pub(crate) fn next(&mut self, row: &mut Row) -> Result<bool, Error> {
         self.row.clear();
         if !self.read_line()? {
-            return Ok(None);
+            return Ok(false);
         }
         let line = self.lines;
-        let mut cells = Vec::new();
         let mut at = 0;
-        loop {
+        for count in 1..=COLUMNS_MAX {
             let (form, value, end) = self.value(at, line)?;
-            let value = String::from_utf8(value).map_err(|_| Error::unusable(format!("line {line} isn't UTF-8")))?;
-            cells.push(Cell::new(form, value));
-            if cells.len() > COLUMNS_MAX {
-                return Err(Error::unusable(format!("line {line} has more than {COLUMNS_MAX} values")));
+            let value = str::from_utf8(value).map_err(|_| Error::unusable(format!("line {line} isn't UTF-8")))?;
+            if row.cells.len() < count {
+                row.cells.push(Cell::default());
             }
+            let cell = &mut row.cells[count - 1];
+            cell.form = form;
+            cell.text.clear();
+            // Otherwise each column would keep the memory of its longest value.
+            cell.text.shrink_to(KEPT_BYTES);
+            cell.text.push_str(value);
             if end == self.row.len() {
                 self.rows += 1;
-                return Ok(Some(Row { line, number: self.rows, cells }));
+                row.cells.truncate(count);
+                row.line = line;
+                row.number = self.rows;
+                return Ok(true);
             }
             at = end + 1;
         }
+        Err(Error::unusable(format!("line {line} has more than {COLUMNS_MAX} values")))
     }
 
     /// Returns the value that begins at `at`, and where it ends: at a separator, or at the end of the row.
-    fn value(&mut self, at: usize, line: u64) -> Result<(Form, Vec<u8>, usize), Error> {
+    fn value(&mut self, at: usize, line: u64) -> Result<(Form, &[u8], usize), Error> {
         let is_space = |byte: &&u8| **byte == b' ' || (**byte == b'\t' && self.separator != b'\t');
         let start = at + self.row[at..].iter().take_while(is_space).count();
-        if self.row.get(start) != Some(&b'"') || !self.has_quotes {
-            let end = self.end(at);
-            return Ok((Form::Plain, self.row[at..end].to_vec(), end));
+        if self.row.get(start) == Some(&b'"') && self.has_quotes {
+            return self.quoted_value(at, start, line);
         }
-        let mut value = Vec::new();
+        let end = self.end(at);
+        if !self.has_escapes {
+            return Ok((Form::Plain, &self.row[at..end], end));
+        }
+        if &self.row[at..end] == escapes::NULL.as_bytes() {
+            return Ok((Form::Null, &self.row[at..end], end));
+        }
+        self.value.clear();
+        let mut from = at;
+        while let Some(length) = memchr::memchr2(self.separator, b'\\', &self.row[from..])
+            && self.row[from + length] == b'\\'
+        {
+            self.value.extend_from_slice(&self.row[from..from + length]);
+            from = self.unescape(from + length)?;
+        }
+        let end = self.end(from);
+        self.value.extend_from_slice(&self.row[from..end]);
+        Ok((Form::Plain, &self.value, end))
+    }
+
+    /// Does the same as [`Self::value`] for a value whose opening quote is at `start`.
+    fn quoted_value(&mut self, at: usize, start: usize, line: u64) -> Result<(Form, &[u8], usize), Error> {
+        self.value.clear();
+        let escape = if self.has_escapes { b'\\' } else { b'"' };
         let mut from = start + 1;
         loop {
-            let Some(length) = memchr::memchr(b'"', &self.row[from..]) else {
-                value.extend_from_slice(&self.row[from..]);
-                value.extend_from_slice(self.line_end.as_bytes());
+            let Some(length) = memchr::memchr2(b'"', escape, &self.row[from..]) else {
+                self.value.extend_from_slice(&self.row[from..]);
+                self.value.extend_from_slice(self.line_end.as_bytes());
                 from = self.row.len();
                 if !self.read_line()? {
                     return Err(Error::unusable(format!("line {line}: the quotes of a value aren't closed")));
                 }
                 continue;
             };
-            value.extend_from_slice(&self.row[from..from + length]);
+            self.value.extend_from_slice(&self.row[from..from + length]);
+            if self.row[from + length] == b'\\' {
+                from = self.unescape(from + length)?;
+                continue;
+            }
             from += length + 1;
             // A doubled quote stands for itself.
             if self.row.get(from) != Some(&b'"') {
                 break;
             }
-            value.push(b'"');
+            self.value.push(b'"');
             from += 1;
         }
         // If more than spaces follows, as in `"Big" Bob`, the quotes belong to the value.
         let end = self.end(from);
         match self.row[from..end].trim_ascii() {
-            [] => Ok((Form::Quoted, value, end)),
-            _ if self.lines == line => Ok((Form::Plain, self.row[at..end].to_vec(), end)),
+            [] => Ok((Form::Quoted, &self.value, end)),
+            _ if self.lines == line => Ok((Form::Plain, &self.row[at..end], end)),
             _ => Err(Error::unusable(format!(
                 "line {line}: a quote opens a value, and text follows the next one in line {}",
                 self.lines
@@ -117,8 +161,24 @@ impl<R: Read> Rows<R> {
         }
     }
 
+    /// Appends the meaning of the escape at `at` to the value. Returns where the value continues.
+    fn unescape(&mut self, at: usize) -> Result<usize, Error> {
+        if let Some(&letter) = self.row.get(at + 1) {
+            // The line that ends the rows of `COPY` stays as it is, so that the caller recognises it.
+            self.value.extend((self.row == escapes::END.as_bytes()).then_some(b'\\'));
+            self.value.push(escapes::decode(letter));
+            return Ok(at + 2);
+        }
+        // MySQL writes a line break as a backslash followed by a real line break.
+        self.value.extend_from_slice(self.line_end.as_bytes());
+        self.read_line()?;
+        Ok(at + 1)
+    }
+
+    /// Most values are short, and for these a plain loop is faster than `memchr`.
     fn end(&self, from: usize) -> usize {
-        memchr::memchr(self.separator, &self.row[from..]).map_or(self.row.len(), |length| from + length)
+        let length = self.row[from..].iter().position(|byte| *byte == self.separator);
+        length.map_or(self.row.len(), |length| from + length)
     }
 
     /// Appends the next line to the row. Returns false at the end of the text.
@@ -166,8 +226,9 @@ impl<R: Read> Rows<R> {
 pub(crate) fn doubt_quotes(cell: &Cell, separator: u8, columns: usize) -> Option<&'static str> {
     let count = |byte| memchr::memchr_iter(byte, cell.text.as_bytes()).count();
     match cell.form {
-        Form::Plain => (count(b'"') > 0).then_some("some quotes are kept, and those around a whole value are dropped"),
-        _ if count(b'\n') == 0 || columns < 2 => None,
+        Form::Plain if !cell.text.as_bytes().contains(&b'"') => None,
+        Form::Plain => Some("some quotes are kept, and those around a whole value are dropped"),
+        _ if !cell.text.as_bytes().contains(&b'\n') || columns < 2 => None,
         _ => (count(separator) == count(b'\n') * (columns - 1))
             .then_some("a value in quotes has lines that look like rows"),
     }
@@ -181,7 +242,8 @@ pub(crate) fn separator(start: &str) -> Option<u8> {
         let mut rows = Rows::new(text, *separator, usize::MAX);
         let (mut widths, mut separates) = (BTreeMap::new(), false);
         // The last row may be cut, so an error there says nothing.
-        while let Ok(Some(row)) = rows.next() {
+        let mut row = Row::default();
+        while rows.next(&mut row).unwrap_or(false) {
             // A wrong separator cuts values in quotes apart.
             let is_cut =
                 |cell: &Cell| cell.form == Form::Plain && cell.text.starts_with('"') && cell.text.contains("\",\"");
@@ -219,14 +281,15 @@ mod tests {
         #[track_caller]
         fn check(text: &str, want: &str) {
             let mut rows = Rows::new(Utf8::new(text.as_bytes(), UTF_8), b',', 1 << 20);
+            let mut row = Row::default();
             let mut got = String::new();
             loop {
-                match rows.next() {
-                    Ok(Some(Row { line, cells, .. })) => {
-                        let cells: Vec<_> = cells.iter().map(Cell::bare).collect();
-                        got += &format!("{line}: {}\n", cells.join("|"));
+                match rows.next(&mut row) {
+                    Ok(true) => {
+                        let cells: Vec<_> = row.cells.iter().map(Cell::bare).collect();
+                        got += &format!("{}: {}\n", row.line, cells.join("|"));
                     }
-                    Ok(None) => break,
+                    Ok(false) => break,
                     Err(error) => {
                         got += &error.to_string();
                         break;

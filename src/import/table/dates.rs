@@ -1,13 +1,14 @@
-//! Dates as people and spreadsheets write them. SQLite's functions for dates understand only `2024-01-31`.
+//! Dates and times as people and programs write them. SQLite's functions understand only `2024-01-31`, `09:05:00`, and
+//! both together with an optional zone such as `+01:00`.
 
 use chrono::{Datelike, NaiveDate, NaiveTime};
 
 /// The format of a date. A column may fit several formats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DateFormat {
-    /// `2024-01-31`, which is stored as it is.
+    /// `2024-01-31`. Only the time that follows may have to be rewritten.
     Iso,
-    /// `2024/1/31` or `2024.01.31`
+    /// `2024/1/31`, `2024.01.31` or `2024-1-31`
     YearFirst,
     /// `31.01.2024`, `31/1/2024` or `31-01-2024`
     DayFirst,
@@ -15,55 +16,178 @@ pub enum DateFormat {
     MonthFirst,
     /// `31 Jan 2024` or `January 31, 2024`
     Name,
+    /// A time without a date: `9:05:00` or `9:05 PM`.
+    Clock,
 }
 
-pub(crate) const DATE_FORMATS: &[DateFormat] =
-    &[DateFormat::Iso, DateFormat::YearFirst, DateFormat::DayFirst, DateFormat::MonthFirst, DateFormat::Name];
+pub(crate) const DATE_FORMATS: [DateFormat; 6] = [
+    DateFormat::Iso,
+    DateFormat::YearFirst,
+    DateFormat::DayFirst,
+    DateFormat::MonthFirst,
+    DateFormat::Name,
+    DateFormat::Clock,
+];
 
-/// Formats of chrono. They accept numbers with and without a leading zero, and months with and without their last letters.
-fn formats(date_format: DateFormat) -> &'static [&'static str] {
-    match date_format {
-        DateFormat::Iso => &["%Y-%m-%d"],
-        DateFormat::YearFirst => &["%Y/%m/%d", "%Y.%m.%d"],
-        DateFormat::DayFirst => &["%d.%m.%Y", "%d/%m/%Y", "%d-%m-%Y"],
-        DateFormat::MonthFirst => &["%m/%d/%Y", "%m-%d-%Y"],
-        DateFormat::Name => &["%d %B %Y", "%d. %B %Y", "%d-%B-%Y", "%B %d, %Y", "%B %d %Y"],
+/// What follows a date at midnight.
+pub(crate) const MIDNIGHT: &str = " 00:00:00";
+
+/// Formats of chrono with the name of a month, which may be abbreviated.
+const NAMED: [&str; 5] = ["%d %B %Y", "%d. %B %Y", "%d-%B-%Y", "%B %d, %Y", "%B %d %Y"];
+
+const MONTHS: [&str; 12] = ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
+
+/// Whether SQLite's functions understand `text` as it is. This is asked about every value, so it allocates nothing.
+pub(crate) fn is_readable(text: &str) -> bool {
+    match after_iso_date(text) {
+        Some("") => true,
+        Some(rest) => rest.strip_prefix([' ', 'T']).is_some_and(is_readable_time),
+        None => is_readable_time(text),
     }
 }
 
-const TIMES: &[&str] = &["%H:%M:%S%.f", "%H:%M", "%I:%M:%S %p", "%I:%M %p"];
+/// Whether `text` is `2024-01-31` followed by a time that SQLite's functions don't understand.
+pub(crate) fn has_unreadable_time(text: &str) -> bool {
+    matches!(text.as_bytes().get(10..12), Some([b' ' | b'T', b'0'..=b'9'])) && has_iso_date(text) && !is_readable(text)
+}
 
-/// Reads a date, with or without a time, and returns it as SQLite writes it: `2024-01-31` or `2024-01-31 20:15:00`.
-pub(crate) fn read(text: &str, date_format: DateFormat) -> Option<String> {
-    // Most values aren't dates, so a cheap test comes first.
-    let has_year = || text.as_bytes().windows(4).any(|digits| digits.iter().all(u8::is_ascii_digit));
-    if !(8..=40).contains(&text.len()) || !has_year() {
-        return None;
+/// Whether `text` begins with `2024-01-31`, whatever follows.
+pub(crate) fn has_iso_date(text: &str) -> bool {
+    after_iso_date(text).is_some()
+}
+
+fn after_iso_date(text: &str) -> Option<&str> {
+    let (date, rest) = text.split_at_checked(10).filter(|(date, _)| fits(date, "0000-00-00"))?;
+    NaiveDate::from_ymd_opt(date[..4].parse().ok()?, date[5..7].parse().ok()?, date[8..].parse().ok()?)?;
+    Some(rest).filter(|rest| !rest.starts_with(|next: char| next.is_ascii_digit()))
+}
+
+/// Source: SQLite, "Date And Time Functions", 2.
+fn is_readable_time(text: &str) -> bool {
+    if text.as_bytes().get(2) != Some(&b':') {
+        return false;
     }
-    if date_format == DateFormat::Iso {
-        let is_date = text.get(..10).is_some_and(|date| NaiveDate::parse_from_str(date, "%Y-%m-%d").is_ok());
-        return (is_date && !text[10..].starts_with(|next: char| next.is_ascii_digit())).then(|| text.into());
-    }
-    let (date, time) = match text.find(':') {
-        // The time begins after the last space before the colon.
-        Some(colon) => {
-            let (date, time) = text.split_at(text[..colon].rfind(' ')?);
-            (date.trim_end_matches(','), Some(time.trim()))
+    let (clock, zone) = split_zone(text);
+    let (clock, fraction) = clock.split_once('.').unwrap_or((clock, "0"));
+    let zone = zone.trim_start();
+    (fits(clock, "00:00") || fits(clock, "00:00:00") && &clock[6..] < "60")
+        && (&clock[..2] <= "24" && &clock[3..5] < "60")
+        && number(fraction, 1..=20).is_some()
+        && (matches!(zone, "" | "Z") || fits(zone, "+00:00") || fits(zone, "-00:00"))
+}
+
+/// Splits a time into the digits of its clock and whatever follows them.
+fn split_zone(text: &str) -> (&str, &str) {
+    text.split_at(text.bytes().take_while(|byte| matches!(byte, b'0'..=b'9' | b':' | b'.')).count())
+}
+
+/// Whether `text` is like `pattern`, in which `0` stands for any digit.
+fn fits(text: &str, pattern: &str) -> bool {
+    let is_like = |(byte, wanted): (u8, u8)| if wanted == b'0' { byte.is_ascii_digit() } else { byte == wanted };
+    text.len() == pattern.len() && text.bytes().zip(pattern.bytes()).all(is_like)
+}
+
+fn number(text: &str, digits: std::ops::RangeInclusive<usize>) -> Option<u32> {
+    let is_number = digits.contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_digit());
+    is_number.then(|| text.parse().unwrap_or(u32::MAX))
+}
+
+/// Reads a date, a time or both, and returns them as SQLite's functions need them.
+pub(crate) fn read(text: &str, format: DateFormat) -> Option<String> {
+    let (date, time) = match format {
+        DateFormat::Iso | DateFormat::Clock if is_readable(text) => {
+            return (has_iso_date(text) == (format == DateFormat::Iso)).then(|| text.into());
         }
-        None => (text, None),
+        DateFormat::Clock if is_bare_clock(text) => return read_time(text).map(|_| format!("0{text}")),
+        DateFormat::Clock => return read_time(text),
+        DateFormat::Iso => {
+            let time = after_iso_date(text)?.strip_prefix([' ', 'T'])?;
+            return Some(format!("{}{}", &text[..11], read_time(time.trim_start())?));
+        }
+        _ if has_iso_date(text) => return None,
+        _ => match text.find(':') {
+            // The time begins after the last space before the colon.
+            Some(colon) => {
+                let (date, time) = text.split_at(text[..colon].rfind(' ')?);
+                (date.trim_end_matches([',', ' ']), Some(time.trim()))
+            }
+            None => (text, None),
+        },
     };
-    // 2024.1.3 and 6.1.7601 are versions. `%Y` also accepts years such as 24.
-    let is_version = date_format == DateFormat::YearFirst && date.contains('.') && date.len() < 10;
-    let date = formats(date_format).iter().find_map(|format| NaiveDate::parse_from_str(date, format).ok())?;
-    let date = Some(date).filter(|date| ((1000..2300).contains(&date.year()) || date.year() == 9999) && !is_version)?;
-    let Some(time) = time else { return Some(date.to_string()) };
-    let time = TIMES.iter().find_map(|format| NaiveTime::parse_from_str(time, format).ok())?;
-    Some(format!("{date} {time}"))
+    // Other years are more likely the last part of a version, such as 6.1.7601.
+    let date = read_date(date, format).filter(|date| (1000..2300).contains(&date.year()) || date.year() == 9999)?;
+    match time {
+        Some(time) => Some(format!("{date} {}", read_time(time)?)),
+        None => Some(date.to_string()),
+    }
 }
 
-/// Returns the formats in which a text is a date.
+fn read_date(text: &str, format: DateFormat) -> Option<NaiveDate> {
+    if format == DateFormat::Name {
+        // chrono is slow, so it only gets texts whose first word begins like a month.
+        let start = text.find(|sign: char| sign.is_ascii_alphabetic())?;
+        let mut formats = NAMED.iter().filter(|_| starts_with_month(&text[start..]));
+        return formats.find_map(|format| NaiveDate::parse_from_str(text, format).ok());
+    }
+    let separator = text.chars().find(|sign| !sign.is_ascii_digit()).filter(|sign| "./-".contains(*sign))?;
+    let (first, rest) = text.split_once(separator)?;
+    let (second, third) = rest.split_once(separator)?;
+    let [year, month, day] = match format {
+        // 2024.1.3 is a version.
+        DateFormat::YearFirst if separator == '.' && text.len() < 10 => return None,
+        DateFormat::YearFirst => [first, second, third],
+        DateFormat::DayFirst => [third, second.trim_start(), first],
+        DateFormat::MonthFirst if separator != '.' => [third, first, second],
+        _ => return None,
+    };
+    NaiveDate::from_ymd_opt(number(year.trim_start(), 4..=4)? as i32, number(month, 1..=2)?, number(day, 1..=2)?)
+}
+
+/// Reads a time with an optional `AM` or `PM` and an optional zone. The digits of a fraction are kept as they are.
+fn read_time(text: &str) -> Option<String> {
+    let (clock, rest) = split_zone(text);
+    let (clock, fraction) = clock.split_at(clock.find('.').unwrap_or(clock.len()));
+    let (hour, minutes) = clock.split_once(':')?;
+    let (minute, second) = minutes.split_once(':').or(fraction.is_empty().then_some((minutes, "00")))?;
+    let mut hour = number(hour, 1..=2)?;
+    let mut zone = rest.trim_start();
+    if let Some(half) =
+        ["AM", "PM"].iter().position(|half| zone.get(..2).is_some_and(|it| it.eq_ignore_ascii_case(half)))
+    {
+        hour = Some(hour).filter(|hour| (1..=12).contains(hour))? % 12 + 12 * half as u32;
+        zone = zone[2..].trim_start();
+    }
+    let clock = NaiveTime::from_hms_opt(hour, number(minute, 2..=2)?, number(second, 2..=2)?)?;
+    let zone = match zone {
+        "UTC" | "GMT" => "+00:00".into(),
+        _ if fits(zone, "+00") || fits(zone, "-00") => format!("{zone}:00"),
+        _ if fits(zone, "+0000") || fits(zone, "-0000") => format!("{}:{}", &zone[..3], &zone[3..]),
+        _ => zone.into(),
+    };
+    Some(format!("{clock}{fraction}{zone}")).filter(|time| is_readable_time(time))
+}
+
+/// Returns the formats in which a text is a date or a time.
 pub(crate) fn formats_of(text: &str) -> impl Iterator<Item = DateFormat> {
-    DATE_FORMATS.iter().copied().filter(move |format| read(text, *format).is_some())
+    let known = if text.as_bytes().get(2) == Some(&b':') { DateFormat::Clock } else { DateFormat::Iso };
+    let is_readable = is_readable(text);
+    // Most values are neither, so a cheap test comes first.
+    let may_be_one = !is_readable
+        && (4..=48).contains(&text.len())
+        && (text.starts_with(|first: char| first.is_ascii_digit()) || starts_with_month(text));
+    let fits = move |format: &DateFormat| {
+        if is_readable { *format == known } else { may_be_one && read(text, *format).is_some() }
+    };
+    DATE_FORMATS.into_iter().filter(fits)
+}
+
+fn starts_with_month(text: &str) -> bool {
+    text.get(..3).is_some_and(|start| MONTHS.iter().any(|month| month.eq_ignore_ascii_case(start)))
+}
+
+/// Whether a text is only an hour and a minute, such as `3:16`. It may as well be a score, a verse or minutes and seconds.
+pub(crate) fn is_bare_clock(text: &str) -> bool {
+    fits(text, "0:00")
 }
 
 /// Whether a text is a date whose year has only two digits.
@@ -97,7 +221,15 @@ mod tests {
             ("10.12.1.2024", ""),
             ("in 2024 or so", ""),
             ("1234567890", ""),
-            ("20:15", ""),
+            ("20:15", "Clock 20:15"),
+            ("9:05:00", "Clock 09:05:00"),
+            ("12:05 am", "Clock 00:05:00"),
+            ("2024-01-31 09:05:00.25+00", "Iso 2024-01-31 09:05:00.25+00:00"),
+            ("2024-01-31T9:05:00 -0530", "Iso 2024-01-31T09:05:00-05:30"),
+            ("2024-01-31 09:05:00 UTC", "Iso 2024-01-31 09:05:00+00:00"),
+            ("2024-1-5", "YearFirst 2024-01-05"),
+            ("2024-01-31 09:05:00 CET", ""),
+            ("25:61", ""),
         ] {
             let read = |date_format: &DateFormat| Some(format!("{date_format:?} {}", read(text, *date_format)?));
             let got: Vec<String> = DATE_FORMATS.iter().filter_map(read).collect();

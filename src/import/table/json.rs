@@ -6,7 +6,7 @@ use std::io::{self, BufReader, Read};
 use serde::de::{Deserialize, Deserializer, Error as _, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 
-use super::cell::{Cell, Form, Row};
+use super::cell::{Cell, Form, Row, TakeRow};
 use crate::Error;
 use crate::encoding::Utf8;
 
@@ -56,7 +56,7 @@ pub(crate) fn for_each_row(
     is_array: bool,
     object_max: usize,
     names: &mut Vec<String>,
-    take: &mut dyn FnMut(Row) -> Result<bool, Error>,
+    take: TakeRow<'_>,
 ) -> Result<u64, Error> {
     let position = Position::default();
     let counted = Counted { text: BufReader::new(text), position: &position, object_max };
@@ -68,7 +68,7 @@ pub(crate) fn for_each_row(
         let line = position.lines.get() + 1;
         number += 1;
         let cells = cells(object, names).map_err(|why| Error::unusable(format!("line {line}: {why}")));
-        taken = cells.and_then(|cells| take(Row { line, number, cells }));
+        taken = cells.and_then(|cells| take(&mut Row { line, number, cells, has_total: false }));
         if matches!(taken, Ok(true)) { Ok(()) } else { Err(serde_json::Error::custom("stopped")) }
     };
     let read = if is_array {

@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use super::cell::{Cell, Form, Row, are_needless};
-use super::numbers;
 use super::options::Options;
+use super::{dates, escapes, numbers};
 use crate::Error;
 
 /// Words with which a row of totals begins.
@@ -26,6 +26,10 @@ pub(crate) struct Layout {
     pub quoted_names: BTreeSet<usize>,
     /// Whether a row without values is a row of NULLs. Spreadsheets write such rows around and between those of the table.
     pub has_empty_rows: bool,
+    /// A warning that the line with the names may be the first row instead.
+    pub doubt: Option<String>,
+    /// The argument of `--skip` that leads to a wider table further down, as below the summary of a bank.
+    pub wider_after: Option<u64>,
 }
 
 /// Finds the names in the first `rows` of a file that aren't empty.
@@ -33,7 +37,7 @@ pub(crate) fn find(mut rows: Vec<Row>, options: &Options, separator: Option<u8>)
     let is_plain = |cell: &Cell| cell.form == Form::Plain && !cell.is_blank();
     let marks_texts = rows.iter().any(|row| row.cells.iter().any(is_plain))
         || rows.first().is_some_and(|row| row.cells.iter().any(|it| it.form == Form::Plain));
-    let mut layout = Layout { marks_texts, has_empty_rows: options.all || options.is_exact, ..Layout::default() };
+    let mut layout = Layout { marks_texts, has_empty_rows: options.all || options.is_literal(), ..Layout::default() };
     rows.iter_mut().for_each(|row| layout.interpret(row, options));
     let Some(first) = rows.first() else { return Ok(layout) };
     // For sqlite3, all rows that go to an existing table have values.
@@ -45,7 +49,14 @@ pub(crate) fn find(mut rows: Vec<Row>, options: &Options, separator: Option<u8>)
         return Ok(Layout { names: vec![String::new(); if options.knows_table() { stored } else { width }], ..layout });
     }
     // `--skip` names the header line, so there is nothing to guess.
-    let names = if options.skip.is_some() { first } else { guess(&rows, options)? };
+    let at = if options.skip.is_some() { 0 } else { guess(&rows, options)? };
+    let names = &rows[at];
+    if options.skip.is_none() && !options.is_exact && !options.knows_table() {
+        layout.doubt = doubt_names(names, &rows[at + 1..])?;
+    }
+    let usual = usual(rows.iter().map(|row| row.cells.len()));
+    let wider = rows[at..].iter().find(|row| row.cells.len() == usual && row.count() > names.cells.len());
+    layout.wider_after = wider.filter(|row| row.are_names()).map(|row| row.number - 1);
     let needs_quotes = |text: &str| text.bytes().any(|byte| b"\"\r\n".contains(&byte) || Some(byte) == separator);
     let is_marked = |cell: &Cell| matches!(cell.form, Form::Quoted | Form::Literal) && !needs_quotes(&cell.text);
     layout.quoted_names =
@@ -55,13 +66,17 @@ pub(crate) fn find(mut rows: Vec<Row>, options: &Options, separator: Option<u8>)
     Ok(Layout { line, has_names: true, names, ..layout })
 }
 
-fn guess<'a>(rows: &'a [Row], options: &Options) -> Result<&'a Row, Error> {
-    let mut counts: Vec<usize> = rows.iter().map(Row::count).collect();
-    counts.sort_unstable();
-    let full = rows
-        .iter()
-        .position(|row| row.count() >= counts[counts.len() / 2])
-        .expect("a row has the usual number of values");
+/// Returns the median of some numbers.
+fn usual(numbers: impl Iterator<Item = usize>) -> usize {
+    let mut numbers: Vec<usize> = numbers.collect();
+    numbers.sort_unstable();
+    numbers[numbers.len() / 2]
+}
+
+/// Returns the position of the row with the names.
+fn guess(rows: &[Row], options: &Options) -> Result<usize, Error> {
+    let count = usual(rows.iter().map(Row::count));
+    let full = rows.iter().position(|row| row.count() >= count).expect("a row has the usual number of values");
     // An empty line sets off what is narrower than the names below it.
     let is_set_off = |at: &usize| {
         let is_above = |row: &Row| row.is_title() || row.width() < rows[*at].width();
@@ -91,11 +106,11 @@ fn guess<'a>(rows: &'a [Row], options: &Options) -> Result<&'a Row, Error> {
     {
         return Err(ambiguous(at));
     }
-    check_names(&rows[at], &rows[at + 1..])?;
+    check_names(&rows[at], &rows[at + 1..], options)?;
     if !options.all {
         check_units(&rows[at], &rows[at + 1..])?;
     }
-    Ok(&rows[at])
+    Ok(at)
 }
 
 /// Whether the first row has names: those of the existing table, or words above a column of numbers.
@@ -108,28 +123,62 @@ fn heads_numbers(rows: &[Row], options: &Options) -> bool {
 }
 
 fn has_numbers(rows: &[Row], column: usize) -> bool {
+    all_are(rows, column, Cell::is_number)
+}
+
+/// Whether a column has values, and all of them pass the `test`.
+fn all_are(rows: &[Row], column: usize, test: impl Fn(&Cell) -> bool) -> bool {
     let mut values = rows
         .iter()
         .filter_map(|row| row.cells.get(column))
         .filter(|cell| !cell.is_blank() && cell.form != Form::Null)
         .peekable();
-    values.peek().is_some() && values.all(Cell::is_number)
+    values.peek().is_some() && values.all(test)
 }
 
-/// Fails if the first row has the same kinds of values as the others.
-fn check_names(names: &Row, below: &[Row]) -> Result<(), Error> {
-    let is_same = |(column, cell): (usize, &Cell)| {
-        cell.is_blank() || cell.form == Form::Null || cell.is_number() == has_numbers(below, column)
-    };
-    if !names.are_names() && !below.is_empty() && names.cells.iter().enumerate().all(is_same) {
-        return Err(Error::unusable(format!(
-            "line {} seems to have values, not the names of the columns; --no-names says that the file has no names, and --skip {} \
-             that these are the names",
-            names.line,
-            names.number - 1
-        )));
+/// Fails if the row that should have the names has a number, a date or NULL, and may therefore be the first row of values.
+fn check_names(names: &Row, below: &[Row], options: &Options) -> Result<(), Error> {
+    let are_known = names.cells.iter().all(|cell| cell.is_blank() || options.target(cell.bare()).is_some());
+    let mut values = names.cells.iter().filter(|cell| cell.is_value() || cell.text == escapes::NULL).peekable();
+    if are_known || values.peek().is_none() {
+        return Ok(());
     }
-    Ok(())
+    // Columns are often named after years, as in `country,2023,2024,total`. Then another name has to show it.
+    let are_labels = values.all(|cell| cell.bare().bytes().all(|byte| byte.is_ascii_digit()));
+    if are_labels && stands_out(names, below) { Ok(()) } else { Err(names_or_values(names)) }
+}
+
+/// Returns a warning if nothing shows that a row of words has the names. Fails if the file is probably from a program that
+/// writes no names.
+fn doubt_names(names: &Row, below: &[Row]) -> Result<Option<String>, Error> {
+    if below.is_empty() || stands_out(names, below) {
+        return Ok(None);
+    }
+    if below.iter().flat_map(|row| &row.cells).any(|cell| cell.form == Form::Null && cell.text == escapes::NULL) {
+        return Err(names_or_values(names));
+    }
+    Ok(Some(format!(
+        "line {} is taken for the names, but looks like the other rows; --no-names imports it as a row",
+        names.line
+    )))
+}
+
+/// Whether a cell of `names` is a plain word, while all values below it have a digit or are e-mail addresses.
+fn stands_out(names: &Row, below: &[Row]) -> bool {
+    let is_data =
+        |cell: &Cell| cell.form == Form::Bool || cell.text.contains(|sign: char| sign.is_ascii_digit() || sign == '@');
+    names.cells.iter().enumerate().filter(|(_, name)| !name.is_blank() && name.form != Form::Null).any(|(at, name)| {
+        (!is_data(name) && all_are(below, at, is_data)) || (!name.is_value() && all_are(below, at, Cell::is_value))
+    })
+}
+
+fn names_or_values(names: &Row) -> Error {
+    Error::unusable(format!(
+        "line {} seems to have values, not the names of the columns; --no-names says that the file has no names, and --skip {} \
+         that these are the names",
+        names.line,
+        names.number - 1
+    ))
 }
 
 /// Fails if there are units below the names.
@@ -146,34 +195,43 @@ fn check_units(names: &Row, below: &[Row]) -> Result<(), Error> {
     Ok(())
 }
 
-/// Fails if the last row has the totals of the rows before it. `has_sum`: one of its numbers is such a sum.
-pub(crate) fn check_totals(last: &Row, columns: usize, has_sum: bool) -> Result<(), Error> {
-    let first = last.cells.iter().find(|cell| !cell.is_blank()).filter(|cell| cell.form != Form::Literal);
-    if (last.count() < columns || has_sum) && first.is_some_and(|first| is_total(first.bare())) {
-        return Err(Error::unusable(format!(
-            "line {0} seems to have totals; --without {0} leaves it out, and --all takes every line",
-            last.line
-        )));
-    }
-    Ok(())
+/// Whether the first value of a row is a word such as "Total".
+pub(crate) fn has_label_of_total(row: &Row) -> bool {
+    let first = row.cells.iter().find(|cell| !cell.is_blank());
+    first.is_some_and(|first| first.form != Form::Literal && is_total(first.bare()))
+}
+
+/// Returns the error for the rows of totals in these `lines`.
+pub(crate) fn totals(lines: &[u64]) -> Error {
+    let list = lines.iter().map(u64::to_string).collect::<Vec<_>>().join(",");
+    let them = if lines.len() == 1 { "it" } else { "it and the other such lines" };
+    Error::unusable(format!(
+        "line {} seems to have totals; --without {list} leaves {them} out, and --all takes every line",
+        lines[0]
+    ))
 }
 
 pub(crate) fn is_total(text: &str) -> bool {
-    text.len() < 20 && TOTALS.contains(&text.to_lowercase().trim_end_matches(':'))
+    let text = text.trim_end_matches(':');
+    let is_same =
+        |total: &&str| total.len() == text.len() && text.chars().flat_map(char::to_lowercase).eq(total.chars());
+    TOTALS.iter().any(is_same)
 }
 
 impl Layout {
     /// Finds the texts that quotes mark, and the words for NULL.
     pub(crate) fn interpret(&self, row: &mut Row, options: &Options) {
+        let guesses_escapes = options.guesses_escapes();
         for (at, cell) in row.cells.iter_mut().enumerate().filter(|(_, cell)| !cell.is_blank()) {
-            let is_marked = are_needless(&cell.text) || self.quoted_names.contains(&at);
-            // MySQL and PostgreSQL write \N.
-            let is_escape = cell.text == "\\N" && cell.form == Form::Plain && !options.as_text && !options.is_exact;
-            let is_null =
-                is_escape || cell.bare() == options.null || options.nulls.iter().any(|null| null == cell.bare());
+            let is_marked = || self.marks_texts && (are_needless(&cell.text) || self.quoted_names.contains(&at));
             cell.form = match cell.form {
-                Form::Quoted if self.marks_texts && is_marked => Form::Literal,
-                Form::Plain | Form::Quoted | Form::Label if is_null => Form::Null,
+                // The user's option outranks the file's quotes.
+                Form::Plain | Form::Quoted | Form::Label if options.nulls.iter().any(|null| null == cell.bare()) => {
+                    Form::Null
+                }
+                Form::Quoted if is_marked() => Form::Literal,
+                Form::Plain if guesses_escapes && cell.text == escapes::NULL => Form::Null,
+                Form::Plain | Form::Quoted | Form::Label if cell.bare() == options.null => Form::Null,
                 form => form,
             };
         }
@@ -182,7 +240,7 @@ impl Layout {
 
 impl Row {
     /// Number of cells with a value.
-    fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.cells.iter().filter(|cell| !cell.is_blank()).count()
     }
 
@@ -205,6 +263,12 @@ impl Row {
 impl Cell {
     /// Whether this is a number, a date, or another value of digits.
     fn is_number(&self) -> bool {
-        self.form != Form::Literal && (numbers::is_number(self.bare()) || numbers::is_code(self.bare()))
+        !matches!(self.form, Form::Literal | Form::Date)
+            && (numbers::is_number(self.bare()) || numbers::is_code(self.bare()))
+    }
+
+    /// Whether this is a number, a date or a time in any spelling, which a name rarely is.
+    fn is_value(&self) -> bool {
+        self.is_number() || (self.form != Form::Literal && dates::formats_of(self.bare()).next().is_some())
     }
 }

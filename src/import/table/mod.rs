@@ -1,21 +1,28 @@
 //! Reads a table from a file, as people and spreadsheets save it: a text with separators, JSON, or a workbook.
 //!
-//! The file is read three times: to judge each column by its values, to try their conversion, and to get the rows. So nothing is
-//! written before the whole file is checked, and memory doesn't grow with its size. `docs/guide/import.md` has the rules.
+//! The file is read twice, so memory doesn't grow with its size. [`Table::open`] judges each column by all of its values.
+//! [`Table::rows`] then converts the values, and may still find one that can't be stored. Callers therefore collect the
+//! rows in a request or a temporary file, and write to the database only after the last row. `docs/guide/import.md` has the
+//! rules.
 
 pub mod quoting;
 pub mod sql;
 
+mod blobs;
 mod cell;
 mod column;
 mod convert;
 mod csv;
 mod dates;
+mod escapes;
+mod formulas;
 mod json;
 mod layout;
 mod numbers;
 mod options;
 mod source;
+mod stats;
+mod survey;
 mod tally;
 mod workbook;
 mod xlsx;
@@ -24,20 +31,17 @@ use std::collections::BTreeSet;
 use std::io::{Read, Seek};
 
 pub use self::cell::Value;
-use self::cell::{Cell, Form, Row};
-use self::column::Stats;
+use self::cell::{Cell, Form, TakeRow};
 use self::convert::{Note, Plan};
 use self::layout::Layout;
 pub use self::options::{Limits, Options, Target, separator};
 use self::source::Source;
+use self::survey::Survey;
 use self::tally::{Tally, plural, shortened};
 use super::Error;
 
 /// Number of rows in which the names of the columns are searched.
 const SAMPLE_ROWS: usize = 200;
-
-/// Number of wrong rows that a message names.
-const ROWS_NAMED: usize = 10;
 
 const WITHOUT: &str = "by --without";
 
@@ -46,12 +50,22 @@ pub struct Column {
     pub name: String,
     /// Its type in the database.
     pub kind: String,
-    /// What is converted, with examples.
+    /// What is converted, with examples. It is known once [`Table::rows`] has read all rows.
     pub notes: Vec<String>,
     /// The column's index in the file.
     at: usize,
     plan: Plan,
 }
+
+impl Column {
+    fn convert(&self, cell: &Cell, line: u64, notes: &mut Tally<Note>) -> Result<Value, Error> {
+        let wrong = |why| format!("line {line}: column {} has '{}', {why}", self.name, shortened(&cell.text));
+        self.plan.convert(cell, line, notes).map_err(|why| Error::unusable(wrong(why)))
+    }
+}
+
+/// Gets the line and the values of each row, and returns whether it wants more.
+pub type TakeValues<'a> = &'a mut dyn FnMut(u64, &[Option<Value>]) -> Result<bool, Error>;
 
 /// A table in a file, with the report on it.
 pub struct Table<R> {
@@ -61,107 +75,93 @@ pub struct Table<R> {
     pub columns: Vec<Column>,
     /// Number of rows.
     pub count: u64,
+    /// Number of bytes in all values, as the file has them.
+    pub bytes: u64,
     /// The format, in one line.
     pub description: String,
     /// How many lines were read, and what has become of them.
     pub lines: Vec<String>,
     /// What may mean something else than what is stored.
     pub warnings: Vec<String>,
+    /// Whether the report has the notes on the converted values.
+    has_notes: bool,
 }
 
 impl<R: Read + Seek> Table<R> {
     /// Reads a whole file to learn what is in it.
     pub fn open(file: R, options: Options, limits: Limits) -> Result<Table<R>, Error> {
         let (source, description) = Source::open(file, &options, limits)?;
-        let (layout, columns, lines, warnings) = Default::default();
-        let mut table = Table { source, options, layout, columns, count: 0, description, lines, warnings };
+        let mut table = Table {
+            source,
+            options,
+            layout: Layout::default(),
+            columns: Vec::new(),
+            count: 0,
+            bytes: 0,
+            description,
+            lines: Vec::new(),
+            warnings: Vec::new(),
+            has_notes: false,
+        };
         if !table.source.is_json() {
-            let (mut sample, mut bytes) = (Vec::new(), 0);
+            let mut sample = Vec::new();
+            let mut bytes = 0;
             table.for_each_row(&mut |row| {
                 bytes += row.cells.iter().map(|cell| size_of::<Cell>() + cell.text.len()).sum::<usize>();
-                sample.push(row);
+                sample.push(row.clone());
                 Ok(sample.len() < SAMPLE_ROWS && bytes < limits.row)
             })?;
             table.layout = layout::find(sample, &table.options, table.source.separator())?;
         }
-        let stats = table.measure()?;
-        table.judge(&stats)?;
-        table.convert_all()?;
+        let survey = table.survey()?;
+        table.judge(&survey)?;
         Ok(table)
     }
 
-    /// Checks the shape of the rows, and returns what each column has.
-    fn measure(&mut self) -> Result<Vec<Stats>, Error> {
-        let (width, is_json) = (self.layout.names.len(), self.source.is_json());
-        let mut stats = vec![Stats::default(); width];
-        let (mut count, mut last, mut wrong) = (0, None, Vec::new());
-        // The first value that shows whether the guess of the encoding is right.
-        let mut non_ascii = None;
-        let (separator, mut quotes, mut has_quoted) = (self.source.separator(), Tally::default(), false);
-        let (read, left_out) = self.for_each_row(&mut |row| {
-            for (cell, separator) in row.cells.iter().filter_map(|cell| Some((cell, separator?))) {
-                has_quoted |= matches!(cell.form, Form::Quoted | Form::Literal);
-                csv::doubt_quotes(cell, separator, width)
-                    .inspect(|why| quotes.add(*why, row.line, || cell.text.clone()));
-            }
-            let has = if row.width() > width { row.width() } else { row.cells.len().min(width) };
-            if has != width && !is_json {
-                wrong.push(format!("line {} has {} instead of {width}", row.line, plural(has as u64, "value")));
-            }
-            stats.resize(if is_json { row.cells.len() } else { width }, Stats::default());
-            let columns = stats.len();
-            stats.iter_mut().zip(&row.cells).for_each(|(stats, cell)| stats.add(row.line, cell, columns));
-            non_ascii =
-                non_ascii.take().or_else(|| Some(shortened(&row.cells.iter().find(|it| !it.text.is_ascii())?.text)));
-            (count, last) = (count + 1, Some(row));
-            Ok(wrong.len() < ROWS_NAMED)
-        })?;
-        if !wrong.is_empty() {
-            wrong.extend(
-                (width == 1).then(|| "for a single column, give --separator a sign that the file lacks".into()),
-            );
-            return Err(Error::unusable(wrong.join("\n")));
-        }
-        if let Some(last) = last.filter(|_| !is_json && !self.options.all) {
-            layout::check_totals(&last, width, stats.iter().any(Stats::ends_with_sum))?;
-        }
+    /// Reads all rows, checks their shape, and returns what each column has.
+    fn survey(&mut self) -> Result<Survey, Error> {
+        let is_json = self.source.is_json();
+        let mut survey = Survey::new(&self.layout, &self.options, self.source.separator(), is_json);
+        let (read, left_out) = self.for_each_row(&mut |row| Ok(survey.add(row)))?;
+        self.warnings = survey.check(&self.layout, &self.options)?;
         if left_out.get(WITHOUT).map_or(0, |seen| seen.count) < self.options.without.len() as u64 {
             return Err(Error::unusable("--without names a line in which no row begins"));
         }
-        for (why, seen) in quotes.all().filter(|_| has_quoted) {
-            self.warnings.push(format!("{why} ({}); --no-quotes keeps all quotes", seen.place()));
-        }
         if let Some(names) = self.source.names() {
-            (self.layout.names, self.layout.has_names) = (names.to_vec(), true);
+            self.layout.names = names.to_vec();
+            self.layout.has_names = true;
         }
-        if stats.is_empty() && self.options.table.is_empty() {
+        // With `--uneven`, rows may have more values than there are names.
+        self.layout.names.resize(survey.columns.len(), String::new());
+        if survey.columns.is_empty() && self.options.table.is_empty() {
             return Err(Error::unusable("the file has no rows with values"));
         }
-        self.warnings.extend(self.source.doubt(non_ascii));
-        self.warnings.extend((count == 0 && !is_json).then(|| "the file has names of columns, but no rows".into()));
+        self.count = survey.rows;
+        self.bytes = survey.bytes;
+        self.warnings.extend(self.source.doubt(survey.non_ascii.take()));
+        self.warnings.extend(self.layout.doubt.take());
+        self.warnings
+            .extend((self.count == 0 && !is_json).then(|| "the file has names of columns, but no rows".into()));
         let names = match self.layout.line {
             _ if is_json => String::new(),
             0 => "no names, ".into(),
             line => format!("names in line {line}, "),
         };
-        self.lines.push(format!(
-            "{} read: {names}{}",
-            plural(read, if is_json { "object" } else { "line" }),
-            plural(count, "row")
-        ));
+        let read = plural(read, if is_json { "object" } else { "line" });
+        self.lines.push(format!("{read} read: {names}{}", plural(self.count, "row")));
         for (why, seen) in left_out.all() {
             self.lines.push(format!("left out: {} {why} ({})", plural(seen.count, "line"), seen.place()));
         }
-        self.count = count;
-        Ok(stats)
+        Ok(survey)
     }
 
     /// Names the columns, and decides how each is stored.
-    fn judge(&mut self, stats: &[Stats]) -> Result<(), Error> {
+    fn judge(&mut self, survey: &Survey) -> Result<(), Error> {
         let Layout { names, has_names, .. } = &self.layout;
         let mut stored = self.options.table.iter().filter(|target| !target.is_generated);
         let mut known = BTreeSet::new();
-        for (at, (given, own)) in names.iter().zip(stats).enumerate() {
+        for (at, (given, own)) in names.iter().zip(&survey.columns).enumerate() {
+            let own = own.declared();
             let wanted = if given.is_empty() { format!("column{}", at + 1) } else { given.clone() };
             let is_free = |name: &String| name == &wanted || !names.iter().any(|it| it.eq_ignore_ascii_case(name));
             let mut free =
@@ -171,7 +171,7 @@ impl<R: Read + Seek> Table<R> {
             let target = if *has_names { self.options.target(&name) } else { stored.next() };
             match target {
                 // Spreadsheets add empty columns at the end.
-                None if given.is_empty() && own.is_empty() => {
+                None if given.is_empty() && own.values() == 0 => {
                     self.lines.push(format!("left out: column {}, which has neither a name nor values", at + 1));
                     continue;
                 }
@@ -194,9 +194,17 @@ impl<R: Read + Seek> Table<R> {
                 _ => {}
             }
             let name = target.filter(|it| !it.name.is_empty()).map_or(name, |it| it.name.clone());
-            let file = column::File { layout: &self.layout, separator: self.source.separator(), columns: stats, at };
+            let file = column::File {
+                layout: &self.layout,
+                separator: self.source.separator(),
+                is_json: self.source.is_json(),
+                spells_null: self.options.escapes == Some(true)
+                    || (survey.escapes.has_null() && self.options.null.is_empty() && self.options.nulls.is_empty()),
+                columns: &survey.columns,
+                at,
+            };
             let (plan, doubt) =
-                own.judge(&self.options, target, &file).map_err(|why| Error::unusable(why.of(&name)))?;
+                column::judge(&self.options, target, &file).map_err(|why| Error::unusable(why.of(&name)))?;
             self.warnings
                 .extend(doubt.map(|doubt| format!("column {name} {doubt}")).into_iter().chain(own.doubt_days(&name)));
             let kind = target.map_or(plan.kind.into(), |target| target.kind.clone());
@@ -205,61 +213,62 @@ impl<R: Read + Seek> Table<R> {
         Ok(())
     }
 
-    /// Fails if a value can't be stored. Notes what happens to the others.
-    fn convert_all(&mut self) -> Result<(), Error> {
-        let mut notes = vec![Tally::default(); self.columns.len()];
-        self.converted(&mut |_, _| Ok(true), &mut notes)?;
-        for (column, notes) in self.columns.iter_mut().zip(notes) {
-            for (note, seen) in notes.all() {
-                let (count, place) = (plural(seen.count, "value"), seen.place());
-                match note {
-                    Note::Change(what) => column.notes.push(format!("{what} ({count}, {place})")),
-                    Note::Doubt(what) => {
-                        self.warnings.push(format!("column {}: {what} ({count}, {place})", column.name))
-                    }
-                }
+    /// Calls `take` with the line and the values of each row, in the order of `columns`, until it returns false. A value
+    /// is `None` if a JSON object lacks that key. Once all rows were taken, the report has the notes on their conversion.
+    ///
+    /// Errors: a value can't be stored, or `take` has failed.
+    pub fn rows(&mut self, take: TakeValues<'_>) -> Result<(), Error> {
+        let columns = std::mem::take(&mut self.columns);
+        let mut notes = vec![Tally::default(); columns.len()];
+        let is_json = self.source.is_json();
+        let mut values = Vec::new();
+        let mut is_complete = true;
+        let taken = self.for_each_row(&mut |row| {
+            values.clear();
+            for (column, notes) in columns.iter().zip(&mut notes) {
+                values.push(match row.cells.get(column.at).filter(|cell| cell.form != Form::Absent) {
+                    Some(cell) => Some(column.convert(cell, row.line, notes)?),
+                    None if is_json => None,
+                    // A short row, which `--uneven` has allowed.
+                    None => Some(Value::Null),
+                });
             }
+            is_complete = take(row.line, &values)?;
+            Ok(is_complete)
+        });
+        self.columns = columns;
+        taken?;
+        if is_complete && !std::mem::replace(&mut self.has_notes, true) {
+            self.add_notes(&notes);
         }
         Ok(())
     }
 
-    /// Calls `take` with the line and the values of each row, in the order of `columns`, until it returns false. `None`: the row
-    /// says nothing about this column.
-    pub fn rows(&mut self, take: &mut dyn FnMut(u64, Vec<Option<Value>>) -> Result<bool, Error>) -> Result<(), Error> {
-        self.converted(take, &mut vec![Tally::default(); self.columns.len()])
-    }
-
-    fn converted(
-        &mut self,
-        take: &mut dyn FnMut(u64, Vec<Option<Value>>) -> Result<bool, Error>,
-        notes: &mut [Tally<Note>],
-    ) -> Result<(), Error> {
-        let columns = std::mem::take(&mut self.columns);
-        let taken = self.for_each_row(&mut |Row { line, cells, .. }| {
-            let value = |(column, notes): (&Column, &mut Tally<Note>)| {
-                let Some(cell) = cells.get(column.at).filter(|cell| cell.form != Form::Absent) else { return Ok(None) };
-                let wrong = |why| format!("line {line}: column {} has '{}', {why}", column.name, shortened(&cell.text));
-                column.plan.convert(cell, line, notes).map(Some).map_err(|why| Error::unusable(wrong(why)))
-            };
-            take(line, columns.iter().zip(&mut *notes).map(value).collect::<Result<_, _>>()?)
-        });
-        self.columns = columns;
-        taken.map(drop)
+    fn add_notes(&mut self, notes: &[Tally<Note>]) {
+        for (column, notes) in self.columns.iter_mut().zip(notes) {
+            for (note, seen) in notes.all() {
+                let example = format!("{}, {}", plural(seen.count, "value"), seen.place());
+                match note {
+                    Note::Change(what) => column.notes.push(format!("{what} ({example})")),
+                    Note::Doubt(what) => self.warnings.push(format!("column {}: {what} ({example})", column.name)),
+                }
+            }
+        }
     }
 
     /// Calls `take` with each row of the table, until it returns false. Returns how many lines were read, and which were left out.
-    fn for_each_row(
-        &mut self,
-        take: &mut dyn FnMut(Row) -> Result<bool, Error>,
-    ) -> Result<(u64, Tally<&'static str>), Error> {
+    fn for_each_row(&mut self, take: TakeRow<'_>) -> Result<(u64, Tally<&'static str>), Error> {
         let (options, layout, is_json) = (&self.options, &self.layout, self.source.is_json());
         let (mut left_out, mut is_fenced) = (Tally::default(), false);
-        let read = self.source.for_each_row(&mut |mut row| {
+        let read = self.source.for_each_row(&mut |row| {
             let first = row.cells.first().map_or("", |cell| cell.text.as_str());
             let is_fence = first.starts_with("```") && row.cells.len() == 1 && (row.line == 1 || is_fenced);
             is_fenced |= is_fence;
             let is_hint =
                 row.line == 1 && first.starts_with("sep=") && first.len() <= 5 && row.cells[0].form != Form::Quoted;
+            let is_end = row.cells.len() == 1
+                && (first == "\u{1a}"
+                    || (first == escapes::END && row.cells[0].form == Form::Plain && !options.as_text));
             let why = match () {
                 () if options.without.contains(&row.line) => WITHOUT,
                 () if row.number <= options.skip.unwrap_or(0) => "by --skip",
@@ -271,12 +280,12 @@ impl<R: Read + Seek> Table<R> {
                     return take(row);
                 }
                 () if row.line == layout.line => return Ok(true),
-                () if is_fence || is_hint || (first == "\u{1a}" && row.cells.len() == 1) => "for other programs",
+                () if is_fence || is_hint || is_end => "for other programs",
                 () if row.line < layout.line => "above the names",
                 () if row.is_empty() && row.cells.len() < layout.names.len() => "without values",
                 () if row.is_empty() && !layout.has_empty_rows => "without values; --all imports them",
                 () => {
-                    layout.interpret(&mut row, options);
+                    layout.interpret(row, options);
                     return take(row);
                 }
             };

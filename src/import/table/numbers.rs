@@ -25,6 +25,23 @@ pub(crate) struct Number<'a> {
 }
 
 impl Number<'_> {
+    /// Whether `text`, from which this number was read, is also how SQLite shows it.
+    pub(crate) fn is_spelled_as_stored(&self, text: &str) -> bool {
+        // Up to 15 digits survive the conversion, so short numbers need not be formatted to compare them.
+        let is_plain = text.len() <= 15
+            && text.strip_prefix('-').unwrap_or(text).starts_with(|first: char| first.is_ascii_digit())
+            && text.bytes().skip(1).all(|byte| byte.is_ascii_digit() || byte == b'.')
+            && self.first_group == 0
+            && !self.is_doubtful;
+        match self.value {
+            Value::Integer(_) if is_plain => true,
+            Value::Real(real) if is_plain && real.abs() >= 1e-4 => {
+                self.decimals == "0" || !self.decimals.ends_with('0')
+            }
+            _ => self.value.literal() == text,
+        }
+    }
+
     pub(crate) fn real(&self) -> f64 {
         match self.value {
             Value::Integer(integer) => integer as f64,
@@ -36,6 +53,31 @@ impl Number<'_> {
 
 /// Reads a number. `None`: this isn't one, or would lose something as one: `007`, or more digits than SQLite keeps.
 pub(crate) fn read(text: &str, decimal: Decimal) -> Option<Number<'_>> {
+    if !text.starts_with(|first: char| first.is_ascii_digit() || "-+.(\u{2212}".contains(first)) {
+        return None;
+    }
+    read_plain(text, decimal).unwrap_or_else(|| read_any(text, decimal))
+}
+
+/// Decides about the spellings that nearly all numbers have, such as `-12` and `3.50`, without allocating memory.
+/// Returns `None` if [`read_any`] has to decide.
+fn read_plain(text: &str, decimal: Decimal) -> Option<Option<Number<'_>>> {
+    let bare = text.strip_prefix('-').unwrap_or(text);
+    let (whole, rest) = bare.split_at(bare.bytes().take_while(u8::is_ascii_digit).count());
+    if whole.is_empty() || bare.len() > 15 || (whole.starts_with('0') && (whole.len() > 1 || bare.len() < text.len())) {
+        return None;
+    }
+    let plain = |value, decimals| Some(Some(Number { value, decimals, first_group: 0, is_doubtful: false }));
+    match (rest.as_bytes(), decimal) {
+        ([], _) => plain(Value::Integer(text.parse().ok()?), ""),
+        ([b'.', ..], Decimal::Point) if are_digits(&rest[1..]) => plain(Value::Real(text.parse().ok()?), &rest[1..]),
+        // A point separates thousands only before three digits. The other cases are dates and times.
+        ([b'.', _] | [b'.', _, _], Decimal::Comma) | ([b'-' | b'/' | b':', _, ..], _) => Some(None),
+        _ => None,
+    }
+}
+
+fn read_any(text: &str, decimal: Decimal) -> Option<Number<'_>> {
     // Accounting programs write -3.50 as 3.50- or (3.50). But (3) may be a footnote.
     let in_brackets = text.strip_prefix('(').and_then(|it| it.strip_suffix(')')).filter(|it| it.contains(['.', ',']));
     let negative = text.strip_prefix(['-', '\u{2212}']).or(text.strip_suffix('-')).or(in_brackets);
@@ -181,6 +223,21 @@ mod tests {
             let got = [Decimal::Point, Decimal::Comma]
                 .map(|decimal| read(text, decimal).map_or(String::new(), |it| it.value.literal()));
             assert_eq!(got, [point, comma], "{text}");
+        }
+    }
+
+    #[test]
+    fn the_fast_reader_agrees_with_the_general_one() {
+        let signs = ["", "0", "7", "123", ".", ",", "-", ":", "e"];
+        for choice in 0..signs.len().pow(5) {
+            let text: String = (0..5).map(|place| signs[choice / signs.len().pow(place) % signs.len()]).collect();
+            for decimal in [Decimal::Point, Decimal::Comma] {
+                let number = read(&text, decimal);
+                assert_eq!(number, read_any(&text, decimal), "{text}");
+                if let Some(number) = number {
+                    assert_eq!(number.is_spelled_as_stored(&text), number.value.literal() == text, "{text}");
+                }
+            }
         }
     }
 

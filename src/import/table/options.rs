@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use super::blobs::Notation;
 use super::csv::UNIT;
 use super::dates::DateFormat;
 use super::numbers::Decimal;
@@ -56,6 +57,11 @@ pub struct Options {
     pub nulls: Vec<String>,
     /// Whether quotes are characters like others.
     pub lacks_quotes: bool,
+    /// Whether a backslash escapes the next character. `None`: the user hasn't said so.
+    pub escapes: Option<bool>,
+    /// Whether rows may have fewer or more values than there are names.
+    pub is_uneven: bool,
+    pub blobs: Option<Notation>,
     /// The columns of the table, if it exists.
     pub table: Vec<Target>,
 }
@@ -69,6 +75,16 @@ impl Default for Limits {
 impl Options {
     pub(crate) fn knows_table(&self) -> bool {
         !self.table.is_empty() && self.table.iter().all(|target| !target.name.is_empty())
+    }
+
+    /// Whether spaces, empty rows and empty texts are data. They are if a database has written the file.
+    pub(crate) fn is_literal(&self) -> bool {
+        self.is_exact || self.escapes == Some(true)
+    }
+
+    /// Whether backslashes are left to the reader, which takes `\N` for NULL and asks about other escapes.
+    pub(crate) fn guesses_escapes(&self) -> bool {
+        self.escapes.is_none() && !self.as_text && !self.is_exact
     }
 
     pub(crate) fn target(&self, name: &str) -> Option<&Target> {
@@ -96,6 +112,17 @@ impl Options {
                 "schema" => return Err(Error::unusable("--schema can only be main, since a cluster has no other")),
                 "null" => self.nulls.push(value()?),
                 "no-quotes" => self.lacks_quotes = true,
+                "escapes" => self.escapes = Some(true),
+                "no-escapes" => self.escapes = Some(false),
+                "uneven" => self.is_uneven = true,
+                "blobs" => {
+                    self.blobs = Some(match value()?.as_str() {
+                        "hex" => Notation::Hex,
+                        "base64" => Notation::Base64,
+                        "text" => Notation::Text,
+                        other => return Err(unknown(other, "hex, base64 or text")),
+                    });
+                }
                 "tabs" => self.separator = Some(b'\t'),
                 "separator" => self.separator = Some(separator(&value()?)?),
                 "encoding" => self.encoding = Some(DetectedEncoding::named(&value()?)?),
@@ -116,13 +143,15 @@ impl Options {
                     self.dates = Some(match value()?.as_str() {
                         "dmy" => DateFormat::DayFirst,
                         "mdy" => DateFormat::MonthFirst,
-                        other => return Err(unknown(other, "dmy or mdy")),
+                        "ymd" => DateFormat::YearFirst,
+                        other => return Err(unknown(other, "dmy, mdy or ymd")),
                     });
                 }
                 // `sqlite3 -v` shows how many rows were imported, which happens anyway.
                 "v" => {}
                 _ => {
-                    let known = "--separator, --encoding, --skip, --no-names, --no-quotes, --without, --all, --decimal, --dates, --null, --text and --sheet";
+                    let known = "--separator, --encoding, --sheet, --skip, --no-names, --without, --all, --uneven, --decimal, \
+                                 --dates, --blobs, --null, --escapes, --no-escapes, --no-quotes and --text";
                     return Err(Error::unusable(format!("unknown option {name}; there are {known}")));
                 }
             }
@@ -155,7 +184,7 @@ mod tests {
         check("--csv --skip 2 'a b.csv' t", "'a b.csv' t separator=, skip=2");
         check("--separator ; --without 3,9 --all a.csv t", "a.csv t separator=; without=3,9 all");
         check("--separator tab", " separator=\t");
-        check("--dates ymd a.csv t", "--dates ymd is unknown; use dmy or mdy");
+        check("--dates ydm a.csv t", "--dates ydm is unknown; use dmy, mdy or ymd");
         check("--separator x a.csv t", "'x' can't separate values; use a single character, or 'tab'");
         check("--skip", "--skip needs a value");
         check("--skip two a.csv t", "'two' is not the number of a line");

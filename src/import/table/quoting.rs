@@ -7,12 +7,13 @@ use super::{dates, numbers};
 
 /// Whether `text` may be read as something else, unless its quotes mark it.
 pub fn is_misleading(text: &str) -> bool {
-    let is_date = dates::formats_of(text).any(|format| format != dates::DateFormat::Iso);
+    let is_date = !dates::is_readable(text) && dates::formats_of(text).next().is_some();
     let is_special = text == "\\N" || text == "\u{1a}" || text.starts_with("```") || is_total(text);
     numbers::is_number(text.trim()) || is_date || is_special
 }
 
 /// Whether a column of the type `kind` takes a text only if its quotes mark it.
 pub fn is_for_numbers(kind: &str) -> bool {
-    Affinity::of(kind).is_for_numbers()
+    let affinity = Affinity::of(kind);
+    affinity.is_for_numbers() || affinity == Affinity::Boolean
 }

@@ -2,7 +2,7 @@
 
 use std::io::{Read, Seek, SeekFrom};
 
-use super::cell::Row;
+use super::cell::{Row, TakeRow};
 use super::csv::{self, SEPARATORS};
 use super::json;
 use super::options::{Limits, Options};
@@ -15,12 +15,16 @@ use rqlite_base::sql::words;
 const SAMPLE_BYTES: u64 = 64 << 10;
 
 pub(crate) enum Source<R> {
-    Text { file: R, found: DetectedEncoding, row_max: usize, lacks_quotes: bool, format: Format },
+    Text { file: R, found: DetectedEncoding, row_max: usize, format: Format },
     Sheet(Box<Sheet<R>>),
 }
 
 pub(crate) enum Format {
-    Separated(u8),
+    Separated {
+        separator: u8,
+        has_quotes: bool,
+        has_escapes: bool,
+    },
     /// `names` has the keys that were seen so far.
     Json {
         is_array: bool,
@@ -48,43 +52,56 @@ impl<R: Read + Seek> Source<R> {
         let mut start = Vec::new();
         Utf8::new(from_start(&mut file)?, found).take(SAMPLE_BYTES).read_to_end(&mut start).map_err(Error::reading)?;
         let (start, name) = (String::from_utf8_lossy(&start), found.encoding.name());
-        if !options.is_exact {
+        if !options.is_exact && options.escapes != Some(true) {
             refuse_non_tables(&start)?;
         }
         let marked =
             start.strip_prefix("sep=").and_then(|rest| rest.bytes().next()).filter(|byte| !b"\r\n".contains(byte));
-        let separator = options.separator.or(marked).or_else(|| csv::separator(&start));
+        let has_escapes = options.escapes == Some(true);
+        let separator =
+            options.separator.or(marked).or(has_escapes.then_some(b'\t')).or_else(|| csv::separator(&start));
+        let separated = |separator: u8| {
+            // In the default formats of PostgreSQL and MySQL, quotes are ordinary characters.
+            let lacks_quotes = options.lacks_quotes || (has_escapes && separator == b'\t');
+            Format::Separated { separator, has_quotes: !lacks_quotes, has_escapes }
+        };
         let words = SEPARATORS.iter().find(|(known, _)| Some(*known) == separator).map(|(_, words)| words.to_string());
-        let (format, description) = match (json_start(&start).filter(|_| !options.is_exact), separator) {
+        let (format, description) = match (json_start(&start).filter(|_| !options.is_exact && !has_escapes), separator)
+        {
             (Some(is_array), _) => (Format::Json { is_array, names: Vec::new() }, format!("JSON in {name}")),
-            (None, None) => (Format::Separated(b','), format!("a text in {name} with a single column")),
+            (None, None) => (separated(b','), format!("a text in {name} with a single column")),
             (None, Some(byte)) => {
                 let words = words.unwrap_or(format!("'{}'", byte.escape_ascii()));
-                (Format::Separated(byte), format!("a text in {name} with {words} between the values"))
+                (separated(byte), format!("a text in {name} with {words} between the values"))
             }
         };
-        Ok((Source::Text { file, found, row_max: limits.row, lacks_quotes: options.lacks_quotes, format }, description))
+        Ok((Source::Text { file, found, row_max: limits.row, format }, description))
     }
 
     /// Calls `take` with each row, until it returns false. Returns how many lines or objects were read.
-    pub(crate) fn for_each_row(&mut self, take: &mut dyn FnMut(Row) -> Result<bool, Error>) -> Result<u64, Error> {
-        let (text, row_max, lacks_quotes, format) = match self {
+    pub(crate) fn for_each_row(&mut self, take: TakeRow<'_>) -> Result<u64, Error> {
+        let (text, row_max, format) = match self {
             Source::Sheet(sheet) => return sheet.for_each_row(take),
-            Source::Text { file, found, row_max, lacks_quotes, format } => {
-                (Utf8::new(from_start(file)?, *found), *row_max, *lacks_quotes, format)
+            Source::Text { file, found, row_max, format } => (Utf8::new(from_start(file)?, *found), *row_max, format),
+        };
+        match format {
+            Format::Json { is_array, names } => json::for_each_row(text, *is_array, row_max, names, take),
+            Format::Separated { separator, has_quotes, has_escapes } => {
+                let mut rows = csv::Rows::new(text, *separator, row_max);
+                rows.has_quotes &= *has_quotes;
+                rows.has_escapes = *has_escapes;
+                let mut row = Row::default();
+                while rows.next(&mut row)? && take(&mut row)? {}
+                Ok(rows.lines)
             }
-        };
-        let mut rows = match format {
-            Format::Json { is_array, names } => return json::for_each_row(text, *is_array, row_max, names, take),
-            Format::Separated(separator) => csv::Rows::new(text, *separator, row_max),
-        };
-        rows.has_quotes &= !lacks_quotes;
-        while rows.next()?.map(&mut *take).transpose()? == Some(true) {}
-        Ok(rows.lines)
+        }
     }
 
     pub(crate) fn separator(&self) -> Option<u8> {
-        if let Source::Text { format: Format::Separated(separator), .. } = self { Some(*separator) } else { None }
+        match self {
+            Source::Text { format: Format::Separated { separator, .. }, .. } => Some(*separator),
+            _ => None,
+        }
     }
 
     /// Returns the keys of JSON.

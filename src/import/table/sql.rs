@@ -2,34 +2,57 @@
 
 use std::io::{Read, Seek, Write};
 
-use rqlite_base::sql::{self, identifier};
+use rqlite_base::sql::{identifier, write_quoted};
 
 use super::{Table, Value};
 use crate::Error;
 
-/// Number of rows that one statement inserts, and of bytes after which the next one begins.
+/// Number of rows that one statement inserts.
 const ROWS_MAX: usize = 500;
+
+/// Number of bytes after which the next statement begins.
 const BYTES_MAX: usize = 256 << 10;
 
 impl<R: Read + Seek> Table<R> {
     /// Writes all rows as statements for the table `target`.
+    ///
+    /// Each row is written in the line that it has in the file. When a node names the line of the SQL text that has
+    /// failed, it thus names the line of the file, provided that [`Self::keeps_lines`] holds.
     pub fn write_sql(&mut self, target: &str, to: &mut dyn Write) -> Result<(), Error> {
-        let (mut text, names) = (self.definition(target), self.names());
-        // How the statement of the last row begins, and the number of its rows and bytes.
-        let (mut last, mut count, mut length) = (String::new(), 0, 0);
-        self.rows(&mut |_, row| {
-            let (start, values) = insert(target, &names, row);
-            if count == ROWS_MAX || length > BYTES_MAX || last != start || values.is_empty() {
-                text += &format!(";\n{start}");
-                (last, count, length) = (start, 0, 0);
-            } else {
-                text.push(',');
+        let mut text = self.definition(target).into_bytes();
+        let mut inserts = self.inserts(target);
+        let mut last_line = 1;
+        // The number of rows in the current statement.
+        let mut count = 0;
+        self.rows(&mut |line, row| {
+            let has_same_columns = inserts.prepare(row);
+            let begins = count == 0
+                || count == ROWS_MAX
+                || text.len() > BYTES_MAX
+                || !has_same_columns
+                || row.iter().all(Option::is_none);
+            text.push(if begins { b';' } else { b',' });
+            if begins {
+                to.write_all(&text).map_err(Error::Write)?;
+                text.clear();
+                count = 0;
             }
-            text += &list(values.iter().map(Value::literal));
-            (count, length) = (count + 1, length + text.len());
-            to.write_all(std::mem::take(&mut text).as_bytes()).map(|()| true).map_err(Error::Write)
+            text.resize(text.len() + line.saturating_sub(last_line) as usize, b'\n');
+            last_line = line;
+            if begins {
+                text.extend(inserts.start().as_bytes());
+            }
+            write_list(row, &mut text, Value::write_literal);
+            count += 1;
+            Ok(true)
         })?;
-        to.write_all((text + ";\n").as_bytes()).map_err(Error::Write)
+        text.extend(b";\n");
+        to.write_all(&text).map_err(Error::Write)
+    }
+
+    /// Whether the lines of [`Self::write_sql`] are those of the file. SQL has no way to escape a line break in a name.
+    pub fn keeps_lines(&self, target: &str) -> bool {
+        !target.contains('\n') && self.columns.iter().all(|column| !column.name.contains('\n'))
     }
 
     /// Returns the statement that creates the table `target`. If that was known to exist, the statement does nothing.
@@ -40,46 +63,89 @@ impl<R: Read + Seek> Table<R> {
         format!("CREATE TABLE IF NOT EXISTS {}({columns})", identifier(target))
     }
 
-    /// Returns the names of the columns for [`insert`]. If neither the file nor the caller has them, they are empty.
-    pub fn names(&self) -> Vec<String> {
+    /// Returns the writer of the INSERT statements for the table `target`.
+    pub fn inserts(&self, target: &str) -> Inserts {
         let are_known = self.layout.has_names || self.options.knows_table();
-        self.columns.iter().map(|column| if are_known { identifier(&column.name) } else { String::new() }).collect()
+        let names = self.columns.iter().filter(|_| are_known).map(|column| identifier(&column.name)).collect();
+        Inserts { target: identifier(target), names, present: Vec::new(), start: String::new() }
     }
 }
 
-/// Returns the INSERT for `row` up to its [`list`] of values, and these. In JSON, a row may lack columns, which get their defaults.
-pub fn insert(target: &str, names: &[String], row: Vec<Option<Value>>) -> (String, Vec<Value>) {
-    let (names, values): (Vec<_>, Vec<_>) =
-        names.iter().zip(row).filter_map(|(name, it)| Some((name.clone(), it?))).unzip();
-    let default = if values.is_empty() { " DEFAULT" } else { "" };
-    (
-        format!(
-            "INSERT INTO {}{}{default} VALUES",
-            identifier(target),
-            list(names.into_iter().filter(|it| !it.is_empty()))
-        ),
-        values,
-    )
+/// Makes the beginning of each row's INSERT. It changes only in JSON, where a row may lack columns, which then get their
+/// defaults.
+pub struct Inserts {
+    target: String,
+    /// The quoted names of the columns. There are none if neither the file nor the caller knows them.
+    names: Vec<String>,
+    /// Which columns the last row had.
+    present: Vec<bool>,
+    start: String,
 }
 
-/// Returns `items` in brackets; nothing if there are none.
-pub fn list(items: impl Iterator<Item = String>) -> String {
-    items.reduce(|all, item| all + "," + &item).map_or(String::new(), |all| format!("({all})"))
+impl Inserts {
+    /// Makes [`Self::start`] fit `row`. Returns whether it already did.
+    pub fn prepare(&mut self, row: &[Option<Value>]) -> bool {
+        if !self.start.is_empty() && row.iter().map(Option::is_some).eq(self.present.iter().copied()) {
+            return true;
+        }
+        self.present = row.iter().map(Option::is_some).collect();
+        let names: Vec<&str> =
+            self.names.iter().zip(row).filter(|(_, value)| value.is_some()).map(|(name, _)| &**name).collect();
+        let names = if names.is_empty() { String::new() } else { format!("({})", names.join(",")) };
+        let default = if self.present.contains(&true) { "" } else { " DEFAULT" };
+        self.start = format!("INSERT INTO {}{names}{default} VALUES", self.target);
+        false
+    }
+
+    /// Returns the statement up to the list of values.
+    pub fn start(&self) -> &str {
+        &self.start
+    }
+}
+
+/// Appends the values that `row` has in brackets, or nothing if it has none. `write` appends one value.
+pub fn write_list(row: &[Option<Value>], out: &mut Vec<u8>, write: impl Fn(&Value, &mut Vec<u8>)) {
+    let mut separator = b'(';
+    for value in row.iter().flatten() {
+        out.push(std::mem::replace(&mut separator, b','));
+        write(value, out);
+    }
+    out.extend((separator == b',').then_some(b')'));
 }
 
 impl Value {
     /// Returns the value in SQL.
     pub fn literal(&self) -> String {
+        let mut literal = Vec::new();
+        self.write_literal(&mut literal);
+        String::from_utf8(literal).expect("texts are UTF-8")
+    }
+
+    /// Appends the value in SQL, without a line break.
+    pub fn write_literal(&self, out: &mut Vec<u8>) {
         match self {
-            Value::Null => "NULL".into(),
-            Value::Integer(integer) => integer.to_string(),
-            Value::Real(real) => format!("{real:?}").replace("inf", "9.0e+999"),
-            // A text in SQL ends at a zero byte.
-            Value::Text(text) if text.contains('\0') => {
-                format!("unistr({})", sql::literal(&text.replace('\\', "\\\\").replace('\0', "\\0000")))
+            Value::Null => out.extend(b"NULL"),
+            Value::Integer(integer) => out.extend(itoa::Buffer::new().format(*integer).as_bytes()),
+            Value::Real(f64::INFINITY) => out.extend(b"9.0e+999"),
+            Value::Real(f64::NEG_INFINITY) => out.extend(b"-9.0e+999"),
+            // This writes the fewest digits that identify the number, faster than the standard library.
+            Value::Real(real) => serde_json::to_writer(out, real).expect("a vector takes everything"),
+            // A zero byte would end the SQL text, and a line break would shift the lines of later rows.
+            Value::Text(text) if memchr::memchr2(0, b'\n', text.as_bytes()).is_some() => {
+                let escaped = text.replace('\\', r"\\").replace('\0', r"\0000").replace('\n', r"\000a");
+                out.extend(b"unistr(");
+                write_quoted(escaped.as_bytes(), b'\'', out);
+                out.push(b')');
             }
-            Value::Text(text) => sql::literal(text),
-            Value::Blob(blob) => format!("X'{}'", blob.iter().map(|byte| format!("{byte:02X}")).collect::<String>()),
+            Value::Text(text) => write_quoted(text.as_bytes(), b'\'', out),
+            Value::Blob(blob) => {
+                const DIGITS: &[u8; 16] = b"0123456789ABCDEF";
+                out.extend(b"X'");
+                out.extend(
+                    blob.iter().flat_map(|byte| [DIGITS[usize::from(byte >> 4)], DIGITS[usize::from(byte & 15)]]),
+                );
+                out.push(b'\'');
+            }
         }
     }
 }
@@ -97,16 +163,16 @@ mod tests {
             "id;name;price;zip\n1;it's;1,50;01067\n2;;2,25;20095\n",
             "",
             "CREATE TABLE IF NOT EXISTS \"a \"\"b\"(\"id\" INTEGER, \"name\" TEXT, \"price\" REAL, \"zip\" TEXT);\n\
-             INSERT INTO \"a \"\"b\"(\"id\",\"name\",\"price\",\"zip\") VALUES(1,'it''s',1.5,'01067'),(2,NULL,2.25,'20095');\n",
+             INSERT INTO \"a \"\"b\"(\"id\",\"name\",\"price\",\"zip\") VALUES(1,'it''s',1.5,'01067'),\n(2,NULL,2.25,'20095');\n",
         );
         check(
             r#"[{"a": 1}, {"a": 2, "b": [true]}]"#,
             "",
-            "CREATE TABLE IF NOT EXISTS \"a \"\"b\"(\"a\" INTEGER, \"b\" TEXT);\n\
-             INSERT INTO \"a \"\"b\"(\"a\") VALUES(1);\nINSERT INTO \"a \"\"b\"(\"a\",\"b\") VALUES(2,'[true]');\n",
+            "CREATE TABLE IF NOT EXISTS \"a \"\"b\"(\"a\" INTEGER, \"b\" TEXT);\
+             INSERT INTO \"a \"\"b\"(\"a\") VALUES(1);INSERT INTO \"a \"\"b\"(\"a\",\"b\") VALUES(2,'[true]');\n",
         );
         check("1,Ann\n", "--no-names", {
-            "CREATE TABLE IF NOT EXISTS \"a \"\"b\"(\"column1\" INTEGER, \"column2\" TEXT);\nINSERT INTO \"a \"\"b\" VALUES(1,'Ann');\n"
+            "CREATE TABLE IF NOT EXISTS \"a \"\"b\"(\"column1\" INTEGER, \"column2\" TEXT);INSERT INTO \"a \"\"b\" VALUES(1,'Ann');\n"
         });
         check("id\n", "", "CREATE TABLE IF NOT EXISTS \"a \"\"b\"(\"id\");\n");
 
@@ -132,7 +198,7 @@ mod tests {
             let mut sql = Vec::new();
             table.write_sql("t", &mut sql).unwrap();
             let sql = String::from_utf8(sql).unwrap();
-            assert!(sql.ends_with("VALUES(1,'1.50'),(2,'2.25');\n"), "{sql}");
+            assert!(sql.ends_with("VALUES(1,'1.50'),\n(2,'2.25');\n"), "{sql}");
         }
     }
 

@@ -1,12 +1,11 @@
 //! Counts what occurs in a file, and keeps the first example of each kind for the report.
 
-use std::collections::BTreeMap;
-
 /// Number of characters of a value that a message shows.
 const EXAMPLE_MAX: usize = 60;
 
+/// The kinds that have occurred, in their order. A column shows only a few, so a list is searched faster than a map.
 #[derive(Clone, Debug)]
-pub(crate) struct Tally<K>(BTreeMap<K, Seen>);
+pub(crate) struct Tally<K>(Vec<(K, Seen)>);
 
 #[derive(Clone, Debug)]
 pub(crate) struct Seen {
@@ -17,17 +16,27 @@ pub(crate) struct Seen {
 
 impl<K> Default for Tally<K> {
     fn default() -> Self {
-        Tally(BTreeMap::new())
+        Tally(Vec::new())
     }
 }
 
 impl<K: Ord + Copy> Tally<K> {
+    #[inline]
     pub(crate) fn add(&mut self, kind: K, line: u64, example: impl FnOnce() -> String) {
-        self.0.entry(kind).or_insert_with(|| Seen { count: 0, line, example: shortened(&example()) }).count += 1;
+        match self.0.iter_mut().find(|(known, _)| *known == kind) {
+            Some((_, seen)) => seen.count += 1,
+            None => self.insert(kind, line, &example()),
+        }
+    }
+
+    #[cold]
+    fn insert(&mut self, kind: K, line: u64, example: &str) {
+        let at = self.0.partition_point(|(known, _)| *known < kind);
+        self.0.insert(at, (kind, Seen { count: 1, ..Seen::new(line, example) }));
     }
 
     pub(crate) fn get(&self, kind: K) -> Option<&Seen> {
-        self.0.get(&kind)
+        self.0.iter().find(|(known, _)| *known == kind).map(|(_, seen)| seen)
     }
 
     pub(crate) fn all(&self) -> impl Iterator<Item = (K, &Seen)> {
@@ -36,6 +45,11 @@ impl<K: Ord + Copy> Tally<K> {
 }
 
 impl Seen {
+    /// Returns a record of `example` that the caller still has to count.
+    pub(crate) fn new(line: u64, example: &str) -> Seen {
+        Seen { count: 0, line, example: shortened(example) }
+    }
+
     /// Says where the first one is.
     pub(crate) fn place(&self) -> String {
         let Seen { count, line, example } = self;

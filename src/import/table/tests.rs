@@ -1,9 +1,12 @@
 //! One table, saved in all the ways in which people, Windows and spreadsheets save it. Each gives the same rows, or a message
 //! that names the cause.
 
-use std::io::{Cursor, Write};
+use std::io::Cursor;
 
 use super::*;
+
+mod authority;
+mod sheets;
 
 const CLEAN: &str = "\
 id,name,price,joined,zip,note
@@ -194,7 +197,7 @@ fn options_decide() {
     check(r#"{"a": "NA"} {"a": "-"} {"a": 1}"#, "--null NA --null -", "a INTEGER\nNULL\nNULL\n1\n");
     check("a\n1\n", "--without 3", "--without names a line in which no row begins");
     check("a/b\n1/x\n", "--separator /", "a INTEGER, b TEXT\n1,'x'\n");
-    check("a\u{1f}b\u{1e}1\u{1f}\"x\n\u{1e}", "--ascii", "a INTEGER, b TEXT\n1,'\"x\n'\n");
+    check("a\u{1f}b\u{1e}1\u{1f}\"x\n\u{1e}", "--ascii", "a INTEGER, b TEXT\n1,unistr('\"x\\000a')\n");
     check("a,A,,x,\n1,2,3,4,\n", "", "a INTEGER, A_2 INTEGER, column3 INTEGER, x INTEGER\n1,2,3,4\n");
 }
 
@@ -219,7 +222,8 @@ fn an_existing_table_decides() {
 #[test]
 fn the_report_accounts_for_each_line() {
     let file = Cursor::new("Prices\n\nid;price\n1;1,50\n\n2;x\n3;2,25\n");
-    let table = Table::open(file, Options::default().parse("--without 6").unwrap().0, Limits::default()).unwrap();
+    let mut table = Table::open(file, Options::default().parse("--without 6").unwrap().0, Limits::default()).unwrap();
+    table.rows(&mut |_, _| Ok(true)).unwrap();
     assert_eq!(
         table.lines,
         [
@@ -230,60 +234,6 @@ fn the_report_accounts_for_each_line() {
         ]
     );
     assert_eq!(table.columns[1].notes, ["the comma is decimal (2 values, the first in line 4: 1,50 → 1.5)"]);
-}
-
-#[test]
-fn workbooks() {
-    let book = include_bytes!("../../../fixtures/tables/crew.xlsx");
-    let rows = "id INTEGER, name TEXT, joined TEXT, pay NUMERIC, seen TEXT\n\
-                1,'Zoë Müller','2024-03-20',3.5,'2024-03-20 20:15:00'\n\
-                2,'José García','2023-12-01',1234,'2024-01-02 08:00:00'\n3,'Ann Smith',NULL,0.75,NULL\n";
-    assert!(read(book, "", "").ends_with(rows), "{}", read(book, "", ""));
-    assert!(read(book, "--no-names --sheet Prices", "").starts_with("column1 INTEGER, column2 INTEGER\n0,0\n1,2\n"));
-    let why = "the workbook has no sheet 'Cities' with values, but Notes, Crew, Prices";
-    assert_eq!(read(book, "--sheet Cities", ""), why);
-    let table = Table::open(Cursor::new(book), Options::default(), Limits::default()).unwrap();
-    assert_eq!(table.description, "the sheet 'Crew' of a workbook (it also has Notes, Prices; --sheet chooses)");
-    let limits = Limits { workbook: Some(5000), ..Limits::default() };
-    let error = Table::open(Cursor::new(book), Options::default(), limits).err().unwrap().to_string();
-    assert!(error.starts_with("the workbook takes more memory than this node has for it"), "{error}");
-}
-
-#[test]
-fn cells_keep_their_types_and_formats() {
-    for (format, cell, want) in [
-        ("General", r#"t="inlineStr"><is><t>1.10</t></is>"#, "'1.10'\n"),
-        ("General", "><v>1.1</v>", "a REAL\n1.1\n"),
-        ("00000", "><v>1067</v>", "'01067'\n"),
-        ("000\\-000", "><v>1067</v>", "'001-067'\n"),
-        ("yyyy-mm-dd", "><v>-5417</v>", "'1885-03-01'\n"),
-        ("[h]:mm", "><v>-0.0625</v>", "'-01:30:00'\n"),
-        ("0.0 &quot;days&quot;", "><v>3</v>", "a INTEGER\n3\n"),
-        ("General", r#"><v>1</v><mergeCell ref="A2:A3"/>"#, "merged cells such as A2:A3"),
-        ("General", "><f>1+1</f><v>2</v>", "a INTEGER\n2\n"),
-        (
-            "General",
-            "><f>1+1</f><v/>",
-            "line 2: a formula has no stored result; open the workbook in a spreadsheet, and save it",
-        ),
-    ] {
-        let mut zip = zip::ZipWriter::new(Cursor::new(Vec::new()));
-        for (name, xml) in [
-            ("[Content_Types].xml", String::new()),
-            ("xl/workbook.xml", r#"<sheet name="s" id="1"/>"#.into()),
-            ("xl/_rels/workbook.xml.rels", r#"<Relationship Id="1" Target="s.xml"/>"#.into()),
-            (
-                "xl/styles.xml",
-                format!(r#"<numFmt numFmtId="164" formatCode="{format}"/><cellXfs><xf numFmtId="164"/></cellXfs>"#),
-            ),
-            ("xl/s.xml", format!(r#"<row><c t="str"><v>a</v></c></row><row><c s="0" {cell}</c></row>"#)),
-        ] {
-            zip.start_file(name, zip::write::SimpleFileOptions::default()).unwrap();
-            write!(zip, "<x>{xml}</x>").unwrap();
-        }
-        let got = read(zip.finish().unwrap().get_ref(), "", "");
-        assert!(got.contains(want), "{format} {cell}: {got}");
-    }
 }
 
 #[test]
@@ -326,16 +276,18 @@ fn read(bytes: &[u8], options: &str, columns: &str) -> String {
         Ok(table) => table,
         Err(error) => return error.to_string(),
     };
-    let warnings: String = table.warnings.iter().map(|warning| format!("{warning}\n")).collect();
-    let columns: Vec<_> =
-        table.columns.iter().map(|it| format!("{} {}", it.name, it.kind).trim().to_string()).collect();
-    let mut text = format!("{warnings}{}\n", columns.join(", "));
+    let mut rows = String::new();
     let added = table.rows(&mut |_, values| {
         let values: Vec<String> =
             values.iter().map(|value| value.as_ref().map_or("-".into(), Value::literal)).collect();
-        text += &format!("{}\n", values.join(","));
+        rows += &format!("{}\n", values.join(","));
         Ok(true)
     });
-    added.unwrap();
-    text
+    if let Err(error) = added {
+        return error.to_string();
+    }
+    let warnings: String = table.warnings.iter().map(|warning| format!("{warning}\n")).collect();
+    let columns: Vec<_> =
+        table.columns.iter().map(|it| format!("{} {}", it.name, it.kind).trim().to_string()).collect();
+    format!("{warnings}{}\n{rows}", columns.join(", "))
 }

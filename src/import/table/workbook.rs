@@ -3,16 +3,24 @@
 use std::io::{Cursor, Read, Seek, SeekFrom};
 use std::sync::Arc;
 
-use calamine::{Data, ExcelDateTime, ExcelDateTimeType, Reader, SheetVisible, Sheets, open_workbook_auto_from_rs};
+use calamine::{
+    Data, ExcelDateTime, ExcelDateTimeType, Reader, SheetVisible, Sheets, Xls, XlsOptions, open_workbook_auto_from_rs,
+};
 
-use super::cell::{Cell, Form, Row};
+use super::cell::{Cell, Form, Row, TakeRow};
 use super::options::Limits;
-use super::xlsx::{self, Consumer, Format, Xlsx, unreadable};
+use super::xlsx::{self, Consumer, Format, SheetCell, Xlsx, unreadable};
 use crate::{Error, compression};
 use rqlite_base::world::lanes::check_cancelled;
 
 /// The first bytes of a workbook of Excel before 2007.
 const OLD_EXCEL: &[u8] = b"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1";
+
+/// The record with which the data of a workbook of Excel 97 to 2003 (BIFF8) begins.
+const BIFF8: &[u8] = b"\x09\x08\x10\x00\x00\x06\x05\x00";
+
+/// The code page that stands for UTF-16.
+const UTF_16: u16 = 1200;
 
 /// A sheet of a workbook.
 pub(crate) struct Sheet<R> {
@@ -47,7 +55,7 @@ impl<R: Read + Seek> Sheet<R> {
         } else {
             let mut bytes = Vec::new();
             file.seek(SeekFrom::Start(0)).and_then(|_| file.read_to_end(&mut bytes)).map_err(Error::Read)?;
-            let book = open_workbook_auto_from_rs(Cursor::new(Arc::from(bytes))).map_err(unreadable)?;
+            let book = open_whole(bytes.into())?;
             let sheets = book
                 .sheets_metadata()
                 .iter()
@@ -58,7 +66,7 @@ impl<R: Read + Seek> Sheet<R> {
         let mut filled = Vec::new();
         for (name, is_visible) in sheets {
             let (mut values, mut columns) = (0_u64, (usize::MAX, 0));
-            book.for_each_cell(&name, &mut |_, column, _| {
+            book.for_each_cell(&name, &mut |SheetCell { column, .. }| {
                 (values, columns) = (values + 1, (columns.0.min(column), columns.1.max(column)));
                 Ok(true)
             })?;
@@ -85,30 +93,33 @@ impl<R: Read + Seek> Sheet<R> {
     }
 
     /// Calls `take` with each row up to the last one with values, until it returns false. Returns the number of that row.
-    pub(crate) fn for_each_row(&mut self, take: &mut dyn FnMut(Row) -> Result<bool, Error>) -> Result<u64, Error> {
+    pub(crate) fn for_each_row(&mut self, take: TakeRow<'_>) -> Result<u64, Error> {
         let ((first, last), row_max) = (self.columns, self.row_max);
-        let new = |line| Row { line, number: line, cells: vec![Cell::new(Form::Null, ""); last - first + 1] };
+        let new = |line| Row {
+            line,
+            number: line,
+            cells: vec![Cell::new(Form::Null, ""); last - first + 1],
+            has_total: false,
+        };
         let (mut row, mut bytes, mut continues) = (new(1), 0, true);
-        self.book.for_each_cell(&self.name, &mut |line, column, cell| {
+        self.book.for_each_cell(&self.name, &mut |SheetCell { line, column, cell, is_total }| {
             while row.line < line && continues {
                 // Two cells far apart make millions of rows, for which nothing is read from the file.
                 check_cancelled().map_err(Error::Read)?;
                 let next = new(row.line + 1);
-                (continues, bytes) = (take(std::mem::replace(&mut row, next))?, 0);
+                (continues, bytes) = (take(&mut std::mem::replace(&mut row, next))?, 0);
             }
             let wrong = |why: &str| Error::unusable(format!("line {line}: {why}"));
-            let cell = cell.ok_or_else(|| {
-                wrong("a formula has no stored result; open the workbook in a spreadsheet, and save it")
-            })?;
             bytes += cell.text.len();
             if bytes > row_max || line < row.line {
                 return Err(wrong(&format!("a row is out of order, or longer than {} MiB", row_max >> 20)));
             }
             row.cells[column - first] = cell;
+            row.has_total |= is_total;
             Ok(continues)
         })?;
         let lines = row.line;
-        if continues { take(row).map(|_| lines) } else { Ok(lines) }
+        if continues { take(&mut row).map(|_| lines) } else { Ok(lines) }
     }
 
     pub(crate) fn doubt(&self) -> Option<String> {
@@ -127,22 +138,54 @@ impl<R: Read + Seek> Book<R> {
             Book::Xlsx(book) => return book.for_each_cell(sheet, take),
             Book::Whole(book) => book,
         };
-        let (values, formulas) =
-            (book.worksheet_range(sheet).map_err(unreadable)?, book.worksheet_formula(sheet).unwrap_or_default());
-        let ((top, left), (formula_top, formula_left)) =
-            (values.start().unwrap_or_default(), formulas.start().unwrap_or_default());
-        let mut places =
-            formulas.used_cells().map(|(row, column, _)| (formula_top + row as u32, formula_left + column as u32));
-        if let Some((row, column)) = places.find(|place| matches!(values.get_value(*place), None | Some(Data::Empty))) {
-            take(u64::from(row) + 1, column as usize, None)?;
+        let values = book.worksheet_range(sheet).map_err(unreadable)?;
+        let formulas = book.worksheet_formula(sheet).unwrap_or_default();
+        let (top, left) = formulas.start().unwrap_or_default();
+        let mut places = formulas.used_cells().map(|(row, column, _)| (top + row as u32, left + column as u32));
+        if let Some((row, _)) = places.find(|place| matches!(values.get_value(*place), None | Some(Data::Empty))) {
+            return Err(uncomputed(u64::from(row) + 1));
         }
+        let (top, left) = values.start().unwrap_or_default();
         for (row, column, data) in values.used_cells() {
-            if !take(u64::from(top) + row as u64 + 1, left as usize + column, Some(cell(data)))? {
+            let row = top + row as u32;
+            let column = left + column as u32;
+            let line = u64::from(row) + 1;
+            if matches!(**book, Sheets::Ods(_)) && is_rounded(data) {
+                let why = "a number has more digits than can be read from this kind of workbook; save the sheet as CSV";
+                return Err(Error::unusable(format!("line {line}: {why}")));
+            }
+            let formula = formulas.get_value((row, column)).map_or("", String::as_str);
+            if !take(SheetCell::new(line, column as usize, Some(cell(data)), formula))? {
                 break;
             }
         }
         Ok(())
     }
+}
+
+/// Returns the error for a formula in `line` that no program has computed.
+pub(crate) fn uncomputed(line: u64) -> Error {
+    Error::unusable(format!(
+        "line {line}: a formula has no stored result; open the workbook in a spreadsheet, and save it"
+    ))
+}
+
+fn open_whole(bytes: Arc<[u8]>) -> Result<Sheets<Cursor<Arc<[u8]>>>, Error> {
+    // Since Excel 97, texts are Unicode whatever code page the file names. The writers of R and Perl name 1252, and
+    // calamine would then decode each half of a character by itself. Streams of the container begin at multiples of 64.
+    if bytes.starts_with(OLD_EXCEL) && bytes.chunks(64).any(|chunk| chunk.starts_with(BIFF8)) {
+        let mut options = XlsOptions::default();
+        options.force_codepage = Some(UTF_16);
+        return Xls::new_with_options(Cursor::new(bytes), options).map(Sheets::Xls).map_err(unreadable);
+    }
+    open_workbook_auto_from_rs(Cursor::new(bytes)).map_err(unreadable)
+}
+
+/// Whether a number that calamine has parsed from its digits was a long id, which has lost its last digits that way.
+/// LibreOffice itself writes at most 15 significant digits.
+fn is_rounded(data: &Data) -> bool {
+    let Data::Float(number) = data else { return false };
+    number.abs() > (1_u64 << 53) as f64 && format!("{number:.14e}").parse() != Ok(*number)
 }
 
 fn cell(data: &Data) -> Cell {
@@ -154,6 +197,22 @@ fn cell(data: &Data) -> Cell {
             let is_1904 = *time == ExcelDateTime::new(time.as_f64(), ExcelDateTimeType::DateTime, true);
             if (0.0..1.0).contains(&time.as_f64()) { Format::Time } else { Format::Date }.cell(time.as_f64(), is_1904)
         }
+        Data::DateTimeIso(date) => xlsx::iso_date(date),
+        Data::DurationIso(duration) if let Some(days) = days(duration) => Format::Duration.cell(days, false),
         other => Cell::new(Form::Label, other.to_string()),
     }
+}
+
+/// Reads a time as LibreOffice writes it, such as `PT09H05M00S`, and returns it as a number of days.
+fn days(duration: &str) -> Option<f64> {
+    let (sign, duration) = duration.strip_prefix('-').map_or((1.0, duration), |rest| (-1.0, rest));
+    let mut rest = duration.strip_prefix('P')?;
+    let mut days = 0.0;
+    for (unit, per_day) in [('D', 1.0), ('H', 24.0), ('M', 1440.0), ('S', 86_400.0)] {
+        if let Some((count, after)) = rest.split_once(unit) {
+            days += count.trim_start_matches('T').parse::<f64>().ok()? / per_day;
+            rest = after;
+        }
+    }
+    rest.is_empty().then_some(sign * days)
 }

@@ -13,6 +13,8 @@ use zip::ZipArchive;
 
 use super::cell::{Cell, Form};
 use super::csv::COLUMNS_MAX;
+use super::dates::MIDNIGHT;
+use super::formulas;
 use crate::Error;
 use rqlite_base::world::lanes::check_cancelled;
 
@@ -26,8 +28,25 @@ const MEMORY_FACTOR: u64 = 4;
 /// How much more memory one cell may take than its XML, while it is read: the parser, its text and each conversion have a copy.
 const NODE_FACTOR: u64 = 8;
 
-/// Gets the line, the column and the value of a cell, and returns whether it wants more. `None`: a formula has no result.
-pub(crate) type Consumer<'a> = &'a mut dyn FnMut(u64, usize, Option<Cell>) -> Result<bool, Error>;
+/// Gets the cells of a sheet one by one, and returns whether it wants more.
+pub(crate) type Consumer<'a> = &'a mut dyn FnMut(SheetCell) -> Result<bool, Error>;
+
+/// A cell that isn't empty, with its place in the sheet.
+pub(crate) struct SheetCell {
+    pub line: u64,
+    pub column: usize,
+    pub cell: Cell,
+    /// Whether its formula sums up the cells above it.
+    pub is_total: bool,
+}
+
+impl SheetCell {
+    /// `cell` is `None` for a formula without a result. `formula` is empty if the cell has none.
+    pub(crate) fn new(line: u64, column: usize, cell: Option<Cell>, formula: &str) -> SheetCell {
+        let cell = cell.unwrap_or_else(|| Cell::new(Form::Uncomputed, format!("={formula}")));
+        SheetCell { line, column, cell, is_total: !formula.is_empty() && formulas::is_total(formula, line, column) }
+    }
+}
 
 /// Gets the name of an element, and returns whether it wants more.
 type Visitor<'a> = &'a mut dyn FnMut(&[u8], Node<'_>) -> Result<bool, Error>;
@@ -42,6 +61,9 @@ pub(crate) struct Xlsx<R> {
     /// The format of each style.
     formats: Vec<Format>,
     is_1904: bool,
+    /// Whether the workbook asks to be computed when it is opened. Libraries that can't compute formulas set this, and
+    /// write 0 in place of each result.
+    is_uncomputed: bool,
 }
 
 struct Parts<R> {
@@ -57,6 +79,7 @@ struct Parts<R> {
 pub(crate) enum Format {
     General,
     Date,
+    DateAndTime,
     Time,
     Duration,
     /// A code with leading zeros: the length of its pattern, and a bit for each place that has a hyphen.
@@ -91,6 +114,7 @@ impl<R: Read + Seek> Xlsx<R> {
         let (mut targets, mut codes, mut is_for_cells) = (BTreeMap::new(), BTreeMap::new(), false);
         let (mut sheets, mut texts, mut formats, mut is_1904, mut text) =
             (vec![], vec![], vec![], false, String::new());
+        let mut is_uncomputed = false;
         for part in ["xl/_rels/workbook.xml.rels", WORKBOOK, "xl/styles.xml", "xl/sharedStrings.xml"] {
             parts.walk(part, true, &mut |name, node| {
                 let get = |name| {
@@ -108,6 +132,9 @@ impl<R: Read + Seek> Xlsx<R> {
                         sheets.push((get("name"), matches!(get("state").as_str(), "" | "visible"), part));
                     }
                     (b"workbookPr", Node::Start(_)) => is_1904 |= matches!(get("date1904").as_str(), "1" | "true"),
+                    (b"calcPr", Node::Start(_)) => {
+                        is_uncomputed |= matches!(get("fullCalcOnLoad").as_str(), "1" | "true")
+                    }
                     (b"numFmt", Node::Start(_)) => drop(codes.insert(get("numFmtId"), Format::of(&get("formatCode")))),
                     (b"cellXfs", _) => is_for_cells = matches!(node, Node::Start(_)),
                     (b"xf", Node::Start(_)) if is_for_cells => {
@@ -122,16 +149,17 @@ impl<R: Read + Seek> Xlsx<R> {
                 Ok(true)
             })?;
         }
-        Ok(Xlsx { parts, sheets, merged: None, texts, formats, is_1904 })
+        Ok(Xlsx { parts, sheets, merged: None, texts, formats, is_1904, is_uncomputed })
     }
 
     /// Calls `take` with each cell of a sheet that isn't empty.
     pub(crate) fn for_each_cell(&mut self, sheet: &str, take: Consumer<'_>) -> Result<(), Error> {
-        let Xlsx { parts, sheets, merged, texts, formats, is_1904 } = self;
+        let Xlsx { parts, sheets, merged, texts, formats, is_1904, is_uncomputed } = self;
         *merged = None;
         let (_, _, part) = sheets.iter().find(|(name, ..)| name == sheet).expect("the caller has the name from here");
         let (mut line, mut next, mut kind, mut format) = (0, 0, String::new(), Format::General);
-        let (mut value, mut has_formula) = (None::<String>, false);
+        let mut value = None::<String>;
+        let mut formula = None::<String>;
         parts.walk(part, false, &mut |name, node| {
             match (name, node) {
                 (b"row", Node::Start(row)) => {
@@ -145,31 +173,40 @@ impl<R: Read + Seek> Xlsx<R> {
                     let style =
                         attribute(cell, "s").and_then(|style| formats.get(style.parse::<usize>().ok()?).copied());
                     (kind, format) = (attribute(cell, "t").unwrap_or_default(), style.unwrap_or(Format::General));
-                    (value, has_formula) = (None, false);
+                    value = None;
+                    formula = None;
                 }
                 (b"mergeCell", Node::Start(cells)) if merged.is_none() => {
                     let line = |place: &str| place.replace(char::is_alphabetic, "");
                     *merged = attribute(cells, "ref")
                         .filter(|it| it.split_once(':').is_some_and(|(from, to)| line(from) != line(to)));
                 }
-                (b"f", _) => has_formula = true,
+                (b"f", Node::End(text)) => formula = Some(text.into()),
                 (b"v", Node::End(text)) if kind != "inlineStr" => value = Some(decoded(text)),
                 (b"t", Node::End(piece)) => *value.get_or_insert_default() += &decoded(piece),
                 (b"c", Node::End(_)) => {
                     let wrong = || unreadable(format!("line {line} has an invalid cell"));
-                    // A formula that is the empty text has the type of a text.
-                    let cell = match (kind.as_str(), value.take().filter(|it| !it.is_empty() || kind == "str")) {
+                    let placed = |cell| SheetCell::new(line, next - 1, cell, formula.as_deref().unwrap_or_default());
+                    // A formula whose result is the empty text has the type of a text.
+                    let value = value.take().filter(|it| !it.is_empty() || kind == "str");
+                    let value = value.filter(|it| !(*is_uncomputed && formula.is_some() && it == "0"));
+                    let cell = match (kind.as_str(), value) {
                         _ if !(1..=COLUMNS_MAX).contains(&next) || line > LINES_MAX => return Err(wrong()),
-                        (_, None) => return if has_formula { take(line, next - 1, None) } else { Ok(true) },
+                        (_, None) => return if formula.is_some() { take(placed(None)) } else { Ok(true) },
                         ("s", Some(at)) => Cell::new(
                             Form::Label,
                             at.trim().parse().ok().and_then(|at: usize| texts.get(at)).ok_or_else(wrong)?,
                         ),
                         ("b", Some(truth)) => Cell::new(Form::Bool, matches!(truth.trim(), "1" | "true").to_string()),
+                        // Programs write ids with all their digits, which a floating-point number would round.
+                        ("" | "n", Some(number)) if is_long_integer(number.trim()) => {
+                            Cell::new(Form::Number, number.trim())
+                        }
                         ("" | "n", Some(number)) => format.cell(number.trim().parse().map_err(|_| wrong())?, *is_1904),
+                        ("d", Some(date)) => iso_date(&date),
                         (_, Some(text)) => Cell::new(Form::Label, text),
                     };
-                    return if cell.text.is_empty() { Ok(true) } else { take(line, next - 1, Some(cell)) };
+                    return if cell.text.is_empty() { Ok(true) } else { take(placed(Some(cell))) };
                 }
                 _ => {}
             }
@@ -239,6 +276,16 @@ impl<R: Read + Seek> Parts<R> {
     }
 }
 
+fn is_long_integer(number: &str) -> bool {
+    let digits = number.strip_prefix('-').unwrap_or(number);
+    digits.len() > 15 && digits.bytes().all(|byte| byte.is_ascii_digit())
+}
+
+/// Returns the cell for a date that the file spells as `2024-01-31T09:05:00`.
+pub(crate) fn iso_date(text: &str) -> Cell {
+    Cell::new(Form::Date, text.replacen('T', " ", 1))
+}
+
 fn attribute(element: &BytesStart<'_>, name: &str) -> Option<String> {
     let found =
         element.attributes().with_checks(false).flatten().find(|it| it.key.local_name().as_ref() == name.as_bytes())?;
@@ -260,7 +307,8 @@ fn decoded(mut text: &str) -> String {
 impl Format {
     fn built_in(id: &str) -> Format {
         match id.parse().unwrap_or(0) {
-            14..=17 | 22 | 27..=31 | 36 | 50..=58 => Format::Date,
+            14..=17 | 27..=31 | 36 | 50..=58 => Format::Date,
+            22 => Format::DateAndTime,
             18..=21 | 32..=35 | 45 | 47 => Format::Time,
             46 => Format::Duration,
             _ => Format::General,
@@ -282,6 +330,7 @@ impl Format {
         }
         let hyphens = bare.bytes().rfold(0_u32, |bits, sign| bits << 1 | u32::from(sign == b'-'));
         match () {
+            () if bare.contains(['d', 'y']) && bare.contains(['h', 's']) => Format::DateAndTime,
             () if bare.contains(['d', 'y']) || (bare.contains('m') && !bare.contains(['h', 's'])) => Format::Date,
             () if bare.contains(['h', 's']) => Format::Time,
             () if bare.starts_with("00") && bare.len() < 32 && bare.bytes().all(|it| b"0-".contains(&it)) => {
@@ -317,12 +366,13 @@ impl Format {
                 );
                 clock.trim_end_matches(".000").into()
             }
-            (Format::Date | Format::Time, Some(date)) => date.to_string().trim_end_matches(" 00:00:00").into(),
+            (Format::DateAndTime | Format::Time, Some(date)) => date.to_string(),
+            (Format::Date, Some(date)) => date.to_string().trim_end_matches(MIDNIGHT).into(),
             (Format::Code(length, hyphens), _) if is_whole && number >= 0.0 => {
                 let mut text = format!("{number:0width$}", width = usize::from(length) - hyphens.count_ones() as usize);
                 let surplus = text.len() + hyphens.count_ones() as usize - usize::from(length);
                 (0..32).filter(|at| hyphens >> at & 1 == 1).for_each(|at| text.insert(surplus + at, '-'));
-                text
+                return Cell::new(Form::Literal, text);
             }
             _ => {
                 return Cell::new(
@@ -331,6 +381,6 @@ impl Format {
                 );
             }
         };
-        Cell::new(Form::Literal, text)
+        Cell::new(Form::Date, text)
     }
 }

@@ -56,6 +56,8 @@ pub struct SqlText {
     opened: Box<dyn File>,
     /// Number of bytes.
     pub length: u64,
+    /// Whether each row is in the line that it has in the uploaded file.
+    pub keeps_lines: bool,
 }
 
 impl Uploads {
@@ -96,7 +98,7 @@ impl Uploads {
 
     /// Returns the content of a text, which is removed when it was read.
     pub fn read_text(&self, text: SqlText) -> impl Stream<Item = io::Result<Bytes>> + Send + use<> {
-        let SqlText { file, opened, length } = text;
+        let SqlText { file, opened, length, .. } = text;
         let lane = Lane::background(&*self.world.lanes, "send", opened);
         stream::unfold((lane, file, 0), move |(lane, file, offset)| async move {
             let size = CHUNK_SIZE.min((length - offset) as usize);
@@ -134,7 +136,7 @@ fn read(
         TableRequest::Import(target) => {
             let (file, Received { length, .. }) = converter.write(|to| table.write_sql(&target, to))?;
             let opened = converter.open(file.path())?;
-            Ok(TableResult::Sql(SqlText { file, opened, length }))
+            Ok(TableResult::Sql(SqlText { file, opened, length, keeps_lines: table.keeps_lines(&target) }))
         }
     }
 }
@@ -143,9 +145,12 @@ fn preview(mut table: Table<impl Read + Seek>) -> Result<Preview, ImportError> {
     let mut rows = Vec::new();
     let mut bytes = 0;
     table.rows(&mut |_, row| {
-        bytes += row.iter().flatten().map(|value| value.literal().len()).sum::<usize>();
-        rows.push(row);
-        Ok(rows.len() < PREVIEW && bytes < PREVIEW_BYTES)
+        if rows.len() < PREVIEW && bytes < PREVIEW_BYTES {
+            bytes += row.iter().flatten().map(|value| value.literal().len()).sum::<usize>();
+            rows.push(row.to_vec());
+        }
+        // The later rows are converted too, because the report covers all of them.
+        Ok(true)
     })?;
     let Table { description, lines, warnings, columns, count, .. } = table;
     Ok(Preview { description, lines, warnings, columns, count, rows })

@@ -22,6 +22,7 @@ mod postgres;
 mod server;
 mod speed;
 mod table;
+mod tables;
 mod time_travel;
 
 use std::fs;
@@ -52,6 +53,7 @@ const BENCHES: &[Bench] = &[
     (LARGE, "everything that happens to a large database, beside steady writes; only if it is named", large::run),
     ("past", "time-travel queries and undo in a large database", time_travel::run),
     ("speed", "requests per second compared with a server that has the same libraries, but no Raft", speed::run),
+    ("tables", "processor time of an import and an export of a million rows, compared with sqlite3", tables::run),
 ];
 
 /// This benchmark fails with any other build than the recorded one, so it only runs if it is named.

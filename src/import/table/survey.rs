@@ -1,0 +1,145 @@
+//! The first pass over the rows of a file. It checks that they form a table, and collects statistics on each column.
+
+use super::cell::{Form, Row};
+use super::layout::{self, Layout};
+use super::options::Options;
+use super::stats::Readings;
+use super::tally::{Tally, plural, shortened};
+use super::{csv, escapes, workbook};
+use crate::Error;
+
+/// Number of rows with too few or too many values that a message names.
+const UNEVEN_NAMED: usize = 3;
+
+/// Number of rows with totals that a message names. The user can copy the list into `--without`.
+const TOTALS_NAMED: usize = 100;
+
+/// What the rows of a file have shown so far.
+#[derive(Default)]
+pub(super) struct Survey {
+    pub columns: Vec<Readings>,
+    pub rows: u64,
+    /// Number of bytes in all values.
+    pub bytes: u64,
+    /// The first value that shows whether the guess of the encoding is right.
+    pub non_ascii: Option<String>,
+    pub escapes: escapes::Evidence,
+    /// The number of values that each row must have. `None`: any number is allowed.
+    width: Option<usize>,
+    separator: Option<u8>,
+    is_json: bool,
+    marks_texts: bool,
+    /// Descriptions of the first rows that have another number of values.
+    uneven: Vec<String>,
+    /// The lines in which a formula sums up the rows above.
+    totals: Vec<u64>,
+    /// The first line with a formula that has no result.
+    uncomputed: Option<u64>,
+    /// Signs that the quotes of the file may be ordinary characters.
+    quotes: Tally<&'static str>,
+    has_quoted: bool,
+    /// The last row, if its first value is a word such as "Total".
+    labelled_total: Option<Row>,
+}
+
+impl Survey {
+    pub(super) fn new(layout: &Layout, options: &Options, separator: Option<u8>, is_json: bool) -> Survey {
+        Survey {
+            columns: vec![Readings::default(); layout.names.len()],
+            width: Some(layout.names.len()).filter(|_| !is_json && !options.is_uneven),
+            separator,
+            is_json,
+            marks_texts: layout.marks_texts,
+            ..Survey::default()
+        }
+    }
+
+    /// Notes a row. Returns false if so many rows are uneven that further ones wouldn't change the message.
+    pub(super) fn add(&mut self, row: &Row) -> bool {
+        // Empty values after the last column don't count, because spreadsheets write them.
+        let count =
+            if self.is_json { row.cells.len() } else { row.width().max(row.cells.len().min(self.columns.len())) };
+        match self.width {
+            Some(width) if count != width => {
+                self.uneven.push(format!("line {} has {} instead of {width}", row.line, plural(count as u64, "value")));
+            }
+            None if count > self.columns.len() => self.columns.resize(count, Readings::default()),
+            _ => {}
+        }
+        let width = self.columns.len();
+        for (column, cell) in self.columns.iter_mut().zip(&row.cells) {
+            column.add(row.line, cell, width, self.marks_texts);
+        }
+        for cell in &row.cells {
+            self.bytes += cell.text.len() as u64;
+            if self.non_ascii.is_none() && !cell.text.is_ascii() {
+                self.non_ascii = Some(shortened(&cell.text));
+            }
+            if cell.form == Form::Uncomputed {
+                self.uncomputed.get_or_insert(row.line);
+            }
+            let Some(separator) = self.separator else { continue };
+            self.escapes.add(row.line, cell);
+            self.has_quoted |= matches!(cell.form, Form::Quoted | Form::Literal);
+            if let Some(why) = csv::doubt_quotes(cell, separator, width) {
+                self.quotes.add(why, row.line, || cell.text.clone());
+            }
+        }
+        if row.has_total && self.totals.len() < TOTALS_NAMED {
+            self.totals.push(row.line);
+        }
+        self.labelled_total = layout::has_label_of_total(row).then(|| row.clone());
+        self.rows += 1;
+        self.uneven.len() < UNEVEN_NAMED
+    }
+
+    /// Fails if the rows can't be imported without a further option. Returns warnings about the whole file.
+    pub(super) fn check(&self, layout: &Layout, options: &Options) -> Result<Vec<String>, Error> {
+        // Escapes come first, because an escaped separator or line break also makes rows uneven.
+        if let Some(seen) = self.escapes.ambiguous(self.separator == Some(b'\t')).filter(|_| options.guesses_escapes())
+        {
+            let separator = self.separator.filter(|separator| *separator != b'\t');
+            let separator = separator.map_or(String::new(), |byte| format!(" --separator \"{}\"", byte.escape_ascii()));
+            return Err(Error::unusable(format!(
+                "line {} has '{}', whose backslashes may be escapes, as PostgreSQL and MySQL write them; --escapes{separator} \
+                 decodes them, and --no-escapes keeps them",
+                seen.line, seen.example
+            )));
+        }
+        if !self.uneven.is_empty() {
+            return Err(self.uneven_rows(layout));
+        }
+        if !options.all && !self.is_json {
+            if !self.totals.is_empty() {
+                return Err(layout::totals(&self.totals));
+            }
+            let has_sum = self.columns.iter().any(|column| column.declared().ends_with_sum());
+            let has_gaps = |row: &Row| row.count() < self.columns.len();
+            if let Some(last) = self.labelled_total.as_ref().filter(|last| has_sum || has_gaps(last)) {
+                return Err(layout::totals(&[last.line]));
+            }
+        }
+        if let Some(line) = self.uncomputed {
+            return Err(workbook::uncomputed(line));
+        }
+        let doubts = self.quotes.all().filter(|_| self.has_quoted);
+        Ok(doubts.map(|(why, seen)| format!("{why} ({}); --no-quotes keeps all quotes", seen.place())).collect())
+    }
+
+    fn uneven_rows(&self, layout: &Layout) -> Error {
+        let mut lines = self.uneven.clone();
+        if let Some(count) = layout.wider_after {
+            lines.push(format!(
+                "line {} was taken for the names; if the table begins further down, use --skip {count}",
+                layout.line
+            ));
+        }
+        lines.push(
+            "--uneven takes such rows: missing values are NULL, and further values get columns of their own".into(),
+        );
+        if self.width == Some(1) {
+            lines.push("for a single column, give --separator a sign that the file lacks".into());
+        }
+        Error::unusable(lines.join("\n"))
+    }
+}

@@ -1,0 +1,124 @@
+//! Writes the CSV of `.export`, which `.import` reads back unchanged.
+//!
+//! A value has quotes only if CSV needs them, or if its column has a text that would be read as something else. `docs/guide/import.md`
+//! says what such quotes mean.
+
+use std::io::{self, Write};
+
+use super::rows::{Field, Kind};
+use crate::settings::Settings;
+use rqlite_import::table::quoting::{are_needless, is_for_numbers, is_misleading};
+
+/// Finds out from all rows which quotes a table needs, and then writes the rows.
+pub(super) struct Quotes {
+    has_names: bool,
+    null: String,
+    columns: Vec<Column>,
+    /// Whether all values of a row are NULL.
+    has_empty_row: bool,
+}
+
+#[derive(Clone, Default)]
+struct Column {
+    has_numbers: bool,
+    has_texts: bool,
+    has_misleading: bool,
+    /// Whether quotes alone don't mark some text, or some misleading one.
+    has_unmarked: bool,
+    has_unmarked_misleading: bool,
+}
+
+impl Column {
+    /// Whether all its texts get quotes.
+    fn is_marked(&self) -> bool {
+        self.has_misleading || (self.has_numbers && self.has_texts)
+    }
+
+    /// Whether its name gets quotes, which mark all its values that have them.
+    fn marks_name(&self) -> bool {
+        self.has_unmarked_misleading || (self.has_numbers && self.has_unmarked)
+    }
+}
+
+impl Quotes {
+    /// `types` has the declared type of each of the `count` columns, if the node has sent them.
+    pub(super) fn new(settings: &Settings, count: usize, types: &[String]) -> Quotes {
+        let column = |at| Column {
+            has_numbers: types.get(at).is_some_and(|kind: &String| is_for_numbers(kind)),
+            ..Column::default()
+        };
+        let null = settings.null.clone().unwrap_or_default();
+        Quotes { has_names: settings.headers, null, columns: (0..count).map(column).collect(), has_empty_row: false }
+    }
+
+    /// Notes a row in the first pass.
+    pub(super) fn add(&mut self, row: &[Field]) {
+        self.has_empty_row |= row.iter().all(|field| field.kind == Kind::Null);
+        let is_single = row.len() == 1;
+        for (column, field) in self.columns.iter_mut().zip(row) {
+            column.has_numbers |= field.kind == Kind::Number;
+            if field.kind != Kind::Text {
+                continue;
+            }
+            let text = field.text();
+            let misleads = is_misleading(&text) || (!text.is_empty() && text == self.null);
+            let is_unmarked = !are_needless(&text) && (!text.is_empty() || is_single);
+            column.has_texts = true;
+            column.has_misleading |= misleads;
+            column.has_unmarked |= is_unmarked;
+            column.has_unmarked_misleading |= misleads && is_unmarked;
+        }
+    }
+
+    pub(super) fn write_names(&self, names: &[String], out: &mut impl Write) -> io::Result<()> {
+        if !self.has_names {
+            return Ok(());
+        }
+        let mut are_all_quoted = true;
+        for (at, (name, column)) in names.iter().zip(&self.columns).enumerate() {
+            // A file that begins like this may be taken for another format, or its first line for a comment.
+            let signs = ['[', '{', '<', '%', '/', '`', '#', '-', '\u{feff}'];
+            let is_odd = at == 0 && (name.starts_with(signs) || name.starts_with("sep=") || self.has_empty_row);
+            let is_marked = column.marks_name() || is_odd || name.starts_with(char::is_numeric) || is_misleading(name);
+            are_all_quoted &= is_marked || needs_quotes(name);
+            out.write_all(if at > 0 { b"," } else { b"" })?;
+            write_field(name, is_marked, out)?;
+        }
+        // Quotes mark nothing in a file that has them around everything, so such a line gets an empty name without quotes.
+        let lacks_plain = are_all_quoted && self.columns.iter().any(Column::is_marked);
+        out.write_all(if lacks_plain { b",\n" } else { b"\n" })
+    }
+
+    pub(super) fn write_row(&self, row: &[Field], out: &mut impl Write) -> io::Result<()> {
+        for (at, (field, column)) in row.iter().zip(&self.columns).enumerate() {
+            if at > 0 {
+                out.write_all(b",")?;
+            }
+            match field.kind {
+                Kind::Null if self.null.is_empty() => {}
+                Kind::Null => write_field(&self.null, false, out)?,
+                Kind::Number => out.write_all(&field.bytes)?,
+                Kind::Text | Kind::Blob => write_field(&field.text(), column.is_marked(), out)?,
+            }
+        }
+        out.write_all(b"\n")
+    }
+}
+
+/// Values with other separators than the comma get quotes too, because a reader has to guess which one a file has.
+fn needs_quotes(text: &str) -> bool {
+    let is_special = |byte| matches!(byte, b',' | b';' | b'\t' | b'|' | b'"' | b'\r' | b'\n');
+    text.is_empty() || text == r"\." || text.trim().len() != text.len() || text.bytes().any(is_special)
+}
+
+fn write_field(text: &str, is_marked: bool, out: &mut impl Write) -> io::Result<()> {
+    if !is_marked && !needs_quotes(text) {
+        return out.write_all(text.as_bytes());
+    }
+    out.write_all(b"\"")?;
+    for part in text.split_inclusive('"') {
+        out.write_all(part.as_bytes())?;
+        out.write_all(if part.ends_with('"') { b"\"" } else { b"" })?;
+    }
+    out.write_all(b"\"")
+}
