@@ -55,7 +55,11 @@ pub async fn check(client: &mut Client, random: &mut Random, slowdown: u32, shar
     let (steady, burst, readers, mut others) = (spread(STEADY_CLIENTS), spread(BURST_CLIENTS), spread(2), spread(1));
     let (successes, is_over) = (Cell::new(0_u32), Cell::new(false));
     let steady = steady.into_iter().map(async |mut client| {
+        let own_node = client.server().to_string();
         while !is_over.get() {
+            // A client that times out moves on to the next node. Through a distant follower, each transaction holds the
+            // write lock for a round trip, so the rates before and after the overload could not be compared.
+            client.switch_to_machine(&own_node);
             if transaction(&mut client, STEADY_TIMEOUT, Duration::ZERO).await {
                 successes.set(successes.get() + 1);
             }

@@ -25,16 +25,16 @@ fn the_log_is_kept_for_the_rest_of_a_backlog() {
 fn the_archive_goes_on_if_its_last_segment_is_cold() {
     script::with_store("0..1", async |scene: Scene| {
         let mut nodes = scene.start_three(&json!({"history": {"every": "1s"}}), &[]).await;
+        nodes[0].write().await;
         let leader = nodes.iter().position(Node::leads).unwrap();
-        nodes[leader].write().await;
         nodes[leader].wait_for_archive().await;
-        nodes[leader].write().await;
+        nodes[0].write().await;
         nodes[leader].wait_for_archive().await;
         let names = scene.objects.names().into_iter().map(|(_, name)| name);
         names.filter(|name| name.contains("/log/")).for_each(|name| scene.objects.make_cold(&name));
         let before = nodes[leader].wait_for_archive().await;
         nodes[leader].post("/leader?wait", json!({}), Duration::from_secs(10)).await;
-        nodes[(leader + 1) % 3].write().await;
+        nodes[0].write().await;
         let leader = nodes.iter_mut().find(|node| node.leads()).unwrap();
         let after = leader.wait_for_archive().await;
         assert_ne!(before.split('/').next(), after.split('/').next(), "the timeline is the same");
