@@ -123,17 +123,14 @@ fn heads_numbers(rows: &[Row], options: &Options) -> bool {
 }
 
 fn has_numbers(rows: &[Row], column: usize) -> bool {
-    all_are(rows, column, Cell::is_number)
+    share(rows, column, Cell::is_number) == 1.0
 }
 
-/// Whether a column has values, and all of them pass the `test`.
-fn all_are(rows: &[Row], column: usize, test: impl Fn(&Cell) -> bool) -> bool {
-    let mut values = rows
-        .iter()
-        .filter_map(|row| row.cells.get(column))
-        .filter(|cell| !cell.is_blank() && cell.form != Form::Null)
-        .peekable();
-    values.peek().is_some() && values.all(test)
+/// Returns which share of a column's values passes the `test`, or 0 if the column has none.
+fn share(rows: &[Row], column: usize, test: impl Fn(&Cell) -> bool) -> f64 {
+    let cells = rows.iter().filter_map(|row| row.cells.get(column));
+    let values = cells.filter(|cell| !cell.is_blank() && cell.form != Form::Null);
+    values.clone().filter(|cell| test(cell)).count() as f64 / values.count().max(1) as f64
 }
 
 /// Fails if the row that should have the names has a number, a date or NULL, and may therefore be the first row of values.
@@ -163,12 +160,13 @@ fn doubt_names(names: &Row, below: &[Row]) -> Result<Option<String>, Error> {
     )))
 }
 
-/// Whether a cell of `names` is a plain word, while all values below it have a digit or are e-mail addresses.
+/// Whether a cell of `names` is a plain word, while most values below it have a digit or are e-mail addresses.
 fn stands_out(names: &Row, below: &[Row]) -> bool {
     let is_data =
         |cell: &Cell| cell.form == Form::Bool || cell.text.contains(|sign: char| sign.is_ascii_digit() || sign == '@');
     names.cells.iter().enumerate().filter(|(_, name)| !name.is_blank() && name.form != Form::Null).any(|(at, name)| {
-        (!is_data(name) && all_are(below, at, is_data)) || (!name.is_value() && all_are(below, at, Cell::is_value))
+        (!is_data(name) && share(below, at, is_data) > 0.5)
+            || (!name.is_value() && share(below, at, Cell::is_value) > 0.5)
     })
 }
 

@@ -222,7 +222,7 @@ fn next_row(json: &mut Jiter<'_>, is_first: bool, row: &mut Vec<Field>) -> Jiter
         bytes.shrink_to(256);
         *kind = match peek {
             Peek::Null => json.known_null().map(|()| Kind::Null)?,
-            Peek::String => json.known_bytes().map(|text| bytes.extend(text)).map(|()| Kind::Text)?,
+            Peek::String => json.known_str().map(|text| bytes.extend(text.as_bytes())).map(|()| Kind::Text)?,
             Peek::Array => blob(json, bytes).map(|()| Kind::Blob)?,
             _ => json.known_number_bytes(peek).map(|digits| bytes.extend(digits)).map(|()| Kind::Number)?,
         };
