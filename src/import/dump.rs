@@ -11,7 +11,7 @@ use super::foreign_keys::{self, PragmaCheck};
 use super::origin::Origin;
 use super::own_dump::{self, TextEncoding};
 use super::rqlite_dump::Mender;
-use super::{Error, stray_characters};
+use super::{Error, encoding, stray_characters};
 use rqlite_base::sql::{Class, Splitter, TOKEN_BYTES, Token, bytes_to_prepare, classify, tokens};
 
 /// Number of bytes that are read at once. For a longer statement, the chunks grow with its length.
@@ -222,7 +222,7 @@ struct Cleaner<'a> {
 
 impl Cleaner<'_> {
     fn add(&mut self, statement: &[u8]) -> Result<(), Error> {
-        let text = String::from_utf8_lossy(statement);
+        let text = encoding::lossy(statement);
         stray_characters::check(&text)
             .map_err(|error| Error::unusable(format!("line {}: {error}", self.line(&text))))?;
         if memchr::memchr(0, statement).is_none() {
@@ -251,7 +251,7 @@ impl Cleaner<'_> {
 
     fn add_without_zeros(&mut self, mut statement: &[u8]) -> Result<(), Error> {
         loop {
-            let text = String::from_utf8_lossy(statement);
+            let text = encoding::lossy(statement);
             if self.content.statements == 0 && self.origin.is_none() {
                 self.origin = Origin::named(&text);
             }

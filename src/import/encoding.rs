@@ -6,6 +6,7 @@
 //! A dump may have any bytes that its database had. They stay as they are if the dump says so, or if it has the form that nodes
 //! write and can't be in a code page.
 
+use std::borrow::Cow;
 use std::io::{self, Read, Seek};
 use std::ops::Range;
 
@@ -138,6 +139,11 @@ fn utf16(start: &[u8]) -> Result<Option<&'static Encoding>, Error> {
     })
 }
 
+/// Does the same as [`String::from_utf8_lossy`], but several times as fast for valid text.
+pub fn lossy(bytes: &[u8]) -> Cow<'_, str> {
+    str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes), Cow::Borrowed)
+}
+
 /// Counts the characters outside of ASCII.
 #[derive(Default)]
 struct NonAscii {
@@ -153,17 +159,13 @@ struct NonAscii {
 impl NonAscii {
     /// Returns the end of `bytes` that may continue in the next chunk.
     fn count(&mut self, bytes: &[u8], is_end: bool) -> Range<usize> {
-        let mut at = 0;
-        for run in bytes.utf8_chunks() {
-            let valid = run.valid();
+        // Nearly all of a text is valid, and this finds that part much faster than the loop below.
+        let mut at = Encoding::utf8_valid_up_to(bytes);
+        self.count_valid(&bytes[..at]);
+        for run in bytes[at..].utf8_chunks() {
             let invalid = run.invalid();
-            at += valid.len() + invalid.len();
-            let is_control = |byte: &u8| matches!(byte, 0..8 | 14..=25 | 28..32);
-            self.control += valid.bytes().filter(is_control).count() as u64;
-            self.lines += memchr::memchr_iter(b'\n', valid.as_bytes()).count() as u64;
-            if !valid.is_ascii() {
-                self.valid += valid.bytes().filter(|byte| *byte >= 0xc0).count() as u64;
-            }
+            at += run.valid().len() + invalid.len();
+            self.count_valid(run.valid().as_bytes());
             if invalid.is_empty() {
                 continue;
             }
@@ -175,6 +177,16 @@ impl NonAscii {
             self.first_other.get_or_insert(self.lines + 1);
         }
         bytes.len()..bytes.len()
+    }
+
+    fn count_valid(&mut self, text: &[u8]) {
+        self.lines += memchr::memchr_iter(b'\n', text).count() as u64;
+        // With counters of a single byte, the compiler tests many bytes at once.
+        for part in text.chunks(128) {
+            let count = |test: fn(u8) -> bool| part.iter().fold(0_u8, |sum, byte| sum.wrapping_add(test(*byte).into()));
+            self.control += u64::from(count(|byte| (byte < 8) | (14..=25).contains(&byte) | (28..32).contains(&byte)));
+            self.valid += u64::from(count(|byte| byte >= 0xc0));
+        }
     }
 }
 

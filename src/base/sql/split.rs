@@ -5,7 +5,7 @@
 //!
 //! Source: SQLite 3.54.1 `src/complete.c`, states and table.
 
-use super::token::{BYTE_ORDER_MARK, TokenKind, first_piece, first_token, tokens};
+use super::token::{BYTE_ORDER_MARK, TokenKind, first_piece, first_token, is_name, tokens};
 
 /// Returns the statements in `text`, each with its leading white space and comments, and its semicolon. Empty
 /// statements are left out.
@@ -126,6 +126,9 @@ impl Splitter {
     pub fn next_statement(&mut self) -> Option<&[u8]> {
         let from = self.start;
         loop {
+            if self.position == Position::Normal {
+                self.seen += plain_length(&self.buffer[self.seen..]);
+            }
             let (kind, length) = self.next_piece()?;
             if self.advance(kind, length?) {
                 self.position = Position::Invalid;
@@ -179,6 +182,30 @@ impl Splitter {
         self.position = next.unwrap_or(self.position);
         next.is_none()
     }
+}
+
+/// Returns how many bytes at the start of `text` are whole tokens that can't end an ordinary statement: words, numbers,
+/// strings and most signs. The rows of a large INSERT consist of these, and are skipped several times as fast this way as
+/// token by token.
+fn plain_length(text: &[u8]) -> usize {
+    // Where the last token that is known to be complete ends.
+    let mut end = 0;
+    let mut at = 0;
+    while let Some(&byte) = text.get(at) {
+        at += 1;
+        match byte {
+            b'\'' => match memchr::memchr(b'\'', &text[at..]) {
+                Some(length) => at += length + 1,
+                None => break,
+            },
+            // These may begin a comment, a quoted name or a parameter.
+            b';' | b'"' | b'`' | b'[' | b'-' | b'/' | b':' | b'@' | b'#' | b'$' => break,
+            _ if is_name(byte) => continue,
+            _ => {}
+        }
+        end = at;
+    }
+    end
 }
 
 impl Position {

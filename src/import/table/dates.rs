@@ -20,6 +20,13 @@ pub enum DateFormat {
     Clock,
 }
 
+impl DateFormat {
+    /// Returns the bit for this format in a set of formats.
+    pub(crate) fn bit(self) -> u8 {
+        1 << self as u8
+    }
+}
+
 pub(crate) const DATE_FORMATS: [DateFormat; 6] = [
     DateFormat::Iso,
     DateFormat::YearFirst,
@@ -35,7 +42,8 @@ pub(crate) const MIDNIGHT: &str = " 00:00:00";
 /// Formats of chrono with the name of a month, which may be abbreviated.
 const NAMED: [&str; 5] = ["%d %B %Y", "%d. %B %Y", "%d-%B-%Y", "%B %d, %Y", "%B %d %Y"];
 
-const MONTHS: [&str; 12] = ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
+const MONTHS: [&[u8; 3]; 12] =
+    [b"jan", b"feb", b"mar", b"apr", b"may", b"jun", b"jul", b"aug", b"sep", b"oct", b"nov", b"dec"];
 
 /// Whether SQLite's functions understand `text` as it is. This is asked about every value, so it allocates nothing.
 pub(crate) fn is_readable(text: &str) -> bool {
@@ -58,7 +66,9 @@ pub(crate) fn has_iso_date(text: &str) -> bool {
 
 fn after_iso_date(text: &str) -> Option<&str> {
     let (date, rest) = text.split_at_checked(10).filter(|(date, _)| fits(date, "0000-00-00"))?;
-    NaiveDate::from_ymd_opt(date[..4].parse().ok()?, date[5..7].parse().ok()?, date[8..].parse().ok()?)?;
+    let value = |digits: &[u8]| digits.iter().fold(0, |value, digit| value * 10 + u32::from(digit - b'0'));
+    let date = date.as_bytes();
+    NaiveDate::from_ymd_opt(value(&date[..4]) as i32, value(&date[5..7]), value(&date[8..]))?;
     Some(rest).filter(|rest| !rest.starts_with(|next: char| next.is_ascii_digit()))
 }
 
@@ -167,22 +177,23 @@ fn read_time(text: &str) -> Option<String> {
     Some(format!("{clock}{fraction}{zone}")).filter(|time| is_readable_time(time))
 }
 
-/// Returns the formats in which a text is a date or a time.
-pub(crate) fn formats_of(text: &str) -> impl Iterator<Item = DateFormat> {
-    let known = if text.as_bytes().get(2) == Some(&b':') { DateFormat::Clock } else { DateFormat::Iso };
-    let is_readable = is_readable(text);
+/// Returns the formats in which a text is a date or a time, with one [bit](DateFormat::bit) for each.
+pub(crate) fn formats_of(text: &str) -> u8 {
     // Most values are neither, so a cheap test comes first.
-    let may_be_one = !is_readable
-        && (4..=48).contains(&text.len())
-        && (text.starts_with(|first: char| first.is_ascii_digit()) || starts_with_month(text));
-    let fits = move |format: &DateFormat| {
-        if is_readable { *format == known } else { may_be_one && read(text, *format).is_some() }
-    };
-    DATE_FORMATS.into_iter().filter(fits)
+    let may_be_one = text.starts_with(|first: char| first.is_ascii_digit()) || starts_with_month(text);
+    if !may_be_one || !(4..=48).contains(&text.len()) {
+        return 0;
+    }
+    if is_readable(text) {
+        return if text.as_bytes()[2] == b':' { DateFormat::Clock.bit() } else { DateFormat::Iso.bit() };
+    }
+    DATE_FORMATS.into_iter().filter(|format| read(text, *format).is_some()).map(DateFormat::bit).sum()
 }
 
 fn starts_with_month(text: &str) -> bool {
-    text.get(..3).is_some_and(|start| MONTHS.iter().any(|month| month.eq_ignore_ascii_case(start)))
+    text.as_bytes()
+        .first_chunk()
+        .is_some_and(|start: &[u8; 3]| MONTHS.contains(&&start.map(|byte| byte.to_ascii_lowercase())))
 }
 
 /// Whether a text is only an hour and a minute, such as `3:16`. It may as well be a score, a verse or minutes and seconds.

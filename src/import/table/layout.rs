@@ -210,17 +210,26 @@ pub(crate) fn totals(lines: &[u64]) -> Error {
 }
 
 pub(crate) fn is_total(text: &str) -> bool {
-    let text = text.trim_end_matches(':');
-    let is_same =
-        |total: &&str| total.len() == text.len() && text.chars().flat_map(char::to_lowercase).eq(total.chars());
-    TOTALS.iter().any(is_same)
+    let text = text.strip_suffix(':').unwrap_or(text);
+    match text.as_bytes() {
+        _ if text.len() > 11 => false,
+        // This is asked about every row, and the first letter rules out most of them.
+        [b'a' | b'A' | b'g' | b'G' | b's' | b'S' | b't' | b'T', ..] => {
+            TOTALS.iter().any(|total| total.eq_ignore_ascii_case(text))
+        }
+        [0x80.., ..] => TOTALS.contains(&text.to_lowercase().as_str()),
+        _ => false,
+    }
 }
 
 impl Layout {
     /// Finds the texts that quotes mark, and the words for NULL.
     pub(crate) fn interpret(&self, row: &mut Row, options: &Options) {
         let guesses_escapes = options.guesses_escapes();
-        for (at, cell) in row.cells.iter_mut().enumerate().filter(|(_, cell)| !cell.is_blank()) {
+        let has_own_nulls = !options.null.is_empty() || !options.nulls.is_empty();
+        // Most cells are neither in quotes nor `\N`, and need no further look.
+        let may_change = |cell: &Cell| has_own_nulls || cell.form == Form::Quoted || cell.text == escapes::NULL;
+        for (at, cell) in row.cells.iter_mut().enumerate().filter(|(_, cell)| may_change(cell) && !cell.is_blank()) {
             let is_marked = || self.marks_texts && (are_needless(&cell.text) || self.quoted_names.contains(&at));
             cell.form = match cell.form {
                 // The user's option outranks the file's quotes.
@@ -267,6 +276,6 @@ impl Cell {
 
     /// Whether this is a number, a date or a time in any spelling, which a name rarely is.
     fn is_value(&self) -> bool {
-        self.is_number() || (self.form != Form::Literal && dates::formats_of(self.bare()).next().is_some())
+        self.is_number() || (self.form != Form::Literal && dates::formats_of(self.bare()) != 0)
     }
 }

@@ -52,8 +52,9 @@ impl Number<'_> {
 }
 
 /// Reads a number. `None`: this isn't one, or would lose something as one: `007`, or more digits than SQLite keeps.
+#[inline]
 pub(crate) fn read(text: &str, decimal: Decimal) -> Option<Number<'_>> {
-    if !text.starts_with(|first: char| first.is_ascii_digit() || "-+.(\u{2212}".contains(first)) {
+    if !text.starts_with(|first| matches!(first, '0'..='9' | '-' | '+' | '.' | '(' | '\u{2212}')) {
         return None;
     }
     read_plain(text, decimal).unwrap_or_else(|| read_any(text, decimal))
@@ -145,12 +146,13 @@ fn are_digits(text: &str) -> bool {
 /// Whether SQLite makes a number of this text in a column for numbers.
 pub(crate) fn is_number_for_sqlite(text: &str) -> bool {
     let text = text.trim_matches(|it: char| it.is_ascii_whitespace() || it == '\x0b');
-    text.ends_with(|last: char| last.is_ascii_digit() || last == '.') && text.parse::<f64>().is_ok()
+    let is_digit = |sign: char| sign.is_ascii_digit() || sign == '.';
+    text.trim_start_matches(['+', '-']).starts_with(is_digit) && text.ends_with(is_digit) && text.parse::<f64>().is_ok()
 }
 
 /// Whether a text that is no number has only digits and punctuation: a postal code, a phone number, an address, a list or a long id.
 pub(crate) fn is_code(text: &str) -> bool {
-    let is_part = |it: char| it.is_ascii_digit() || "+- /().,".contains(it);
+    let is_part = |it: char| matches!(it, '0'..='9' | '+' | '-' | ' ' | '/' | '(' | ')' | '.' | ',');
     let is_footnote = text.starts_with('(') && text.len() <= 5;
     (text.chars().all(is_part) && text.contains(|it: char| it.is_ascii_digit()) && !is_footnote)
         || is_number_for_sqlite(text)

@@ -7,7 +7,7 @@ use super::{dates, numbers};
 
 /// Whether `text` may be read as something else, unless its quotes mark it.
 pub fn is_misleading(text: &str) -> bool {
-    let is_date = !dates::is_readable(text) && dates::formats_of(text).next().is_some();
+    let is_date = dates::formats_of(text) != 0 && !dates::is_readable(text);
     let is_special = text == "\\N" || text == "\u{1a}" || text.starts_with("```") || is_total(text);
     numbers::is_number(text.trim()) || is_date || is_special
 }

@@ -181,6 +181,13 @@ impl Stats {
         } else {
             text_signs(text, form, &mut add);
         }
+        if !self.common.is_empty() {
+            self.drop_properties(text, form, is_number);
+        }
+    }
+
+    /// Drops the common properties that this value lacks.
+    fn drop_properties(&mut self, text: &str, form: Form, is_number: bool) {
         self.common.retain(|property| match property {
             Property::Hex => form != Form::Number && blobs::read(text, Notation::Hex).is_some(),
             Property::PrefixedHex => blobs::is_prefixed_hex(text),
@@ -235,7 +242,7 @@ impl Stats {
 
     /// Returns the first date that is valid in `format`, or with `is_valid` false, the first one that isn't.
     pub(super) fn first_date(&self, format: DateFormat, is_valid: bool) -> Option<&Seen> {
-        let is_meant = |sign: &Sign| matches!(sign, Sign::Date(formats) if (formats & bit(format) != 0) == is_valid);
+        let is_meant = |sign: &Sign| matches!(sign, Sign::Date(formats) if (formats & format.bit() != 0) == is_valid);
         self.signs.all().filter(|(sign, _)| is_meant(sign)).map(|(_, seen)| seen).min_by_key(|seen| seen.line)
     }
 
@@ -243,10 +250,6 @@ impl Stats {
     pub(super) fn date_formats(&self) -> Vec<DateFormat> {
         DATE_FORMATS.into_iter().filter(|format| self.first_date(*format, false).is_none()).collect()
     }
-}
-
-fn bit(format: DateFormat) -> u8 {
-    1 << format as u8
 }
 
 /// Reports the signs of a value that is a number with a decimal point, with a decimal comma, or with both. Returns the
@@ -289,7 +292,7 @@ fn number_signs([point, comma]: &[Option<Number<'_>>; 2], form: Form, add: &mut 
 
 /// Reports the signs of a value that isn't a number.
 fn text_signs(text: &str, form: Form, add: &mut impl FnMut(Sign)) {
-    let formats = dates::formats_of(text).fold(0, |formats, format| formats | bit(format));
+    let formats = dates::formats_of(text);
     if formats != 0 {
         add(Sign::AnyDate);
         add(Sign::Date(formats));
@@ -299,7 +302,7 @@ fn text_signs(text: &str, form: Form, add: &mut impl FnMut(Sign)) {
         if dates::is_bare_clock(text) {
             add(Sign::BareClock);
         }
-        if form == Form::Date && formats == bit(DateFormat::Iso) && text.contains(' ') {
+        if form == Form::Date && formats == DateFormat::Iso.bit() && text.contains(' ') {
             add(Sign::DateWithTime(text.ends_with(dates::MIDNIGHT)));
         }
     }
@@ -309,7 +312,8 @@ fn text_signs(text: &str, form: Form, add: &mut impl FnMut(Sign)) {
     if (form.is_untyped() || form == Form::Number) && numbers::is_code(text) {
         add(Sign::Code);
     }
-    if formats == 0 && NO_NUMBERS.iter().any(|word| word.eq_ignore_ascii_case(text)) {
+    let may_be_missing = text.starts_with(['n', 'N', 'i', 'I', '#', '-', '.', '?']);
+    if may_be_missing && NO_NUMBERS.iter().any(|word| word.eq_ignore_ascii_case(text)) {
         add(Sign::NoNumber);
     }
 }

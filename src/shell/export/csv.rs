@@ -62,7 +62,9 @@ impl Quotes {
             }
             let text = field.text();
             let misleads = is_misleading(&text) || (!text.is_empty() && text == self.null);
-            let is_unmarked = !are_needless(&text) && (!text.is_empty() || is_single);
+            // Once the column has such a text, the answer only matters for misleading ones.
+            let is_unmarked =
+                (misleads || !column.has_unmarked) && !are_needless(&text) && (!text.is_empty() || is_single);
             column.has_texts = true;
             column.has_misleading |= misleads;
             column.has_unmarked |= is_unmarked;

@@ -10,6 +10,7 @@ use std::io::{self, Read};
 
 use jiter::{Jiter, JiterResult, Peek};
 use rqlite_base::sql::identifier;
+use rqlite_import::encoding;
 use rqlite_import::own_dump::TextEncoding;
 
 use crate::error::Error;
@@ -44,7 +45,7 @@ pub(super) struct Field {
 
 impl Field {
     pub(super) fn text(&self) -> Cow<'_, str> {
-        String::from_utf8_lossy(&self.bytes)
+        encoding::lossy(&self.bytes)
     }
 }
 
