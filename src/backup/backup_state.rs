@@ -21,7 +21,7 @@ const SLOW_BACKUP: Duration = Duration::from_secs(1);
 const REST_MAX: Duration = Duration::from_secs(10);
 
 /// The automatic backups of one node.
-pub type Backups = Publisher<FullBackups>;
+pub type AutoBackups = Publisher<FullBackups>;
 
 /// The job of the publisher that makes full backups.
 pub struct FullBackups {
@@ -31,7 +31,7 @@ pub struct FullBackups {
     /// it.
     pub(crate) is_restore_source: bool,
     pub(crate) archiver: Option<Archiver>,
-    /// Requests to reread the settings file. If the settings have changed, the request isn't served: this `Backups` is
+    /// Requests to reread the settings file. If the settings have changed, the request isn't served: this `AutoBackups` is
     /// replaced by a new one.
     pub reloads: Requests,
     pub(crate) backup_status: Mutex<BackupStatus>,
@@ -96,7 +96,7 @@ pub(crate) struct BackupStatus {
     pub damaged: Option<String>,
 }
 
-impl Backups {
+impl AutoBackups {
     /// Whether the backup of the state `there` is recent enough, although the database is in the newer `state`. That is
     /// the case for a daily backup from the last day, because the log archive has the later writes.
     pub(crate) fn is_recent(&self, there: &DatabaseState, made_at: Option<Duration>, state: &DatabaseState) -> bool {

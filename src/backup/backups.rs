@@ -9,11 +9,11 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
 use super::archive::archiver::{Archiver, LogArchive};
-pub use super::backup_state::Backups;
+pub use super::backup_state::AutoBackups;
 use super::backup_state::{BackupMemory, DAILY_POLL_INTERVAL, FullBackups};
 use super::config::{self, DAY, Keep};
 pub use super::duties::Duty;
-use super::duties::{Health, QUORUM_TIMEOUT};
+use super::duties::{PublisherStatus, QUORUM_TIMEOUT};
 use super::examine::{Enforcement, Finding, check_rules, conditions, object_settings};
 use super::failure::Failure;
 use super::manifest::keeper::Keeper;
@@ -27,9 +27,9 @@ use super::{embedded, fetch, identity};
 use rqlite_base::go;
 use rqlite_base::metrics::Metrics;
 use rqlite_base::world::World;
-use rqlite_net::objects::bandwidth::Bandwidth;
-use rqlite_net::objects::{Bucket, Error, Http, remove_unless_locked};
-use rqlite_storage::db::temporary::TemporaryFile;
+use rqlite_db::temporary::TemporaryFile;
+use rqlite_objects::bandwidth::Bandwidth;
+use rqlite_objects::{Bucket, Error, Http, remove_unless_locked};
 use rqlite_store::{self as store, Store};
 
 /// Minimum time for which a large transfer retries while the object store is unavailable, however short the interval
@@ -42,7 +42,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause after an examination of the object store has failed.
 const EXAMINATION_PAUSE: Duration = Duration::from_secs(600);
 
-impl Backups {
+impl AutoBackups {
     pub fn new(
         world: &World,
         store: &Store,
@@ -55,7 +55,7 @@ impl Backups {
         let every = settings.history.as_ref().map_or(Duration::ZERO, |history| history.every);
         let limited = settings.bandwidth.map(|limit| http.limited(Bandwidth::new(limit, every)));
         let http = limited.as_ref().unwrap_or(http);
-        let health = Arc::<Mutex<Health>>::default();
+        let health = Arc::<Mutex<PublisherStatus>>::default();
         let keeper = Arc::new(Keeper::new(world, store, http, settings, health.clone()));
         let context = Context { world, store, http, location, metrics, keeper };
         let archive = settings.history.clone().map(LogArchive::new);
@@ -338,7 +338,7 @@ impl Backups {
     }
 }
 
-impl Job for Backups {
+impl Job for AutoBackups {
     type Memory = BackupMemory;
 
     const FAILURE_PREFIX: &'static str = "failed to upload to";

@@ -13,7 +13,7 @@ use super::config::Keep;
 use super::error::RestoreError;
 use super::identity;
 use super::retention::expired;
-use rqlite_net::objects::{Bucket, Error, Labels, TIME_DIGITS, has_time, split};
+use rqlite_objects::{Bucket, Error, Labels, TIME_DIGITS, has_time, split};
 use rqlite_store::backup::DatabaseState;
 
 const TIME_FORMAT: &str = "%Y%m%d%H%M%S";

@@ -14,8 +14,8 @@ use rqlite_base::go;
 use rqlite_base::go::json::{decode, decode_ignoring, duration, parse};
 use rqlite_base::reload;
 use rqlite_base::world::World;
-use rqlite_net::objects::encrypted::Keys;
-use rqlite_net::objects::{Location, azure, gcs, s3, with_scheme};
+use rqlite_objects::encrypted::Keys;
+use rqlite_objects::{Location, azure, gcs, s3, with_scheme};
 
 /// Default of `timeout`: a restore that makes no progress for this long has failed.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(30);

@@ -3,10 +3,10 @@
 use std::io;
 use std::time::Duration;
 
-use super::backup_state::Backups;
+use super::backup_state::AutoBackups;
 use super::{fetch, identity};
-use rqlite_net::objects::has_time;
-use rqlite_storage::db::temporary::TemporaryFile;
+use rqlite_db::temporary::TemporaryFile;
+use rqlite_objects::has_time;
 
 /// The name with which a client asks for the newest backup of this cluster.
 pub(crate) const LATEST: &str = "latest";
@@ -20,7 +20,7 @@ pub struct Downloaded {
     pub time: Option<Duration>,
 }
 
-impl Backups {
+impl AutoBackups {
     /// Downloads the backup with the name `wanted`, or the [`LATEST`]. Clients can't download any other object of the
     /// bucket. The inner error is a message for the client. Only the leader knows which backup is the newest.
     pub async fn download(&self, wanted: &str) -> Result<Result<Downloaded, String>, fetch::Error> {

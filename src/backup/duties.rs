@@ -20,7 +20,7 @@ pub enum Duty {
 
 /// The status of a publisher, which has the same fields for full backups and for the log archive. Times are since 1970.
 #[derive(Clone, Default)]
-pub(crate) struct Health {
+pub(crate) struct PublisherStatus {
     /// When this node began to publish, if it leads now.
     pub begun: Option<Duration>,
     /// When the object store was last known to have all writes.
@@ -43,7 +43,7 @@ pub(crate) struct Health {
     pub heartbeat: Option<Heartbeat>,
 }
 
-impl Health {
+impl PublisherStatus {
     /// Asserts after each round that a node that isn't the leader monitors no objects, because what it remembers
     /// belongs to an earlier term. This is only a debug assertion: in production, stopping the node would do more harm
     /// than the mistake.

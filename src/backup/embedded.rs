@@ -2,7 +2,7 @@
 
 use super::archive::timelines;
 use super::fetch;
-use rqlite_net::objects::{self, Bucket, Labels, ObjectInfo};
+use rqlite_objects::{self as objects, Bucket, Labels, ObjectInfo};
 
 /// The length of a gzip header without optional fields, and the first bytes of such a header. Source: RFC 1952.
 const GZIP_HEADER_BYTES: usize = 10;

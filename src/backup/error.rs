@@ -3,7 +3,7 @@
 use std::io;
 
 use super::fetch;
-use rqlite_net::objects;
+use rqlite_objects as objects;
 use rqlite_store as store;
 
 /// An error of any type, where callers only display it.

@@ -5,9 +5,9 @@
 use std::fmt;
 
 use super::publish::{TEST_ATTEMPTS, probe_name, sweep};
-use rqlite_net::objects::dialect::{ConditionForm, WriteKind};
-use rqlite_net::objects::rules::{Action, Rule, Rules};
-use rqlite_net::objects::{Bucket, Condition, Error, Http, Labels, Location, put, split};
+use rqlite_objects::dialect::{ConditionForm, WriteKind};
+use rqlite_objects::rules::{Action, Rule, Rules};
+use rqlite_objects::{Bucket, Condition, Error, Http, Labels, Location, put, split};
 
 /// One line of the report.
 #[derive(Debug, PartialEq, Eq)]

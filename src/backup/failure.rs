@@ -3,7 +3,7 @@
 use std::io;
 
 use super::fetch;
-use rqlite_net::objects::Error;
+use rqlite_objects::Error;
 use rqlite_store as store;
 use rqlite_store::backup::DatabaseState;
 

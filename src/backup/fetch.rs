@@ -11,9 +11,9 @@ use sha2::{Digest, Sha256};
 use super::identity;
 use rqlite_base::world::disk::FREE_MIN;
 use rqlite_base::world::{Disk, File, Lane, Open, World};
-use rqlite_net::objects::encrypted::{NO_KEY, is_encrypted};
-use rqlite_net::objects::{self, Bucket, Labels};
-use rqlite_storage::db::backup::BackupDigest;
+use rqlite_db::backup::BackupDigest;
+use rqlite_objects::encrypted::{NO_KEY, is_encrypted};
+use rqlite_objects::{self as objects, Bucket, Labels};
 
 /// First bytes of gzip data.
 const GZIP_MAGIC: &[u8] = &[0x1f, 0x8b, 8];

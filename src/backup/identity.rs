@@ -7,8 +7,8 @@ use chrono::DateTime;
 use sha2::{Digest, Sha256};
 
 use rqlite_base::go::time::rfc3339;
-use rqlite_net::objects::{Labels, Location};
-use rqlite_storage::db::backup::BackupDigest;
+use rqlite_db::backup::BackupDigest;
+use rqlite_objects::{Labels, Location};
 use rqlite_store::backup::DatabaseState;
 
 pub(crate) const CLUSTER: &str = "rqlite-cluster";

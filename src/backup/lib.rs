@@ -49,7 +49,7 @@ use std::path::Path;
 use tokio::sync::watch;
 
 use rqlite_base::world::World;
-use rqlite_net::objects::{self, Http};
+use rqlite_objects::{self as objects, Http};
 
 pub use error::{Cause, RestoreError};
 

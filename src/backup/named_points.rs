@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::archive::archiver::Archiver;
 use super::archive::names::{NamedPoint, Names};
 use super::archive::timelines;
-use super::backup_state::Backups;
+use super::backup_state::AutoBackups;
 use super::duties::QUORUM_TIMEOUT;
 use super::fetch;
 use super::on_demand::DEPOSED;
@@ -42,7 +42,7 @@ fn unavailable(why: impl ToString) -> Error {
     Error::Unavailable(why.to_string())
 }
 
-impl Backups {
+impl AutoBackups {
     /// Gives the present state this `name`. Returns when the object store has the name, and a base backup with every
     /// write that was acknowledged before the call. Only the leader may call this.
     pub async fn name_present_state(&self, name: &str, deadline: Instant) -> Result<NamedPoint, Error> {

@@ -9,14 +9,14 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::archive::archiver::Archiver;
-use super::backup_state::Backups;
+use super::backup_state::AutoBackups;
 use super::duties::{Duty, QUORUM_TIMEOUT};
 use super::error::RestoreError;
 use super::fetch;
 use super::manifest::Standing;
 use super::recovery::full_backup::FullBackup;
 use super::recovery::newest::Newest;
-use rqlite_net::objects::Error;
+use rqlite_objects::Error;
 use rqlite_store::backup::DatabaseState;
 
 /// Pause before the object store is checked again. It doubles each time, up to [`PAUSE_MAX`].
@@ -33,7 +33,7 @@ enum Obstacle {
     Contested(String),
 }
 
-impl Backups {
+impl AutoBackups {
     /// Uploads what the object store lacks, and waits until a recovery would get every write that was acknowledged
     /// before the call. With a log archive, a full backup is made only if `is_full` is set. The error is a message for
     /// the client.

@@ -28,7 +28,7 @@ use super::identity::{CLUSTER, TIME};
 use super::publish::{Capabilities, publish, sweep};
 use rqlite_base::go;
 use rqlite_base::world::World;
-use rqlite_net::objects::{Bucket, Condition, Error, Labels, ObjectInfo, has_time, put_versioned, split};
+use rqlite_objects::{Bucket, Condition, Error, Labels, ObjectInfo, has_time, put_versioned, split};
 
 /// The heartbeat is rewritten as often as backups are made, within these limits.
 const HEARTBEAT_INTERVAL_MIN: Duration = Duration::from_secs(1);
@@ -307,8 +307,8 @@ mod tests {
     use tokio::time::advance;
 
     use super::*;
-    use rqlite_net::objects::folder::Folder;
-    use rqlite_net::objects::put;
+    use rqlite_objects::folder::Folder;
+    use rqlite_objects::put;
     use rqlite_os as os;
 
     fn heartbeat(process: &str) -> Heartbeat {

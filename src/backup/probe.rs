@@ -13,8 +13,8 @@ use super::publish::probe_name;
 use rqlite_base::go::bytes::friendly;
 use rqlite_base::world::World;
 use rqlite_base::world::net::BoxFuture;
-use rqlite_net::objects::bandwidth::Bandwidth;
-use rqlite_net::objects::{Bucket, Condition, Error, Http, Labels, Location, put};
+use rqlite_objects::bandwidth::Bandwidth;
+use rqlite_objects::{Bucket, Condition, Error, Http, Labels, Location, put};
 
 /// Content of the test object.
 const CONTENT: &[u8] = b"rqlited writes this to find out whether backups will work, and removes it\n";
@@ -23,7 +23,7 @@ const CONTENT: &[u8] = b"rqlited writes this to find out whether backups will wo
 const LARGE_BYTES: usize = (8 << 20) + 1024;
 
 /// Messages that explain what doesn't work without a permission, for the permissions that many accounts lack.
-const NO_READ: &str = "the account may not read. Backups are made, but not checked, each start uploads one, and a backup of another \
+const NO_READ: &str = "the account may not read. AutoBackups are made, but not checked, each start uploads one, and a backup of another \
                        cluster would be replaced. The log archive and -auto-restore need this permission";
 const NO_LIST: &str = "the account may not list objects. With timestamp, each start uploads a backup, keep removes none, and a restore \
                        can't find the latest one. The log archive needs this permission";

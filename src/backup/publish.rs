@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::{Stream, TryStreamExt};
 
-use rqlite_net::objects::{Bucket, Condition, Error, Labels, Location, ObjectInfo, Upload, put};
+use rqlite_objects::{Bucket, Condition, Error, Labels, Location, ObjectInfo, Upload, put};
 
 /// A capability counts as missing only if this many tests say so, because a single test can be disturbed. All nodes use
 /// the same test object, and each removes it afterwards. If one node removes it during another node's test, creating
@@ -216,7 +216,7 @@ mod tests {
     use async_trait::async_trait;
 
     use super::*;
-    use rqlite_net::objects::folder::Folder;
+    use rqlite_objects::folder::Folder;
 
     /// An upload to an object store that ignores its condition. While its first attempt times out, another leader
     /// writes the object.

@@ -14,7 +14,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::duties::{Duty, Health};
+use super::duties::{Duty, PublisherStatus};
 use super::failure::Failure;
 use super::manifest::keeper::Keeper;
 use super::pace::Pace;
@@ -24,9 +24,9 @@ use super::requests::Requests;
 use rqlite_base::go;
 use rqlite_base::metrics::Metrics;
 use rqlite_base::world::World;
-use rqlite_net::objects::dialect::{ConditionForm, WriteKind};
-use rqlite_net::objects::retry::RetryPolicy;
-use rqlite_net::objects::{Bucket, Error, Http, Location};
+use rqlite_objects::dialect::{ConditionForm, WriteKind};
+use rqlite_objects::retry::RetryPolicy;
+use rqlite_objects::{Bucket, Error, Http, Location};
 use rqlite_store::Store;
 use rqlite_store::archive::has_begun;
 
@@ -86,7 +86,7 @@ pub struct Publisher<T> {
     pub(crate) metrics: Arc<Metrics>,
     pub job: T,
     pub(crate) keeper: Arc<Keeper>,
-    health: Arc<Mutex<Health>>,
+    health: Arc<Mutex<PublisherStatus>>,
     /// Signals that somebody else has changed the objects, so the next round must begin at once and read them again.
     pub(crate) store_changed: Notify,
     /// Requests for an immediate round. Only a round that succeeds serves them.
@@ -104,7 +104,7 @@ pub(crate) struct Context<'a> {
 }
 
 impl<T> Publisher<T> {
-    pub(crate) fn with(job: T, context: &Context<'_>, health: Arc<Mutex<Health>>) -> Self {
+    pub(crate) fn with(job: T, context: &Context<'_>, health: Arc<Mutex<PublisherStatus>>) -> Self {
         Self {
             world: context.world.clone(),
             store: context.store.clone(),
@@ -133,7 +133,7 @@ impl<T> Publisher<T> {
         health.begun.and(health.duty_errors[duty as usize].clone())
     }
 
-    pub(crate) fn health(&self) -> MutexGuard<'_, Health> {
+    pub(crate) fn health(&self) -> MutexGuard<'_, PublisherStatus> {
         self.health.lock()
     }
 
@@ -163,7 +163,7 @@ impl<T> Publisher<T> {
     /// Returns an upper bound for the age of the oldest write that the object store lacks, or `None` if this node isn't
     /// publishing.
     pub fn age(&self) -> Option<Duration> {
-        let Health { begun, complete_at, .. } = *self.health();
+        let PublisherStatus { begun, complete_at, .. } = *self.health();
         Some(self.world.clock.unix_now().saturating_sub(begun?.max(complete_at.unwrap_or_default())))
     }
 }
@@ -274,7 +274,7 @@ where
         loop {
             sleep(interval).await;
             let is_due = pace.is_due();
-            let Health { newest, heartbeat, enforces_conditions, .. } = self.health().clone();
+            let PublisherStatus { newest, heartbeat, enforces_conditions, .. } = self.health().clone();
             version.take_if(|_| enforces_conditions != Some(true));
             // The heartbeat is renewed even before there is any object to check, because the first upload can take
             // longer than other clusters wait for a heartbeat.
@@ -316,7 +316,7 @@ where
 
 /// Reports the errors of a publisher.
 struct ErrorReporter {
-    health: Arc<Mutex<Health>>,
+    health: Arc<Mutex<PublisherStatus>>,
     /// The beginning of each logged message.
     subject: String,
 }
@@ -400,8 +400,8 @@ mod tests {
 
     use super::*;
     use crate::prefix::BackupPrefix;
-    use rqlite_net::objects::folder::Folder;
-    use rqlite_net::objects::{Condition, Content, Labels, Listing, ObjectInfo, Upload, put};
+    use rqlite_objects::folder::Folder;
+    use rqlite_objects::{Condition, Content, Labels, Listing, ObjectInfo, Upload, put};
     use rqlite_os as os;
 
     /// An object store that somebody empties right before the object `name` is looked for.

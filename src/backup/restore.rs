@@ -15,8 +15,8 @@ use rqlite_base::go;
 use rqlite_base::metrics::Metrics;
 use rqlite_base::world::World;
 use rqlite_cluster as cluster;
-use rqlite_net::objects::Http;
-use rqlite_storage::db::temporary::{TemporaryDirectory, TemporaryFile};
+use rqlite_db::temporary::{TemporaryDirectory, TemporaryFile};
+use rqlite_objects::Http;
 use rqlite_store::members::Member;
 use rqlite_store::{self as store, Store};
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::backup_state::{BackupStatus, Backups};
+use super::backup_state::{AutoBackups, BackupStatus};
 use super::duties::Duty;
 use super::manifest::Standing;
 use super::publish::Capabilities;
@@ -13,7 +13,7 @@ use rqlite_base::go::time::rfc3339;
 
 const OVERRUN_REPORTED: Duration = Duration::from_secs(60);
 
-impl Backups {
+impl AutoBackups {
     /// Returns `auto_backups` in /status: rqlite's keys, and some of our own.
     pub fn status(&self) -> Value {
         let BackupStatus { index, name, uploaded_at, took, verified_at, verification_took, .. } =

@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use super::error::RestoreError;
 use super::fetch;
 use rqlite_base::world::World;
-use rqlite_net::objects::{Error, Http, Location};
+use rqlite_objects::{Error, Http, Location};
 
 /// Returns the path or the URL of the full backup.
 pub(crate) fn backup_path(location: &Location) -> String {

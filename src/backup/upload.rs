@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures::{Stream, stream};
 use tokio::time::sleep_until;
 
-use super::backup_state::{BackupMemory, Backups};
+use super::backup_state::{AutoBackups, BackupMemory};
 use super::catalogue::with_time;
 use super::duties::QUORUM_TIMEOUT;
 use super::embedded;
@@ -19,8 +19,8 @@ use super::failure::Failure;
 use super::identity::{self, Owner};
 use super::prefix::{self, Heartbeat};
 use super::publish::{Capabilities, publish, sweep};
-use rqlite_net::objects::{Bucket, Error, Labels, ObjectInfo};
-use rqlite_storage::db::backup::Format;
+use rqlite_db::backup::Format;
+use rqlite_objects::{Bucket, Error, Labels, ObjectInfo};
 use rqlite_store::backup::{Backup, DatabaseState, Options, SealedBackup};
 
 /// Label of a copy: the version of the object that was copied.
@@ -42,7 +42,7 @@ pub(crate) struct Current {
 
 /// An attempt to make a backup.
 pub(crate) struct Upload<'a> {
-    backups: &'a Backups,
+    backups: &'a AutoBackups,
     bucket: &'a dyn Bucket,
     memory: &'a mut BackupMemory,
     /// Names the cluster and its backup prefix.
@@ -68,7 +68,7 @@ struct Comparison {
 impl<'a> Upload<'a> {
     /// Finds out where the next backup of `cluster` goes.
     pub(crate) async fn prepare(
-        backups: &'a Backups,
+        backups: &'a AutoBackups,
         bucket: &'a dyn Bucket,
         memory: &'a mut BackupMemory,
         cluster: String,

@@ -10,7 +10,7 @@ fn main() {
         // Fields of type `bytes` become `Bytes`, which share the buffer that they were read into instead of copying it.
         .bytes(["."])
         // This type is written by hand: a password must not be printed.
-        .extern_path(".rqlite.cluster.Credentials", "rqlite_net::auth::Credentials")
+        .extern_path(".rqlite.cluster.Credentials", "rqlite_auth::Credentials")
         .compile_fds(descriptors)
         .expect("the protobuf files compile");
 }

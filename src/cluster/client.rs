@@ -9,7 +9,7 @@ use prost::Message;
 use super::proto::answer::Kind as Answer;
 use super::proto::request::Kind;
 use super::proto::{self, Describe, Description, Join, Notify, Remove, StepDown};
-use rqlite_net::auth::Credentials;
+use rqlite_auth::Credentials;
 use rqlite_peer as peer;
 
 /// Maximum number of nodes that a join contacts when each node redirects it to another leader.

@@ -30,12 +30,12 @@ use super::client::{Client, Error, unexpected};
 use super::proto::answer::Kind as Answer;
 use super::proto::request::Kind;
 use super::proto::{self, Forward, Forwarded, Header};
+use rqlite_auth::Credentials;
 use rqlite_base::world::net::BoxFuture;
-use rqlite_net::auth::Credentials;
+use rqlite_db::command::{BODY_MAX, Execute};
 use rqlite_peer::client::KEEP_ALIVE_TIMEOUT;
 use rqlite_peer::connection::{KEEP_ALIVE_INTERVAL, Received};
 use rqlite_peer::{self as peer, Connection};
-use rqlite_storage::command::{BODY_MAX, Execute};
 use rqlite_store::{self as store, Store};
 
 /// Longest wait for the next piece of a body.

@@ -26,10 +26,10 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate as cluster;
+use rqlite_auth::Credentials;
 use rqlite_base::metrics::Metrics;
 use rqlite_base::world::spawn;
-use rqlite_net::auth::Credentials;
-use rqlite_storage::command::{Author, Execute, Statements};
+use rqlite_db::command::{Author, Execute, Statements};
 use rqlite_store::{self as store, Store};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);

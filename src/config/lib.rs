@@ -23,8 +23,8 @@ use rqlite_base::version;
 use rqlite_cluster as cluster;
 use rqlite_cluster::discovery;
 use rqlite_cluster::queue;
-use rqlite_net::otlp;
 use rqlite_net::tls;
+use rqlite_otlp as otlp;
 use rqlite_store::{checkpoint, reap, timing::Timing, write_lock};
 
 /// The configuration of a node. All values have been checked.

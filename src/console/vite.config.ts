@@ -30,7 +30,7 @@ export default defineConfig({
   build: {
     // These browsers know `light-dark()`. The replacement for older ones ignores the choice of the user.
     cssTarget: ['chrome123', 'firefox120', 'safari17.5'],
-    // The server knows the files by these names, see `src/http/console.rs`.
+    // The server knows the files by these names, see `src/http/endpoints/pages/console.rs`.
     rollupOptions: {
       output: { entryFileNames: 'console.js', assetFileNames: 'console[extname]' },
     },

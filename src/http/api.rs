@@ -15,16 +15,16 @@ use hyper::{HeaderMap, Method, Uri, Version};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep};
 
-pub(crate) use super::error::{Endpoint, Failure};
-use super::params::{Description, Parameters, QueryString};
-use super::recording::Resend;
+use super::middleware::recording::Resend;
+use super::requests::params::{Description, Parameters, QueryString};
+pub(crate) use super::responses::error::{Endpoint, Failure};
 use super::state::{Api, Open};
+pub(crate) use rqlite_auth::Permission;
+use rqlite_auth::{Credentials, Denied};
 use rqlite_base::metrics::{Counter, Metrics};
 use rqlite_base::world::net::BoxFuture;
 pub(crate) use rqlite_cluster::body::{Body, Request, Response};
-pub(crate) use rqlite_net::auth::Permission;
-use rqlite_net::auth::{Credentials, Denied};
-use rqlite_storage::command::Author;
+use rqlite_db::command::Author;
 use rqlite_store::Store;
 
 /// A row in the table of endpoints.
@@ -146,7 +146,7 @@ pub(crate) struct About {
 #[derive(Clone, Copy)]
 pub(crate) enum Content {
     Nothing,
-    /// JSON that follows the schema of this name in `src/http/openapi.json`.
+    /// JSON that follows the schema of this name in `src/http/endpoints/pages/openapi.json`.
     Json(&'static str),
     JsonLines,
     /// An SQLite file, or SQL text.
@@ -219,7 +219,7 @@ impl DerefMut for Call {
 }
 
 /// The status and the message for a failure depend on the endpoint, which isn't known here. The response therefore only
-/// carries the failure, as an extension, to `src/http/checks.rs`, which builds the real response.
+/// carries the failure, as an extension, to `src/http/middleware/checks.rs`, which builds the real response.
 impl IntoResponse for Failure {
     fn into_response(self) -> Response {
         let mut response = Response::default();

@@ -7,13 +7,20 @@ use hyper::Method;
 
 use super::api::Content::{self, Backup, Database, Json, JsonLines, Metrics, Nothing, Text};
 use super::api::{Endpoint as E, Permission as P, Route};
-use super::checks::{Checks, Guarded};
-use super::past::{compare, log, open, restore, time_travel};
+use super::endpoints::backups::{auto_backup, backup, boot, load};
+use super::endpoints::backups::{recovery_points, table};
+use super::endpoints::cluster::{attest, leader};
+use super::endpoints::cluster::{nodes, remove, snapshot};
+use super::endpoints::data::execute;
+use super::endpoints::data::{query, queue, request, sql};
+use super::endpoints::monitoring::{debug, hour, metrics};
+use super::endpoints::monitoring::{pprof, readyz, status};
+use super::endpoints::pages::openapi;
+use super::endpoints::pages::{console, licenses};
+use super::endpoints::past::{compare, log, open, restore, time_travel};
+use super::hrana;
+use super::middleware::checks::{Checks, Guarded};
 use super::state::Api;
-use super::{attest, auto_backup, backup, boot, console, debug, execute, hour, hrana, leader, licenses, load, metrics};
-use super::{
-    nodes, openapi, pprof, query, queue, readyz, recovery_points, remove, request, snapshot, sql, status, table,
-};
 
 const ANY: &[Method] = &[];
 const GET: &[Method] = &[Method::GET];

@@ -11,8 +11,9 @@ use tokio::sync::{Semaphore, SetOnce, watch};
 
 use super::health::memory::Health;
 use super::hrana::streams::Streams;
-use super::memory::{Memory, Reservation};
-use rqlite_backup::backups::Backups;
+use super::middleware::memory::{Memory, Reservation};
+use rqlite_auth::Auth;
+use rqlite_backup::backups::AutoBackups;
 use rqlite_backup::time_travel::TimeTravelCache;
 use rqlite_base::metrics::Metrics;
 use rqlite_base::world::World;
@@ -21,7 +22,6 @@ use rqlite_cluster::cdc::Delivery;
 use rqlite_cluster::discovery::Discovery;
 use rqlite_cluster::queue::Queue;
 use rqlite_config::Config;
-use rqlite_net::auth::Auth;
 use rqlite_store::{StartupBlocker, Store};
 
 /// State that all endpoints share.
@@ -68,7 +68,7 @@ pub struct Open {
     /// Change data capture (CDC), if it is configured.
     pub cdc: Option<Arc<Delivery>>,
     /// Automatic backups, if they are configured. They are replaced when their configuration changes.
-    pub backups: watch::Receiver<Option<Arc<Backups>>>,
+    pub backups: watch::Receiver<Option<Arc<AutoBackups>>>,
 }
 
 impl Api {
@@ -78,7 +78,7 @@ impl Api {
     }
 
     /// Returns the automatic backups, if there are any.
-    pub fn backups(&self) -> Option<Arc<Backups>> {
+    pub fn backups(&self) -> Option<Arc<AutoBackups>> {
         self.open.get()?.backups.borrow().clone()
     }
 }

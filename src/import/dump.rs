@@ -12,13 +12,11 @@ use super::origin::Origin;
 use super::own_dump::{self, TextEncoding};
 use super::rqlite_dump::Mender;
 use super::{Error, encoding, stray_characters};
+pub use rqlite_base::sql::dump::LENGTH_MAX;
 use rqlite_base::sql::{Class, Splitter, TOKEN_BYTES, Token, bytes_to_prepare, classify, tokens};
 
 /// Number of bytes that are read at once. For a longer statement, the chunks grow with its length.
 const CHUNK_BYTES: usize = 256 << 10;
-
-/// SQLite's limit on the length of a statement.
-pub const LENGTH_MAX: usize = 1_000_000_000;
 
 /// Pragmas that change neither data nor results of a cluster.
 const SKIPPED_PRAGMAS: &[&str] = &[

@@ -1,54 +1,9 @@
-//! What a load has to know about the dumps that nodes write (`db/dump.rs`): how they begin, and which encoding the database had.
+//! What a load has to know about the dumps that nodes write (`src/db/copies/dump.rs`): how they begin, and which encoding the database had.
 //!
 //! The text of a dump is always UTF-8. But a database stores its texts in UTF-8 or UTF-16, and doesn't check them. A value that
 //! isn't valid in its encoding is dumped as bytes, which mean something else in a database with another one.
 
-use rqlite_base::sql::Pragma;
-
-/// The first lines of a dump. rqlite and the `sqlite3` shell write the same.
-pub const HEADER: &str = "PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;\n";
-
-/// The characters that SQLite replaces when it converts a text to UTF-16.
-pub const NONCHARACTERS: [char; 2] = ['\u{fffe}', '\u{ffff}'];
-
-/// The encoding in which a database stores its texts.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum TextEncoding {
-    #[default]
-    Utf8,
-    Utf16Le,
-    Utf16Be,
-}
-
-impl TextEncoding {
-    /// Returns the encoding that `PRAGMA encoding` calls `name`.
-    pub fn named(name: &str) -> Option<TextEncoding> {
-        match name.to_ascii_lowercase().replace('-', "").as_str() {
-            "utf8" => Some(TextEncoding::Utf8),
-            "utf16" | "utf16le" => Some(TextEncoding::Utf16Le),
-            "utf16be" => Some(TextEncoding::Utf16Be),
-            _ => None,
-        }
-    }
-
-    pub fn name(self) -> &'static str {
-        match self {
-            TextEncoding::Utf8 => "UTF-8",
-            TextEncoding::Utf16Le => "UTF-16le",
-            TextEncoding::Utf16Be => "UTF-16be",
-        }
-    }
-
-    /// Returns the line that gives a new database this encoding.
-    pub fn pragma(self) -> String {
-        format!("PRAGMA encoding='{}';\n", self.name())
-    }
-
-    /// Returns the encoding that a statement sets, if it is such a pragma.
-    pub(crate) fn set_by(statement: &str) -> Option<TextEncoding> {
-        TextEncoding::named(&Pragma::assigned(statement, "encoding")?)
-    }
-}
+pub use rqlite_base::sql::dump::{HEADER, NONCHARACTERS, TextEncoding};
 
 /// Whether a statement has a text that would change in a database with another encoding.
 pub(crate) fn depends_on_encoding(statement: &[u8]) -> bool {

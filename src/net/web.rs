@@ -76,7 +76,7 @@ pub fn client<B: Body<Data: Send> + Send>(world: &World, tls: ClientConfig, serv
 }
 
 /// Returns a client that uses the [`proxies`] which the environment names.
-pub(crate) fn proxied_client<B: Body<Data: Send> + Send>(world: &World, tls: ClientConfig) -> Client<B> {
+pub fn proxied_client<B: Body<Data: Send> + Send>(world: &World, tls: ClientConfig) -> Client<B> {
     let tls = TlsConnector::from(Arc::new(tls));
     builder().build(Connector { net: world.net.clone(), tls, server_name: None, proxies: Some(proxies(world, "")) })
 }
@@ -101,7 +101,7 @@ fn builder() -> legacy::Builder {
 
 /// Returns a client that speaks only HTTP/2, as gRPC needs. Like gRPC's own clients, it uses the [`proxies`] which the
 /// environment names.
-pub(crate) fn http2_client<B>(world: &World, mut tls: ClientConfig) -> Client<B>
+pub fn http2_client<B>(world: &World, mut tls: ClientConfig) -> Client<B>
 where
     B: Body<Data: Send, Error: Into<BoxError>> + Send + Unpin + 'static,
 {
@@ -112,7 +112,7 @@ where
 }
 
 /// Returns the message of the root cause, which is more informative than the messages of the errors that wrap it.
-pub(crate) fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
+pub fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
     error.source().map_or_else(|| error.to_string(), root_cause)
 }
 

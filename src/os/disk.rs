@@ -130,7 +130,7 @@ impl Disk for FileSystem {
 
     fn sqlite_vfs(&self) -> &str {
         // SQLite keeps the WAL index in memory only if the VFS has exactly this name. Our own VFS
-        // (`src/storage/db/vfs.rs`), which wraps SQLite's, therefore has the same name.
+        // (`src/db/binding/vfs.rs`), which wraps SQLite's, therefore has the same name.
         "unix-excl"
     }
 }

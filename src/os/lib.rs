@@ -12,6 +12,7 @@ mod net;
 mod pace;
 mod profile;
 mod serial_queues;
+pub mod test_host;
 #[cfg(test)]
 mod tests;
 

@@ -22,7 +22,7 @@ pub struct Applied {
     pub stream_foreign_keys: bool,
     /// The mode that the last `PRAGMA auto_vacuum` has asked for. The next VACUUM applies this mode to the database.
     pub next_auto_vacuum: Option<u32>,
-    /// Fingerprint ([`rqlite_storage::db::fingerprint::fingerprint`]) of the SQLite that the cluster has agreed on.
+    /// Fingerprint ([`rqlite_db::fingerprint::fingerprint`]) of the SQLite that the cluster has agreed on.
     pub fingerprint: String,
     /// Index of the entry that switched the cluster to another SQLite. The log archive's timeline ends at that entry.
     /// If there were several switches since the last archived entry, this is the index of the first.
@@ -47,7 +47,7 @@ pub struct Applied {
     /// SHA-256 of the file that was loaded last, in hexadecimal digits. The checksum identifies the backup from which
     /// the database was restored.
     pub loaded_sha256: String,
-    /// Whether changes of rows are recorded ([`rqlite_storage::changes`]).
+    /// Whether changes of rows are recorded ([`rqlite_db::changes`]).
     pub captures: bool,
     /// Number of changes that were recorded so far, and how many of them are delivered.
     pub changes: u64,

@@ -14,7 +14,7 @@ use prost::Message;
 use super::convert::log_id;
 use super::outcomes::Outcome;
 use super::types::{Entry, LogId, Payload, proto};
-use rqlite_storage::command::writes;
+use rqlite_db::command::writes;
 
 /// An applied entry.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -15,7 +15,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::response::Response;
 use super::types::proto;
-use rqlite_storage::db::value::StatementResult;
+use rqlite_db::value::StatementResult;
 
 pub use proto::Findings;
 
@@ -193,8 +193,8 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use rqlite_storage::db::execute::Executed;
-    use rqlite_storage::db::vacuum::Vacuumed;
+    use rqlite_db::execute::Executed;
+    use rqlite_db::vacuum::Vacuumed;
 
     fn mark(index: u64) -> IndexedDigest {
         IndexedDigest { index, digest: [index as u8; 32] }

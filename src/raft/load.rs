@@ -10,10 +10,10 @@ use std::sync::Arc;
 
 use super::response::Refusal;
 use rqlite_base::world::{Disk, File, Open};
-use rqlite_storage::command::{LoadBegin, LoadContent};
-use rqlite_storage::db::SqlError;
-use rqlite_storage::db::check;
-use rqlite_storage::db::temporary::TemporaryFile;
+use rqlite_db::SqlError;
+use rqlite_db::check;
+use rqlite_db::command::{LoadBegin, LoadContent};
+use rqlite_db::temporary::TemporaryFile;
 
 /// A file that this node has received from a client and checked. This node uses the file itself as the staged file,
 /// instead of writing the chunks again.

@@ -42,21 +42,21 @@ pub use attempt::{Attempt, Suspect};
 use batch::Undone;
 use passed_over::PassedOver;
 use rqlite_base::metrics::Metrics;
+use rqlite_base::sql::dump::TextEncoding;
 use rqlite_base::world::{Look, Origin, World};
-use rqlite_import::own_dump::TextEncoding;
+use rqlite_db::SqlError;
+use rqlite_db::capture::Capture;
+use rqlite_db::changes::{self, Queue};
+use rqlite_db::checkpoint::{Background, Outcome};
+use rqlite_db::current::CurrentDatabase;
+use rqlite_db::database::{Condition, Database, Fault, OpenError, Paths, Replacement};
+use rqlite_db::fingerprint;
+use rqlite_db::image::Image;
+use rqlite_db::past::RecentPast;
+use rqlite_db::pin::{FilePin, Pins};
+use rqlite_db::rules::Rules;
+use rqlite_db::value::StatementResult;
 use rqlite_peer::Cluster;
-use rqlite_storage::changes::{self, Queue};
-use rqlite_storage::db::SqlError;
-use rqlite_storage::db::capture::Capture;
-use rqlite_storage::db::checkpoint::{Background, Outcome};
-use rqlite_storage::db::current::CurrentDatabase;
-use rqlite_storage::db::database::{Condition, Database, Fault, OpenError, Paths, Replacement};
-use rqlite_storage::db::fingerprint;
-use rqlite_storage::db::image::Image;
-use rqlite_storage::db::past::RecentPast;
-use rqlite_storage::db::pin::{FilePin, Pins};
-use rqlite_storage::db::rules::Rules;
-use rqlite_storage::db::value::StatementResult;
 pub use steps::{Progress, Step};
 
 /// Outcome of a checkpoint.
@@ -511,7 +511,7 @@ impl Machine {
         })
     }
 
-    /// Replaces the database with the snapshot at `staged`, which [`rqlite_storage::db::check::prepare`] has prepared.
+    /// Replaces the database with the snapshot at `staged`, which [`rqlite_db::check::prepare`] has prepared.
     /// `applied` is the snapshot's replicated state, and `changes` are the recorded row changes that this node lacks.
     ///
     /// A load that is in progress on this node is dropped. The sender makes no checkpoint during a load, so that load
@@ -741,7 +741,7 @@ impl Machine {
         self.database.writer().set_foreign_keys(on);
     }
 
-    /// Makes the writer follow the SQL rules (`src/storage/db/rules.rs`) for which the next entries were written.
+    /// Makes the writer follow the SQL rules (`src/db/semantics/rules.rs`) for which the next entries were written.
     fn follow_rules(&mut self) -> Result<(), Fault> {
         let rules = Rules::of(self.log_fingerprint());
         self.database.writer().follow(rules)

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
 
 use super::response::Response;
-use rqlite_storage::command::Outline;
-use rqlite_storage::command::undone::Undone;
-use rqlite_storage::db::table_set::TableSet;
-use rqlite_storage::db::value::StatementResult;
+use rqlite_db::command::Outline;
+use rqlite_db::command::undone::Undone;
+use rqlite_db::table_set::TableSet;
+use rqlite_db::value::StatementResult;
 
 /// Number of entries whose outcome is remembered. The same number of Hrana requests is remembered too. Together they
 /// take less than 2 MiB.
@@ -173,7 +173,7 @@ impl Outcome {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rqlite_storage::db::execute::Executed;
+    use rqlite_db::execute::Executed;
 
     fn rows(rows: i64) -> Response {
         Response::Executed(Executed { counts: [rows, 0], ..Executed::default() })

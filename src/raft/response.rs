@@ -1,7 +1,7 @@
 //! What applying an entry returns.
 
-use rqlite_storage::db::execute::Executed;
-use rqlite_storage::db::vacuum::Vacuumed;
+use rqlite_db::execute::Executed;
+use rqlite_db::vacuum::Vacuumed;
 
 /// Result of applying an entry, for the node that proposed it.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -19,11 +19,11 @@ use super::snapshot::receiver::Receiver;
 use super::state_machine::OnFatal;
 use super::types::{LogId, Vote, proto};
 use rqlite_base::world::net::BoxFuture;
+use rqlite_db::damage::DamageReport;
 use rqlite_peer::identity::is_new;
 use rqlite_peer::server::{IDLE_TIMEOUT, Service};
 use rqlite_peer::weight::structure_bytes;
 use rqlite_peer::{Connection, Error, Hello};
-use rqlite_storage::db::damage::DamageReport;
 
 /// If this node applies nothing for this long while the leader waits for it to stage a load, it answers that it can't
 /// stage the load yet. The node may need a snapshot first.

@@ -8,7 +8,7 @@
 //! ```
 //!
 //! Both sides hold only a few chunks in memory. A slow receiver doesn't block the sender's checkpoints: before the next
-//! checkpoint, the unread rest of the file is copied to a spool file (`src/storage/db/pin.rs`). The receiver keeps its
+//! checkpoint, the unread rest of the file is copied to a spool file (`src/db/files/pin.rs`). The receiver keeps its
 //! old database until it switches to the new database by atomically replacing `db.state`.
 
 pub mod receiver;
@@ -34,11 +34,11 @@ use super::target::{Target, open};
 use super::types::{LogId, TypeConfig, Vote, proto};
 use rqlite_base::go;
 use rqlite_base::world::{Lane, World};
+use rqlite_db::changes::Position;
+use rqlite_db::database::Fault;
+use rqlite_db::pin::FilePin;
+use rqlite_db::temporary::TemporaryFile;
 use rqlite_peer::{self as peer, Connection};
-use rqlite_storage::changes::Position;
-use rqlite_storage::db::database::Fault;
-use rqlite_storage::db::pin::FilePin;
-use rqlite_storage::db::temporary::TemporaryFile;
 
 /// Bytes of a chunk.
 const CHUNK_BYTES: usize = 1 << 20;

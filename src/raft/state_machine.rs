@@ -18,8 +18,8 @@ use super::machine::{DiskSpace, Machine};
 use super::snapshot::{SnapshotData, Staged};
 use super::types::{LogId, StoredMembership, TypeConfig, proto};
 use rqlite_base::world::Lane;
-use rqlite_storage::db::database::Fault;
-use rqlite_storage::db::temporary::TemporaryFile;
+use rqlite_db::database::Fault;
+use rqlite_db::temporary::TemporaryFile;
 
 /// The longest time for which appends are held while entries are applied (see [`Log::hold`]).
 const HOLD_TIMEOUT: Duration = Duration::from_millis(2);
@@ -199,7 +199,7 @@ impl StateMachine {
     }
 
     /// Waits until the disk has space for more entries. If readers or backups block the checkpoint that would free the
-    /// space, `src/store/checkpoint.rs` deals with them.
+    /// space, `src/store/upkeep/checkpoint.rs` deals with them.
     async fn wait_for_space(&self, mut space: DiskSpace) -> io::Result<()> {
         loop {
             if space != DiskSpace::Enough {
@@ -232,7 +232,7 @@ impl StateMachine {
 impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
     type SnapshotData = SnapshotData;
 
-    /// Returns the last checkpoint. `src/store/checkpoint.rs` has already made the checkpoint, and triggers this call
+    /// Returns the last checkpoint. `src/store/upkeep/checkpoint.rs` has already made the checkpoint, and triggers this call
     /// only so that openraft learns of it.
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         Ok(self.last_checkpoint().await)

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use openraft::type_config::alias;
 
 use super::runtime::Runtime;
-use rqlite_storage::command::Command as CommandMessage;
+use rqlite_db::command::Command as CommandMessage;
 
 /// Raft's protobuf messages.
 pub mod proto {
@@ -80,7 +80,7 @@ impl fmt::Display for Node {
     }
 }
 
-/// An entry's payload: an encoded [`rqlite_storage::command::Command`]. It is encoded once, by the proposer, and decoded
+/// An entry's payload: an encoded [`rqlite_db::command::Command`]. It is encoded once, by the proposer, and decoded
 /// once, where it is applied.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Payload(pub Bytes);

@@ -20,9 +20,9 @@ use super::source_file::pending_changes;
 use super::sql::query_outside_transaction;
 use super::target_file::{TargetFile, is_standard_output};
 use rqlite_base::sql::literal;
+use rqlite_db::check::{self, CheckError};
+use rqlite_db::setup;
 use rqlite_os as os;
-use rqlite_storage::db::check::{self, CheckError};
-use rqlite_storage::db::setup;
 
 pub(crate) async fn backup(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     let argument = argument.unwrap_or("");

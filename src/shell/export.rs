@@ -23,7 +23,7 @@ use super::sql::query;
 use super::target_file::TargetFile;
 use rqlite_base::escape;
 use rqlite_base::sql::{Class, classify, identifier, literal};
-use rqlite_storage::db::dump::write_value;
+use rqlite_db::dump::write_value;
 
 /// Formats by the extension of the file.
 const FORMATS: &[(&str, Mode)] = &[

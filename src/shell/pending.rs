@@ -4,7 +4,7 @@ use super::error::{Error, LENGTH_MAX};
 
 use super::hrana::Stream;
 use super::runnable::Runnable;
-use super::source::Position;
+use super::source::ScriptLine;
 use rqlite_base::sql::{BeginMode, Class};
 
 /// Number of buffered bytes after which statements are sent, once the transaction is open on a node.
@@ -50,7 +50,7 @@ impl Stage {
 pub(crate) struct BufferedStatement {
     pub statement: String,
     /// `None`: the statement was typed.
-    pub position: Option<Position>,
+    pub position: Option<ScriptLine>,
 }
 
 impl Transaction {
@@ -65,7 +65,7 @@ impl Transaction {
     }
 
     /// Buffers a statement. Returns [`Runnable::Flush`] if the buffer is full.
-    pub(crate) fn add(&mut self, statement: String, position: Option<Position>) -> Option<Runnable> {
+    pub(crate) fn add(&mut self, statement: String, position: Option<ScriptLine>) -> Option<Runnable> {
         self.changes += 1;
         self.bytes += statement.len();
         if self.bytes > LENGTH_MAX {
@@ -89,7 +89,7 @@ impl Transaction {
     }
 
     /// Buffers statements again after [`Transaction::take`].
-    pub(crate) fn put_back(&mut self, statements: Vec<String>, positions: Vec<Option<Position>>) {
+    pub(crate) fn put_back(&mut self, statements: Vec<String>, positions: Vec<Option<ScriptLine>>) {
         self.bytes = statements.iter().map(String::len).sum();
         let buffered = statements.into_iter().zip(positions);
         self.buffered = buffered.map(|(statement, position)| BufferedStatement { statement, position }).collect();

@@ -9,7 +9,7 @@ use super::error::{Error, LENGTH_MAX};
 
 use super::pending::{Stage, Transaction};
 use super::runnable::Runnable;
-use super::source::Position;
+use super::source::ScriptLine;
 use rqlite_base::sql::{BeginMode, Class, Pragma, Splitter, classify, surplus_word};
 use rqlite_import::dump::{self, Action};
 use rqlite_import::stray_characters;
@@ -18,7 +18,7 @@ pub(crate) struct Script {
     splitter: Splitter,
     transaction: Option<Transaction>,
     /// Where the current statement begins. `None`: it is typed.
-    pub position: Option<Position>,
+    pub position: Option<ScriptLine>,
     /// Whether a person is asked before a statement writes to all rows of a table.
     pub confirms: bool,
 }

@@ -16,7 +16,7 @@ use super::render::Writer;
 use super::results::{Sink, Spool, Value, Written};
 use super::script::Script;
 use super::settings::Settings;
-use super::source::{Position, ScriptSource};
+use super::source::{ScriptLine, ScriptSource};
 use rqlite_base::escape::{self, Screen};
 
 /// Size of the output buffer in bytes.
@@ -36,7 +36,7 @@ pub(crate) struct Session {
     /// The field separator for `.import`. `None`: it is detected.
     pub(crate) separator: Option<u8>,
     /// The statement that has failed, if it isn't the current one.
-    pub(crate) failed_at: Option<Position>,
+    pub(crate) failed_at: Option<ScriptLine>,
     pub(crate) has_failed: bool,
     pub(crate) has_exited: bool,
     has_warned_of_conversion: bool,
@@ -130,11 +130,11 @@ impl Session {
         self.report_at(None, error)
     }
 
-    pub(crate) fn report_at(&mut self, position: Option<Position>, error: Error) -> Result<(), Error> {
+    pub(crate) fn report_at(&mut self, position: Option<ScriptLine>, error: Error) -> Result<(), Error> {
         self.has_failed = true;
         // If there is no node, it isn't the line's fault.
         let position = position.filter(|_| !error.is_unreachable());
-        let position = position.as_ref().map(Position::to_string).unwrap_or_default();
+        let position = position.as_ref().map(ScriptLine::to_string).unwrap_or_default();
         // An error may contain names and values from the database.
         let is_terminal = io::stderr().is_terminal();
         let safe = |text: String| if is_terminal { escape::screen(&text).into_owned() } else { text };

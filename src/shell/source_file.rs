@@ -12,10 +12,10 @@ use rusqlite::{Connection, ErrorCode, OpenFlags};
 use tempfile::NamedTempFile;
 
 use super::error::{Cause, Error};
+use rqlite_db::setup;
 use rqlite_import::compression::{self, CompressionFormat};
 use rqlite_import::dump::{self, Options};
 use rqlite_import::encoding::{self, DetectedEncoding, Utf8};
-use rqlite_storage::db::setup;
 
 /// The first bytes of a database file.
 const MAGIC: &[u8; 13] = b"SQLite format";

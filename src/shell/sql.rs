@@ -17,8 +17,8 @@ use super::session::Session;
 use super::settings::{Consistency, Settings, shows_bytes};
 use super::time_travel;
 use super::transaction;
+use rqlite_base::sql::flag::switched_to;
 use rqlite_base::sql::{Class, Verb, classify, literal, words};
-use rqlite_import::foreign_keys::switched_to;
 
 /// Limits what is said about a failed transaction that has gone to /db/request.
 const RQLITE_COMMITS_THE_REST: &str =

@@ -20,7 +20,7 @@ use super::results::Spool;
 use super::script::affects_cluster;
 use super::session::Session;
 use super::settings::{Settings, shows_bytes};
-use super::source::Position;
+use super::source::ScriptLine;
 use super::time_travel;
 use rqlite_base::sql::BeginMode;
 
@@ -242,7 +242,7 @@ fn set_stage(session: &mut Session, stage: Stage) {
 }
 
 /// Takes the buffered statements and their positions. If one of them can't run, none does.
-fn take_buffered(session: &mut Session) -> Result<(Vec<String>, Vec<Option<Position>>), Error> {
+fn take_buffered(session: &mut Session) -> Result<(Vec<String>, Vec<Option<ScriptLine>>), Error> {
     let taken = session.script.transaction().as_mut().map_or(Ok(Vec::new()), Transaction::take);
     let is_needed =
         |it: &BufferedStatement| if it.position.is_some() { affects_cluster(&it.statement) } else { Ok(true) };

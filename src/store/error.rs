@@ -3,9 +3,9 @@
 use std::io;
 use std::path::PathBuf;
 
+use rqlite_db::database::{Fault, OpenError};
 use rqlite_raft::consensus;
 use rqlite_raft::machine::StartError;
-use rqlite_storage::db::database::{Fault, OpenError};
 
 /// An error of a lower layer that callers only display.
 pub type Cause = Box<dyn std::error::Error + Send + Sync>;
@@ -45,7 +45,7 @@ pub enum Error {
     TransactionLost(String),
     /// A transaction has exceeded a limit, and a retry would exceed it again. Nothing was written.
     #[error("the transaction has ended, and nothing was written: {0}")]
-    TransactionTooLarge(rqlite_storage::db::SqlError),
+    TransactionTooLarge(rqlite_db::SqlError),
     /// A member of the cluster runs a release that doesn't support transactions.
     #[error("transactions need rqlited 0.2.0 or later on all nodes")]
     TransactionsNotReady,
@@ -102,7 +102,7 @@ pub enum Error {
     AttestationNotReady(&'static str),
     /// The database could not be opened for reading.
     #[error("{0}")]
-    Sql(#[from] rqlite_storage::db::SqlError),
+    Sql(#[from] rqlite_db::SqlError),
     /// The node is stopping. The reason is in its log.
     #[error("{0}")]
     Stopped(String),
@@ -113,7 +113,7 @@ pub enum Error {
     #[error(transparent)]
     Start(#[from] StartError),
     #[error(transparent)]
-    Recovery(#[from] super::recovery::Error),
+    Recovery(#[from] super::membership::recovery::Error),
     /// The data directory is a copy of a running node's directory.
     #[error("node id {id} is in use at {address}")]
     InUse { id: String, address: String },

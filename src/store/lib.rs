@@ -1,5 +1,5 @@
 //! The replicated database. [`Store`] runs statements. Every other job belongs to a *part* with its own type, such as
-//! [`Store::members`] or [`Store::backups`] (`src/store/parts.rs`). This crate knows nothing of HTTP, and the crates
+//! [`Store::members`] or [`Store::backups`] (`src/store/lifecycle/parts.rs`). This crate knows nothing of HTTP, and the crates
 //! above it reach Raft only through it.
 //!
 //! ```text
@@ -14,54 +14,25 @@
 //! A *lane* is a serial executor for blocking work. The *machine* is Raft's state machine, which applies entries on the
 //! writer's lane.
 
-pub mod archive;
-pub mod attest;
-mod backlog;
-pub mod backup;
-pub mod changes;
-pub mod checkpoint;
-pub mod consistency;
-pub mod damage;
-pub mod execute;
-pub mod free_space;
-pub mod freshness;
-pub mod gate;
-pub mod leader;
-mod line;
-pub mod load;
-pub mod maintenance;
-pub mod members;
-pub mod memory;
-pub mod query;
-pub mod reap;
-pub mod recovery;
-pub mod replay;
-pub mod request;
-pub mod retire;
-pub mod role;
-pub mod settings;
-pub mod sqlite_upgrade;
-pub mod status;
-pub mod stream;
-pub mod takeover;
-pub mod time_travel;
-pub mod timing;
-pub mod transaction;
-pub mod upload;
-pub mod write_lock;
-pub mod writes;
-
-mod close;
 mod error;
-mod fatal;
-mod format_version;
-mod open;
-mod parts;
-pub mod precheck;
-mod proposer;
-mod shared_answer;
-mod suspect;
-mod temporaries;
+mod leadership;
+mod lifecycle;
+mod membership;
+mod past;
+mod statements;
+mod transfers;
+mod upkeep;
+
+// The groups only order the files. Other crates name a module without its group.
+pub use leadership::{gate, leader, role, timing};
+pub use lifecycle::{status, takeover};
+pub use membership::{members, reap, recovery, retire, settings, sqlite_upgrade};
+pub use past::{archive, changes, replay, time_travel, writes};
+pub use statements::{
+    consistency, execute, freshness, memory, precheck, query, request, stream, transaction, write_lock,
+};
+pub use transfers::{backup, load, upload};
+pub use upkeep::{attest, checkpoint, damage, free_space, maintenance};
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -70,13 +41,13 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use parts::Parts;
+use lifecycle::parts::Parts;
 use rqlite_base::metrics::Metrics;
 use rqlite_base::world::World;
+use rqlite_db::command::Author;
+use rqlite_db::readers::PoolLimits;
 use rqlite_raft::service::RaftService;
 use rqlite_raft::snapshot::receiver::Receiver;
-use rqlite_storage::command::Author;
-use rqlite_storage::db::readers::PoolLimits;
 use timing::Timing;
 
 pub use error::{Cause, Error};
@@ -228,7 +199,7 @@ impl Store {
         self.parts.world.entropy.next_u64()
     }
 
-    /// Returns a new path in `tmp/`. `kind` is one of the names in `src/storage/db/temporary.rs`.
+    /// Returns a new path in `tmp/`. `kind` is one of the names in `src/db/files/temporary.rs`.
     pub fn temporary(&self, kind: &str) -> PathBuf {
         self.parts.temporaries.path(kind)
     }

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::differences::list;
-use rqlite_storage::db::rqlite::Contents;
+use rqlite_db::rqlite::Contents;
 
 /// Maximum number of tables that get a checksum of their own in a hello. All further tables share one more checksum.
 const TABLES_MAX: usize = 1500;

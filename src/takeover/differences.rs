@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rqlite_base::escape;
-use rqlite_storage::db::rqlite::{Contents, Difference};
+use rqlite_db::rqlite::{Contents, Difference};
 
 /// Maximum number of tables that a message names.
 const SHOWN_MAX: usize = 10;

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::copies::Report;
-use super::entry::{Member, Position};
+use super::entry::{LogPosition, Member};
 
 /// Prefix of the name of each candidacy. The winner's name becomes the cluster's incarnation.
 const PREFIX: &str = "rqlite-";
@@ -28,14 +28,14 @@ pub(crate) struct Choice {
 /// hellos.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Ballot {
-    pub position: Position,
+    pub position: LogPosition,
     /// Whether its own log counts it among the voters.
     pub is_voter: bool,
     /// Whether it would replay its log with `-fk`.
     pub foreign_keys: bool,
     pub choice: Option<Choice>,
     /// The node's log has no write after this entry.
-    pub last_write: Position,
+    pub last_write: LogPosition,
     /// The node that this one voted for under rqlite, in the term of its last entry.
     pub vote: Option<String>,
     pub copy: Report,
@@ -79,18 +79,18 @@ pub(crate) enum Step {
     /// Another node has won, with a log that ends at `position`.
     Follow {
         choice: Choice,
-        position: Position,
+        position: LogPosition,
     },
 }
 
 /// Returns the name of a candidacy with the log that ends at `position`.
-pub(crate) fn incarnation(position: Position, random: u64) -> String {
+pub(crate) fn incarnation(position: LogPosition, random: u64) -> String {
     format!("{PREFIX}{}-{}-{random:016x}", position.term, position.index)
 }
 
-fn position_of(incarnation: &str) -> Option<Position> {
+fn position_of(incarnation: &str) -> Option<LogPosition> {
     let mut parts = incarnation.strip_prefix(PREFIX)?.split('-');
-    Some(Position { term: parts.next()?.parse().ok()?, index: parts.next()?.parse().ok()? })
+    Some(LogPosition { term: parts.next()?.parse().ok()?, index: parts.next()?.parse().ok()? })
 }
 
 /// Returns what the node `id` does next. `seen` has the other nodes that have answered, by id.
@@ -195,7 +195,7 @@ mod tests {
     }
 
     fn ballot(term: u64, index: u64) -> Ballot {
-        let position = Position { term, index };
+        let position = LogPosition { term, index };
         Ballot {
             position,
             is_voter: true,

@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 
 use super::error::invalid;
 use super::region::Region;
-use rqlite_storage::command::{self, Parameter};
-use rqlite_storage::db::rqlite::{Request, Text};
+use rqlite_db::command::{self, Parameter};
+use rqlite_db::rqlite::{Request, Text};
 
 /// Maximum size of a request, which is held in memory whole, as it was in rqlite. SQLite accepts no longer SQL.
 const REQUEST_MAX: u64 = 1 << 30;
@@ -28,7 +28,7 @@ const VALUE_DEPTH_MAX: usize = 32;
 /// The term and index of an entry, usually the last one of a log. Positions are ordered by term first, and then by
 /// index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Position {
+pub struct LogPosition {
     pub term: u64,
     pub index: u64,
 }
@@ -43,7 +43,7 @@ pub struct Member {
 }
 
 pub(crate) struct Entry<'a> {
-    pub position: Position,
+    pub position: LogPosition,
     /// When the leader appended it, in milliseconds since 1970.
     pub time_ms: Option<u64>,
     pub content: Content<'a>,
@@ -129,7 +129,7 @@ enum WireValue {
     Text(String),
 }
 
-impl fmt::Display for Position {
+impl fmt::Display for LogPosition {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "entry {} of term {}", self.index, self.term)
     }
@@ -185,7 +185,7 @@ impl<'a> Entry<'a> {
             5 => Content::Members(configuration(&small_value(&mut data)?).members()?),
             other => Content::Unknown(format!("has the unknown type {other}")),
         };
-        Ok(Self { position: Position { term, index }, time_ms, content })
+        Ok(Self { position: LogPosition { term, index }, time_ms, content })
     }
 }
 

@@ -28,7 +28,7 @@ use super::snapshot::{self, names};
 use super::survey::{LOG, Survey};
 use rqlite_base::world::disk::{read_small, remove_all, replace_small};
 use rqlite_base::world::{Disk, Open};
-use rqlite_storage::db::temporary::is_temporary;
+use rqlite_db::temporary::is_temporary;
 
 const GUARD: &str = "This is a data directory of rqlited, the server in Rust. This file keeps rqlite from starting here with an empty \
                      database.\nDon't remove it. To go back to rqlite, see the guide \"Migrate from rqlite\".\n";

@@ -28,6 +28,7 @@ mod served;
 mod snapshot;
 mod work;
 
-pub use entry::{Member, Position};
+// The root crate exports this crate, and has always had the type under this name.
+pub use entry::{LogPosition as Position, Member};
 pub use error::Error;
 pub use search::Finder;

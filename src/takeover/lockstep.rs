@@ -16,7 +16,7 @@ use super::served::Served;
 use super::snapshot::with_suffix;
 use super::work::Work;
 use rqlite_base::world::Open;
-use rqlite_storage::db::rqlite::copy_commit;
+use rqlite_db::rqlite::copy_commit;
 
 /// The result of a walk.
 pub(crate) struct Walk {

@@ -5,7 +5,7 @@ use super::Error;
 use super::differences::{Differences, Unstable};
 use super::replay::{Pass, SHIFT_MS};
 use super::work::Work;
-use rqlite_storage::db::rqlite::{Contents, Session};
+use rqlite_db::rqlite::{Contents, Session};
 
 /// Limits on the work of a search, which reads the whole database after each of the last commits.
 const SEARCH_BYTES: u64 = 256 << 20;

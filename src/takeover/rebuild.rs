@@ -20,8 +20,8 @@ use super::survey::Survey;
 use super::work::Work;
 use rqlite_base::world::World;
 use rqlite_base::world::disk::FREE_MIN;
-use rqlite_storage::db::check;
-use rqlite_storage::db::rqlite::{Contents, Replay, Rules};
+use rqlite_db::check;
+use rqlite_db::rqlite::{Contents, Replay, Rules};
 
 /// The source that an operator chooses with `-takeover-from`, if `db.sqlite` and the replay differ and nothing shows
 /// which is right.

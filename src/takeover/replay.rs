@@ -16,8 +16,8 @@ use super::snapshot::{Part, Snapshot, with_suffix};
 use super::survey::Survey;
 use rqlite_base::escape;
 use rqlite_base::world::{Disk, File, Open, World};
-use rqlite_storage::db::check::CheckError;
-use rqlite_storage::db::rqlite::{self, Contents, Replay, Request, Rules, Session};
+use rqlite_db::check::CheckError;
+use rqlite_db::rqlite::{self, Contents, Replay, Request, Rules, Session};
 
 /// Prefixes of errors that may not have occurred in rqlite. A replay can't tell whether a name is misspelled, or was
 /// known to rqlite's SQLite but isn't to ours.

@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout};
 
 use super::copies::Report;
 use super::election::{Ballot, Choice, Seen};
-use super::entry::{Member, Position};
+use super::entry::{LogPosition, Member};
 use super::survey::Node;
 use rqlite_base::world::World;
 use rqlite_peer::greeting::{self, Found};
@@ -163,11 +163,11 @@ fn message(Ballot { position, is_voter, foreign_keys, choice, last_write, vote, 
 fn ballot(message: proto::Takeover) -> Ballot {
     let proto::Takeover { term, index, is_voter, candidate, incarnation, foreign_keys, vote, .. } = message;
     Ballot {
-        position: Position { term, index },
+        position: LogPosition { term, index },
         is_voter,
         foreign_keys,
         choice: (!candidate.is_empty()).then_some(Choice { candidate, incarnation }),
-        last_write: Position { term: message.write_term, index: message.write_index },
+        last_write: LogPosition { term: message.write_term, index: message.write_index },
         vote: (!vote.is_empty()).then_some(vote),
         copy: match (message.has_tables, message.is_copy_pending) {
             (true, _) => Report::Tables(message.tables),

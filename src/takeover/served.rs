@@ -14,7 +14,7 @@ use super::replay::{copy, create, failed};
 use super::snapshot::{Part, with_suffix};
 use rqlite_base::world::disk::read_small;
 use rqlite_base::world::{Disk, Open};
-use rqlite_storage::db::rqlite::{Contents, Replay, Rules};
+use rqlite_db::rqlite::{Contents, Replay, Rules};
 
 pub(crate) const NAME: &str = "db.sqlite";
 

@@ -11,7 +11,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::Error;
-use super::entry::{Configuration, Member, Position};
+use super::entry::{Configuration, LogPosition, Member};
 use super::error::invalid;
 use rqlite_base::world::disk::read_small;
 use rqlite_base::world::{Disk, Open};
@@ -27,7 +27,7 @@ const MERGE_PLAN: &str = "REAP_PLAN";
 /// The newest snapshot.
 #[derive(Clone, Debug)]
 pub(crate) struct Snapshot {
-    pub position: Position,
+    pub position: LogPosition,
     pub members: Vec<Member>,
     pub database: Part,
     /// To be applied to the database in this order.
@@ -86,7 +86,7 @@ impl Snapshot {
             .retain(|name| name.strip_suffix(CHECKSUM).is_some_and(|file| file.ends_with(".wal")) && !is_used(name));
         let path = directory.join("meta.json");
         let members = json::<Meta>(disk, &path).and_then(|Meta { term, index, configuration }| {
-            if *position != (Position { term, index }) {
+            if *position != (LogPosition { term, index }) {
                 return Err(invalid("it belongs to another snapshot"));
             }
             configuration.members()
@@ -107,7 +107,7 @@ impl Snapshot {
     /// rqlite checkpoints the WALs of all `snapshots` into the database, the oldest first, and then removes their
     /// directories. Applying a WAL twice does no harm, so the database and all remaining WALs give the newest state, no
     /// matter where the merge has stopped. The result is accepted only if `db.sqlite` confirms it.
-    fn half_merged(disk: &dyn Disk, snapshots: &[(Position, PathBuf)], plan: &[u8]) -> Result<Option<Self>, Error> {
+    fn half_merged(disk: &dyn Disk, snapshots: &[(LogPosition, PathBuf)], plan: &[u8]) -> Result<Option<Self>, Error> {
         let (mut database, mut wals) = (None, Vec::new());
         for (_, directory) in snapshots {
             let names = names(disk, directory)?;
@@ -137,7 +137,7 @@ impl Snapshot {
             .chain(snapshots.iter().map(|it| it.0))
             .max();
         let (Some(database), Some(Meta { term, index, configuration })) = (database, newest) else { return Ok(None) };
-        let position = Position { term, index };
+        let position = LogPosition { term, index };
         let members = configuration.members().ok().filter(|_| Some(position) >= named);
         Ok(members.map(|members| Self { position, members, database, wals, leftovers: Vec::new(), is_merging: true }))
     }
@@ -225,21 +225,21 @@ pub(crate) fn names(disk: &dyn Disk, directory: &Path) -> Result<Vec<String>, Er
 
 /// Parses the `name` of a snapshot's directory, which is `TERM-INDEX-MILLISECONDS`, and returns the position of the
 /// snapshot's last entry.
-fn position_in(name: &str) -> Option<Position> {
+fn position_in(name: &str) -> Option<LogPosition> {
     let numbers: Vec<u64> = name.split('-').map(|number| number.parse().ok()).collect::<Option<_>>()?;
     let [term, index, _] = numbers[..] else { return None };
-    Some(Position { term, index })
+    Some(LogPosition { term, index })
 }
 
 /// Returns the snapshots in `folder`, the oldest first.
-fn directories(disk: &dyn Disk, folder: &Path) -> Result<Vec<(Position, PathBuf)>, Error> {
+fn directories(disk: &dyn Disk, folder: &Path) -> Result<Vec<(LogPosition, PathBuf)>, Error> {
     let parse = |name: &String| Some((position_in(name)?, folder.join(name)));
     let mut found: Vec<_> = names(disk, folder)?.iter().filter_map(parse).collect();
     found.sort();
     Ok(found)
 }
 
-fn parts_of_v10(disk: &dyn Disk, snapshots: &[(Position, PathBuf)]) -> Result<(Part, Vec<Part>), Error> {
+fn parts_of_v10(disk: &dyn Disk, snapshots: &[(LogPosition, PathBuf)]) -> Result<(Part, Vec<Part>), Error> {
     let mut wals = Vec::new();
     for (_, directory) in snapshots.iter().rev() {
         let files = files_of_v10(names(disk, directory)?);
@@ -282,7 +282,7 @@ fn checked_part(disk: &dyn Disk, path: PathBuf) -> Result<Part, Error> {
     Part::new(disk, path, crc32c.map_err(Error::reading(&sidecar))?)
 }
 
-fn parts_of_v8(disk: &dyn Disk, snapshots: &[(Position, PathBuf)]) -> Result<(Part, Vec<Part>), Error> {
+fn parts_of_v8(disk: &dyn Disk, snapshots: &[(LogPosition, PathBuf)]) -> Result<(Part, Vec<Part>), Error> {
     let exists = |path: &PathBuf| disk.exists(path).map_err(Error::io(path));
     let ((_, newest), older) = snapshots.split_last().expect("there is a snapshot");
     let (mut database, wal) = (with_suffix(newest, ".db"), with_suffix(newest, ".db-wal"));

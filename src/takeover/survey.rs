@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 
 use super::Error;
 use super::bolt::Bolt;
-use super::entry::{Content, Entry, Member, Position, in_entry};
+use super::entry::{Content, Entry, LogPosition, Member, in_entry};
 use super::error::invalid;
 use super::snapshot::{self, Snapshot, names, unfinished};
 use rqlite_base::world::{Disk, Open};
-use rqlite_storage::db::check::MAGIC;
+use rqlite_db::check::MAGIC;
 
 pub(crate) const LOG: &str = "raft.db";
 
@@ -33,12 +33,12 @@ pub struct Node {
 /// A description of an rqlite node's data: its newest snapshot, and the log after that snapshot.
 #[derive(Clone, Debug)]
 pub struct Survey {
-    pub position: Position,
+    pub position: LogPosition,
     pub members: Vec<Member>,
     /// Number of requests and loads after the snapshot.
     pub writes: u64,
     /// The log has no write after this entry. If the log still contains the last write, this is its position.
-    pub last_write: Position,
+    pub last_write: LogPosition,
     /// Id of the node for which this one has voted in the term of its last entry, if that is still known.
     pub vote: Option<String>,
     pub warnings: Vec<String>,
@@ -130,7 +130,7 @@ impl Survey {
     }
 
     /// Returns where the newest snapshot ends, and how many bytes it has.
-    pub fn snapshot(&self) -> Option<(Position, u64)> {
+    pub fn snapshot(&self) -> Option<(LogPosition, u64)> {
         self.snapshot.as_ref().map(|snapshot| (snapshot.position, snapshot.parts().map(|part| part.bytes).sum()))
     }
 
@@ -212,9 +212,9 @@ impl Survey {
     /// is the result for the previous entry.
     fn read_covered(
         &mut self,
-        before: Option<(Position, Position)>,
+        before: Option<(LogPosition, LogPosition)>,
         entry: Option<Entry<'_>>,
-    ) -> Option<(Position, Position)> {
+    ) -> Option<(LogPosition, LogPosition)> {
         let Entry { position, content, .. } = entry?;
         if let Content::Members(members) = &content {
             self.ever_members.extend(members.iter().map(|member| member.id.clone()));

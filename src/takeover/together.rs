@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 use super::Error;
 use super::copies::{Copy, Report};
 use super::election::{self, Ballot, Choice, Seen, Step};
-use super::entry::{Member, Position};
+use super::entry::{LogPosition, Member};
 use super::files::{Directory, Outcome, State};
 use super::rebuild::{self, Rebuilt, rebuild};
 use super::search::{Finder, Search};
@@ -52,7 +52,7 @@ pub struct Options {
     pub on_wait: Box<dyn Fn(String) + Send + Sync>,
 }
 
-struct Takeover<'a> {
+struct Negotiation<'a> {
     world: &'a World,
     options: &'a Options,
     /// The option is `None` only after the takeover has ended.
@@ -117,7 +117,7 @@ async fn find_outcome(
         vote: survey.vote.clone(),
     });
     let search = Search::new(world, &options.node, &options.join, options.finder.as_deref(), survey.members.clone());
-    let takeover = Takeover { world, options, directory, survey, ballot, search };
+    let takeover = Negotiation { world, options, directory, survey, ballot, search };
     let deciding = async {
         match state.outcome {
             // This node had won before it restarted, but the store may not have installed the file, so rebuild it. In
@@ -137,7 +137,7 @@ async fn find_outcome(
     }
 }
 
-impl Takeover<'_> {
+impl Negotiation<'_> {
     async fn decide(&self) -> Result<Outcome, Error> {
         let id = &self.options.node.id;
         let mut members = self.survey.members.clone();
@@ -236,7 +236,7 @@ impl Takeover<'_> {
     /// Fails if this node has writes from a later term than the log that was taken over. These writes may never have
     /// been acknowledged. But it is also possible that most nodes have gone back to rqlite since the takeover, and that
     /// the operator forgot to switch the node `other` back.
-    fn check_is_not_newer(&self, other: &str, taken: Position) -> Result<(), Error> {
+    fn check_is_not_newer(&self, other: &str, taken: LogPosition) -> Result<(), Error> {
         if self.survey.written_in <= taken.term {
             return Ok(());
         }
@@ -251,7 +251,7 @@ impl Takeover<'_> {
     async fn conclude(
         &self,
         choice: Choice,
-        end: Position,
+        end: LogPosition,
         has_won: bool,
         members: Vec<Member>,
     ) -> Result<Outcome, Error> {

@@ -10,8 +10,8 @@ use super::replay::{Failures, Pass, Requests, refused, write_start};
 use super::served::{Served, pages_checksum};
 use super::survey::Survey;
 use rqlite_base::world::World;
-use rqlite_storage::db::check;
-use rqlite_storage::db::rqlite::Rules;
+use rqlite_db::check;
+use rqlite_db::rqlite::Rules;
 
 pub(crate) struct Work<'a> {
     pub world: &'a World,

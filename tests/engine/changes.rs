@@ -1,5 +1,5 @@
-//! Change data capture: which row changes are recorded when entries are applied (`src/storage/db/capture.rs`,
-//! `src/storage/changes`).
+//! Change data capture: which row changes are recorded when entries are applied (`src/db/writes/capture.rs`,
+//! `src/db/changes`).
 
 use rqlite::changes::{Change, Kind, Operation, Position};
 use rqlite::command::{self, Capture, Command, Limits, LoadContent, Settings};

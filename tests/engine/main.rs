@@ -1,4 +1,4 @@
-//! Tests of the engine (`Machine` and `src/storage/db`) on the real file system, without Raft or a network. They check
+//! Tests of the engine (`Machine` and `src/db`) on the real file system, without Raft or a network. They check
 //! that every node computes the same result, which errors are results and which are faults, and the rules of
 //! checkpoints.
 //!

@@ -24,9 +24,10 @@ const ONLY_FOR: [(&str, &[&str]); 6] = [
 ];
 
 /// Crates, and what they don't depend on. `sqlite` is our build of `rusqlite`.
-const NEVER: [(&[&str], &[&str]); 3] = [
+const NEVER: [(&[&str], &[&str]); 4] = [
     (&["raft", "store", "cluster", "backup", "http"], &["sqlite", "rusqlite"]),
-    (&["net", "peer"], &["storage", "store", "http"]),
+    (&["auth", "net", "objects", "otlp", "peer"], &["db", "store", "http"]),
+    (&["db", "raft"], &["import"]),
     (&["shell"], &["peer", "store", "cluster", "backup", "config", "http"]),
 ];
 
@@ -48,13 +49,13 @@ const ORDERS: [(&str, &[&str]); 3] = [
             "version",
         ],
     ),
-    ("storage", &["db", "changes", "command"]),
-    ("net", &["objects", "auth", "otlp", "tls", "web"]),
+    ("db", &["writes", "changes", "command"]),
+    ("net", &["tls", "web"]),
 ];
 
 /// Modules that use no other module, and no other crate of the product.
 const SELF_CONTAINED: [(&str, &[&str]); 2] =
-    [("base", &["panics", "world", "sql", "secret", "go", "format_version", "version"]), ("storage", &["command"])];
+    [("base", &["panics", "world", "sql", "secret", "go", "format_version", "version"]), ("db", &["command"])];
 
 /// Returns the packages of the workspace, as cargo describes them.
 fn packages() -> Vec<Value> {
@@ -122,7 +123,7 @@ fn modules_dont_use_what_they_must_not_know() {
             assert_eq!(library.used_by(module), BTreeSet::new(), "{module} uses these");
         }
     }
-    let used = library("").used_by("extensions");
+    let used = library("rqlite").used_by("extensions");
     assert!(!used.contains("store") && !used.contains("http"), "extensions uses {used:?}");
 }
 
@@ -148,7 +149,7 @@ fn the_table_of_crates_is_true() {
         assert_eq!(rows.remove(name.as_str()), Some(ours.collect()), "the row of {name}");
     }
     for (name, uses) in rows {
-        let is_crate = Path::new(ROOT).join("src").join(name).join("Cargo.toml").exists();
+        let is_crate = Path::new(ROOT).join("src/stand-ins").join(name).join("Cargo.toml").exists();
         assert!(is_crate && uses.is_empty(), "the row of {name}");
     }
 }

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::step::{output, plain_cargo};
 
-const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../src/http/licenses.txt");
+const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../src/http/endpoints/pages/licenses.txt");
 
 const HEAD: &str = "rqlite, in Rust: MIT\nSQLite: public domain, https://sqlite.org/copyright.html\n";
 
@@ -70,6 +70,6 @@ mod tests {
     #[test]
     fn the_list_is_that_of_the_dependencies_as_they_are() {
         let is_same = fs::read_to_string(FILE).unwrap() == document().unwrap();
-        assert!(is_same, "src/http/licenses.txt is out of date: run `cargo xtask licenses`");
+        assert!(is_same, "src/http/endpoints/pages/licenses.txt is out of date: run `cargo xtask licenses`");
     }
 }

@@ -112,7 +112,7 @@ pub(crate) struct Gaps {
 
 /// What a leader remembers between rounds.
 pub struct ArchiveMemory {
-    position: Option<Position>,
+    position: Option<TimelineCursor>,
     /// Earliest times for the next base backup, and for the first one of a timeline. They are in the future after a failed attempt.
     base_after: Instant,
     pub first_base_after: Instant,
@@ -138,7 +138,7 @@ pub(super) struct LastPages {
 }
 
 /// Where this leader continues the timeline.
-pub(crate) struct Position {
+pub(crate) struct TimelineCursor {
     pub timeline: String,
     pub directory: String,
     /// The first entry that isn't in the archive, and when the entry before it was proposed.
@@ -280,7 +280,7 @@ impl Archiver {
     }
 
     /// Notes that the archive has everything that was written until `time`.
-    pub(super) fn record_complete(&self, at: &Position, time: Duration) {
+    pub(super) fn record_complete(&self, at: &TimelineCursor, time: Duration) {
         let mut status = self.archive_status();
         if status.timeline != at.timeline {
             status.gaps = Gaps::default();
@@ -352,7 +352,7 @@ impl Archiver {
         Ok(())
     }
 
-    fn needs_base(&self, at: &Position, progress: &ArchiveProgress) -> bool {
+    fn needs_base(&self, at: &TimelineCursor, progress: &ArchiveProgress) -> bool {
         if self.store.damage().is_damaged() {
             // Don't back up a damaged database: the last base backup and the log still restore an intact one.
             return false;

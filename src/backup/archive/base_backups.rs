@@ -13,7 +13,9 @@ use std::time::Duration;
 use sha2::{Digest, Sha256};
 use tokio::time::{Instant, timeout_at};
 
-use super::archiver::{ArchiveMemory, Archiver, FIRST_BACKOFF_FACTOR, LastPages, PagesMemory, Position, backoff_until};
+use super::archiver::{
+    ArchiveMemory, Archiver, FIRST_BACKOFF_FACTOR, LastPages, PagesMemory, TimelineCursor, backoff_until,
+};
 use super::pages::{PagedBase, Predecessor, ReadPage, Request, Source, Upload};
 use super::placeholder::{placeholder, predecessor};
 use super::timelines::{self, Timeline};
@@ -22,8 +24,8 @@ use crate::failure::Failure;
 use crate::identity::Origin;
 use crate::manifest::keeper::{Known, OwnBase, OwnTimeline};
 use crate::publish::sweep;
-use rqlite_net::objects::{Bucket, Labels, Location};
-use rqlite_storage::db::page_set::PageSet;
+use rqlite_db::page_set::PageSet;
+use rqlite_objects::{Bucket, Labels, Location};
 use rqlite_store::Error;
 use rqlite_store::archive::{ArchiveProgress, BaseBackup, BaseContent, BasePages};
 use rqlite_store::backup::Backup;
@@ -49,7 +51,7 @@ enum Purpose<'a> {
     /// The base backup begins a timeline.
     First(&'a ArchiveProgress),
     /// The base backup belongs to a timeline whose segments are uploaded meanwhile.
-    Later(&'a mut Position),
+    Later(&'a mut TimelineCursor),
 }
 
 /// The base backup that begins a timeline.
@@ -67,7 +69,7 @@ impl Archiver {
         progress: &ArchiveProgress,
         previous: (String, u64),
         memory: &mut ArchiveMemory,
-    ) -> Result<Position, Failure> {
+    ) -> Result<TimelineCursor, Failure> {
         self.keeper.forget_timeline();
         let FirstBase { timeline: name, object, base } = match self.first_base(bucket, progress).await {
             Some(found) => found,
@@ -85,7 +87,7 @@ impl Archiver {
         tracing::info!("point-in-time recovery is possible from now on, from {directory}");
         self.world.chaos.reached("history: line begun");
         let at = self.position_after(name, object, &base);
-        Ok(Position { base: (base.index, at.compared), ..at })
+        Ok(TimelineCursor { base: (base.index, at.compared), ..at })
     }
 
     /// Records in the manifest that the `timeline` begins with `base`, whose name is `object`.
@@ -199,7 +201,7 @@ impl Archiver {
     pub(super) async fn add_base(
         &self,
         bucket: &dyn Bucket,
-        at: &mut Position,
+        at: &mut TimelineCursor,
         memory: &mut PagesMemory,
     ) -> Result<bool, Failure> {
         let (mut base, backup) = self.store.archive().base_backup(QUORUM_TIMEOUT).await?;
@@ -443,7 +445,7 @@ impl Archiver {
     }
 
     /// Uploads the new entries while a base backup is being uploaded.
-    async fn upload_log_meanwhile(&self, bucket: &dyn Bucket, at: &mut Position) -> Result<(), Failure> {
+    async fn upload_log_meanwhile(&self, bucket: &dyn Bucket, at: &mut TimelineCursor) -> Result<(), Failure> {
         if !self.store.is_leader() {
             return Err(Error::LeaderNotFound.into());
         }

@@ -22,7 +22,7 @@ use crate::duties::Duty;
 use crate::fetch::{Error, fetch};
 use crate::pace::Pace;
 use rqlite_base::go::time::rfc3339;
-use rqlite_net::objects::{self, Bucket};
+use rqlite_objects::{self as objects, Bucket};
 
 /// The time between two checks is this many upload intervals, but at most `CHECK_INTERVAL_MAX`. The guide promises that
 /// a gap is found within a minute, and this limit leaves some seconds for the check itself.

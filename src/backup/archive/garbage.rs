@@ -35,7 +35,7 @@ use super::tiers::{Dated, Tiers};
 use super::timelines::{self, Indexed, Timeline, list_kind};
 use crate::fetch::Error;
 use crate::manifest::{Line, Manifest, Standing};
-use rqlite_net::objects::{self, Bucket, Condition, Labels, ListedObject, put, remove_unless_locked, split};
+use rqlite_objects::{self as objects, Bucket, Condition, Labels, ListedObject, put, remove_unless_locked, split};
 
 /// The grace period: how long a retired root stays, unless `keep` is shorter. An object that no root has ever referred
 /// to stays this long too.

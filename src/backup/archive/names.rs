@@ -19,7 +19,7 @@ use super::recovery_point::RecoveryPoint;
 use super::timelines;
 use crate::fetch::Error;
 use rqlite_base::{point_name, typed_time};
-use rqlite_net::objects::{self, Bucket, Condition, Http, Labels, Location, put};
+use rqlite_objects::{self as objects, Bucket, Condition, Http, Labels, Location, put};
 
 const SUFFIX: &str = ".point";
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::pages::{Inventory, ObjectId};
 use super::timelines::{self, Indexed};
 use crate::fetch::Error;
-use rqlite_net::objects::Bucket;
+use rqlite_objects::Bucket;
 
 /// The base backups of one timeline that stay.
 pub(super) struct Staying<'a> {

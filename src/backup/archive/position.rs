@@ -3,13 +3,13 @@
 
 use futures::StreamExt;
 
-use super::archiver::{ArchiveMemory, Archiver, Position};
+use super::archiver::{ArchiveMemory, Archiver, TimelineCursor};
 use super::placeholder::predecessor;
 use super::timelines::{self, Indexed, SegmentReader, Timeline};
 use crate::failure::Failure;
 use crate::fetch;
 use crate::recovery::tail::TimelineEnd;
-use rqlite_net::objects::{Bucket, Error, ListedObject};
+use rqlite_objects::{Bucket, Error, ListedObject};
 use rqlite_store::archive::{ArchiveProgress, BaseBackup};
 
 /// Returns a sequence number for the segment that begins at `first`, for the case that there is no previous number to
@@ -26,7 +26,7 @@ impl Archiver {
         bucket: &dyn Bucket,
         progress: &ArchiveProgress,
         memory: &mut ArchiveMemory,
-    ) -> Result<Position, Failure> {
+    ) -> Result<TimelineCursor, Failure> {
         let ArchiveProgress { cluster_id, timeline, archived, .. } = progress;
         if let Some(previous) = predecessor(timeline) {
             return self.begin(bucket, progress, previous, memory).await;
@@ -67,8 +67,8 @@ impl Archiver {
     }
 
     /// Returns the position right after the newest base backup of a timeline.
-    pub(super) fn position_after(&self, timeline: String, base_name: String, base: &BaseBackup) -> Position {
-        Position {
+    pub(super) fn position_after(&self, timeline: String, base_name: String, base: &BaseBackup) -> TimelineCursor {
+        TimelineCursor {
             timeline,
             directory: timelines::directory_of(&base_name).into(),
             next: base.index + 1,
@@ -90,7 +90,7 @@ impl Archiver {
         bucket: &dyn Bucket,
         found: &Timeline,
         progress: &ArchiveProgress,
-    ) -> Result<Option<Position>, Failure> {
+    ) -> Result<Option<TimelineCursor>, Failure> {
         let Some((_, newest)) = found.bases.last() else { return Ok(None) };
         let base = timelines::describe(bucket, &newest.name).await?;
         let mut at = self.position_after(found.name.clone(), newest.name.clone(), &base);
@@ -114,7 +114,7 @@ impl Archiver {
 
     /// Moves `at` past the segment whose upload has just failed, if the segment exists because only the response was
     /// lost. Fails if that segment comes from another cluster's log.
-    pub(super) async fn skip_if_uploaded(&self, bucket: &dyn Bucket, at: &mut Position) -> Result<(), Failure> {
+    pub(super) async fn skip_if_uploaded(&self, bucket: &dyn Bucket, at: &mut TimelineCursor) -> Result<(), Failure> {
         let name = timelines::segment_name(&at.directory, at.next);
         let Some(found) = bucket.head(&name).await? else { return Ok(()) };
         let segment = (at.next, ListedObject { name, size: found.size, ..ListedObject::default() });
@@ -123,7 +123,12 @@ impl Archiver {
     }
 
     /// Moves `at` from the newest base backup past the last of `segments`. Returns whether this node's log has their last entry.
-    async fn advance(&self, bucket: &dyn Bucket, segments: &[Indexed], at: &mut Position) -> Result<bool, Failure> {
+    async fn advance(
+        &self,
+        bucket: &dyn Bucket,
+        segments: &[Indexed],
+        at: &mut TimelineCursor,
+    ) -> Result<bool, Failure> {
         // Usually the last segment has the latest time. But if the clock was put back since the newest base backup, any
         // segment since then may have it, so all of them are read.
         let first = if self.world.clock.unix_now() < at.time { 0 } else { segments.len() - 1 };

@@ -13,7 +13,7 @@ use tokio::task::JoinHandle;
 use super::timelines::{Indexed, SegmentReader, Segments};
 use crate::fetch::Error;
 use rqlite_base::world::spawn;
-use rqlite_net::objects::{self, Bucket};
+use rqlite_objects::{self as objects, Bucket};
 
 /// Maximum number of segments, and of bytes, that are being downloaded or wait for the reader. A larger segment is
 /// streamed when the reader reaches it.

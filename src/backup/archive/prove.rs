@@ -14,8 +14,8 @@ use crate::error::RestoreError;
 use crate::fetch::fetch;
 use rqlite_base::world::disk::remove_all;
 use rqlite_base::world::{Open, World};
-use rqlite_net::objects::{Bucket, Condition, Labels, Location, put};
-use rqlite_storage::db::past::DatabaseFile;
+use rqlite_db::past::DatabaseFile;
+use rqlite_objects::{Bucket, Condition, Labels, Location, put};
 use rqlite_store::replay;
 
 /// Replays each timeline from its second newest base backup to the newest, and compares the two. If they are equal, records this in the

@@ -24,7 +24,7 @@ use crate::manifest::{self, Line, Manifest, Standing};
 use rqlite_base::go::bytes::friendly;
 use rqlite_base::go::time::rfc3339;
 use rqlite_base::world::World;
-use rqlite_net::objects::{self, Bucket, Condition, Http, Location, remove_unless_locked};
+use rqlite_objects::{self as objects, Bucket, Condition, Http, Location, remove_unless_locked};
 
 /// Maximum number of attempts to update the manifest. An attempt fails if a leader has written it meanwhile.
 const ATTEMPTS_MAX: usize = 5;

@@ -8,7 +8,7 @@ use crate::fetch::Error;
 use crate::manifest;
 use rqlite_base::go::time::rfc3339;
 use rqlite_base::world::World;
-use rqlite_net::objects::{Bucket, Http, Location};
+use rqlite_objects::{Bucket, Http, Location};
 use rqlite_store::archive::BaseBackup;
 
 /// The first and the last recovery point of a timeline that can be restored.

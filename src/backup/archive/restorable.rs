@@ -17,7 +17,7 @@ use crate::fetch::{Error, fetch};
 use rqlite_base::go::bytes::friendly;
 use rqlite_base::go::time::rfc3339;
 use rqlite_base::world::World;
-use rqlite_net::objects::{Bucket, ListedObject};
+use rqlite_objects::{Bucket, ListedObject};
 use rqlite_store::archive::BaseBackup;
 
 /// Up to these sizes, a timeline's segments and a base backup are read completely. Reading more would take minutes,

@@ -20,8 +20,8 @@ use crate::fetch::{Error, fetch};
 use crate::{manifest, store_errors};
 use rqlite_base::go::time::rfc3339;
 use rqlite_base::world::World;
-use rqlite_net::objects::{self, Bucket, Http, ListedObject, Location};
-use rqlite_storage::db::past::DatabaseFile;
+use rqlite_db::past::DatabaseFile;
+use rqlite_objects::{self as objects, Bucket, Http, ListedObject, Location};
 use rqlite_store::archive::{Archived, BaseBackup};
 use rqlite_store::replay::{self, PartOfEntry, Replay};
 

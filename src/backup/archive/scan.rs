@@ -16,7 +16,7 @@ use crate::failure::Failure;
 use crate::manifest::keeper::Known;
 use crate::manifest::{Manifest, Standing};
 use crate::upload::COPY_OF;
-use rqlite_net::objects::{Bucket, Error, remove_unless_locked};
+use rqlite_objects::{Bucket, Error, remove_unless_locked};
 
 /// Longest time between two scans.
 const INTERVAL_MAX: Duration = Duration::from_secs(3600);

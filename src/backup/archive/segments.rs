@@ -8,13 +8,13 @@ use bytes::Bytes;
 use flate2::write::GzEncoder;
 use futures::StreamExt;
 
-use super::archiver::{Archiver, Position, SEGMENT_BYTES};
+use super::archiver::{Archiver, SEGMENT_BYTES, TimelineCursor};
 use super::timelines;
 use crate::duties::QUORUM_TIMEOUT;
 use crate::failure::Failure;
 use crate::publish::PendingObject;
 use rqlite_base::world::Lane;
-use rqlite_net::objects::{self, Bucket, Labels};
+use rqlite_objects::{self as objects, Bucket, Labels};
 use rqlite_store::archive::Archived;
 
 /// Bytes that are sent at once.
@@ -26,7 +26,12 @@ const SEGMENTS_PER_REPORT: u32 = 16;
 
 impl Archiver {
     /// Uploads the entries up to `upto`, which has a command, and records the progress in the cluster.
-    pub(super) async fn upload_log(&self, bucket: &dyn Bucket, at: &mut Position, upto: u64) -> Result<(), Failure> {
+    pub(super) async fn upload_log(
+        &self,
+        bucket: &dyn Bucket,
+        at: &mut TimelineCursor,
+        upto: u64,
+    ) -> Result<(), Failure> {
         let mut segments = 0;
         while at.next <= upto {
             let (last, latest) = self.upload_segment(bucket, at, upto).await?;
@@ -45,7 +50,7 @@ impl Archiver {
     async fn upload_segment(
         &self,
         bucket: &dyn Bucket,
-        at: &Position,
+        at: &TimelineCursor,
         upto: u64,
     ) -> Result<(Archived, Duration), Failure> {
         let name = timelines::segment_name(&at.directory, at.next);

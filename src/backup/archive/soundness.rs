@@ -15,7 +15,7 @@ use super::pages::{Inventory, ObjectId, list_needed, verify};
 use super::restorable::BYTES_READ_MAX;
 use super::timelines::Timeline;
 use crate::fetch::Error;
-use rqlite_net::objects::Bucket;
+use rqlite_objects::Bucket;
 
 /// Time in which all objects are read once more.
 const REREAD_PERIOD: Duration = Duration::from_secs(7 * 24 * 3600);

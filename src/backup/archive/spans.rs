@@ -13,7 +13,7 @@ use futures::{StreamExt, stream};
 use super::prefetch::Prefetch;
 use super::timelines::{self, Indexed, LastEntry, Segments, Timeline};
 use crate::fetch::Error;
-use rqlite_net::objects::{self, Bucket};
+use rqlite_objects::{self as objects, Bucket};
 
 /// The spans of a timeline, oldest first. Only one of them is in memory.
 pub(crate) struct Spans<'a> {

@@ -15,8 +15,8 @@ use futures::stream::{BoxStream, Peekable};
 use futures::{StreamExt, TryStreamExt};
 
 use crate::fetch::Error;
-use rqlite_net::objects::encrypted::{NO_KEY, is_encrypted};
-use rqlite_net::objects::{self, Bucket, Content, ListedObject, Listing, Location};
+use rqlite_objects::encrypted::{NO_KEY, is_encrypted};
+use rqlite_objects::{self as objects, Bucket, Content, ListedObject, Listing, Location};
 use rqlite_store::archive::{Archived, BaseBackup, Decoder};
 use rqlite_store::writes::{Outcome, READ_BYTES_MAX};
 
@@ -452,7 +452,7 @@ impl SegmentReader {
 mod tests {
     use super::*;
     use rqlite_base::world::Open;
-    use rqlite_net::objects::folder::Folder;
+    use rqlite_objects::folder::Folder;
     use rqlite_os as os;
 
     /// A timeline may have a million segments, and only those that are needed are listed.

@@ -9,7 +9,7 @@ use futures::TryStreamExt;
 use super::archiver::Archiver;
 use super::timelines::{self, Indexed, SegmentReader, Timeline};
 use crate::fetch::Error;
-use rqlite_net::objects::{Bucket, ListedObject, Location};
+use rqlite_objects::{Bucket, ListedObject, Location};
 use rqlite_store::archive::Archived;
 use rqlite_store::writes::Outcome;
 

@@ -23,7 +23,7 @@ use crate::prefix::{self, LOST_AFTER, NONCE, TIMELINE, heartbeat_name};
 use crate::recovery::full_backup::{self, FullBackup};
 use crate::recovery::newest::Newest;
 use crate::recovery::tail::{self, TimelineEnd};
-use rqlite_net::objects::{self, Bucket, split};
+use rqlite_objects::{self as objects, Bucket, split};
 use rqlite_store::archive::BaseBackup;
 
 /// A cluster that has left something in the object store. Its objects may be unreadable.

@@ -17,7 +17,7 @@ use super::standing::Evidence;
 use super::{BackupRecord, KeyPeriod, Line, Manifest, Standing, manifest_name};
 use crate::archive::timelines;
 use crate::config;
-use crate::duties::{Health, QUORUM_TIMEOUT};
+use crate::duties::{PublisherStatus, QUORUM_TIMEOUT};
 use crate::failure::Failure;
 use crate::fetch;
 use crate::identity::Origin;
@@ -25,7 +25,7 @@ use crate::pace::Pace;
 use crate::prefix::LOST_AFTER;
 use crate::recovery::newest::Newest;
 use rqlite_base::world::World;
-use rqlite_net::objects::{Bucket, Condition, Error, Http};
+use rqlite_objects::{Bucket, Condition, Error, Http};
 use rqlite_store::Store;
 
 /// Maximum number of attempts at an update. An attempt fails if another cluster has written the manifest meanwhile.
@@ -48,7 +48,7 @@ pub(crate) struct Keeper {
     http: Http,
     settings: config::Backup,
     /// The status of the full backups, which says whether this cluster owns the backup prefix.
-    health: Arc<Mutex<Health>>,
+    health: Arc<Mutex<PublisherStatus>>,
     facts: Mutex<Facts>,
     /// Held during an update.
     source: tokio::sync::Mutex<Source>,
@@ -139,7 +139,7 @@ impl Keeper {
         store: &Store,
         http: &Http,
         settings: &config::Backup,
-        health: Arc<Mutex<Health>>,
+        health: Arc<Mutex<PublisherStatus>>,
     ) -> Self {
         Self {
             world: world.clone(),

@@ -11,7 +11,7 @@ use crate::fetch::Error;
 use crate::identity::{self, Origin};
 use crate::manifest::derive::{StoredHeartbeat, derive};
 use crate::manifest::{self, Line, Manifest, Standing};
-use rqlite_net::objects::{self, Bucket};
+use rqlite_objects::{self as objects, Bucket};
 
 impl Newest {
     /// Finds the state that a recovery with these `settings` takes. Fails unless that is known to be the newest one.

@@ -5,7 +5,7 @@ use crate::config::Restore;
 use crate::error::RestoreError;
 use crate::manifest::{BackupRecord, Manifest};
 use crate::{embedded, identity};
-use rqlite_net::objects::{Bucket, Error, Labels, Location};
+use rqlite_objects::{Bucket, Error, Labels, Location};
 use rqlite_store::backup::DatabaseState;
 
 #[derive(Clone)]

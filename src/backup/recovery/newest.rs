@@ -6,7 +6,7 @@ use crate::fetch::Error;
 use crate::identity::{self, Origin};
 use crate::manifest::{Line, Manifest};
 use crate::target::RecoverySource;
-use rqlite_net::objects::Bucket;
+use rqlite_objects::Bucket;
 
 /// The end of a line.
 pub(crate) struct Newest {

@@ -8,7 +8,7 @@ use crate::archive::timelines::{self, Indexed, LastEntry, SegmentReader, Timelin
 use crate::fetch::Error;
 use crate::manifest::Line;
 use rqlite_base::go::time::rfc3339;
-use rqlite_net::objects::{Bucket, ListedObject};
+use rqlite_objects::{Bucket, ListedObject};
 use rqlite_store::archive::BaseBackup;
 use rqlite_store::backup::DatabaseState;
 

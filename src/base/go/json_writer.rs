@@ -1,4 +1,4 @@
-//! Writes JSON exactly as Go's encoder does. (Request bodies are parsed by `src/http/body.rs`.) The output so far can
+//! Writes JSON exactly as Go's encoder does. (Request bodies are parsed by `src/http/requests/body.rs`.) The output so far can
 //! be taken and sent at any time, so that a response can be streamed.
 
 use std::collections::TryReserveError;

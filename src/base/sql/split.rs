@@ -14,16 +14,16 @@ pub fn statements(text: &str) -> impl Iterator<Item = &str> {
     let mut end = 0;
     std::iter::from_fn(move || {
         let mut start = end;
-        let mut position = Position::Invalid;
+        let mut position = SplitState::Invalid;
         for token in tokens.by_ref() {
             end += token.text.len();
             match position.after(Symbol::of(token.kind, token.text.as_bytes())) {
                 Some(next) => position = next,
-                None if position == Position::Invalid => start = end,
+                None if position == SplitState::Invalid => start = end,
                 None => break,
             }
         }
-        (position != Position::Invalid).then(|| &text[start..end])
+        (position != SplitState::Invalid).then(|| &text[start..end])
     })
 }
 
@@ -39,14 +39,14 @@ pub struct Splitter {
     start: usize,
     /// Offset in `buffer` up to which the text was parsed.
     seen: usize,
-    position: Position,
+    position: SplitState,
     is_for_input: bool,
     has_replaced_blanks: bool,
     has_misleading_parameter: bool,
 }
 
 #[derive(Clone, Copy, Default, PartialEq)]
-enum Position {
+enum SplitState {
     /// Only white space since the last statement.
     #[default]
     Invalid,
@@ -109,7 +109,7 @@ impl Splitter {
 
     /// Whether no statement has begun: there is only white space, or a whole comment.
     pub fn is_between_statements(&self) -> bool {
-        self.position == Position::Invalid && self.is_between_tokens()
+        self.position == SplitState::Invalid && self.is_between_tokens()
     }
 
     /// Whether the text so far ends outside of any literal, name or comment.
@@ -126,12 +126,12 @@ impl Splitter {
     pub fn next_statement(&mut self) -> Option<&[u8]> {
         let from = self.start;
         loop {
-            if self.position == Position::Normal {
+            if self.position == SplitState::Normal {
                 self.seen += plain_length(&self.buffer[self.seen..]);
             }
             let (kind, length) = self.next_piece()?;
             if self.advance(kind, length?) {
-                self.position = Position::Invalid;
+                self.position = SplitState::Invalid;
                 self.start = self.seen;
                 return Some(&self.buffer[from..self.seen]);
             }
@@ -144,7 +144,7 @@ impl Splitter {
         while let Some((kind, length)) = self.next_piece() {
             self.advance(kind, length.unwrap_or(self.buffer.len() - self.seen));
         }
-        (self.position != Position::Invalid).then_some(&self.buffer[self.start..])
+        (self.position != SplitState::Invalid).then_some(&self.buffer[self.start..])
     }
 
     /// Returns the kind and the length of the next token. The length is `None` if more text could continue it.
@@ -168,7 +168,7 @@ impl Splitter {
         let text = &mut self.buffer[self.seen..self.seen + length];
         // Replace blanks only where a keyword could change the state. Elsewhere they don't affect the split, and the
         // text should stay unchanged, because SQLite may store it in the schema.
-        let awaits_keyword = !matches!(self.position, Position::Normal | Position::Trigger);
+        let awaits_keyword = !matches!(self.position, SplitState::Normal | SplitState::Trigger);
         match kind {
             TokenKind::Space if awaits_keyword && (text == BYTE_ORDER_MARK || text == b"\x0b") => {
                 text.fill(b' ');
@@ -208,10 +208,10 @@ fn plain_length(text: &[u8]) -> usize {
     end
 }
 
-impl Position {
+impl SplitState {
     /// Returns the next position, or `None` at the end of a statement.
-    fn after(self, symbol: Symbol) -> Option<Position> {
-        use Position as S;
+    fn after(self, symbol: Symbol) -> Option<SplitState> {
+        use SplitState as S;
         use Symbol as T;
         Some(match (self, symbol) {
             (position, T::White) => position,

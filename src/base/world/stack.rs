@@ -3,7 +3,7 @@
 //! SQLite recurses: once for each wildcard of a LIKE pattern, each level of an expression, each trigger that fires
 //! another, each view that uses another, and each virtual table that reads another. Each of these has a limit that is
 //! counted instead of measured, so that a statement fails at the same point on every node
-//! (`src/storage/db/connection.rs`, `src/sqlite/depth.c`).
+//! (`src/db/binding/connection.rs`, `src/stand-ins/sqlite/depth.c`).
 //!
 //! The limits are so low that every statement within them fits into the stack of a lane, in every build. If a statement
 //! needs more stack nevertheless, SQLite's next memory allocation is made to fail, and SQLite aborts the statement.
@@ -29,7 +29,7 @@ use std::cell::Cell;
 /// | a LIKE pattern with 2,048 wildcards | 200 | 260 |
 ///
 /// Triggers, views, subqueries, generated columns, and the connecting of virtual tables share one limit of 6,144 KiB
-/// (`DEPTH_MAX` in `src/sqlite/depth.c`), so a statement can use that amount only once, however it combines them. In
+/// (`DEPTH_MAX` in `src/stand-ins/sqlite/depth.c`), so a statement can use that amount only once, however it combines them. In
 /// addition it can use:
 ///
 /// - 660 KiB for an expression.

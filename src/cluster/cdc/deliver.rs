@@ -20,9 +20,9 @@ use crate::wait;
 use rqlite_base::metrics::Metrics;
 use rqlite_base::trust;
 use rqlite_base::world::{Lane, World};
+use rqlite_db::changes;
 use rqlite_net::log_limit::LogLimiter;
 use rqlite_net::{tls, web};
-use rqlite_storage::changes;
 use rqlite_store::Store;
 
 /// How often a leader with pending changes checks whether it is time to replicate the watermark.

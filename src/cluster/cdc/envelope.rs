@@ -18,7 +18,7 @@ use bytes::Bytes;
 
 use super::config::Settings;
 use rqlite_base::go::json_writer::Json;
-use rqlite_storage::changes::{Change, Kind, Operation, Position, Reader, Value};
+use rqlite_db::changes::{Change, Kind, Operation, Position, Reader, Value};
 
 /// A piece of JSON is returned as soon as it has reached this size.
 const PIECE_BYTES: usize = 64 << 10;

@@ -7,10 +7,10 @@ use tokio::time::Instant;
 use super::memory::{ELECTION_WINDOW, Memory};
 use super::problem::{self as kind, Problem};
 use crate::state::Api;
-use rqlite_backup::backups::{Backups, Duty};
+use rqlite_backup::backups::{AutoBackups, Duty};
 use rqlite_base::go;
 use rqlite_base::go::bytes::friendly;
-use rqlite_storage::db::database::Paths;
+use rqlite_db::database::Paths;
 use rqlite_store::Store;
 use rqlite_store::members::Lag;
 
@@ -284,7 +284,7 @@ fn cluster(store: &Store, memory: &Memory) -> Vec<Problem> {
 }
 
 /// Returns the problems of a leader's backups.
-fn backups(backups: Option<&Backups>) -> Vec<Problem> {
+fn backups(backups: Option<&AutoBackups>) -> Vec<Problem> {
     let Some(backups) = backups else {
         let text = "there are no automatic backups (-auto-backup): if all nodes are lost, so is the data";
         return vec![Problem::new(&kind::NO_BACKUPS, text)];

@@ -7,8 +7,8 @@
 
 use std::fmt;
 
-use rqlite_storage::command::RowCounts;
-use rqlite_storage::db::stream_settings::StreamSettings;
+use rqlite_db::command::RowCounts;
+use rqlite_db::stream_settings::StreamSettings;
 use rqlite_store::transaction::TransactionId;
 
 /// Upper limit on the counts in a baton, so that adding to them can't overflow.

@@ -7,9 +7,9 @@ use super::rows;
 use super::runner::{Outcome, Runner};
 use super::state::{Open, TransactionState};
 use rqlite_base::sql::{Class, Pragma, classify};
-use rqlite_storage::db::pragmas::only_asks;
-use rqlite_storage::db::session;
-use rqlite_storage::db::value::{Columns, StatementResult};
+use rqlite_db::pragmas::only_asks;
+use rqlite_db::session;
+use rqlite_db::value::{Columns, StatementResult};
 use rqlite_store::transaction::Locking;
 
 impl Runner<'_> {

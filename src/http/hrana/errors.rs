@@ -1,9 +1,9 @@
 //! Errors of statements and transactions, with the codes by which clients recognise them.
 
 use super::messages::Error;
-use crate::error::Failure;
-use rqlite_storage::db::SqlError;
-use rqlite_storage::db::read_memory::Refusal;
+use crate::responses::error::Failure;
+use rqlite_db::SqlError;
+use rqlite_db::read_memory::Refusal;
 use rqlite_store as store;
 
 /// Tells the client to retry the whole transaction. SQLite's own drivers know this code.

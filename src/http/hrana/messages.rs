@@ -13,8 +13,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::value::RawValue;
 
 use super::parse::{Element, List};
-use rqlite_storage::command;
-use rqlite_storage::db::value::ValueRef;
+use rqlite_db::command;
+use rqlite_db::value::ValueRef;
 
 /// Clients accept base64 without padding, and some send it that way.
 const BASE64: GeneralPurpose = GeneralPurpose::new(

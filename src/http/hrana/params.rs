@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::params::{Forwarding, parameters};
+use crate::requests::params::{Forwarding, parameters};
 use rqlite_base::go;
 use rqlite_store::query::ConsistencyLevel;
 

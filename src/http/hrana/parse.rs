@@ -12,9 +12,9 @@ use std::marker::PhantomData;
 use serde::de::{DeserializeOwned, Error as _, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
-use crate::body::paired_surrogates;
-use crate::error::{Failure, cause};
-use crate::memory::Reservation;
+use crate::middleware::memory::Reservation;
+use crate::requests::body::paired_surrogates;
+use crate::responses::error::{Failure, cause};
 use rqlite_base::panics::contain;
 
 thread_local! {

@@ -5,9 +5,9 @@ use super::rows;
 use super::runner::{Outcome, Runner};
 use super::task::Step;
 use rqlite_base::sql::Pragma;
+use rqlite_db::pragmas::sets_what_always_holds;
+use rqlite_db::stream_settings::{LOGGED, StreamSettings};
 use rqlite_import::foreign_keys::is_on;
-use rqlite_storage::db::pragmas::sets_what_always_holds;
-use rqlite_storage::db::stream_settings::{LOGGED, StreamSettings};
 
 /// Pragmas that describe the file or the program. A transaction doesn't change them, so a reader answers them.
 const CONSTANT: [&str; 10] = [

@@ -4,8 +4,8 @@ use hyper::StatusCode;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 
 use crate::api::{Call, Params, Response};
-use crate::params::NoParameters;
-use crate::response;
+use crate::requests::params::NoParameters;
+use crate::responses::response;
 
 /// The message for a token that isn't accepted. It mentions JWTs, because applications that migrate from Turso still
 /// send one.

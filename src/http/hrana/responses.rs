@@ -13,7 +13,7 @@ use sha2::{Digest, Sha256};
 use tokio::sync::watch;
 
 use crate::api::Body;
-use crate::error::{Failure, cause};
+use crate::responses::error::{Failure, cause};
 
 /// Size of the cache. The oldest responses are evicted first.
 const BYTES_MAX: usize = 8 << 20;

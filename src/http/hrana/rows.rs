@@ -8,14 +8,14 @@ use serde::{Serialize, Serializer};
 use super::messages::{Column, Description, Error, Parameter, Row, Rows, Value};
 use super::task::{Step, Wanted};
 use rqlite_base::sql::{Class, Verb};
-use rqlite_storage::command::RowCounts;
-use rqlite_storage::db::SqlError;
-use rqlite_storage::db::ledger::Ledger;
-use rqlite_storage::db::query::Progress;
-use rqlite_storage::db::read_memory::Refusal;
-use rqlite_storage::db::readers::Reading;
-use rqlite_storage::db::session;
-use rqlite_storage::db::value::{Columns, RowSink, StatementResult, ValueRef};
+use rqlite_db::SqlError;
+use rqlite_db::command::RowCounts;
+use rqlite_db::ledger::Ledger;
+use rqlite_db::query::Progress;
+use rqlite_db::read_memory::Refusal;
+use rqlite_db::readers::Reading;
+use rqlite_db::session;
+use rqlite_db::value::{Columns, RowSink, StatementResult, ValueRef};
 
 /// Memory that a row or a column takes beside its text.
 const OVERHEAD: usize = 64;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use super::baton::{Baton, Ending};
 use super::messages::{Error, SqlRef};
-use rqlite_storage::db::ledger::Ledger;
-use rqlite_storage::db::read_memory::Share;
+use rqlite_db::ledger::Ledger;
+use rqlite_db::read_memory::Share;
 use rqlite_store::transaction::Transaction;
 
 /// Memory that a stored text takes beside its bytes.

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use super::messages::{self, Condition, Error, Named, Request, Response, SqlRef, Statement};
 use super::state::Stream;
 use rqlite_base::sql::{self, Class, Pragma, classify};
-use rqlite_storage::command::Parameter;
-use rqlite_storage::db::stream_settings::StreamSettings;
+use rqlite_db::command::Parameter;
+use rqlite_db::stream_settings::StreamSettings;
 
 pub(crate) enum Task {
     /// Consecutive requests of the type `execute`.

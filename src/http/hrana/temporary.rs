@@ -12,7 +12,7 @@ use super::runner::{Done, Outcome, Runner, succeeded};
 use super::state::TransactionState;
 use super::task::Step;
 use rqlite_base::sql::{BeginMode, Class, TemporaryObjects, Verb};
-use rqlite_storage::db::SqlError;
+use rqlite_db::SqlError;
 
 const ROLLED_BACK: &str =
     "this statement was rolled back, because another one that shares a temporary table with it has failed";

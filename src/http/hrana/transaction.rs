@@ -7,10 +7,10 @@ use super::runner::{Outcome, Runner};
 use super::state::{Open, TransactionState};
 use super::task::{Step, Wanted};
 use rqlite_base::sql::{BeginMode, Class, TemporaryObjects, is_plain_control};
-use rqlite_storage::command;
-use rqlite_storage::db::SqlError;
-use rqlite_storage::db::stream_settings::check_syntax;
-use rqlite_storage::db::value::StatementResult;
+use rqlite_db::SqlError;
+use rqlite_db::command;
+use rqlite_db::stream_settings::check_syntax;
+use rqlite_db::value::StatementResult;
 use rqlite_store::transaction::{Begin, Locking, Transaction};
 
 const ROLLED_BACK: &str =

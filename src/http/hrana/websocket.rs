@@ -27,8 +27,8 @@ use hyper::{StatusCode, Version};
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 
 use crate::api::{Call, Request, Response};
-use crate::headers::{is_websocket_handshake, tokens};
-use crate::response;
+use crate::middleware::headers::{is_websocket_handshake, tokens};
+use crate::responses::response;
 pub(crate) use session::serve;
 
 /// The supported subprotocols, newest first. Each version is a superset of the older versions, so the same code serves

@@ -12,9 +12,9 @@ use super::rows;
 use super::runner::{Done, Runner, succeeded};
 use super::task::Step;
 use rqlite_base::sql::{BeginMode, Class, is_plain_control};
-use rqlite_storage::command::{Execute, Statement, Statements};
-use rqlite_storage::db::ledger::Ledger;
-use rqlite_storage::db::value::StatementResult;
+use rqlite_db::command::{Execute, Statement, Statements};
+use rqlite_db::ledger::Ledger;
+use rqlite_db::value::StatementResult;
 
 impl Runner<'_> {
     /// Runs the transaction that begins with the first step that isn't `done`. Returns the results of the steps up to

@@ -15,7 +15,7 @@ const COLUMNS_MAX: usize = 2000;
 
 /// Where the parser is.
 #[derive(Default)]
-struct Position {
+struct ParserProgress {
     /// The last byte.
     last: Counter<u8>,
     lines: Counter<u64>,
@@ -25,7 +25,7 @@ struct Position {
 /// Counts what is read. The parser reads single bytes.
 struct Counted<'a, R> {
     text: R,
-    position: &'a Position,
+    position: &'a ParserProgress,
     /// Number of bytes that an object may have. It must fit into memory.
     object_max: usize,
 }
@@ -33,7 +33,7 @@ struct Counted<'a, R> {
 impl<R: Read> Read for Counted<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let length = self.text.read(buffer)?;
-        let Position { last, lines, since_object } = self.position;
+        let ParserProgress { last, lines, since_object } = self.position;
         last.set(buffer[..length].last().copied().unwrap_or_default());
         lines.set(lines.get() + memchr::memchr_iter(b'\n', &buffer[..length]).count() as u64);
         since_object.set(since_object.get() + length);
@@ -58,7 +58,7 @@ pub(crate) fn for_each_row(
     names: &mut Vec<String>,
     take: TakeRow<'_>,
 ) -> Result<u64, Error> {
-    let position = Position::default();
+    let position = ParserProgress::default();
     let counted = Counted { text: BufReader::new(text), position: &position, object_max };
     let mut deserializer = serde_json::Deserializer::from_reader(counted);
     // The last result of `take`. Only an error can stop the parser, so `pass` makes one up.

@@ -217,7 +217,7 @@ pub(crate) fn is_total(text: &str) -> bool {
         [b'a' | b'A' | b'g' | b'G' | b's' | b'S' | b't' | b'T', ..] => {
             TOTALS.iter().any(|total| total.eq_ignore_ascii_case(text))
         }
-        [0x80.., ..] => TOTALS.contains(&text.to_lowercase().as_str()),
+        [0x80..=0xff, ..] => TOTALS.contains(&text.to_lowercase().as_str()),
         _ => false,
     }
 }

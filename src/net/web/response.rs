@@ -10,7 +10,7 @@ use hyper::header::RETRY_AFTER;
 use tokio::time::timeout;
 
 /// Upper limit for `Retry-After`.
-pub(crate) const RETRY_AFTER_MAX: Duration = Duration::from_secs(300);
+pub const RETRY_AFTER_MAX: Duration = Duration::from_secs(300);
 
 /// Maximum length of a body that is quoted in the log.
 const MESSAGE_BYTES_MAX: usize = 300;

@@ -20,7 +20,7 @@ use super::segment::{self, HEADER, Segment};
 use crate::archive::Archived;
 use crate::types::Entry;
 use rqlite_base::world::{Disk, Open};
-use rqlite_storage::db::past::RecentPast;
+use rqlite_db::past::RecentPast;
 
 /// Bytes that are read at once while a segment is scanned for its records.
 const SCAN_BYTES: usize = 256 << 10;

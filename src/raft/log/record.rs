@@ -15,8 +15,8 @@
 //! newer record doesn't continue the chain. It is therefore not mistaken for the next record, even if it starts at the
 //! right offset.
 
+use rqlite_db::command::BODY_MAX;
 use rqlite_peer::connection::FRAME_MAX;
-use rqlite_storage::command::BODY_MAX;
 
 /// Bytes before the payload.
 pub(crate) const HEAD: usize = 48;
@@ -28,7 +28,7 @@ pub const ALIGN: usize = 8;
 pub(crate) const PAYLOAD_MAX: usize = 1 << 30;
 
 // An entry holds the statements of a request. The encoded statements can be larger than the request's body, but the
-// memory limit (`src/http/memory.rs`) keeps them below twice the size of the largest body.
+// memory limit (`src/http/middleware/memory.rs`) keeps them below twice the size of the largest body.
 const _: () = assert!(2 * BODY_MAX <= PAYLOAD_MAX);
 
 // Each entry has to fit into a message to the other nodes.

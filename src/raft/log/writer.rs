@@ -36,7 +36,7 @@ use super::vote_file::VoteFile;
 use crate::types::{Entry, LogId, TypeConfig, Vote, proto};
 use rqlite_base::metrics::Timer;
 use rqlite_base::world::{File, Open, World};
-use rqlite_storage::db::past::RecentPast;
+use rqlite_db::past::RecentPast;
 
 /// Records are collected up to this many bytes before they are written. A payload of at least this size is written
 /// without being copied first. Held appends are written once they add up to this size.

@@ -15,9 +15,9 @@
 use super::Machine;
 use crate::applied::Applied;
 use crate::types::LogId;
-use rqlite_storage::command::{Kind, LoadContent};
-use rqlite_storage::db::checksums::{self, Scrub};
-use rqlite_storage::db::database::{Condition, Fault};
+use rqlite_db::checksums::{self, Scrub};
+use rqlite_db::command::{Kind, LoadContent};
+use rqlite_db::database::{Condition, Fault};
 
 /// What a machine knows about the database that it has abandoned.
 #[derive(Clone, Copy, Debug)]
@@ -127,7 +127,7 @@ impl Machine {
         self.database.is_clean() && self.database.condition() != Condition::Unopened
     }
 
-    /// See [`rqlite_storage::db::database::Database::store_checksums`].
+    /// See [`rqlite_db::database::Database::store_checksums`].
     pub fn store_checksums(&mut self) -> Result<(), Fault> {
         self.unless_faulted(|machine| machine.database.store_checksums())
     }

@@ -1,5 +1,5 @@
 //! Applies entries in batches. The requests of a batch share one SQLite transaction where that makes no visible
-//! difference. `src/storage/db/shared.rs` explains how they share, and when such a *shared transaction* has to be
+//! difference. `src/db/writes/shared.rs` explains how they share, and when such a *shared transaction* has to be
 //! rolled back.
 //!
 //! After a rollback, this module also reverts what the requests have changed in the replicated state, and applies the
@@ -19,12 +19,12 @@ use super::{Machine, Response};
 use crate::attestation::{Digest, IndexedDigest, after_entry};
 use crate::types::{Entry, LogId, StoredMembership};
 use rqlite_base::world::Origin;
-use rqlite_storage::changes::Removed;
-use rqlite_storage::command::Command;
-use rqlite_storage::db::checksums;
-use rqlite_storage::db::database::Fault;
-use rqlite_storage::db::execute::Executed;
-use rqlite_storage::db::growth;
+use rqlite_db::changes::Removed;
+use rqlite_db::checksums;
+use rqlite_db::command::Command;
+use rqlite_db::database::Fault;
+use rqlite_db::execute::Executed;
+use rqlite_db::growth;
 
 /// Limits on the duration of a batch, and on the bytes of rows in its answers. The limits are small because all answers
 /// of a batch wait for its commit.
@@ -291,7 +291,7 @@ mod tests {
     use crate::convert::log_id;
     use crate::machine::fixture::{self, entry, execute};
     use crate::machine::{Machine, Response};
-    use rqlite_storage::db::value::{StatementResult, Value};
+    use rqlite_db::value::{StatementResult, Value};
 
     /// Returns a machine with a table, and its directory.
     fn machine() -> (Machine, tempfile::TempDir) {

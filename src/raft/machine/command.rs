@@ -8,16 +8,16 @@ use crate::types::LogId;
 use rqlite_base::format_version::LATEST;
 use rqlite_base::sql::{Class, classify};
 use rqlite_base::world::Open;
-use rqlite_storage::command::{
+use rqlite_db::command::{
     Boot, Command, Execute, Inspect, Kind, Limits, LoadBegin, LoadChunk, LoadCommit, LoadContent, Outline, Recompute,
     Settings, Vacuum,
 };
-use rqlite_storage::db::database::{Fault, Replacement};
-use rqlite_storage::db::entry;
-use rqlite_storage::db::execute::{Executed, Options, Reads};
-use rqlite_storage::db::table_set::TableSet;
-use rqlite_storage::db::undo::PlanSource;
-use rqlite_storage::db::value::StatementResult;
+use rqlite_db::database::{Fault, Replacement};
+use rqlite_db::entry;
+use rqlite_db::execute::{Executed, Options, Reads};
+use rqlite_db::table_set::TableSet;
+use rqlite_db::undo::PlanSource;
+use rqlite_db::value::StatementResult;
 
 impl Machine {
     /// Applies a command. Returns `None` if the transaction that it `shares` with other entries was rolled back.

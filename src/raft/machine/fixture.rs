@@ -6,9 +6,9 @@ use tempfile::TempDir;
 use super::Machine;
 use crate::convert::log_id;
 use crate::types::{Entry, Payload};
-use rqlite_storage::command::{Command, Execute, Kind, Statement, Statements};
-use rqlite_storage::db::database::Paths;
-use rqlite_storage::db::setup;
+use rqlite_db::command::{Command, Execute, Kind, Statement, Statements};
+use rqlite_db::database::Paths;
+use rqlite_db::setup;
 
 /// Returns a new machine, and its directory.
 #[allow(clippy::disallowed_methods)]

@@ -30,8 +30,8 @@ use prost::Message;
 use super::{Machine, Response};
 use crate::applied::Applied;
 use crate::types::{Entry, LogId};
-use rqlite_storage::command::{self, Command, Kind, Recompute, Settings};
-use rqlite_storage::db::database::Fault;
+use rqlite_db::command::{self, Command, Kind, Recompute, Settings};
+use rqlite_db::database::Fault;
 
 /// The skipped entries: those after the last applied entry, up to `last`.
 #[derive(Debug)]

@@ -8,15 +8,15 @@
 //! ```
 //!
 //! Long reads need the old content of the pages that a checkpoint overwrites. If there are many such pages, they are
-//! also saved in the background, before a sync (`src/storage/db/read_snapshot.rs`).
+//! also saved in the background, before a sync (`src/db/reads/read_snapshot.rs`).
 //!
 //! Each step measures again how much is left to copy, and does so on the writer's lane. An earlier measurement could be
 //! outdated, because a long statement may have run and filled the WAL in between.
 
 use super::{Checkpoint, Machine, Pinned};
-use rqlite_storage::db::checkpoint::{Background, UnsyncedWal};
-use rqlite_storage::db::database::Fault;
-use rqlite_storage::db::read_snapshot::Keeper;
+use rqlite_db::checkpoint::{Background, UnsyncedWal};
+use rqlite_db::database::Fault;
+use rqlite_db::read_snapshot::Keeper;
 
 /// Number of frames in the WAL that may be copied while writes wait. This takes 4 ms if the pages are adjacent in the
 /// main file, and up to 25 ms if they are scattered.

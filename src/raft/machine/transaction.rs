@@ -3,12 +3,12 @@
 
 use super::{Machine, Response};
 use crate::types::LogId;
-use rqlite_storage::command::{Limits, StreamState, Transaction};
-use rqlite_storage::db::database::Fault;
-use rqlite_storage::db::entry;
-use rqlite_storage::db::execute::step::Replay;
-use rqlite_storage::db::outcome::Precision;
-use rqlite_storage::db::transaction::TransactionOutcome;
+use rqlite_db::command::{Limits, StreamState, Transaction};
+use rqlite_db::database::Fault;
+use rqlite_db::entry;
+use rqlite_db::execute::step::Replay;
+use rqlite_db::outcome::Precision;
+use rqlite_db::transaction::TransactionOutcome;
 
 /// The first format version that has such transactions.
 pub const FORMAT_VERSION_MIN: u32 = 3;

@@ -1,6 +1,6 @@
 //! Fetches log entries from other voters. A node that has received a snapshot lacks the entries that the snapshot
 //! covers. If that node becomes the leader, it may still have to upload those entries to the log archive. The other
-//! nodes keep the entries until they are archived (`src/store/checkpoint/purge.rs`).
+//! nodes keep the entries until they are archived (`src/store/upkeep/checkpoint/purge.rs`).
 
 use std::collections::VecDeque;
 use std::io;

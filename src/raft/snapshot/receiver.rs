@@ -11,11 +11,11 @@ use openraft::raft::SnapshotResponse;
 use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
 use rqlite_base::world::disk::FREE_MIN;
 use rqlite_base::world::{File, Lane, Open, World, spawn};
+use rqlite_db::check;
+use rqlite_db::database::Paths;
+use rqlite_db::temporary::TemporaryFile;
 use rqlite_peer::connection::Received as Part;
 use rqlite_peer::{self as peer, Connection};
-use rqlite_storage::db::check;
-use rqlite_storage::db::database::Paths;
-use rqlite_storage::db::temporary::TemporaryFile;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::timeout;
 

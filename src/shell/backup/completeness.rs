@@ -8,7 +8,7 @@ use std::io::{self, Write};
 use flate2::write::MultiGzDecoder;
 
 use crate::error::Error;
-use rqlite_storage::db::main_file::page_size;
+use rqlite_db::main_file::page_size;
 
 /// The first byte of gzip, with which neither a database nor a dump begins.
 const GZIP: u8 = 0x1f;
@@ -224,7 +224,7 @@ mod tests {
     fn database() -> Vec<u8> {
         let file = tempfile::NamedTempFile::new().unwrap();
         let sql = "PRAGMA page_size=512; CREATE TABLE t(a); INSERT INTO t VALUES(zeroblob(900))";
-        rqlite_storage::db::setup::initialize(&std::env::temp_dir());
+        rqlite_db::setup::initialize(&std::env::temp_dir());
         rusqlite::Connection::open(file.path()).unwrap().execute_batch(sql).unwrap();
         fs::read(file.path()).unwrap()
     }

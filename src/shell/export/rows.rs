@@ -9,9 +9,9 @@ use std::borrow::Cow;
 use std::io::{self, Read};
 
 use jiter::{Jiter, JiterResult, Peek};
+use rqlite_base::sql::dump::TextEncoding;
 use rqlite_base::sql::identifier;
 use rqlite_import::encoding;
-use rqlite_import::own_dump::TextEncoding;
 
 use crate::error::Error;
 use crate::interrupt::Interrupts;

@@ -1,6 +1,6 @@
 //! Detects when the crate of an executable compiles the server's code a second time.
 //!
-//! An `async fn` or a generic function is compiled in the crate that uses it. If `src/bin/rqlited` awaits a library
+//! An `async fn` or a generic function is compiled in the crate that uses it. If `src/rqlite/bin/rqlited` awaits a library
 //! future that isn't boxed, the executable's crate therefore generates most of the server a second time, which takes
 //! minutes. Only a release build shows this: in a development build, crates share such code.
 //!

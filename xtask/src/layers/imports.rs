@@ -26,9 +26,8 @@ impl Crate {
             let text = fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
             for name in children(&text) {
                 let child = [&module[..], &[name.into()]].concat();
-                let stem = root.with_file_name(child.join("/"));
-                let path = Some(stem.with_extension("rs")).filter(|path| path.exists());
-                unread.push((child, path.unwrap_or(stem.join("mod.rs"))));
+                let path = root.with_file_name(child.join("/")).with_extension("rs");
+                unread.push((child, path));
             }
             files.insert(module, File::parse(&text));
         }
@@ -178,7 +177,7 @@ fn a_cycle_is_found_however_it_is_written() {
         fs::create_dir(folder.path().join("a")).unwrap();
         let files = [
             ("lib.rs", "mod a;\npub mod b;\nmod c;\n#[cfg(test)]\nmod tests;\npub use a::ReExported;"),
-            ("a/mod.rs", "pub(crate) mod child;\nuse child::Child;"),
+            ("a.rs", "pub(crate) mod child;\nuse child::Child;"),
             ("a/child.rs", "use super::A;\nuse crate::b::B;"),
             ("b.rs", b),
             ("c.rs", ""),

@@ -24,7 +24,7 @@ use crate::step::minutes;
 
 /// The programs that take longest. They start first, in this order.
 const LONGEST: [&str; 6] =
-    ["sim::it", "rqlite::it", "rqlite::guides", "rqlite::engine", "rqlite::shell", "rqlite-storage::rqlite_storage"];
+    ["sim::it", "rqlite::it", "rqlite::guides", "rqlite::engine", "rqlite::shell", "rqlite-db::rqlite_db"];
 
 /// The program whose tests measure time and memory, and put the machine under load. Only the simulation runs at the
 /// same time.

@@ -17,7 +17,7 @@ use std::time::Duration;
 use super::map::{Map, damaged};
 use super::root::{Object, ObjectId, Root};
 use super::tree::{Hash, Link, Packer, Shape, hash};
-use rqlite_storage::db::page_set::PageSet;
+use rqlite_db::page_set::PageSet;
 
 /// Bytes that are examined in one job.
 const BATCH_BYTES: usize = 1 << 20;

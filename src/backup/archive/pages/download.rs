@@ -18,8 +18,8 @@ use crate::archive::timelines::{self, damaged};
 use crate::fetch::Error;
 use rqlite_base::world::disk::FREE_MIN;
 use rqlite_base::world::{File, Lane, Open, World};
-use rqlite_net::objects::encrypted::{NO_KEY, is_encrypted};
-use rqlite_net::objects::{self, Bucket, ListedObject};
+use rqlite_objects::encrypted::{NO_KEY, is_encrypted};
+use rqlite_objects::{self as objects, Bucket, ListedObject};
 use rqlite_store::archive::BaseBackup;
 
 /// Maximum number of objects, and of bytes, that are being downloaded or unpacked at the same time.

@@ -28,8 +28,8 @@ use crate::archive::timelines::damaged;
 use crate::fetch::Error;
 use rqlite_base::world::lanes::Lanes;
 use rqlite_base::world::{Disk, spawn};
-use rqlite_net::objects::{self, Bucket};
-use rqlite_storage::db::image::Image;
+use rqlite_db::image::Image;
+use rqlite_objects::{self as objects, Bucket};
 
 /// Size of the cache in bytes. Each item counts as `ITEM_OVERHEAD` more than its size.
 const CACHE_BYTES: usize = 16 << 20;

@@ -10,7 +10,7 @@ use super::download::PagedBase;
 use super::root::{Object, ObjectId};
 use crate::archive::timelines::{self, Indexed};
 use crate::fetch::Error;
-use rqlite_net::objects::{Bucket, ListedObject};
+use rqlite_objects::{Bucket, ListedObject};
 
 /// Number of roots that are read at the same time.
 const READS_MAX: usize = 8;

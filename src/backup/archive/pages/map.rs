@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::root::Root;
 use super::tree::{LINK_BYTES, Link, hash};
 use rqlite_base::world::{Disk, File, Open};
-use rqlite_storage::db::temporary::TemporaryFile;
+use rqlite_db::temporary::TemporaryFile;
 
 /// Returns a new path for a file of a map.
 pub(crate) type NewPath = Arc<dyn Fn() -> io::Result<PathBuf> + Send + Sync>;

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use rqlite_base::world::{Disk, File, Open};
-use rqlite_storage::db::page_set::PageSet;
-use rqlite_storage::db::temporary::TemporaryFile;
+use rqlite_db::page_set::PageSet;
+use rqlite_db::temporary::TemporaryFile;
 
 /// A spill file takes at most `BYTES_MAX`, and at most the free space at its creation divided by `FREE_PART`.
 const BYTES_MAX: u64 = 4 << 30;

@@ -18,13 +18,13 @@ use crate::archive::tiers::Tiers;
 use crate::archive::timelines::{self, Timeline};
 use crate::manifest::{Line, Manifest, Standing};
 use rqlite_base::world::{Chaos, Lane, World, runtime};
-use rqlite_net::objects::folder::Folder;
-use rqlite_net::objects::{Bucket, Condition, Labels, put};
+use rqlite_db::image::Image;
+use rqlite_db::page_set::PageSet;
+use rqlite_objects::folder::Folder;
+use rqlite_objects::{Bucket, Condition, Labels, put};
 use rqlite_raft::applied::Applied;
 use rqlite_raft::convert::log_id;
 use rqlite_raft::types::proto;
-use rqlite_storage::db::image::Image;
-use rqlite_storage::db::page_set::PageSet;
 use rqlite_store::archive::BaseBackup;
 
 const TIMELINE: &str = "h/cluster/line/";

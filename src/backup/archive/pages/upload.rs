@@ -17,8 +17,8 @@ use super::tree::{FAN_OUT, Packer, hash};
 use super::{Task, stopping};
 use crate::fetch::Error;
 use rqlite_base::world::{Lane, World, spawn};
-use rqlite_net::objects::{Bucket, Condition, Labels};
-use rqlite_storage::db::page_set::PageSet;
+use rqlite_db::page_set::PageSet;
+use rqlite_objects::{Bucket, Condition, Labels};
 use rqlite_store::archive::BaseBackup;
 
 /// Size of an object. An object of this size is sent in one request, even after encryption has made it larger.

@@ -11,10 +11,10 @@ use crate::hrana::messages::{Entry, Error, Rows};
 use crate::hrana::rows::{self, Values, json_length};
 use crate::hrana::runner::Outcome;
 use crate::hrana::task::Wanted;
-use rqlite_storage::db::SqlError;
-use rqlite_storage::db::ledger::Ledger;
-use rqlite_storage::db::read_memory::{Refusal, Share};
-use rqlite_storage::db::value::{Columns, RowSink, ValueRef};
+use rqlite_db::SqlError;
+use rqlite_db::ledger::Ledger;
+use rqlite_db::read_memory::{Refusal, Share};
+use rqlite_db::value::{Columns, RowSink, ValueRef};
 
 /// Upper bound on the bytes that a row's line has in addition to the row's values.
 const LINE_OVERHEAD: usize = 32;

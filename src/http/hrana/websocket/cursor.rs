@@ -8,7 +8,7 @@ use http_body_util::BodyExt;
 
 use crate::api::Body;
 use crate::hrana::responses::RESPONSE_BYTES_MAX;
-use crate::memory::Reservation;
+use crate::middleware::memory::Reservation;
 use crate::state::Api;
 
 /// A fetch returns no further entry once its response has this size.

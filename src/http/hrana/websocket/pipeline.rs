@@ -20,8 +20,8 @@ use crate::api::{Body, Failure, Request};
 use crate::hrana::baton::Baton;
 use crate::hrana::messages::Error;
 use crate::hrana::responses::RESPONSE_BYTES_MAX;
-use crate::memory::Reservation;
-use crate::response;
+use crate::middleware::memory::Reservation;
+use crate::responses::response;
 use crate::state::Api;
 
 /// The token of a client's `hello`, as a value for the header `Authorization`. `None` if the `hello` had no token.

@@ -22,15 +22,15 @@ use super::socket::{self, End, Reader, Writer};
 use super::stream::{Action, Job, Prepared, Stream};
 use super::{Accepted, Endpoints};
 use crate::api::{Call, Permission};
-use crate::body::{copied_bytes, paired_surrogates};
-use crate::checks::credentials;
-use crate::connections::{Busy, Idle, MonitoredStream};
 use crate::hrana::messages::Error;
 use crate::hrana::rows::json_length;
-use crate::memory::Reservation;
+use crate::middleware::checks::credentials;
+use crate::middleware::memory::Reservation;
+use crate::requests::body::{copied_bytes, paired_surrogates};
+use crate::server::connections::{Busy, Idle, MonitoredStream};
+use rqlite_auth::Denied;
 use rqlite_base::panics::contain;
 use rqlite_base::world::spawn;
-use rqlite_net::auth::Denied;
 
 /// Maximum number of requests in flight. At the limit, the session stops reading messages.
 const REQUESTS_MAX: usize = 1024;

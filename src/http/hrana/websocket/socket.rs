@@ -19,8 +19,8 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::{CloseCode, Data, O
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{Error, Message, Utf8Bytes};
 
-use crate::connections::MonitoredStream;
-use crate::memory::Reservation;
+use crate::middleware::memory::Reservation;
+use crate::server::connections::MonitoredStream;
 use crate::state::Api;
 
 /// Maximum size of a client's message, in bytes.

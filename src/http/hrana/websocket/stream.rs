@@ -10,8 +10,8 @@ use super::cursor::Cursor;
 use super::messages::{self, Kind};
 use super::pipeline::{Held, Pipeline, Token};
 use super::socket::Writer;
-use crate::connections::{Busy, Idle};
 use crate::hrana::messages::Error;
+use crate::server::connections::{Busy, Idle};
 
 /// How long an idle transaction protects its connection from eviction. After that, the leader drops it anyway. A cursor that isn't
 /// fetched for this long is closed, because it may hold one of the node's readers.

@@ -1,0 +1,310 @@
+//! Recovers a database from an object store. `-auto-restore`, `-restore-from` and `-drill` all call [`recover`], so
+//! they can't disagree.
+//!
+//! ```text
+//! manifest ─► its current line ─┬─► the end of its timeline ─┬─► whichever has the later log entry
+//!                               └─► its newest full backup ──┘
+//! ```
+//!
+//! A recovery never falls back to an older state by itself, because a cluster that has accepted writes on top of an
+//! older state can't get the newer state back. Instead, the recovery fails, names the object that it needs, and lists
+//! the [`alternatives`].
+
+mod choice;
+pub(crate) mod full_backup;
+pub(crate) mod newest;
+pub(crate) mod tail;
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::TryFutureExt;
+use futures::TryStreamExt;
+use futures::future::BoxFuture;
+
+use super::archive::names::{self, Names};
+use super::archive::restorable::Restorable;
+use super::archive::restore::{Access, OnProgress, RecoveryPoint, Replaying, Restored};
+use super::archive::timelines;
+use super::config::Restore;
+use super::error::RestoreError;
+use super::fetch::{self, fetch};
+use super::identity::{self, Origin};
+use super::manifest::{self, Line, manifest_name};
+use super::prefix::heartbeat_name;
+use super::store_errors;
+pub use super::target::{RecoverySource, Target};
+use full_backup::FullBackup;
+use newest::Newest;
+use rqlite_base::go::time::rfc3339;
+use rqlite_base::world::World;
+use rqlite_base::world::disk::remove_all;
+use rqlite_db::past::DatabaseFile;
+use rqlite_objects::{self as objects, Bucket, Http, Location};
+use tail::TimelineEnd;
+
+/// A database that was recovered.
+#[derive(Clone, Debug)]
+pub struct Recovered {
+    pub path: PathBuf,
+    /// The same file, as SQLite has to open it. After [`open`], the file at `path` may lack most pages.
+    pub file: DatabaseFile,
+    pub source: RecoverySource,
+    /// Describes the state for operators.
+    pub state: String,
+    /// Unix time up to which the database has all writes. `None` for a backup made by rqlite.
+    pub until: Option<Duration>,
+    /// The origin to record for a cluster that starts with this database. If `None`, the checksum of the file is used.
+    pub(crate) origin: Option<Origin>,
+    /// Warnings for the operator: why the object store may have a newer state after all, and damage that the recovery
+    /// has worked around.
+    pub warnings: Vec<String>,
+}
+
+/// Recovers the state that `settings` ask for. Works in `directory`, which is empty or doesn't exist yet. Reports
+/// progress to `on_progress`, and adds the number of bytes that came from the object store to `received`.
+pub fn recover<'a>(
+    world: &'a World,
+    http: &'a Http,
+    settings: &'a Restore,
+    directory: &'a Path,
+    received: &'a mut u64,
+    on_progress: OnProgress<'a>,
+) -> BoxFuture<'a, Result<Recovered, RestoreError>> {
+    recover_with(world, http, settings, Access::Whole, directory, received, on_progress)
+}
+
+/// Does the same as [`recover`], but fetches a page of the log archive only when it is read.
+pub fn open<'a>(
+    world: &'a World,
+    http: &'a Http,
+    settings: &'a Restore,
+    directory: &'a Path,
+    received: &'a mut u64,
+    on_progress: OnProgress<'a>,
+) -> BoxFuture<'a, Result<Recovered, RestoreError>> {
+    let access = Access::OnDemand { local: None, lost: Default::default(), part: None };
+    recover_with(world, http, settings, access, directory, received, on_progress)
+}
+
+fn recover_with<'a>(
+    world: &'a World,
+    http: &'a Http,
+    settings: &'a Restore,
+    access: Access,
+    directory: &'a Path,
+    received: &'a mut u64,
+    on_progress: OnProgress<'a>,
+) -> BoxFuture<'a, Result<Recovered, RestoreError>> {
+    let recovering = async move {
+        let bucket: Arc<dyn Bucket> = settings.location.open(http)?.into();
+        let mut recovery = Replaying { world, bucket: &bucket, directory, access: &access, received, on_progress };
+        let only = match &settings.at {
+            Target::Point(point) => return from_point(&mut recovery, &settings.location, point).await,
+            Target::Named(name) => {
+                let found = Names::open(http, &settings.location)?.find(name).await?;
+                let point = found.ok_or_else(|| RestoreError::NotFound(format!("at: {}", names::unknown(name))))?;
+                return from_point(&mut recovery, &settings.location, &point.entry()).await;
+            }
+            Target::Only(RecoverySource::Backup) => {
+                let backup = full_backup::find(&*bucket, settings).await?;
+                return from_backup(&mut recovery, settings, backup.as_ref()).await;
+            }
+            Target::Only(source) => Some(*source),
+            Target::Latest => None,
+        };
+        let newest = Newest::find(&*bucket, settings, &mut *recovery.on_progress).await?;
+        let Newest { backup, tail, .. } = &newest;
+        // If both sources have the same state, access on demand prefers the archive, because a full backup would have
+        // to be downloaded completely.
+        let prefers_archive = newest.are_equal && matches!(access, Access::OnDemand { .. });
+        let source = if prefers_archive { RecoverySource::Archive } else { newest.source };
+        let recovered = match (only.unwrap_or(source), tail) {
+            (RecoverySource::Archive, None) => {
+                let why = format!(
+                    "there is no log archive of this cluster beside {}",
+                    store_errors::backup_path(&settings.location)
+                );
+                return Err(RestoreError::NotFound(why));
+            }
+            (RecoverySource::Archive, Some(tail)) => from_timeline(&mut recovery, tail).await?,
+            (RecoverySource::Backup, _) => match (from_backup(&mut recovery, settings, backup.as_ref()).await, tail) {
+                (Err(why), Some(tail)) if newest.are_equal => {
+                    (recovery.on_progress)(&format!("{why}; the log archive has the same state"));
+                    remove_all(&*world.disk, directory)?;
+                    let context = format!("{why}; and from the log archive");
+                    from_timeline(&mut recovery, tail).await.map_err(|error| RestoreError::context(context, error))?
+                }
+                (recovered, _) => recovered?,
+            },
+        };
+        let sha256 = backup.as_ref().and_then(FullBackup::sha256).unwrap_or_default();
+        let origin = tail.as_ref().map(|tail| Origin { sha256, end: Some((tail.timeline.name.clone(), tail.end())) });
+        Ok(Recovered { origin, warnings: [newest.warnings, recovered.warnings].concat(), ..recovered })
+    };
+    Box::pin(recovering.map_err(|error| store_errors::explain(world, &settings.location, error)))
+}
+
+/// Whether the object store has a log archive that a recovery would consider.
+pub async fn has_archive(http: &Http, settings: &Restore) -> Result<bool, RestoreError> {
+    let bucket = settings.location.open(http)?;
+    Ok(Newest::find(&*bucket, settings, &mut |_| ()).await?.tail.is_some())
+}
+
+/// Whether the object store is known to have nothing of the database that `settings` name. Fails if the object store
+/// doesn't answer, or may be hiding objects from the account.
+pub async fn is_empty(world: &World, http: &Http, settings: &Restore) -> Result<bool, RestoreError> {
+    let (bucket, name) = (settings.location.open(http)?, settings.location.name());
+    let looking = async {
+        // Unlike a request for one object, a listing fails if the bucket doesn't exist.
+        let names = bucket.names(objects::split(name).0).await?;
+        let mut is_empty = !names.iter().any(|found| found == name || objects::has_time(name, found));
+        for name in [name.to_string(), manifest_name(name), heartbeat_name(name)] {
+            is_empty &= bucket.head(&name).await?.is_none();
+        }
+        Ok(is_empty && bucket.list_under(&timelines::root_of(name), "").try_next().await?.is_none())
+    };
+    looking.await.map_err(|error| store_errors::explain(world, &settings.location, error))
+}
+
+/// An older state that may be recovered if the newest one can't.
+pub struct Alternative {
+    pub(crate) target: Target,
+    /// The value of `at` that selects this state, and a description of the state.
+    at: String,
+    state: String,
+}
+
+impl fmt::Display for Alternative {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "\"at\": \"{}\" gives {}", self.at, self.state)
+    }
+}
+
+/// Returns the older states that could be recovered after the recovery of the newest state has failed, the newest
+/// first.
+pub fn alternatives<'a>(world: &'a World, http: &'a Http, settings: &'a Restore) -> BoxFuture<'a, Vec<Alternative>> {
+    Box::pin(async move {
+        let (Target::Latest, Ok(bucket)) = (&settings.at, settings.location.open(http)) else { return Vec::new() };
+        let bucket: Arc<dyn Bucket> = bucket.into();
+        let newest = Newest::find(&*bucket, settings, &mut |_| ()).await.ok();
+        let mut found = Vec::new();
+        if newest.as_ref().is_none_or(|newest| newest.source == RecoverySource::Archive)
+            && let Ok(Some(backup)) = full_backup::find(&*bucket, settings).await
+            && backup.labels.is_some()
+        {
+            let index = backup.state().map_or(0, |state| state.changed.1);
+            let state = backup.describe(&settings.location);
+            let target = Target::Only(RecoverySource::Backup);
+            found.push((index, Alternative { target, at: "backup".into(), state }));
+        }
+        // If the newest objects are missing, the rest of their timeline may still be there.
+        let (tail, is_end_wanted) = match &newest {
+            Some(newest) => (newest.tail.clone(), newest.source == RecoverySource::Backup),
+            None => (current_end(&*bucket, settings).await, true),
+        };
+        if let Some(tail) = &tail
+            && let Ok(restorable) = Restorable::find(world, &bucket, &tail.timeline).await
+            && let Some((index, time)) = restorable.stretches.last().map(|stretch| stretch.last)
+            && (is_end_wanted || index < tail.highest)
+        {
+            let timeline = tail.timeline.name.clone();
+            let at = format!("{timeline}/{index}");
+            let state = format!("the state of {}", rfc3339(Some(time)));
+            let target = Target::Point(RecoveryPoint::Entry { timeline, index });
+            found.push((index, Alternative { target, at, state }));
+        }
+        found.sort_by_key(|(index, _)| std::cmp::Reverse(*index));
+        found.into_iter().map(|(_, alternative)| alternative).collect()
+    })
+}
+
+/// Returns what is left of the manifest's current timeline, unless another line may have replaced it.
+async fn current_end(bucket: &dyn Bucket, settings: &Restore) -> Option<TimelineEnd> {
+    let manifest = manifest::read(bucket, settings.location.name()).await.ok()??.manifest;
+    let line = manifest.current().filter(|line| settings.cluster.is_empty() || settings.cluster == line.cluster)?;
+    let is_contested = manifest.lines.iter().any(Line::is_claiming);
+    TimelineEnd::of_line(bucket, &timelines::root(&settings.location), line).await.ok()?.filter(|_| !is_contested)
+}
+
+/// Adds to an error what the operator can do instead.
+pub fn advise(error: RestoreError, alternatives: &[Alternative]) -> RestoreError {
+    if alternatives.is_empty() {
+        return error;
+    }
+    let alternatives = alternatives.iter().map(Alternative::to_string).collect();
+    RestoreError::WithAlternatives { source: Box::new(error), alternatives }
+}
+
+/// Recovers a full backup.
+async fn from_backup(
+    recovery: &mut Replaying<'_>,
+    settings: &Restore,
+    backup: Option<&FullBackup>,
+) -> Result<Recovered, RestoreError> {
+    let Restore { location, latest, cluster, .. } = settings;
+    let no_backup = format!("there is no full backup {}", store_errors::backup_path(location));
+    let missing = |which: &str| Err(RestoreError::NotFound(format!("{no_backup} {which}")));
+    let name = match backup {
+        Some(backup) => &backup.name,
+        None if !cluster.is_empty() => return missing(&format!("of cluster {cluster}")),
+        None if *latest => return missing("with a time in its name"),
+        // No backup was found. The download is tried anyway, so that the error includes the object store's own message.
+        None => location.name(),
+    };
+    if let Some(labels) = backup.and_then(|backup| backup.labels.as_ref()) {
+        (recovery.on_progress)(&format!("{name} is {}", identity::describe(location, labels)));
+    }
+    recovery.world.disk.create_dir(recovery.directory)?;
+    let path = recovery.directory.join("backup.sqlite");
+    let fetched = fetch(recovery.world, &**recovery.bucket, name, Some(&path), recovery.received).await;
+    let labels = fetched.map_err(|error| match (backup, location.unencrypted(), error) {
+        (Some(_), _, error) => error.into(),
+        // For a directory, the underlying error would only repeat this message.
+        (None, Location::Folder { .. }, fetch::Error::Store(objects::Error::Missing(_))) => {
+            RestoreError::NotFound(no_backup)
+        }
+        (None, _, error) => RestoreError::context(no_backup, error),
+    })?;
+    // The object may have lost its metadata. Then the labels from its gzip header or from the manifest are used.
+    let known = backup.and_then(|backup| backup.labels.clone()).filter(|_| identity::state(&labels).is_none());
+    let labels = known.unwrap_or(labels);
+    let state = format!("{name}, {}", identity::describe(location, &labels));
+    let until = identity::time(&labels);
+    Ok(Recovered {
+        file: path.clone().into(),
+        path,
+        source: RecoverySource::Backup,
+        state,
+        until,
+        origin: None,
+        warnings: Vec::new(),
+    })
+}
+
+/// Recovers a recovery point of the archive beside the backups at `location`.
+async fn from_point(
+    recovery: &mut Replaying<'_>,
+    location: &Location,
+    point: &RecoveryPoint,
+) -> Result<Recovered, RestoreError> {
+    let restored = recovery.restore(location, point).await?;
+    let origin = Origin { sha256: String::new(), end: Some((restored.timeline.clone(), restored.index)) };
+    Ok(Recovered { origin: Some(origin), ..from_archive(restored) })
+}
+
+/// Recovers the end of a timeline.
+async fn from_timeline(recovery: &mut Replaying<'_>, tail: &TimelineEnd) -> Result<Recovered, RestoreError> {
+    let TimelineEnd { cluster, timeline, last, .. } = tail;
+    let index = last.clone()?.index;
+    (recovery.on_progress)(&format!("the log archive of cluster {cluster} reaches to {}/{index}", timeline.name));
+    recovery.replay(timeline, &timeline.bases, index).await.map(from_archive)
+}
+
+fn from_archive(Restored { path, file, timeline, index, time, passed_over }: Restored) -> Recovered {
+    let state = format!("the state of timeline {timeline} after log entry {index}");
+    let warnings = Vec::from_iter(passed_over.map(|why| format!("{why}; an older base backup has served instead")));
+    Recovered { path, file, source: RecoverySource::Archive, state, until: Some(time), origin: None, warnings }
+}

@@ -1,0 +1,112 @@
+//! The content of log entries: the generated protobuf messages, and their encoding. This module knows neither Raft nor
+//! SQLite.
+
+pub mod undone;
+pub mod writes;
+
+mod statements;
+
+#[allow(unreachable_pub, reason = "generated")]
+mod generated {
+    include!(concat!(env!("OUT_DIR"), "/rqlite.command.rs"));
+}
+
+use std::net::IpAddr;
+
+use bytes::Bytes;
+use prost::Message;
+use prost::encoding::{DecodeContext, decode_key, skip_field};
+
+pub use generated::{
+    Author, Barrier, Boot, Capture, Command, Distrust, Inspect, Limits, LoadAbort, LoadBegin, LoadChunk, LoadCommit,
+    LoadContent, Parameter, Recompute, RowCounts, Settings, Statement, Step, StreamState, Transaction,
+};
+pub use generated::{Outline, Rowids, Undo, Vacuum, VacuumPlace, command::Kind, parameter::Value};
+pub use statements::{Borrowed, Execute, Statements};
+
+/// Maximum size in bytes of a request's body with SQL statements. It is defined here because limits in several crates
+/// depend on it: those on memory (`src/http/middleware/memory.rs`), on batches of queued writes (`src/cluster/forward.rs`) and on
+/// log entries (`src/raft/log/record.rs`).
+pub const BODY_MAX: usize = 256 << 20;
+
+/// Field numbers of `Command`: the lowest number in its `oneof kind`, and the numbers of [`Recompute`] and
+/// [`Distrust`].
+const FIRST_KIND: u32 = 10;
+const CHOICES: [u32; 2] = [20, 21];
+
+/// Whether the encoded `command` is a [`Recompute`] or a [`Distrust`], which choose the nodes whose database is authoritative.
+/// This is much faster than decoding the command.
+pub fn chooses_database(mut command: &[u8]) -> bool {
+    while let Ok((field, wire_type)) = decode_key(&mut command) {
+        if field >= FIRST_KIND {
+            return CHOICES.contains(&field);
+        }
+        if skip_field(wire_type, field, &mut command, DecodeContext::default()).is_err() {
+            break;
+        }
+    }
+    false
+}
+
+/// Returns the encoded `command` with only the first `count` of the queued requests that share it. Returns `None` if
+/// the command has no more than `count` requests.
+pub fn first_requests(command: Bytes, count: usize) -> Option<Bytes> {
+    let mut command = Command::decode(command).ok()?;
+    let Some(Kind::Execute(request)) = &mut command.kind else { return None };
+    request.statements.keep_requests(count).then(|| command.to_bytes())
+}
+
+impl Command {
+    /// Encodes the command, as the log stores it and nodes send it to each other.
+    pub fn to_bytes(&self) -> Bytes {
+        self.encode_to_vec().into()
+    }
+}
+
+impl Author {
+    pub fn new(user: Option<&str>, address: Option<IpAddr>) -> Self {
+        let address = match address.map(|address| address.to_canonical()) {
+            Some(IpAddr::V4(address)) => Bytes::copy_from_slice(&address.octets()),
+            Some(IpAddr::V6(address)) => Bytes::copy_from_slice(&address.octets()),
+            None => Bytes::new(),
+        };
+        Self { user: user.unwrap_or_default().into(), address }
+    }
+
+    /// Returns the client's address, if it is known.
+    pub fn ip(&self) -> Option<IpAddr> {
+        let bytes = &self.address[..];
+        <[u8; 4]>::try_from(bytes).map(IpAddr::from).or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn addresses_are_kept_in_their_usual_form() {
+        let kept = |address: &str| Author::new(None, address.parse().ok()).ip().map(|ip| ip.to_string());
+        let found = ["10.0.0.7", "::ffff:10.0.0.7", "2001:db8::1", ""].map(|address| kept(address).unwrap_or_default());
+        assert_eq!(found, ["10.0.0.7", "10.0.0.7", "2001:db8::1", ""]);
+    }
+
+    #[test]
+    fn a_choice_of_database_is_recognised_without_decoding() {
+        let bytes = |kind| {
+            Command {
+                time_ms: 7,
+                seed: vec![1; 16].into(),
+                limits: Some(Limits::default()),
+                kind,
+                ..Command::default()
+            }
+            .to_bytes()
+        };
+        assert!(chooses_database(&bytes(Some(Kind::Recompute(Recompute::default())))));
+        assert!(chooses_database(&bytes(Some(Kind::Distrust(Distrust::default())))));
+        assert!(!chooses_database(&bytes(Some(Kind::Barrier(Barrier {})))));
+        assert!(!chooses_database(&bytes(None)));
+        assert!(!chooses_database(b"\xff\xff"));
+    }
+}

@@ -1,0 +1,83 @@
+//! Decides what a dump of selected tables contains: the tables with their indexes and triggers, and for a virtual table
+//! also the tables that hold its data. As in SQLite, names are compared without regard to the case of ASCII letters.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::schema::{Kind, Object, bytes, query};
+use crate::SqlError;
+use crate::binding::connection::Connection;
+use rqlite_base::sql::{VirtualTable, words};
+
+/// SQLite's built-in modules. For these, SQLite knows exactly which tables are shadow tables.
+const MODULES: &[&str] =
+    &["dbstat", "fts3", "fts3tokenize", "fts4", "fts4aux", "fts5", "fts5vocab", "geopoly", "rtree", "rtree_i32"];
+
+/// Returns those of all `objects` that belong to the tables and views that are `named`.
+pub(crate) fn select(connection: &Connection, objects: Vec<Object>, named: &[String]) -> Result<Vec<Object>, SqlError> {
+    let tables = objects.iter().filter(|object| object.kind != Kind::IndexOrTrigger);
+    let tables: BTreeMap<String, &Object> = tables.map(|object| (key(&object.name), object)).collect();
+    let mut selected = BTreeSet::new();
+    let mut needed = Vec::new();
+    for name in named {
+        let key = key(name.as_bytes());
+        match tables.get(&key).map(|object| object.kind) {
+            // Quirk: as in rqlite, the dump succeeds. Scripts may name a table that was dropped.
+            None => tracing::warn!("a dump was asked for table {name:?}, which doesn't exist; it is left out"),
+            Some(Kind::Virtual) => needed.push(key),
+            Some(_) => drop(selected.insert(key)),
+        }
+    }
+
+    let shadows = if needed.is_empty() { BTreeSet::new() } else { shadows(connection)? };
+    let mut followed = BTreeSet::new();
+    while let Some(name) = needed.pop() {
+        let Some(object) = tables.get(&name).filter(|_| followed.insert(name.clone())) else { continue };
+        match object.kind {
+            Kind::Virtual => {
+                let definition = VirtualTable::of(&String::from_utf8_lossy(&object.sql));
+                let module = definition.as_ref().map_or("", |definition| &definition.module);
+                needed.extend(definition.as_ref().and_then(VirtualTable::source).map(String::from));
+                let is_shadow = |table: &&String| {
+                    let suffix = table.strip_prefix(&name).and_then(|rest| rest.strip_prefix('_'));
+                    // The shadow tables of an extension's module aren't known, so include every table whose name begins
+                    // with the virtual table's name and an underscore.
+                    suffix.is_some_and(|suffix| {
+                        !MODULES.contains(&module) || (shadows.contains(*table) && !suffix.contains('_'))
+                    })
+                };
+                selected.extend(tables.keys().filter(is_shadow).cloned());
+            }
+            // A full-text index takes its content from this view, so the tables that the view reads are needed too.
+            Kind::View => needed.extend(possible_tables(&names(&object.sql)).cloned()),
+            _ => {}
+        }
+    }
+    selected.append(&mut followed);
+    Ok(objects.into_iter().filter(|object| selected.contains(&key(&object.table))).collect())
+}
+
+fn key(name: &[u8]) -> String {
+    String::from_utf8_lossy(name).to_ascii_lowercase()
+}
+
+fn shadows(connection: &Connection) -> Result<BTreeSet<String>, SqlError> {
+    let tables = query(connection, b"PRAGMA main.table_list")?;
+    Ok(tables.iter().filter(|row| bytes(&row[2]) == b"shadow").map(|row| key(bytes(&row[1]))).collect())
+}
+
+/// Returns the words of a query that are in a position where a table name can be. Some of them may be columns instead.
+fn possible_tables(words: &[String]) -> impl Iterator<Item = &String> {
+    let first = words.iter().position(|word| word == "from" || word == "in").unwrap_or(words.len());
+    (first + 1..words.len()).filter_map(move |at| {
+        let is_table = match words[at - 1].as_str() {
+            "." => words[at - 2] == "main",
+            before => ["from", "join", "in", ",", "("].contains(&before),
+        };
+        is_table.then_some(&words[at])
+    })
+}
+
+/// Returns the tokens of a statement, in lower case and without their quotes.
+fn names(sql: &[u8]) -> Vec<String> {
+    words(&key(sql)).map(|word| word.name().unwrap_or(word.text.into()).into()).collect()
+}

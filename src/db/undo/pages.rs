@@ -1,0 +1,258 @@
+//! Compares the pages of two states to find the rows that can differ, so that the other rows of a table needn't be
+//! read.
+//!
+//! A row is the same in both states if its leaf page belongs to the same table in both, and if that leaf and the row's
+//! overflow pages are unchanged. The overflow pages need a check of their own: SQLite overwrites a long value in place,
+//! and doesn't touch the leaf if the beginning of the value stays the same.
+
+use std::io;
+use std::ops::RangeInclusive;
+
+use crate::binding::value::Value;
+use crate::files::main_file::{self, MainFile};
+use crate::files::page_set::PageSet;
+use crate::past::DatabaseFile;
+use crate::writes::vacuum::file::{Stop, number, varint};
+use crate::writes::vacuum::node::{DEPTH_MAX, Node};
+
+/// Offsets in the file header: the number of reserved bytes in each page, the first trunk page of the freelist, and the
+/// text encoding (1 for UTF-8).
+const RESERVED: usize = 20;
+const FIRST_TRUNK: usize = 32;
+const ENCODING: usize = 59;
+
+/// The pages don't show which rows differ, so the caller falls back to comparing all rows in SQL. An unreadable page
+/// also gives this result, and that comparison then reports the error.
+pub(super) struct Unknown;
+
+impl From<Stop> for Unknown {
+    fn from(_: Stop) -> Self {
+        Self
+    }
+}
+
+impl From<io::Error> for Unknown {
+    fn from(_: io::Error) -> Self {
+        Self
+    }
+}
+
+/// The file of one state.
+pub(super) struct Pages<'a> {
+    file: MainFile<'a>,
+    size: usize,
+    usable: usize,
+    count: u32,
+    is_utf8: bool,
+}
+
+/// Which pages differ between two states.
+pub(super) struct ChangedPages {
+    changed: PageSet,
+    /// The changed pages that may be overflow pages of an unchanged leaf.
+    suspects: PageSet,
+}
+
+impl<'a> Pages<'a> {
+    pub(super) fn of(file: MainFile<'a>) -> Result<Self, Unknown> {
+        let mut header = [0; 100];
+        file.read_at(&mut header, 0)?;
+        let size = main_file::page_size(&header);
+        let count = (file.size()? / size as u64) as u32;
+        Ok(Self { file, size, usable: size - usize::from(header[RESERVED]), count, is_utf8: header[ENCODING] == 1 })
+    }
+
+    fn read(&self, page: u32) -> Result<Vec<u8>, Unknown> {
+        let mut bytes = vec![0; self.size];
+        self.file.read_at(&mut bytes, u64::from(page.checked_sub(1).ok_or(Unknown)?) * self.size as u64)?;
+        Ok(bytes)
+    }
+
+    fn node(&self, page: u32) -> Result<Node, Unknown> {
+        Ok(Node::of(page, self.read(page)?, self.usable)?)
+    }
+
+    /// Calls `each` for every page of a b-tree. It passes the page's number, whether it is a leaf, and for a table the
+    /// range of rowids that the page can hold. Only the interior pages are read, and one leaf to find the height.
+    fn walk(&self, root: u32, each: &mut Visit<'_>) -> Result<(), Unknown> {
+        let (mut node, mut height) = (self.node(root)?, 0);
+        while !node.kind.is_leaf && height < DEPTH_MAX {
+            (node, height) = (self.node(node.child(0)?)?, height + 1);
+        }
+        self.descend(root, height, i64::MIN..=i64::MAX, each)
+    }
+
+    fn descend(
+        &self,
+        page: u32,
+        height: usize,
+        rowids: RangeInclusive<i64>,
+        each: &mut Visit<'_>,
+    ) -> Result<(), Unknown> {
+        each(page, height == 0, &rowids)?;
+        if height == 0 {
+            return Ok(());
+        }
+        let node = Some(self.node(page)?).filter(|node| !node.kind.is_leaf).ok_or(Unknown)?;
+        let mut low = Some(*rowids.start());
+        for child in 0..node.children() {
+            let high = if node.kind.is_table && child < node.cells { node.key(child)?.1 as i64 } else { *rowids.end() };
+            self.descend(node.child(child)?, height - 1, low.ok_or(Unknown)?..=high, each)?;
+            low = if node.kind.is_table { high.checked_add(1) } else { low };
+        }
+        Ok(())
+    }
+
+    /// Calls `each` for the overflow pages of the cells in `page`, until it returns true. Returns whether it did.
+    fn any_overflow(&self, page: u32, mut each: impl FnMut(u32) -> bool) -> Result<bool, Unknown> {
+        let node = self.node(page)?;
+        let mut left = self.count;
+        for cell in 0..node.cells {
+            let mut next = node.cell(cell)?.overflow.map_or(Ok(0), |at| number(&node.bytes, at))?;
+            while next != 0 {
+                if each(next) {
+                    return Ok(true);
+                }
+                (next, left) = (number(&self.read(next)?, 0)?, left.checked_sub(1).ok_or(Unknown)?);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Returns the first `count` values of an entry in a table WITHOUT ROWID, if they are in its page.
+    ///
+    /// Source: <https://sqlite.org/fileformat2.html#record_format>.
+    fn key(&self, node: &Node, cell: usize, count: usize) -> Result<Vec<Value>, Unknown> {
+        let cell = node.cell(cell)?;
+        let bytes = &node.bytes
+            [cell.range.start + if node.kind.is_leaf { 0 } else { 4 }..cell.overflow.unwrap_or(cell.range.end)];
+        let record = &bytes[varint(bytes, 0)?.1..];
+        let (header, mut at) = varint(record, 0)?;
+        let mut content = record.get(header as usize..).ok_or(Unknown)?;
+        let mut value = || {
+            let kind;
+            (kind, at) = varint(record, at)?;
+            let length = [0, 1, 2, 3, 4, 6, 8, 8, 0, 0]
+                .get(kind as usize)
+                .copied()
+                .unwrap_or(kind.saturating_sub(12) as usize / 2);
+            let bytes = content.split_off(..length).ok_or(Unknown)?;
+            let number =
+                || bytes[1..].iter().fold(i64::from(bytes[0] as i8), |number, byte| number << 8 | i64::from(*byte));
+            Ok(match kind {
+                1..=6 => Value::Integer(number()),
+                7 => Value::Real(f64::from_bits(number() as u64)),
+                8 | 9 => Value::Integer(kind as i64 - 8),
+                12.. if kind % 2 == 0 => Value::Blob(bytes.into()),
+                13.. if self.is_utf8 => Value::Text(bytes.into()),
+                _ => return Err(Unknown),
+            })
+        };
+        (0..count).map(|_| value()).collect()
+    }
+
+    /// Calls `each` for the pages of the free list.
+    fn free_pages(&self, mut each: impl FnMut(u32)) -> Result<(), Unknown> {
+        let (mut trunk, mut left) = (number(&self.read(1)?, FIRST_TRUNK)?, self.count);
+        while trunk != 0 {
+            each(trunk);
+            let bytes = self.read(trunk)?;
+            for leaf in 0..number(&bytes, 4)? as usize {
+                each(number(&bytes, 8 + 4 * leaf)?);
+            }
+            (trunk, left) = (number(&bytes, 0)?, left.checked_sub(1).ok_or(Unknown)?);
+        }
+        Ok(())
+    }
+}
+
+type Visit<'a> = dyn FnMut(u32, bool, &RangeInclusive<i64>) -> Result<(), Unknown> + 'a;
+
+impl ChangedPages {
+    /// Finds the pages that differ between two files. If both files are layers over the same image or over the recent
+    /// past, only the pages that are known to have been written are compared.
+    pub(super) fn find(files: [&DatabaseFile; 2], [one, other]: [&Pages<'_>; 2]) -> Result<Self, Unknown> {
+        if (one.size, one.usable) != (other.size, other.usable) {
+            return Err(Unknown);
+        }
+        let (common, most) = (one.count.min(other.count), one.count.max(other.count));
+        let mut candidates = PageSet::default();
+        for file in files {
+            let pages = if files[0].shares_image(files[1]) { file.own_pages() } else { file.changed_since() };
+            let (pages, known) = pages.zip(file.image_pages()).unwrap_or_default();
+            candidates.extend(pages.iter().chain(known + 1..=common));
+        }
+        let mut found = Self { changed: (common + 1..=most).collect(), suspects: PageSet::default() };
+        for page in candidates.iter().take_while(|page| *page <= common) {
+            let contents = [one.read(page)?, other.read(page)?];
+            if contents[0] != contents[1] {
+                found.changed.insert(page);
+                // Guess from the first byte whether this can be an overflow page. An overflow page begins with the
+                // big-endian number of the next one, so its first byte is small. A b-tree page begins with its type.
+                if page > 1 && contents.iter().all(|bytes| u32::from(bytes[0]) <= most >> 24) {
+                    found.suspects.insert(page);
+                }
+            }
+        }
+        for state in [one, other] {
+            if !found.suspects.is_empty() {
+                state.free_pages(|page| found.suspects.remove(page))?;
+            }
+        }
+        Ok(found)
+    }
+
+    /// Removes the suspects that are overflow pages of a changed page in one of the b-trees with these `roots`. The
+    /// rows of a changed page are compared anyway.
+    pub(super) fn explain(&mut self, state: &Pages<'_>, roots: &[u32]) -> Result<(), Unknown> {
+        for root in roots {
+            if self.suspects.is_empty() {
+                break;
+            }
+            state.walk(*root, &mut |page, _, _| {
+                if self.changed.contains(page) {
+                    state.any_overflow(page, |overflow| {
+                        self.suspects.remove(overflow);
+                        false
+                    })?;
+                }
+                Ok(())
+            })?;
+        }
+        Ok(())
+    }
+
+    fn has_changed(&self, state: &Pages<'_>, page: u32) -> Result<bool, Unknown> {
+        Ok(self.changed.contains(page)
+            || !self.suspects.is_empty() && state.any_overflow(page, |overflow| self.changed.contains(overflow))?)
+    }
+
+    /// Whether the b-tree with this root is the same in both states.
+    pub(super) fn is_unchanged(&self, state: &Pages<'_>, root: u32) -> bool {
+        state.walk(root, &mut |page, _, _| if self.has_changed(state, page)? { Err(Unknown) } else { Ok(()) }).is_ok()
+    }
+
+    /// Calls `each` for the places of those rows of a table in `state` that may differ in `other`. It passes the first
+    /// and the last rowid of a range or, for a table WITHOUT ROWID, a primary key of `width` columns. Each state is
+    /// given with the table's root page.
+    pub(super) fn places(
+        &self,
+        (state, root): (&Pages<'_>, u32),
+        other: (&Pages<'_>, u32),
+        width: usize,
+        each: &mut dyn FnMut(&[Value]) -> Result<(), Unknown>,
+    ) -> Result<(), Unknown> {
+        let (mut shared, has_rowids) = (PageSet::default(), state.node(root)?.kind.is_table);
+        other.0.walk(other.1, &mut |page, _, _| Ok(_ = shared.insert(page)))?;
+        state.walk(root, &mut |page, is_leaf, rowids| {
+            if has_rowids && !is_leaf || shared.contains(page) && !self.has_changed(state, page)? {
+                return Ok(());
+            }
+            if has_rowids {
+                return each(&[rowids.start(), rowids.end()].map(|rowid| Value::Integer(*rowid)));
+            }
+            let node = state.node(page)?;
+            (0..node.cells).try_for_each(|cell| each(&state.key(&node, cell, width)?))
+        })
+    }
+}

@@ -1,0 +1,273 @@
+//! Records which rows an entry changes, for change data capture. SQLite's preupdate hook reports each change before
+//! SQLite makes it, including the changes by triggers and foreign key actions.
+//!
+//! Whether changes are recorded is replicated state, because it must be the same on all nodes. A DELETE of all rows
+//! takes more steps if SQLite has to report each row, and these steps are charged to the statement's budget. If only
+//! some nodes recorded changes, the statement could time out on those nodes alone.
+
+use std::ffi::{CStr, c_char, c_int, c_void};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
+use prost::Message;
+use rusqlite::ffi;
+
+use crate::binding::connection::Connection;
+use crate::binding::fault;
+use crate::changes::{Change, Kind, Mark, Operation, Queue, Value};
+use crate::semantics::authorizer::{Savepoint, seen};
+use crate::semantics::growth;
+
+/// Records changes in a queue. All clones share the same queue.
+#[derive(Clone)]
+pub struct Capture(Arc<Mutex<Recorder>>);
+
+struct Recorder {
+    queue: Queue,
+    /// Index and time of the entry that is being applied.
+    entry: (u64, u64),
+    /// Number of the entry's transactions so far that have changed rows.
+    transaction: u32,
+    /// The position in the queue at which the open transaction begins, and the value of `transaction` at that point. A
+    /// rollback restores both.
+    begins: (Mark, u32),
+    /// The position in the queue at which the running statement begins.
+    statement: Mark,
+    /// The queue's next change number at the time when `transaction` was last incremented. If the queue has moved on
+    /// since, the current transaction has changed rows.
+    counted: u64,
+    savepoints: Vec<(String, Mark)>,
+}
+
+impl Capture {
+    /// Records changes in `queue`.
+    pub fn new(queue: Queue) -> Self {
+        let now = queue.mark();
+        let state = Recorder {
+            queue,
+            entry: (0, 0),
+            transaction: 0,
+            begins: (now, 0),
+            statement: now,
+            counted: now.next(),
+            savepoints: Vec::new(),
+        };
+        Self(Arc::new(Mutex::new(state)))
+    }
+
+    fn state(&self) -> MutexGuard<'_, Recorder> {
+        self.0.lock()
+    }
+
+    /// Called before the entry at `index` is applied.
+    pub fn begin_entry(&self, index: u64, time_ms: u64) {
+        let mut state = self.state();
+        (state.entry, state.transaction) = ((index, time_ms), 0);
+        if state.begins.0.next() == state.queue.next() {
+            state.begins.1 = 0;
+        }
+    }
+
+    /// Runs `work` with the queue.
+    pub fn queue<R>(&self, work: impl FnOnce(&mut Queue) -> R) -> R {
+        work(&mut self.state().queue)
+    }
+
+    /// Makes SQLite report the changes on `connection` to `capture`. `None` ends the reports.
+    ///
+    /// # Safety
+    /// `capture` or a clone of it must live until the connection is closed, or until the next call for it.
+    pub(crate) unsafe fn attach(capture: Option<&Self>, connection: &Connection) {
+        let context = capture.map_or(std::ptr::null(), |capture| Arc::as_ptr(&capture.0));
+        let context = context.cast_mut().cast::<c_void>();
+        let is_on = capture.is_some();
+        // SAFETY: the connection is open. The caller keeps the state alive.
+        unsafe {
+            let db = connection.handle();
+            ffi::sqlite3_preupdate_hook(db, is_on.then_some(before_change), context);
+            ffi::sqlite3_commit_hook(db, is_on.then_some(may_not_commit), context);
+            ffi::sqlite3_rollback_hook(db, is_on.then_some(rolled_back), context);
+        }
+    }
+
+    /// Called before a statement runs.
+    pub(crate) fn begin_statement(&self) {
+        let mut state = self.state();
+        state.statement = state.queue.mark();
+    }
+
+    /// Called after a statement has run on `connection`. `seen` is what the authorizer saw in the statement.
+    /// `is_transaction` is true if the client sees the statement as a transaction of its own, although it ran in the
+    /// [shared transaction](super::shared).
+    pub(crate) fn end_statement(&self, connection: &Connection, seen: u32, has_failed: bool, is_transaction: bool) {
+        let is_over = connection.is_autocommit();
+        // SAFETY: the connection is open.
+        let has_effect = unsafe { ffi::sqlite3_changes64(connection.handle()) } != 0;
+        let mut state = self.state();
+        if has_failed && !is_over && !has_effect {
+            // SQLite has rolled back the statement, but not the transaction, so only the statement's changes are
+            // discarded. A statement with `OR FAIL` isn't rolled back, and keeps the changes that it has made.
+            let statement = state.statement;
+            state.queue.cut(statement);
+        }
+        if seen & seen::SAVEPOINT != 0 && !has_failed {
+            state.follow(connection.authorizer.take_savepoint());
+        }
+        if is_over || is_transaction {
+            state.end_transaction(is_over);
+        }
+    }
+
+    /// Called at the end of a request's transaction. `is_committed` is false if the request is a part of the shared
+    /// transaction, which is committed later.
+    pub(crate) fn end_transaction(&self, is_committed: bool) {
+        self.state().end_transaction(is_committed);
+    }
+}
+
+impl Recorder {
+    /// Called at the end of what a client sees as one transaction. That can be a single statement in the shared
+    /// transaction.
+    fn end_transaction(&mut self, is_committed: bool) {
+        let now = self.queue.mark();
+        if now.next() != self.counted {
+            self.transaction += 1;
+            self.counted = now.next();
+        }
+        if is_committed {
+            self.begins = (now, self.transaction);
+            self.savepoints.clear();
+        }
+    }
+
+    /// Mirrors a SAVEPOINT, RELEASE or ROLLBACK TO in the queue, so that changes which were rolled back aren't
+    /// delivered.
+    fn follow(&mut self, savepoint: Option<Savepoint>) {
+        let Some(Savepoint { operation, name }) = savepoint else { return };
+        let at = self.savepoints.iter().rposition(|(known, _)| known.eq_ignore_ascii_case(&name));
+        match (operation.as_str(), at) {
+            ("BEGIN", _) => self.savepoints.push((name, self.queue.mark())),
+            ("ROLLBACK", Some(at)) => {
+                self.queue.cut(self.savepoints[at].1);
+                self.savepoints.truncate(at + 1);
+            }
+            (_, at) => self.savepoints.truncate(at.unwrap_or_default()),
+        }
+    }
+
+    /// Records a change. Returns false if the statement must end.
+    fn record(&mut self, change: Change) -> bool {
+        // Every node stores the change on disk until it is delivered, so it counts towards the entry's limit on disk
+        // space.
+        if !growth::take(change.encoded_len() as u64) {
+            return false;
+        }
+        let pushed = self.queue.push(change);
+        if let Err(error) = &pushed {
+            fault::record(|| format!("cannot record a change: {error}"));
+        }
+        pushed.is_ok()
+    }
+}
+
+/// SQLite calls this before it changes a row.
+unsafe extern "C" fn before_change(
+    context: *mut c_void,
+    db: *mut ffi::sqlite3,
+    operation: c_int,
+    database: *const c_char,
+    table: *const c_char,
+    old_row: i64,
+    new_row: i64,
+) {
+    // SAFETY: `attach` passed a state that lives as long as the connection. SQLite passes strings that outlive
+    // the call.
+    let (state, database, table) =
+        unsafe { (&*context.cast::<Mutex<Recorder>>(), CStr::from_ptr(database), CStr::from_ptr(table).to_bytes()) };
+    if database != c"main" || table.starts_with(b"sqlite_") || growth::is_over() {
+        return;
+    }
+    // SAFETY: SQLite reports a change. It doesn't report columns that are computed when they are read.
+    let columns = unsafe { rusqlite::changed_columns(db) };
+    let reported = columns.enumerate().filter(|(_, (_, is_virtual))| !is_virtual);
+    let (numbers, columns): (Vec<usize>, Vec<String>) = reported.map(|(n, (name, _))| (n, name)).unzip();
+    if columns.is_empty() {
+        // This is a shadow table, in which a virtual table keeps its data. Its rows are of no use to consumers.
+        return;
+    }
+    let mut state = state.lock();
+    let operation = match operation {
+        ffi::SQLITE_INSERT => Operation::Insert,
+        ffi::SQLITE_DELETE => Operation::Delete,
+        _ => Operation::Update,
+    };
+    let row = |get: unsafe extern "C" fn(*mut ffi::sqlite3, c_int, *mut *mut ffi::sqlite3_value) -> c_int| {
+        // SAFETY: SQLite allows these calls here, and its values are valid until this function returns.
+        numbers.iter().map(|n| unsafe { value(db, *n as c_int, get) }).collect()
+    };
+    let change = Change {
+        number: 0,
+        index: state.entry.0,
+        transaction: state.transaction,
+        time_ms: state.entry.1,
+        operation: operation.into(),
+        table: String::from_utf8_lossy(table).into(),
+        old_row: if operation == Operation::Insert { 0 } else { old_row },
+        new_row: if operation == Operation::Delete { 0 } else { new_row },
+        columns,
+        before: if operation == Operation::Insert { Vec::new() } else { row(ffi::sqlite3_preupdate_old) },
+        after: if operation == Operation::Delete { Vec::new() } else { row(ffi::sqlite3_preupdate_new) },
+    };
+    if !state.record(change) {
+        // SAFETY: the connection is open. The statement ends at its next step, and is rolled back.
+        unsafe { ffi::sqlite3_interrupt(db) };
+    }
+}
+
+/// Returns the value of column `n` in the row that is changed, from before or after the change.
+///
+/// # Safety
+/// Must be called while SQLite reports a change on `db`. `get` must be `sqlite3_preupdate_old` or
+/// `sqlite3_preupdate_new`, and must fit the operation.
+unsafe fn value(
+    db: *mut ffi::sqlite3,
+    n: c_int,
+    get: unsafe extern "C" fn(*mut ffi::sqlite3, c_int, *mut *mut ffi::sqlite3_value) -> c_int,
+) -> Value {
+    let mut value = std::ptr::null_mut();
+    // SAFETY: the caller guarantees that the call is allowed. The value stays valid until SQLite's report ends. The
+    // length is read after the bytes, because the conversion to UTF-8 can change it.
+    let kind = unsafe {
+        if get(db, n, &mut value) != ffi::SQLITE_OK || value.is_null() {
+            return Value { kind: None };
+        }
+        let bytes = |start: *const u8| match (start.is_null(), ffi::sqlite3_value_bytes(value) as usize) {
+            (true, _) | (_, 0) => Default::default(),
+            (false, length) => bytes::Bytes::copy_from_slice(std::slice::from_raw_parts(start, length)),
+        };
+        match ffi::sqlite3_value_type(value) {
+            ffi::SQLITE_INTEGER => Some(Kind::Integer(ffi::sqlite3_value_int64(value))),
+            ffi::SQLITE_FLOAT => Some(Kind::Real(ffi::sqlite3_value_double(value))),
+            ffi::SQLITE_TEXT => Some(Kind::Text(bytes(ffi::sqlite3_value_text(value)))),
+            ffi::SQLITE_BLOB => Some(Kind::Blob(bytes(ffi::sqlite3_value_blob(value).cast()))),
+            _ => None,
+        }
+    };
+    Value { kind }
+}
+
+/// SQLite calls this before it commits. Returns 1 if the transaction has exceeded its limit on disk space, which makes
+/// SQLite roll it back. Without this hook, SQLite would notice the exceeded limit only if it wrote another page.
+unsafe extern "C" fn may_not_commit(_: *mut c_void) -> c_int {
+    growth::is_over().into()
+}
+
+/// SQLite calls this after it has rolled a transaction back.
+unsafe extern "C" fn rolled_back(context: *mut c_void) {
+    // SAFETY: as in `before_change`.
+    let mut state = unsafe { &*context.cast::<Mutex<Recorder>>() }.lock();
+    let (begins, transaction) = state.begins;
+    state.queue.cut(begins);
+    (state.counted, state.transaction) = (begins.next(), transaction);
+    state.savepoints.clear();
+}

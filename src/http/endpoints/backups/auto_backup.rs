@@ -1,0 +1,77 @@
+//! POST /auto-backup: runs the automatic backup now. It uploads whatever the object store doesn't have yet, and
+//! responds when the upload is complete.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use crate::api::{Call, Failure, Params, Response};
+use crate::middleware::proxy;
+use crate::requests::params::{Forwarding, parameters};
+use crate::responses::error::cause;
+use crate::responses::response;
+use rqlite_backup::backups::AutoBackups;
+
+/// How long the request waits if the client sets no `timeout`.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Upper limit on `timeout`. Adding a longer time to the current instant could overflow.
+const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
+
+/// A follower waits this much longer than the leader, so that the client gets the leader's reason for a timeout.
+const FORWARDING_MARGIN: Duration = Duration::from_secs(5);
+
+parameters! {
+    pub(crate) struct BackUpNow {
+        /// Also makes a full backup, although the log archive has every write.
+        full: bool,
+        forwarding: Forwarding,
+    }
+}
+
+pub(crate) async fn handle(call: Call, Params(params): Params<BackUpNow>) -> Result<Response, Failure> {
+    let deadline = match forward(&call, params.forwarding).await? {
+        ControlFlow::Continue(deadline) => deadline,
+        ControlFlow::Break(response) => return Ok(response),
+    };
+    with_backups(&call, |backups| async move {
+        backups.back_up_now(params.full, deadline).await.map_err(|why| Failure::RetryLater(cause(why)))?;
+        Ok(response::ok(response::JSON, format!("{}\n", backups.status())))
+    })
+    .await
+}
+
+/// Forwards a request that has to wait for the object store, and returns the leader's response as `Break`. If this node
+/// is the leader, returns `Continue` with the request's deadline, and the caller has to handle the request itself.
+pub(crate) async fn forward(
+    call: &Call,
+    mut forwarding: Forwarding,
+) -> Result<ControlFlow<Response, Instant>, Failure> {
+    let time_max = forwarding.timeout.0.unwrap_or(DEFAULT_TIMEOUT);
+    forwarding.timeout.0 = Some(time_max.saturating_add(FORWARDING_MARGIN));
+    Ok(match proxy::forward(call, forwarding, Bytes::new()).await? {
+        Some(response) => ControlFlow::Break(response),
+        None => ControlFlow::Continue(Instant::now() + time_max.min(TIMEOUT_MAX)),
+    })
+}
+
+/// Runs `work` with the automatic backups of this node. If the backup settings change meanwhile, `work` is cancelled,
+/// and runs again with the new settings.
+pub(crate) async fn with_backups<T, F>(call: &Call, work: impl Fn(Arc<AutoBackups>) -> F) -> Result<T, Failure>
+where
+    F: Future<Output = Result<T, Failure>>,
+{
+    let not_configured = || Failure::Invalid(cause("the leader runs without -auto-backup"));
+    let mut running = call.api.open.get().ok_or_else(not_configured)?.backups.clone();
+    loop {
+        let backups = running.borrow_and_update().clone().ok_or_else(not_configured)?;
+        tokio::select! {
+            biased;
+            Ok(()) = running.changed() => {}
+            done = work(backups) => return done,
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! POST /db/execute?queue: queued writes. The client gets a sequence number at once, or after the write with `wait`.
+
+use bytes::Bytes;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+use crate::api::{Body, Call, Failure, Params, Response};
+use crate::requests::params::{Options, Timeout, parameters};
+use crate::requests::receive::Received;
+use crate::requests::{body, receive};
+use crate::responses::render::{Render, Trailer};
+use crate::responses::response;
+use rqlite_cluster::client;
+use rqlite_cluster::queue::{Error, REQUEST_BYTES_MAX, Request};
+use rqlite_db::command::Statements;
+use rqlite_store::execute::check_pragmas;
+use rqlite_store::precheck::Enclosure;
+
+parameters! {
+    pub(crate) struct Queued {
+        /// Queues the write, and responds before it is committed.
+        _queue: bool,
+        /// With `queue`: responds only after the write.
+        wait: bool,
+        /// With `queue`: queues the write even if there is no leader.
+        noleader: bool,
+        /// Limits the wait for room in the queue, and for the write.
+        timeout: Timeout,
+        results: Options,
+    }
+}
+
+pub(crate) async fn handle(call: Call, Params(params): Params<Queued>, body: Body) -> Result<Response, Failure> {
+    let sequence_number = push(&call, &params, body).await?;
+    let trailer = Trailer { sequence_number, elapsed: call.began.elapsed(), ..Trailer::default() };
+    response::finished(Render::new(params.results).finish(trailer))
+}
+
+/// Queues the statements of a request, and returns their sequence number.
+///
+/// Unlike rqlite, this refuses invalid JSON, and disallowed pragmas: a batch with such a pragma could never be written.
+///
+/// Source: `docs/reference/http.md`.
+async fn push(call: &Call, params: &Queued, body: Body) -> Result<i64, Failure> {
+    let counters = &call.api.metrics.http;
+    let store = call.store()?;
+    if !params.noleader && !store.is_leader() && store.leader().is_none() {
+        return Err(Failure::LeaderNotFound);
+    }
+    let Received { statements, held, .. } = match receive::json(call, body).await {
+        // A request without statements is allowed here: the client waits for the writes that were queued before it.
+        Err(Failure::Body(body::Error::NoStatements)) if params.wait => {
+            Received { statements: Statements::default(), bytes: Bytes::new(), held: call.api.memory.reservation() }
+        }
+        received => received?,
+    };
+    if statements.size() > REQUEST_BYTES_MAX {
+        return Err(Failure::TooLarge);
+    }
+    check_pragmas(&statements)?;
+    counters.queued_executions_num_stmts_rx.add(statements.len());
+    let limit = params.timeout.or_default();
+    let queue = &call.open()?.queue;
+    store.precheck(&statements, if queue.options.transaction { Enclosure::Shared } else { Enclosure::None })?;
+    let (waiter, written) = params.wait.then(oneshot::channel).unzip();
+    let credentials = call.credentials.clone();
+    let author = call.author(call.route.permissions);
+    let request = Request { statements, credentials, author, waiter, held };
+    let sequence_number = queue.push(request, limit).await.ok_or(Failure::TooBusy)?;
+    if let Some(written) = written {
+        counters.queued_executions_wait.increment();
+        match timeout(limit, written).await {
+            Err(_) => {
+                counters.queued_executions_wait_timeout.increment();
+                return Err(Failure::QueueWaitTimeout);
+            }
+            Ok(Ok(Ok(()))) => {}
+            Ok(Ok(Err(error))) => {
+                return Err(match &*error {
+                    Error::Store(inner) => Failure::from_store(inner, error.clone()),
+                    Error::Remote(client::Error::Unauthorized) => Failure::Unauthorized,
+                    Error::Remote(_) => Failure::Transport(error),
+                });
+            }
+            Ok(Err(_)) => return Err(Failure::Stopping),
+        }
+    }
+    Ok(sequence_number)
+}

@@ -1,0 +1,86 @@
+//! GET /readyz: shows whether this node can serve requests.
+
+use std::time::Duration;
+
+use hyper::StatusCode;
+use tokio::time::{sleep, timeout};
+
+use crate::api::{Call, Failure, Params, Response};
+use crate::health;
+use crate::requests::params::{AnyNode, parameters};
+use crate::responses::response;
+use rqlite_store::Store;
+
+/// Pause before the leader is asked again for the index of its last acknowledged write.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+parameters! {
+    pub(crate) struct Readyz {
+        /// Checks only that the node runs, not that it has a leader.
+        noleader: bool,
+        /// Waits until this node has everything that the leader has committed.
+        sync: bool,
+        node: AnyNode,
+    }
+}
+
+/// Shows the node's [health](health), with a line for each step. Quirk: as in rqlite, a failed step begins with `[+]` too.
+///
+/// Source: `docs/reference/server.md`.
+pub(crate) async fn handle(call: Call, Params(params): Params<Readyz>) -> Result<Response, Failure> {
+    let limit = params.node.timeout.or_default();
+    let mut lines = vec!["[+]node ok"];
+    if params.noleader {
+        return Ok(response::ok(response::TEXT, lines[0]));
+    }
+    let leader = || call.api.store().and_then(Store::leader).map(|leader| leader.id);
+    loop {
+        let asked = leader();
+        if let Err(error) = health::call_leader(&call.api, limit, false).await {
+            return not_ready(&lines, &format!("[+]leader not contactable: {error}"));
+        }
+        health::try_read(&call.api).await;
+        if let Some(refusal) = health::judge(&call.api).refusal() {
+            return not_ready(&lines, refusal);
+        }
+        // If the leader has changed meanwhile, repeat the checks. The new leader may know a reason why this node isn't
+        // ready.
+        if asked.is_some() && asked == leader() {
+            break;
+        }
+    }
+    lines.extend(["[+]leader ok", "[+]store ok"]);
+    if params.sync {
+        let store = call.store()?;
+        let synced = timeout(limit, async {
+            store.consistency().catch_up(confirmed_index(&call, store, limit).await, limit).await
+        });
+        if synced.await != Ok(true) || store.awaits_database() {
+            return not_ready(&lines, "[+]sync timeout");
+        }
+        lines.push("[+]sync ok");
+    }
+    lines.push("[+]db ok");
+    Ok(response::ok(response::TEXT, lines.join("\n")))
+}
+
+/// Returns the index of the last acknowledged write, once a leader has confirmed it.
+async fn confirmed_index(call: &Call, store: &Store, limit: Duration) -> u64 {
+    loop {
+        let other = store.leader().filter(|leader| leader.id != call.api.config.node_id).zip(call.api.open.get());
+        let index = match other {
+            Some((leader, open)) => open.cluster.confirmed_index(&leader.node.raft_addr, limit).await.ok(),
+            None => store.consistency().confirmed_index().await.ok(),
+        };
+        match index {
+            Some(index) => return index,
+            None => sleep(POLL_INTERVAL).await,
+        }
+    }
+}
+
+fn not_ready(passed: &[&str], failed: &str) -> Result<Response, Failure> {
+    let mut response = response::ok(response::TEXT, format!("{}\n{failed}", passed.join("\n")));
+    *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
+    Ok(response)
+}

@@ -1,0 +1,245 @@
+//! GET /db/compare: previews what a restore or an undo would change.
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use bytes::Bytes;
+use futures::future::{OptionFuture, join};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use super::{log, time_travel};
+use crate::api::{Body, Call, Failure, Params, Response};
+use crate::middleware::proxy;
+use crate::requests::params::{Forwarding, Layout, parameters};
+use crate::requests::receive;
+use crate::responses::error::cause;
+use crate::responses::response;
+use rqlite_backup::archive::restore::RecoveryPoint;
+use rqlite_backup::time_travel::own_timeline;
+use rqlite_base::go::time::rfc3339;
+use rqlite_base::world::disk::is_full;
+use rqlite_db::command::undone::Writes;
+use rqlite_db::undo::{self, Change, Counts, KeptRow, Report, Sample, SchemaChange, TableReport};
+use rqlite_db::value;
+use rqlite_store::replay::PartOfEntry;
+use rqlite_store::time_travel::RECENT;
+use rqlite_store::time_travel::undo::UndoStep;
+
+pub(crate) const NO_BODY: &str = "this endpoint takes no body; its parameters belong in the URL";
+
+parameters! {
+    /// What `/db/compare` and `/db/restore` take.
+    pub(crate) struct UndoParams {
+        /// The recovery point to go back to: a time, `TIMELINE/INDEX`, or a name from `/recovery-points` or `/db/open`.
+        at: Option<String>,
+        /// The write to undo, by its index in `/db/log`. `57.2` is the second of the queued requests in write 57, and `57..90` means
+        /// all writes from 57 to 90.
+        write: Option<String>,
+        /// Only this table. May be repeated; without it, the whole database is meant.
+        table: Vec<String>,
+        /// Restores the one table under this name, beside the present one.
+        beside: Option<String>,
+        pub layout: Layout,
+        pub forwarding: Forwarding,
+    }
+}
+
+pub(crate) async fn handle(call: Call, Params(params): Params<UndoParams>, body: Body) -> Result<Response, Failure> {
+    receive::nothing(&call, body, NO_BODY).await?;
+    if let Some(response) = proxy::forward_patiently(&call, params.forwarding, Bytes::new()).await? {
+        return Ok(response);
+    }
+    let (step, understood) = requested_step(&call, &params).await?;
+    let permit = call.transfer_permit()?;
+    let began = Instant::now();
+    let report = call.store()?.undo().compare(&step, permit).await??;
+    let point = &step.before.point;
+    let mut json = json!({"at": point.name(), "time": point.time.map(|time| rfc3339(Some(time)))});
+    // An estimate of how long the restore will take. A restore repeats the whole comparison, and then also writes the
+    // changes.
+    json["seconds"] = ((began.elapsed() * 3 / 2).as_secs_f64().ceil() as u64).into();
+    json["complete"] = report.is_complete().into();
+    if let Some(why) = &report.refusal {
+        json["refusal"] = explain(why).into();
+    }
+    if let Some(conflicts) = &report.conflicts {
+        json["conflicts"] = conflicts.as_str().into();
+    }
+    json["schema"] = schema(&report.schema);
+    add_kept_schema(&mut json, &report);
+    json["tables"] = report.tables.iter().map(table).collect();
+    Ok(time_travel::with_time(response::json(params.layout, &json), understood))
+}
+
+/// Opens the earlier states of the database that the client names by `at` or `write`. If `at` is a time, also returns
+/// how that time was interpreted. Only the leader may call this.
+pub(crate) async fn requested_step(call: &Call, params: &UndoParams) -> Result<(UndoStep, Option<String>), Failure> {
+    let refuse = |why: &str| Err(Failure::invalid(why));
+    let (tables, beside, timeout) = (params.table.clone(), params.beside.clone(), params.forwarding.timeout);
+    let mut writes = None;
+    let (before, after) = match (&params.at, &params.write) {
+        _ if beside.is_some() && tables.len() != 1 => return refuse("beside needs one table"),
+        (Some(at), None) => ((time_travel::parse_point(call, at)?, None), None),
+        (None, Some(write)) if beside.is_some() => (find_writes(call, write, true).await?.1, None),
+        (None, Some(write)) => {
+            let (found, before, after) = find_writes(call, write, false).await?;
+            writes = Some(found);
+            (before, Some(after))
+        }
+        _ => return refuse("either at or write must say what to restore"),
+    };
+    let understood = time_travel::understood(&before.0);
+    let open = |(point, part)| time_travel::database_within(call, point, part, timeout);
+    let (before, after) = join(open(before), OptionFuture::from(after.map(open))).await;
+    let (before, after) = (before?, after.transpose()?);
+    let description = match writes {
+        Some(writes) => format!("write={writes}{}", table_parameters(&tables)),
+        None => {
+            let beside = beside.as_ref().map(|name| format!("{}&beside={name}", table_parameters(&tables)));
+            format!("at={}{}", before.point.name(), beside.unwrap_or_default())
+        }
+    };
+    Ok((UndoStep { before, after, tables, beside, description }, understood))
+}
+
+/// A recovery point. If several queued requests share the point's log entry, the second value can select a position
+/// between two of these requests.
+type Moment = (time_travel::At, Option<PartOfEntry>);
+
+/// Resolves the parameter `write`. Returns the writes that it names, in canonical form, and the recovery points just
+/// before and just after these writes.
+///
+/// If several queued requests share an entry, the client has to say which request it means. That isn't required for the
+/// bounds of a range, or if only the state before the write is needed (`is_only_before`).
+async fn find_writes(call: &Call, text: &str, is_only_before: bool) -> Result<(Writes, Moment, Moment), Failure> {
+    let refuse = |why: &str| Err(Failure::invalid(why));
+    let Some(mut writes) = Writes::parse(text) else {
+        return refuse("write must be the index of a write, as in /db/log, or a range such as 57..90");
+    };
+    let end = call.store()?.log().applied_end();
+    writes.timeline.take_if(|timeline| *timeline == end.timeline || timeline == RECENT);
+    let [first, last] = writes.bounds();
+    if first > last {
+        return refuse("write: a range begins with its earliest write");
+    }
+    // A node that has started from a snapshot doesn't know which of its entries was the last write.
+    let next = if end.next == 0 { call.store()?.consistency().acknowledged_index() + 1 } else { end.next };
+    let is_missing = |index: &u64| *index == 0 || writes.timeline.is_none() && *index >= next;
+    if let Some(index) = [first.0, last.0].into_iter().find(is_missing) {
+        return refuse(&format!("write: there is no entry {index} in the log"));
+    }
+    let timeline = writes.timeline.as_deref().unwrap_or(&end.timeline);
+    let first_count = log::requests(call, timeline, first.0).await?;
+    let last_count = if last.0 == first.0 { first_count } else { log::requests(call, timeline, last.0).await? };
+    let is_explicit = is_only_before || text.contains("..") || text.ends_with(".all");
+    for (write, count) in [(&mut writes.first, first_count), (&mut writes.last, last_count)] {
+        let index = write.index;
+        match write.request {
+            None if count == 1 || is_explicit => {}
+            Some(1) if count == 1 => write.request = None,
+            Some(request) if (1..=count).contains(&request) => {}
+            _ if count == 1 => return refuse(&format!("write: entry {index} has only one request")),
+            _ => {
+                return refuse(&format!(
+                    "write: {count} queued requests share entry {index}, perhaps from several clients. Name one as /db/log numbers them, \
+                     from {index}.1 to {index}.{count}, or {index}.all"
+                ));
+            }
+        }
+    }
+    let timeline = writes.timeline.as_deref().unwrap_or(own_timeline(&end.timeline));
+    let after = |index: u64, requests: usize, count: usize| {
+        let entry = RecoveryPoint::Entry { timeline: timeline.into(), index: index - u64::from(requests == 0) };
+        (time_travel::At::Point(entry), (1..count).contains(&requests).then_some(PartOfEntry { index, requests }))
+    };
+    let moments = (after(first.0, first.1 - 1, first_count), after(last.0, last.1.min(last_count), last_count));
+    Ok((writes, moments.0, moments.1))
+}
+
+/// Appends an alternative to the reason for a refusal: restoring a table under another name.
+pub(super) fn explain(refusal: &str) -> String {
+    format!("{refusal}. Any table can still be restored beside the present one, with table=NAME&beside=OTHER_NAME")
+}
+
+impl From<undo::Error> for Failure {
+    fn from(error: undo::Error) -> Self {
+        match error {
+            undo::Error::Invalid(_) => Failure::invalid(error),
+            undo::Error::Refused(why) => Failure::invalid(format!("nothing was changed: {why}")),
+            undo::Error::Write(error) if is_full(&error) => rqlite_store::Error::DiskLow.into(),
+            error => Failure::Internal(cause(error)),
+        }
+    }
+}
+
+/// Describes what happens to the rows of a table.
+pub(super) fn counts(table: &TableReport) -> Value {
+    let Counts { added, removed, changed, kept } = table.counts;
+    let mut json = json!({"name": table.name, "added": added, "removed": removed, "changed": changed, "kept": kept});
+    if kept > 0 {
+        let kept = |KeptRow { sample: row, reason, columns }: &KeptRow| {
+            let mut json = sample(row);
+            json["reason"] = (*reason).into();
+            if !columns.is_empty() {
+                json["columns"] = columns.clone().into();
+            }
+            json
+        };
+        json["columns"] = table.columns.clone().into();
+        json["kept_rows"] = table.kept.iter().map(kept).collect();
+    }
+    json
+}
+
+pub(super) fn schema(changes: &[SchemaChange]) -> Value {
+    let describe = |it: &SchemaChange| json!({"type": it.kind, "name": it.name, "change": change_name(it.change)});
+    changes.iter().map(describe).collect()
+}
+
+/// Adds the schema changes that can't be reverted to a response, if there are any.
+pub(super) fn add_kept_schema(json: &mut Value, report: &Report) {
+    if let Some(kept) = &report.kept_schema {
+        json["kept_schema"] = json!({"reason": kept.reason, "changes": schema(&kept.changes)});
+    }
+}
+
+fn table(table: &TableReport) -> Value {
+    let mut json = counts(table);
+    json["columns"] = table.columns.clone().into();
+    json["samples"] = table.samples.iter().map(sample).collect();
+    json
+}
+
+fn sample(Sample { change, row, now }: &Sample) -> Value {
+    let values = |row: &[value::Value]| row.iter().map(to_json).collect::<Value>();
+    let mut sample = json!({"change": change_name(*change), "row": values(row)});
+    if let Some(now) = now {
+        sample["now"] = values(now);
+    }
+    sample
+}
+
+fn change_name(change: Change) -> &'static str {
+    match change {
+        Change::Added => "added",
+        Change::Removed => "removed",
+        Change::Changed => "changed",
+    }
+}
+
+fn to_json(value: &value::Value) -> Value {
+    match value {
+        value::Value::Null => Value::Null,
+        value::Value::Integer(integer) => (*integer).into(),
+        value::Value::Real(real) if real.is_finite() => (*real).into(),
+        // JSON has no infinity.
+        value::Value::Real(real) => real.to_string().into(),
+        value::Value::Text(text) => String::from_utf8_lossy(text).into(),
+        value::Value::Blob(blob) => BASE64_STANDARD.encode(blob).into(),
+    }
+}
+
+/// Returns a part of a query string, with `&table=NAME` for each table.
+pub(super) fn table_parameters(tables: &[String]) -> String {
+    tables.iter().map(|table| format!("&table={}", utf8_percent_encode(table, NON_ALPHANUMERIC))).collect()
+}

@@ -1,0 +1,144 @@
+//! Receives the body of a request, and limits its size and the memory that it takes.
+
+use bytes::Bytes;
+use http_body_util::BodyExt;
+use hyper::body::Body as _;
+use hyper::header::{CONTENT_TYPE, HeaderValue};
+
+use super::body;
+use crate::api::{Body, Call, Endpoint};
+use crate::middleware::memory::Reservation;
+use crate::responses::error::{Failure, cause};
+use crate::server::pace::TooSlow;
+use rqlite_base::panics::contain;
+use rqlite_base::sql::bytes_to_prepare;
+use rqlite_db::command::{BODY_MAX, Statements};
+use rqlite_db::value::StatementResult;
+
+/// Memory that the result of one statement takes without its rows, in bytes. Includes a short error text.
+pub(crate) const RESULT_BYTES: usize = size_of::<StatementResult>() + 64;
+
+/// The statements of a request, and the memory that it takes.
+pub(crate) struct Received {
+    pub statements: Statements,
+    /// The body, as the client sent it.
+    pub bytes: Bytes,
+    pub held: Reservation,
+}
+
+/// Receives the statements of a body: SQL text if the Content-Type says so, else JSON.
+pub(crate) async fn text_or_json(call: &Call, body: Body) -> Result<Received, Failure> {
+    let content_type = call.headers.get(CONTENT_TYPE).map_or(&b""[..], HeaderValue::as_bytes);
+    if !body::is_text(content_type) {
+        return json(call, body).await;
+    }
+    let (bytes, mut held) = collect(call, body).await?;
+    let copied = reserve_for_parsing(call, &mut held, &bytes)?;
+    let statements = contain(|| body::parse_text(&bytes))?;
+    admit(call, &mut held, copied, &statements)?;
+    reserve_for_running(call, &mut held, statements.largest(), statements.texts())?;
+    Ok(Received { statements, bytes, held })
+}
+
+/// Receives the statements of a JSON body, whatever its Content-Type says.
+pub(crate) async fn json(call: &Call, body: Body) -> Result<Received, Failure> {
+    let (bytes, mut held) = collect(call, body).await?;
+    let copied = reserve_for_parsing(call, &mut held, &bytes)?;
+    let admit = |statements: &_| admit(call, &mut held, copied, statements);
+    let statements = contain(|| body::parse_json(&bytes, admit))??;
+    reserve_for_running(call, &mut held, statements.largest(), statements.texts())?;
+    Ok(Received { statements, bytes, held })
+}
+
+/// Reserves memory for running the statements in `texts`. `largest` is the size in bytes of the largest statement,
+/// including its arguments.
+pub(crate) fn reserve_for_running<'a>(
+    call: &Call,
+    held: &mut Reservation,
+    largest: usize,
+    texts: impl Iterator<Item = &'a str>,
+) -> Result<(), Failure> {
+    let preparing = texts.map(bytes_to_prepare).max().unwrap_or(0);
+    let may_write = !matches!(call.route.endpoint, Endpoint::Query | Endpoint::Sql);
+    if may_write && preparing > 0 && call.store().is_ok_and(|store| !store.can_prepare(preparing)) {
+        return Err(Failure::TooLarge);
+    }
+    call.api.memory.add_for_running(held, largest, preparing)
+}
+
+/// Reserves memory for parsing `body`. Returns the size of the body plus the size of the full copies that the parser
+/// makes of it.
+fn reserve_for_parsing(call: &Call, held: &mut Reservation, body: &[u8]) -> Result<usize, Failure> {
+    let copied = body.len() + body::copied_bytes(body);
+    // Reserve at least three times the body. The body may be a single statement, which is parsed and encoded before its
+    // size is known.
+    call.api.memory.grow(held, copied.max(3 * body.len()))?;
+    Ok(copied)
+}
+
+/// Reserves the memory that a request takes until it is answered: the body with its copies, the log entry, the results,
+/// and the statements (first the parsed statements, later the copy that is applied). Because the reservation includes
+/// applying the entry, an accepted entry also fits into memory when it is replayed after a restart.
+fn admit(call: &Call, held: &mut Reservation, body: usize, statements: &Statements) -> Result<(), Failure> {
+    call.api.memory.grow(held, body + 2 * statements.size() + RESULT_BYTES * statements.len())
+}
+
+/// Refuses a request that has a non-empty body, with the message `why`. If the body were ignored, a client that sends
+/// its parameters in the body would get something that it hasn't asked for.
+pub(crate) async fn nothing(call: &Call, body: Body, why: &str) -> Result<(), Failure> {
+    let is_empty = matches!(collect(call, body).await?.0.trim_ascii(), b"" | b"{}" | b"[]" | b"null");
+    if is_empty { Ok(()) } else { Err(Failure::invalid(why)) }
+}
+
+/// Receives a whole body, and reserves memory for it.
+pub(crate) async fn collect(call: &Call, body: Body) -> Result<(Bytes, Reservation), Failure> {
+    let (bytes, held) = read_whole(call, body).await?;
+    if !call.is_forwarded {
+        call.resend.keep(&bytes);
+    }
+    Ok((bytes, held))
+}
+
+async fn read_whole(call: &Call, mut body: Body) -> Result<(Bytes, Reservation), Failure> {
+    // If the client sent a Content-Length, a body that is too large is refused before it is read.
+    let (memory, announced) = (&call.api.memory, usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX));
+    if announced > BODY_MAX || memory.is_too_large(announced) {
+        return Err(Failure::TooLarge);
+    }
+    let mut held = memory.reservation();
+    let mut bytes = Vec::new();
+    loop {
+        let Some(frame) = body.frame().await else {
+            return Ok((bytes.into(), held));
+        };
+        let frame = frame.map_err(|error| {
+            let error = error.into_inner();
+            if error.is::<TooSlow>() { Failure::BodyTimeout } else { Failure::Internal(cause(error)) }
+        })?;
+        if let Ok(piece) = frame.into_data() {
+            let length = bytes.len() + piece.len();
+            if length > BODY_MAX {
+                return Err(Failure::TooLarge);
+            }
+            // Most bodies arrive in one chunk, which needs no copy.
+            if bytes.is_empty() && body.is_end_stream() {
+                held.add(length)?;
+                return Ok((piece, held));
+            }
+            if length > bytes.capacity() {
+                let capacity = next_capacity(length, announced);
+                // The old buffer still exists while the new one is filled.
+                memory.grow(&mut held, bytes.len() + capacity)?;
+                bytes.reserve_exact(capacity - bytes.len());
+            }
+            bytes.extend_from_slice(&piece);
+        }
+    }
+}
+
+/// Returns the size of the buffer for a body of which `length` bytes have arrived. The `announced` length is allocated
+/// only once a quarter of it has arrived. Otherwise clients could take all memory by announcing large bodies and
+/// sending nothing.
+fn next_capacity(length: usize, announced: usize) -> usize {
+    if (length..=4 * length).contains(&announced) { announced } else { BODY_MAX.min(2 * length) }
+}

@@ -1,0 +1,329 @@
+//! The HTTP client for object stores. It uses the node's network, and TLS if the address asks for it.
+
+use std::error::Error as StdError;
+use std::io;
+use std::path::Path;
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use http_body_util::{BodyExt, StreamBody};
+use hyper::body::Incoming;
+use hyper::header::{HeaderName, HeaderValue};
+use object_store::ClientOptions;
+use object_store::azure::AzureCredentialProvider;
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody, HttpService,
+};
+use parking_lot::Mutex;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::bandwidth::{Bandwidth, Priority, Throttle, ThrottledBody};
+use super::dialect::Dialect;
+use super::download::{OpenRange, download, download_in_steps};
+use super::retry::{AttemptError, Retries, RetryPolicy, Transfer};
+use super::{Bucket, Content, Error, ObjectInfo};
+use rqlite_base::trust;
+use rqlite_base::world::World;
+use rqlite_net::{tls, web};
+
+/// Longest wait for a response, and between two parts of its body.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Slowest upload that doesn't time out, in bytes per second.
+const UPLOAD_RATE_MIN: u64 = 50_000;
+
+/// How long a transfer is retried without a [`RetryPolicy`].
+const RETRY_FOR: Duration = Duration::from_secs(60);
+
+/// Characters that must be escaped in a path or a query.
+const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+
+/// The client. Clones share its connections.
+#[derive(Clone)]
+pub struct Http {
+    world: World,
+    client: web::Client<ThrottledBody>,
+    pub(crate) throttle: Throttle,
+    /// Caches the tokens of an identity, because object stores are opened again every few seconds, and Azure limits the
+    /// requests for tokens.
+    pub(crate) azure_identity: Arc<Mutex<Option<AzureCredentialProvider>>>,
+    /// Header that makes the end of a multipart upload conditional. `object_store` has no option for it.
+    condition: Arc<Mutex<Option<(HeaderName, HeaderValue)>>>,
+    /// Whether an object store has demanded checksums with writes.
+    checksums: Arc<AtomicBool>,
+    /// Whether an object store has demanded the header for server-side encryption with each part of an upload.
+    pub(crate) repeats_encryption: Arc<AtomicBool>,
+    dialect: Arc<Dialect>,
+    /// Whether downloads use only one connection; see [`download`].
+    is_serial: Arc<AtomicBool>,
+    pub(crate) retries: Retries,
+    /// Set for a restore. All objects of a restore together count as one large transfer, which begins with the first
+    /// download, so every request waits for the end of an outage.
+    restore: Option<Arc<OnceLock<Transfer>>>,
+}
+
+impl Http {
+    /// Returns a client that trusts the certificate authorities in `AWS_CA_BUNDLE`, or else those that the machine
+    /// trusts.
+    pub fn new(world: &World) -> Result<Self, Error> {
+        let trusted = match world.host.env("AWS_CA_BUNDLE").filter(|path| !path.is_empty()) {
+            Some(path) => tls::read_authorities(world, Path::new(&path))
+                .map_err(|error| Error::Failed(format!("AWS_CA_BUNDLE: {error}")))?,
+            None => world.host.authorities(),
+        };
+        let config = trust::client(trusted, false, None).map_err(|error| Error::Failed(error.to_string()))?;
+        let client = web::proxied_client(world, config);
+        Ok(Self {
+            world: world.clone(),
+            client,
+            throttle: Throttle::default(),
+            azure_identity: Arc::default(),
+            condition: Arc::default(),
+            checksums: Arc::default(),
+            repeats_encryption: Arc::default(),
+            dialect: Arc::default(),
+            is_serial: Arc::default(),
+            retries: Retries::new(Arc::new(RETRY_FOR)),
+            restore: None,
+        })
+    }
+
+    /// Returns a client that retries transfers as `policy` says.
+    pub fn with_policy(&self, policy: Arc<dyn RetryPolicy>) -> Self {
+        Self { retries: self.retries.with_policy(policy), ..self.clone() }
+    }
+
+    /// Returns a client whose transfers use this `bandwidth`, with [`Priority::First`].
+    pub fn limited(&self, bandwidth: Bandwidth) -> Self {
+        Self { throttle: Throttle(Some((Arc::new(bandwidth), Priority::First))), ..self.clone() }
+    }
+
+    /// Returns a client whose transfers have [`Priority::Background`], if there is a limit.
+    pub fn in_background(&self) -> Self {
+        let Some((bandwidth, _)) = self.throttle.0.clone() else { return self.clone() };
+        Self { throttle: Throttle(Some((bandwidth, Priority::Background))), ..self.clone() }
+    }
+
+    pub fn bandwidth(&self) -> Option<&Bandwidth> {
+        self.throttle.0.as_ref().map(|(bandwidth, _)| &**bandwidth)
+    }
+
+    /// Returns the client that requests tokens. Its bandwidth isn't limited. It doesn't refer to the cache of tokens,
+    /// because that cache holds this client, which would make a reference cycle.
+    pub(crate) fn for_tokens(&self) -> Self {
+        Self { throttle: Throttle::default(), azure_identity: Arc::default(), ..self.with_policy(Arc::new(RETRY_FOR)) }
+    }
+
+    /// Returns a client for one bucket. It shares the connections and what is known about the object store, but not the
+    /// condition and the transfers.
+    pub(crate) fn for_bucket(&self, restore_timeout: Option<Duration>) -> Self {
+        let retries = restore_timeout
+            .map_or_else(|| self.retries.separate(), |timeout| self.retries.with_policy(Arc::new(timeout)));
+        Self { condition: Arc::default(), retries, restore: restore_timeout.map(|_| Arc::default()), ..self.clone() }
+    }
+
+    /// Returns the `size` bytes of an object. `content` is the response to the first request, which may break off
+    /// early.
+    pub(crate) fn download(&self, size: u64, content: Content, open: OpenRange) -> Content {
+        if let Some(restore) = &self.restore {
+            restore.get_or_init(|| self.retries.begin_transfer());
+        }
+        download(size, content, open, &self.retries, &self.is_serial)
+    }
+
+    /// Reads a large object of `bucket` in small ranges, if this client's downloads are limited. Otherwise returns
+    /// `None`, and the caller reads the object as usual. `ranges` is called with the version of the object.
+    pub(crate) async fn read_limited(
+        &self,
+        bucket: &dyn Bucket,
+        name: &str,
+        ranges: impl FnOnce(&str) -> OpenRange,
+    ) -> Result<Option<(ObjectInfo, Content)>, Error> {
+        let Some(range_bytes) = self.throttle.range_bytes() else { return Ok(None) };
+        Ok(bucket.head(name).await?.filter(|found| found.size > range_bytes).map(|found| {
+            let content = download_in_steps(found.size, range_bytes, ranges(&found.version), &self.retries);
+            (found, content)
+        }))
+    }
+
+    pub fn dialect(&self) -> &Dialect {
+        &self.dialect
+    }
+
+    pub(crate) fn world(&self) -> &World {
+        &self.world
+    }
+
+    /// Whether writes need checksums. Buckets with object lock require them, but some object stores refuse them, so
+    /// they are sent only on demand.
+    pub(crate) fn wants_checksums(&self) -> bool {
+        self.checksums.load(Ordering::Relaxed)
+    }
+
+    /// Notes that an object store has refused a write because it had no checksum.
+    pub(crate) fn want_checksums(&self) {
+        self.checksums.store(true, Ordering::Relaxed);
+    }
+
+    /// Sets the header that makes the end of a multipart upload conditional. It must be set right before the upload is
+    /// completed, and removed afterwards.
+    pub(crate) fn set_condition(&self, condition: Option<(HeaderName, HeaderValue)>) {
+        *self.condition.lock() = condition;
+    }
+}
+
+#[async_trait]
+impl HttpService for Http {
+    async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let ends_upload = request.method() == hyper::Method::POST
+            && request.uri().query().is_some_and(|query| query.contains("uploadId="));
+        let condition = self.condition.lock().clone();
+        if let Some((name, value)) = condition.filter(|_| ends_upload) {
+            request.headers_mut().insert(name, value);
+        }
+        // Every response but an object's content is read into memory as a whole, so its size is limited.
+        let query = request.uri().query().unwrap_or_default();
+        let is_object =
+            request.method() == hyper::Method::GET && !LIST_PARAMETERS.iter().any(|list| query.contains(list));
+        let time_limit =
+            RESPONSE_TIMEOUT + Duration::from_secs(request.body().content_length() as u64 / UPLOAD_RATE_MIN);
+        let request = request.map(|body| ThrottledBody::new(body, self.throttle.clone()));
+        let (began, delay) = (Instant::now(), request.body().delay.clone());
+        let deadline = || began + time_limit + *delay.lock();
+        let mut responding = pin!(self.client.request(request));
+        let response = loop {
+            match timeout_at(deadline(), &mut responding).await {
+                Ok(response) => break response,
+                Err(_) if Instant::now() < deadline() => {}
+                Err(_) => return Err(timed_out()),
+            }
+        };
+        let response = response.map_err(|error| {
+            let kind = if error.is_connect() { HttpErrorKind::Connect } else { HttpErrorKind::Interrupted };
+            HttpError::new(kind, error)
+        })?;
+        let (head, body) = response.into_parts();
+        let most = if is_object && head.status.is_success() { usize::MAX } else { BUFFERED_BYTES_MAX };
+        let reading: (Incoming, usize, Throttle) = (body, most, self.throttle.for_downloads());
+        let frames = stream::unfold(reading, |(mut body, mut most, throttle)| async move {
+            let frame = match timeout(RESPONSE_TIMEOUT, body.frame()).await {
+                Ok(frame) => frame?.map_err(|error| HttpError::new(HttpErrorKind::Interrupted, error)),
+                Err(_) => Err(timed_out()),
+            };
+            let data = frame.as_ref().ok().and_then(|frame| frame.data_ref()).cloned().unwrap_or_default();
+            throttle.pay_for(&data).await;
+            let length = data.len();
+            let too_long = || HttpError::new(HttpErrorKind::Decode, io::Error::other("the store's answer is too long"));
+            let frame = if length > most { Err(too_long()) } else { frame };
+            most -= length.min(most);
+            Some((frame, (body, most, throttle)))
+        });
+        let frames = frames.fuse();
+        Ok(HttpResponse::from_parts(head, HttpResponseBody::new(StreamBody::new(frames))))
+    }
+}
+
+fn timed_out() -> HttpError {
+    HttpError::new(HttpErrorKind::Timeout, io::Error::new(io::ErrorKind::TimedOut, "the store does not answer"))
+}
+
+impl HttpConnector for Http {
+    fn connect(&self, _options: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(HttpClient::new(self.clone()))
+    }
+}
+
+impl std::fmt::Debug for Http {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Http")
+    }
+}
+
+/// Returns the HTTP status behind an error. The library `object_store` exposes it only in the error's message.
+pub(crate) fn status(error: &(dyn StdError + 'static)) -> Option<u16> {
+    web::root_cause(error).split_once(STATUS_PREFIX)?.1.get(..3)?.parse().ok()
+}
+
+/// Maximum size of a response that isn't an object's content, in bytes. A list of a thousand objects is much shorter.
+const BUFFERED_BYTES_MAX: usize = 16 << 20;
+
+/// Parameters of GET requests whose answer is a list, or the settings of the bucket.
+const LIST_PARAMETERS: [&str; 5] = ["list-type=", "comp=list", "uploads", "versioning", "lifecycle"];
+
+/// Text that `object_store` writes before the status.
+const STATUS_PREFIX: &str = "status code: ";
+
+/// Returns the root cause of an error in short, such as `403 Forbidden: SignatureDoesNotMatch: …`.
+pub(crate) fn describe(error: &(dyn StdError + 'static)) -> String {
+    let text = web::root_cause(error);
+    if text.contains("InvalidContentType") {
+        // The TLS library's message is `received corrupt message of type InvalidContentType`.
+        return "the store doesn't speak TLS; if it is meant to be without encryption, begin the endpoint with http://"
+            .into();
+    }
+    let Some((_, response)) = text.split_once(STATUS_PREFIX) else { return text };
+    let status = response.split_once(": ").map_or(response, |(status, _)| status);
+    describe_refusal(status.trim_end_matches(':'), response)
+}
+
+/// Returns the `status` of a response, followed by the error code and the message in its XML `body`.
+pub(crate) fn describe_refusal(status: &str, body: &str) -> String {
+    let between = |tag: &str| {
+        let (_, text) = body.split_once(&format!("<{tag}>"))?;
+        // Azure adds lines with the id and the time of the request.
+        text.split_once(&format!("</{tag}>"))?.0.lines().next()
+    };
+    let parts = [Some(status), between("Code"), between("Message")];
+    parts.into_iter().flatten().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(": ")
+}
+
+/// Escapes a string for a path or a query.
+pub(crate) fn encoded(text: &str) -> String {
+    utf8_percent_encode(text, ENCODED).to_string()
+}
+
+/// Returns the value of a header, or nothing if the response lacks it.
+pub(crate) fn header<'a>(response: &'a HttpResponse, name: &str) -> &'a str {
+    response.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
+}
+
+/// Returns the body of a response as a stream.
+pub(crate) fn stream_of(response: HttpResponse) -> Content {
+    response.into_body().bytes_stream().map_err(|error| Error::Failed(describe(&error))).boxed()
+}
+
+/// Reads the whole body of a short response.
+pub(crate) async fn read_body(body: HttpResponseBody) -> Result<Bytes, AttemptError> {
+    body.bytes().await.map_err(|error| AttemptError::no_response(describe(&error)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[derive(Debug, thiserror::Error)]
+    #[error("Generic S3 error")]
+    struct Outer(#[source] io::Error);
+
+    #[test]
+    fn errors_tell_the_cause() {
+        let body = "<?xml version=\"1.0\"?><Error><Code>AccessDenied</Code><Message>No.</Message></Error>";
+        check(
+            &format!("Server returned non-2xx status code: 403 Forbidden: {body}"),
+            "403 Forbidden: AccessDenied: No.",
+        );
+        check("Server returned non-2xx status code: 404 Not Found: ", "404 Not Found");
+        check("invalid peer certificate: UnknownIssuer", "invalid peer certificate: UnknownIssuer");
+
+        #[track_caller]
+        fn check(text: &str, want: &str) {
+            assert_eq!(describe(&Outer(io::Error::other(text.to_string()))), want);
+        }
+    }
+}

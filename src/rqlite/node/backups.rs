@@ -1,0 +1,86 @@
+//! Automatic backups whose settings can change while the node runs.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use tokio::sync::watch;
+
+use crate::backup::backups::AutoBackups;
+use crate::backup::config::{self, Backup};
+use crate::backup::{Cause, store_errors};
+use crate::metrics::Metrics;
+use crate::objects::Http;
+use crate::reload::Reloaded;
+use crate::store::Store;
+use crate::world::{World, spawn};
+
+/// A client for the object store that the configuration file names, and the settings in that file.
+pub type Settings = (Http, Backup);
+
+/// Reloads the configuration file at `path` whenever it changes. `now` is its current content.
+pub fn reload(world: &World, path: &Path, now: Settings) -> Reloaded<Settings> {
+    let inside = world.clone();
+    let file = path.to_path_buf();
+    let parse = move |contents: &[Vec<u8>]| parse(&inside, &file, &contents[0]).map_err(|error| error.to_string());
+    let settings = Reloaded::parsed(&*world.disk, vec![path.into()], now, parse);
+    spawn(settings.clone().watch(world.clone()));
+    settings
+}
+
+fn parse(world: &World, path: &Path, content: &[u8]) -> Result<Settings, Cause> {
+    let backup = config::backup_in(world, path, content)?;
+    let http = Http::new(world)?;
+    store_errors::prepare(world, &http, &backup.location)?;
+    Ok((http, backup))
+}
+
+/// Makes backups forever. `running` publishes the current [`AutoBackups`] for /status. `begins_with` is the location of the
+/// backup that the node started from.
+pub async fn run(
+    world: World,
+    store: Store,
+    metrics: Arc<Metrics>,
+    settings: Reloaded<Settings>,
+    running: watch::Sender<Option<Arc<AutoBackups>>>,
+    begins_with: String,
+) {
+    let mut now = settings.get();
+    loop {
+        let (http, backup) = &*now;
+        let backups = Arc::new(AutoBackups::new(&world, &store, http, backup, &metrics, &begins_with));
+        running.send_replace(Some(backups.clone()));
+        let next = tokio::select! {
+            biased;
+            next = changed_settings(&settings, &now) => next,
+            () = reload_on_request(&world, &settings, &backups) => unreachable!("requests are served forever"),
+            () = backups.clone().watch() => unreachable!("backups are made forever"),
+        };
+        // Uploads with the old settings are cut off as in a crash. The new publisher finds what they have left in the
+        // object store.
+        store.archive().set_archives(next.1.history.is_some()).await;
+        now = next;
+    }
+}
+
+/// Rereads the configuration file at once when a backup is requested, so that the backup uses the current settings.
+/// Never returns.
+async fn reload_on_request(world: &World, settings: &Reloaded<Settings>, backups: &AutoBackups) {
+    let requests = &backups.job.reloads;
+    loop {
+        requests.wanted().await;
+        let asked = requests.count();
+        settings.refresh_now(world).await;
+        if settings.get().1 == backups.job.settings {
+            requests.serve(asked);
+        }
+    }
+}
+
+/// Waits until the settings differ from `now`. A changed comment in the file doesn't count.
+async fn changed_settings(settings: &Reloaded<Settings>, now: &Arc<Settings>) -> Arc<Settings> {
+    let mut next = settings.changed(now).await;
+    while next.1 == now.1 {
+        next = settings.changed(&next).await;
+    }
+    next
+}

@@ -1,0 +1,59 @@
+//! Raft's timeouts, which the flags `-raft-*-timeout` set.
+//!
+//! ```text
+//! leader:    ├ commit ┤ ├ commit ┤ ...          tells its followers what is committed, and that it leads
+//! follower:  ├───────── heartbeat ─────────┤▒▒  hears from no leader, then asks for votes
+//! candidate:                                 ├───────── election ──────────┤▒▒  asks again
+//! ```
+//!
+//! ▒ is random jitter of up to a quarter of the timeout, so that two nodes rarely ask at the same time.
+//! `src/raft/elections.rs` has the details.
+//!
+//! Source: hashicorp/raft `Config`, where the jitter is up to the whole timeout.
+
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use crate::Store;
+use crate::lifecycle::parts::Parts;
+
+/// Raft's timeouts; see the module documentation. All nodes of a cluster should have the same.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Timing {
+    /// A follower that hears from no leader for this long asks for votes.
+    pub heartbeat_timeout: Duration,
+    /// A candidate waits this long for votes before it asks again. This is at least the heartbeat timeout.
+    pub election_timeout: Duration,
+    /// A leader that no quorum has answered for this long stops leading. This is at most the heartbeat timeout.
+    pub leader_lease_timeout: Duration,
+    /// How often an idle leader sends heartbeats to its followers. Raft also sends them every two fifths of the lease.
+    pub commit_timeout: Duration,
+    /// How long a write may wait for room in the log; 0 means forever.
+    pub apply_timeout: Duration,
+}
+
+/// Sends heartbeats to idle followers while this node leads. Returns when Raft stops. A leader tells its followers about
+/// a commit at once, but if that message is lost, they only hear of the commit with the next heartbeat.
+pub async fn send_heartbeats(store: Store) {
+    let Parts { options, raft, .. } = &*store.parts;
+    let mut changes = raft.watch_role();
+    loop {
+        // Use Raft's role instead of `Leadership::is_leader`, because a leader that has lost its quorum needs the
+        // heartbeats most.
+        while changes.led_term().is_none() {
+            if !changes.next().await {
+                return;
+            }
+        }
+        sleep(options.timing.commit_timeout).await;
+        if raft.is_leader() && raft.send_heartbeats().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Starts an election whenever a timeout expires. Returns when Raft stops.
+pub async fn hold_elections(store: Store) {
+    store.parts.raft.hold_elections().await;
+}

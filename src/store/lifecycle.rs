@@ -1,0 +1,8 @@
+//! Opens the store, builds its parts, reports its state, and closes it.
+
+pub(crate) mod close;
+pub(crate) mod fatal;
+pub(crate) mod open;
+pub(crate) mod parts;
+pub mod status;
+pub mod takeover;

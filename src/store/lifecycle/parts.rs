@@ -1,0 +1,330 @@
+//! Builds the *parts* of the store, and provides their accessors. A part is a type with one job, such as backups or
+//! membership. Each part holds only parts that are built before it, and none holds the [`Store`].
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::fatal::Fatal;
+use crate::leadership::role::{Leadership, ReadLease};
+use crate::membership::format_version::FormatVersion;
+use crate::membership::members::Members;
+use crate::membership::settings::ClusterSettings;
+use crate::membership::sqlite_upgrade::SqliteUpgrade;
+use crate::past::archive::Archive;
+use crate::past::changes::RecordedChanges;
+use crate::past::time_travel::TimeTravel;
+use crate::past::time_travel::undo::Undo;
+use crate::past::writes::AppliedLog;
+use crate::statements::consistency::Consistency;
+use crate::statements::execute::Executor;
+use crate::statements::proposer::Proposer;
+use crate::statements::transaction::Transactions;
+use crate::statements::write_lock::WriteLock;
+use crate::transfers::backup::Backups;
+use crate::transfers::load::Loads;
+use crate::transfers::temporaries::Temporaries;
+use crate::transfers::upload::Uploads;
+use crate::upkeep::attest::Attester;
+use crate::upkeep::checkpoint::Checkpointer;
+use crate::upkeep::damage::Damage;
+use crate::upkeep::free_space::FreeSpace;
+use crate::{Options, Store};
+use rqlite_base::metrics::Metrics;
+use rqlite_base::world::{Lane, World};
+use rqlite_db::database::Paths;
+use rqlite_db::past::RecentPast;
+use rqlite_db::pin::Pins;
+use rqlite_db::readers::Readers;
+use rqlite_raft::Raft;
+use rqlite_raft::machine::Machine;
+use rqlite_raft::observed::Observed;
+use rqlite_raft::outcomes::Outcomes;
+use rqlite_raft::types::LogId;
+
+/// What [`Store::open`] has read and started.
+pub(crate) struct Opened {
+    pub raft: Raft,
+    pub client: rqlite_peer::Client,
+    pub readers: Readers,
+    pub pins: Pins,
+    pub past: Arc<RecentPast>,
+    pub observed: Arc<Mutex<Observed>>,
+    pub outcomes: Arc<Mutex<Outcomes>>,
+    pub fatal: Fatal,
+    /// See [`Consistency::ready_at`].
+    pub ready_at: Option<LogId>,
+}
+
+/// What all clones of a [`Store`] share.
+pub(crate) struct Parts {
+    pub world: World,
+    pub paths: Paths,
+    pub options: Arc<Options>,
+    pub metrics: Arc<Metrics>,
+    pub raft: Raft,
+    pub machine: Lane<Machine>,
+    pub readers: Readers,
+    pub observed: Arc<Mutex<Observed>>,
+    pub fatal: Fatal,
+    pub free_space: Arc<FreeSpace>,
+    pub temporaries: Arc<Temporaries>,
+    pub leadership: Arc<Leadership>,
+    pub members: Arc<Members>,
+    pub format_version: Arc<FormatVersion>,
+    pub proposer: Arc<Proposer>,
+    pub consistency: Arc<Consistency>,
+    pub executor: Arc<Executor>,
+    pub checkpointer: Arc<Checkpointer>,
+    pub backups: Arc<Backups>,
+    pub archive: Arc<Archive>,
+    pub log: Arc<AppliedLog>,
+    pub uploads: Arc<Uploads>,
+    pub time_travel: Arc<TimeTravel>,
+    pub transactions: Arc<Transactions>,
+    pub recorded_changes: Arc<RecordedChanges>,
+    pub settings: Arc<ClusterSettings>,
+    pub sqlite_upgrade: Arc<SqliteUpgrade>,
+    pub attester: Arc<Attester>,
+    pub damage: Arc<Damage>,
+    /// Whether Raft was stopped because this node was removed from its cluster.
+    pub is_retired: AtomicBool,
+}
+
+/// Builds a part. Each field before the semicolon gets a clone of the variable of the same name. The fields after the
+/// semicolon are given with their values.
+macro_rules! part {
+    ($part:ident { $($shared:ident),* $(; $($own:ident: $value:expr),*)? }) => {
+        Arc::new($part { $($shared: $shared.clone(),)* $($($own: $value,)*)? })
+    };
+}
+
+impl Parts {
+    pub(crate) fn new(world: &World, options: Options, opened: Opened) -> Self {
+        let Opened { raft, client, readers, pins, past, observed, outcomes, fatal, ready_at } = opened;
+        let paths = Paths::new(&options.data_dir);
+        let options = Arc::new(options);
+        let metrics = options.metrics.clone();
+        let machine = raft.machine.clone();
+        let free_space = Arc::new(FreeSpace::new(world, &paths, observed.clone(), past.clone()));
+        let temporaries = part!(Temporaries { world, paths });
+        let leadership = part!(Leadership {
+            options, raft, free_space;
+            lease: ReadLease::default(),
+            gate: Default::default(),
+            last_led: Instant::now().into(),
+            is_removed: Default::default()
+        });
+        let leased = Arc::downgrade(&leadership);
+        world.chaos.opened(Box::new(move || leased.upgrade()?.read_lease_term()));
+        let members = part!(Members {
+            world, options, metrics, raft, client, observed, leadership;
+            join_lock: Default::default()
+        });
+        let damage = part!(Damage {
+            world, paths, options, raft, readers, observed, leadership, members, fatal;
+            scrubbing: Default::default(),
+            needs_restart: Default::default()
+        });
+        let format_version = part!(FormatVersion { observed, members });
+        let proposer = part!(Proposer {
+            world, options, metrics, raft, observed, free_space, leadership, members;
+            write_lock: WriteLock::new(world, options.write_lock),
+            backlog: Default::default()
+        });
+        let consistency = part!(Consistency {
+            world, metrics, raft, observed, free_space, leadership, proposer;
+            ready_at: ready_at,
+            awaits_backup: options.awaits_backup.into(),
+            confirmation: Default::default(),
+            barrier: Default::default(),
+            strong_read_term: 0.into()
+        });
+        let executor = part!(Executor {
+            world, metrics, machine, observed, free_space, format_version, proposer, consistency, damage;
+            vacuums: Default::default()
+        });
+        let checkpointer = part!(Checkpointer {
+            world, paths, options, metrics, raft, readers, observed, fatal, free_space;
+            last_pause_us: 0.into()
+        });
+        let backups = part!(Backups {
+            world,
+            paths,
+            machine,
+            pins,
+            past,
+            fatal,
+            free_space,
+            temporaries,
+            leadership,
+            consistency,
+            checkpointer
+        });
+        let archive = part!(Archive {
+            options, raft, observed, leadership, format_version, proposer, consistency, backups;
+            archive_wanted: Default::default()
+        });
+        let log = part!(AppliedLog { raft, past, observed, outcomes, members });
+        let uploads = part!(Uploads { world, machine, observed, fatal, free_space, temporaries, proposer });
+        let time_travel = part!(TimeTravel { world, options, metrics, past, temporaries, consistency, backups, log, uploads; undoing: Arc::default() });
+        let transactions = part!(Transactions {
+            world,
+            readers,
+            observed,
+            free_space,
+            leadership,
+            format_version,
+            proposer,
+            consistency,
+            log,
+            damage
+        });
+        let recorded_changes = part!(RecordedChanges { paths, options, machine, observed, members, proposer });
+        let settings = part!(ClusterSettings { options, observed, leadership, members, format_version, proposer, readers; schema: Mutex::default() });
+        let sqlite_upgrade = part!(SqliteUpgrade {
+            world,
+            options,
+            raft,
+            observed,
+            leadership,
+            members,
+            proposer,
+            checkpointer,
+            archive,
+            damage
+        });
+        let attester =
+            part!(Attester { world, options, raft, observed, leadership, members, format_version, proposer, damage });
+        Self {
+            world: world.clone(),
+            paths,
+            options,
+            metrics,
+            raft,
+            machine,
+            readers,
+            observed,
+            fatal,
+            free_space,
+            temporaries,
+            leadership,
+            members,
+            format_version,
+            proposer,
+            consistency,
+            executor,
+            checkpointer,
+            backups,
+            archive,
+            log,
+            uploads,
+            time_travel,
+            transactions,
+            recorded_changes,
+            settings,
+            sqlite_upgrade,
+            attester,
+            damage,
+            is_retired: AtomicBool::new(false),
+        }
+    }
+}
+
+/// The parts that other crates use. Each part is documented at its type.
+impl Store {
+    pub fn leadership(&self) -> &Arc<Leadership> {
+        &self.parts.leadership
+    }
+
+    pub fn members(&self) -> &Arc<Members> {
+        &self.parts.members
+    }
+
+    pub fn consistency(&self) -> &Arc<Consistency> {
+        &self.parts.consistency
+    }
+
+    pub fn free_space(&self) -> &Arc<FreeSpace> {
+        &self.parts.free_space
+    }
+
+    pub fn checkpointer(&self) -> &Arc<Checkpointer> {
+        &self.parts.checkpointer
+    }
+
+    pub fn backups(&self) -> &Arc<Backups> {
+        &self.parts.backups
+    }
+
+    pub fn archive(&self) -> &Arc<Archive> {
+        &self.parts.archive
+    }
+
+    pub fn log(&self) -> &Arc<AppliedLog> {
+        &self.parts.log
+    }
+
+    pub fn uploads(&self) -> &Arc<Uploads> {
+        &self.parts.uploads
+    }
+
+    pub fn time_travel(&self) -> &Arc<TimeTravel> {
+        &self.parts.time_travel
+    }
+
+    pub fn transactions(&self) -> &Arc<Transactions> {
+        &self.parts.transactions
+    }
+
+    pub fn recorded_changes(&self) -> &Arc<RecordedChanges> {
+        &self.parts.recorded_changes
+    }
+
+    pub fn sqlite_upgrade(&self) -> &Arc<SqliteUpgrade> {
+        &self.parts.sqlite_upgrade
+    }
+
+    pub fn attester(&self) -> &Arc<Attester> {
+        &self.parts.attester
+    }
+
+    pub fn damage(&self) -> &Arc<Damage> {
+        &self.parts.damage
+    }
+
+    /// Returns a loader that writes on behalf of this handle's client. Its methods consume it.
+    pub fn loads(&self) -> Loads {
+        let parts = &self.parts;
+        Loads {
+            world: parts.world.clone(),
+            raft: parts.raft.clone(),
+            readers: parts.readers.clone(),
+            fatal: parts.fatal.clone(),
+            temporaries: parts.temporaries.clone(),
+            leadership: parts.leadership.clone(),
+            members: parts.members.clone(),
+            proposer: parts.proposer.clone(),
+            checkpointer: parts.checkpointer.clone(),
+            archive: parts.archive.clone(),
+            uploads: parts.uploads.clone(),
+            author: self.author.clone(),
+        }
+    }
+
+    /// Returns an undo handle that writes on behalf of this handle's client. Its methods consume it.
+    pub fn undo(&self) -> Undo {
+        let parts = &self.parts;
+        Undo {
+            world: parts.world.clone(),
+            temporaries: parts.temporaries.clone(),
+            executor: parts.executor.clone(),
+            time_travel: parts.time_travel.clone(),
+            uploads: parts.uploads.clone(),
+            log: parts.log.clone(),
+            loads: self.loads(),
+        }
+    }
+}

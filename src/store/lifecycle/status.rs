@@ -1,0 +1,265 @@
+//! The store's part of /status. It never waits for the writer's lane, because operators look at /status precisely when
+//! that lane is busy.
+//!
+//! The keys are rqlite's. Keys for things that only rqlite has are left out. Source: `docs/reference/server.md`.
+
+use std::path::Path;
+use std::sync::atomic::Ordering;
+
+use futures::future::BoxFuture;
+use serde_json::{Map, Value, json};
+
+use super::parts::Parts;
+use crate::Store;
+use crate::membership::members::{Lag, Member};
+use rqlite_base::go;
+use rqlite_base::go::bytes::friendly;
+use rqlite_base::go::time::rfc3339;
+use rqlite_base::world::{Disk, Lane};
+use rqlite_db::{extensions, fingerprint, setup};
+use rqlite_raft::state::Role;
+use rqlite_raft::types::LogId;
+
+/// Quirk: these are rqlite's values, because tools compare them. In fact our connections never wait for a lock, and
+/// never checkpoint by themselves.
+const PRAGMAS: [(&str, &str); 3] = [("busy_timeout", "5000"), ("journal_mode", "wal"), ("synchronous", "0")];
+
+impl Store {
+    /// Returns the object under `store` in /status, without the parts that come from the command line.
+    pub fn status(&self) -> BoxFuture<'_, Value> {
+        Box::pin(self.parts.status())
+    }
+
+    /// Size of the database, in bytes.
+    pub async fn db_size(&self) -> u64 {
+        self.parts.readers.pool().await.db_size()
+    }
+
+    /// Whether the database can be read.
+    pub async fn can_read(&self) -> bool {
+        !self.parts.readers.pool().await.pages.is_empty()
+    }
+}
+
+impl Parts {
+    async fn status(&self) -> Value {
+        let observed = self.observed.lock().clone();
+        let members = self.members.list();
+        let leader = members.iter().find(|member| member.is_leader);
+        let dir = self.options.data_dir.clone();
+        let dir_size = self.size_of(&dir).await;
+        json!({
+            "open": {},
+            "node_id": self.options.node_id,
+            "addr": self.options.node.raft_addr,
+            "ready": self.consistency.is_ready() && !self.members.is_recovering() && leader.is_some(),
+            "leader": {
+                "addr": leader.map_or("", |leader| &leader.node.raft_addr),
+                "node_id": leader.map_or("", |leader| &leader.id),
+            },
+            "nodes": members.iter().map(node).collect::<Vec<_>>(),
+            "followers": self.members.lags().into_iter().map(follower).collect::<Map<_, _>>(),
+            "cluster_id": observed.cluster_id,
+            "level": self.format_version.current(),
+            "differences": self.settings.differences(),
+            "attestation": self.attester.attestation_status(),
+            "dir": dir.display().to_string(),
+            "dir_size": dir_size,
+            "dir_size_friendly": friendly(dir_size),
+            "db_applied_index": index(observed.last_change),
+            "db_conf": {
+                "fk_constraints": observed.foreign_keys,
+                "stream_fk_constraints": observed.stream_foreign_keys || observed.foreign_keys,
+            },
+            "fsm_index": index(observed.last_command),
+            "fsm_term": term(observed.last_command),
+            "fsm_update_time": rfc3339(observed.applied_at),
+            "leader_appended_at_time": rfc3339(observed.proposed_at),
+            "strong_read_term": self.consistency.strong_read_term.load(Ordering::Relaxed),
+            "no_freelist_sync": false,
+            "observer": {"dropped": 0, "observed": self.metrics.store.leader_changes_observed.get()},
+            "cdc": {"enabled": observed.captures, "registered": self.options.delivers_changes},
+            "snapshot_cas": {"owner": null},
+            "snapshot_store": self.snapshots(),
+            "raft": self.raft_status(&members, observed.last_command),
+            "sqlite3": self.sqlite_status(observed.foreign_keys, &observed.fingerprint).await,
+            "recent_past": {"from": rfc3339(self.time_travel.recent_past_time())},
+            "checkpoints": {
+                "done": self.metrics.db.checkpoints.get(),
+                "last_pause_us": self.checkpointer.last_pause_us.load(Ordering::Relaxed),
+            },
+        })
+    }
+
+    fn raft_status(&self, members: &[Member], last_command: Option<LogId>) -> Value {
+        let role = self.leadership.role();
+        let log = &self.raft.log;
+        let stats = log.stats();
+        let last_contact = match (role, self.leadership.last_contact()) {
+            (Role::Leader, _) => json!(0),
+            (_, None) => json!("never"),
+            (_, Some(ago)) => json!(go::Duration::from_std(ago).to_string()),
+        };
+        let leader_commit_index = if role == Role::Leader { 0 } else { self.raft.contact.commit_index() };
+        let is_voter = |id: &str| members.iter().any(|member| member.is_voter && member.id == id);
+        let state = self.raft.state();
+        // Raft publishes its state a moment after a write was acknowledged, so also use the writer's index, which
+        // already includes that write.
+        let applied = index(state.applied()).max(index(last_command));
+        let committed = index(state.local_committed()).max(applied);
+        let checkpoint = state.checkpoint();
+        json!({
+            "state": role.as_str(),
+            "term": state.term(),
+            "voter": is_voter(&self.options.node_id),
+            "num_peers": members.iter().filter(|member| member.is_voter && member.id != self.options.node_id).count(),
+            "commit_index": committed,
+            "applied_index": applied,
+            "fsm_pending": committed.saturating_sub(applied),
+            "last_log_index": stats.last.unwrap_or(0),
+            "last_log_term": term(log.last()),
+            "last_snapshot_index": index(checkpoint),
+            "last_snapshot_term": term(checkpoint),
+            "last_contact": last_contact,
+            "latest_configuration": configuration(members),
+            "latest_configuration_index": 0,
+            "log_size": stats.bytes,
+            "log_size_friendly": friendly(stats.bytes),
+            // bolt is the storage engine of rqlite's log. The content of this object has no fixed form.
+            "bolt": {"first": stats.first.unwrap_or(0), "segments": stats.segments},
+            "protocol_version": 3,
+            "protocol_version_min": 0,
+            "protocol_version_max": 3,
+            "snapshot_version_min": 0,
+            "snapshot_version_max": 1,
+            "transport": {
+                "command_commit_index": leader_commit_index,
+                "compress_snap": self.options.compresses_snapshots,
+                "leader_commit_index": leader_commit_index,
+            },
+        })
+    }
+
+    /// Describes the last checkpoint, which is the only snapshot.
+    fn snapshots(&self) -> Value {
+        let main = self.paths.main(self.readers.generation());
+        let clean = self.raft.state().checkpoint();
+        let stat = self.world.disk.stat(&self.paths.state());
+        let name = clean.map(|id| {
+            let changed_ms = stat.map_or(0, |stat| stat.mtime_ns / 1_000_000);
+            format!("{}-{}-{changed_ms}", id.leader_id.term, id.index)
+        });
+        json!({
+            "dir": self.paths.directory().display().to_string(),
+            "dir_size": size(&*self.world.disk, &main),
+            "snapshots": Vec::from_iter(name),
+        })
+    }
+
+    async fn sqlite_status(&self, foreign_keys: bool, fingerprint: &str) -> Value {
+        let generation = self.readers.generation();
+        let main = self.paths.main(generation);
+        let wal = self.paths.wal(generation);
+        let disk = &*self.world.disk;
+        let modified = [&main, &wal].map(|path| disk.stat(path).map_or(0, |stat| stat.mtime_ns));
+        let modified = modified.into_iter().max().and_then(|ns| u64::try_from(ns).ok());
+        let pool = self.readers.pool().await;
+        let pages: Map<String, Value> = pool.pages.iter().map(|(name, value)| ((*name).into(), json!(value))).collect();
+        let db_size = pool.db_size();
+        let vfs = disk.sqlite_vfs();
+        json!({
+            "version": setup::sqlite_version(),
+            "path": main.display().to_string(),
+            "ro_dsn": format!("file:{}?mode=ro&vfs={vfs}", main.display()),
+            "rw_dsn": format!("file:{}?mode=rwc&vfs={vfs}", main.display()),
+            "db_size": db_size,
+            "db_size_friendly": friendly(db_size),
+            "size": size(disk, &main),
+            "wal_size": size(disk, &wal),
+            "last_modified": rfc3339(modified.map(std::time::Duration::from_nanos)),
+            "generation": generation,
+            "engine": fingerprint,
+            "extensions": extensions::names(),
+            "compile_options": fingerprint::compile_options(),
+            "mem_stats": pages,
+            "pragmas": {"ro": pragmas(foreign_keys, "1000"), "rw": pragmas(foreign_keys, "0")},
+            // No transaction is open between two requests.
+            "transaction": {"ro": false, "rw": false},
+            "conn_pool_stats": {
+                "ro": connections(pool.max_readers, pool.in_use, pool.idle),
+                "rw": connections(1, 0, 1),
+            },
+        })
+    }
+
+    /// Returns the size of all files below `directory`, in bytes.
+    async fn size_of(&self, directory: &Path) -> u64 {
+        fn below(disk: &dyn Disk, path: &Path) -> u64 {
+            // A file that was removed since it was listed counts as empty.
+            match disk.stat(path) {
+                Ok(stat) if stat.is_dir => {
+                    let names = disk.list(path).unwrap_or_default();
+                    names.iter().map(|name| below(disk, &path.join(name))).sum()
+                }
+                Ok(stat) => stat.size,
+                Err(_) => 0,
+            }
+        }
+        let disk = self.world.disk.clone();
+        let directory = directory.to_path_buf();
+        Lane::start(&*self.world.lanes, "status", ()).call(move |_| below(&*disk, &directory)).await
+    }
+}
+
+fn index(id: Option<LogId>) -> u64 {
+    id.map_or(0, |id| id.index)
+}
+
+fn term(id: Option<LogId>) -> u64 {
+    id.map_or(0, |id| id.leader_id.term)
+}
+
+fn size(disk: &dyn Disk, path: &Path) -> u64 {
+    disk.stat(path).map_or(0, |stat| stat.size)
+}
+
+fn node(member: &Member) -> Value {
+    let suffrage = if member.is_voter { "voter" } else { "nonvoter" };
+    json!({"id": member.id, "addr": member.node.raft_addr, "suffrage": suffrage})
+}
+
+fn follower(lag: Lag) -> (String, Value) {
+    let silent = lag.silent.map_or("never".into(), |silent| go::Duration::from_std(silent).to_string());
+    (lag.id, json!({"entries_behind": lag.entries, "last_contact": silent}))
+}
+
+/// Formats the members as Go prints hashicorp's configuration.
+fn configuration(members: &[Member]) -> String {
+    let server = |member: &Member| {
+        let suffrage = if member.is_voter { "Voter" } else { "Nonvoter" };
+        format!("{{Suffrage:{suffrage} ID:{} Address:{}}}", member.id, member.node.raft_addr)
+    };
+    format!("[{}]", members.iter().map(server).collect::<Vec<_>>().join(" "))
+}
+
+fn pragmas(foreign_keys: bool, wal_autocheckpoint: &str) -> Value {
+    let mut pragmas: Map<String, Value> = PRAGMAS.iter().map(|(name, value)| ((*name).into(), json!(value))).collect();
+    pragmas.insert("foreign_keys".into(), json!(if foreign_keys { "1" } else { "0" }));
+    pragmas.insert("wal_autocheckpoint".into(), json!(wal_autocheckpoint));
+    pragmas.into()
+}
+
+/// Returns the fields of Go's `sql.DBStats`. How long requests wait for a reader is not measured.
+fn connections(most: usize, in_use: usize, idle: usize) -> Value {
+    json!({
+        "max_open_connections": most,
+        "open_connections": in_use + idle,
+        "in_use": in_use,
+        "idle": idle,
+        "wait_count": 0,
+        "wait_duration": 0,
+        "max_idle_closed": 0,
+        "max_idle_time_closed": 0,
+        "max_lifetime_closed": 0,
+    })
+}

@@ -1,0 +1,170 @@
+//! Transfers leadership, and lets a node without other voters elect itself.
+//!
+//! Once Raft has begun a transfer, it can't be cancelled: the leader accepts no more writes in its term, and sends no
+//! more heartbeats. Every step that can fail therefore comes before that point, while the leader still works.
+//!
+//! ```text
+//! a voter answers ─► open work ends ─► writes wait ─► the voter has the whole log ─► transfer ─► another node leads
+//! ```
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::{Error, Members, pause_before, run_to_completion};
+use crate::leadership::gate::Restriction;
+use rqlite_raft::state::Follower;
+use rqlite_raft::types::{Membership, NodeId};
+
+/// A transfer stops waiting for open transactions and loads if none of them has ended for this long, plus
+/// [`ROUND_TRIPS_OF_A_TRANSACTION`].
+const DRAIN_IDLE_MAX: Duration = Duration::from_secs(2);
+
+/// A short transaction through a follower takes about this many round trips between the nodes.
+const ROUND_TRIPS_OF_A_TRANSACTION: u32 = 8;
+
+/// Maximum total wait for open transactions and loads. New ones are held back meanwhile, and most clients time out
+/// after five seconds.
+const DRAIN_MAX: Duration = Duration::from_secs(4);
+
+/// How often a transfer checks whether its successor is ready. The interval is short, because writes may be blocked
+/// meanwhile.
+const SUCCESSOR_POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+impl Members {
+    /// Hands leadership to the node `to`, or to a voter that answers and has the whole log. Returns once another node leads.
+    pub async fn step_down(self: &Arc<Self>, to: Option<&str>, timeout: Duration) -> Result<(), Error> {
+        let members = self.list();
+        let member = match to {
+            Some(to) => Some(members.iter().find(|member| member.id == to).ok_or(Error::NodeNotFound)?),
+            None => None,
+        };
+        if !self.leadership.is_leader() {
+            return Err(Error::NotLeader);
+        }
+        let ours = &self.options.node_id;
+        if to == Some(ours) {
+            return Err(Error::AlreadyLeader);
+        }
+        let to = match member {
+            // A node without a vote can't be elected.
+            Some(member) if !member.is_voter => return Err(Error::NotVoter),
+            None if !members.iter().any(|it| it.id != *ours && it.is_voter && it.node.wants_vote) => {
+                return Err(Error::NoPeer);
+            }
+            member => member.map(|member| NodeId::from(member.id.as_str())),
+        };
+        let this = self.clone();
+        // Other requests wait for the transfer, so it runs to its end even if the client disconnects.
+        run_to_completion(async move { this.hand_over(to.as_ref(), timeout).await }).await
+    }
+
+    /// Holds back new transactions and loads until the returned guard is dropped, and waits briefly for the open ones
+    /// to finish.
+    pub async fn finish_open_work(&self) -> Restriction {
+        let idle_max = DRAIN_IDLE_MAX + ROUND_TRIPS_OF_A_TRANSACTION * self.leadership.round_trip();
+        self.leadership.gate.drain(idle_max, DRAIN_MAX).await
+    }
+
+    async fn hand_over(&self, to: Option<&NodeId>, timeout: Duration) -> Result<(), Error> {
+        let (deadline, term) = (Instant::now() + timeout, self.leadership.term());
+        match self.transfer_when_ready(to, term, deadline).await {
+            // Another task has begun a transfer meanwhile. That is fine, because the caller accepts any successor.
+            Err(Error::NotLeader) if to.is_none() => {}
+            transferred => transferred?,
+        }
+        loop {
+            match self.leader().filter(|_| self.leadership.term() > term) {
+                // Nobody has taken over, and this node was elected again.
+                Some(leader) if leader.id == self.id() => return Err(Error::Timeout),
+                Some(_) => return Ok(()),
+                None => pause_before(deadline).await?,
+            }
+        }
+    }
+
+    async fn transfer_when_ready(&self, to: Option<&NodeId>, term: u64, deadline: Instant) -> Result<(), Error> {
+        let within = |limit: Duration| deadline.min(Instant::now() + limit);
+        self.successor(to, term, false, within(2 * self.options.timing.heartbeat_timeout)).await?;
+        let mut restriction = self.finish_open_work().await;
+        restriction.close();
+        let successor = self.successor(to, term, true, within(self.leadership.failover_time())).await?;
+        // The requests that were held at the gate will next wait for the new leader. Their timeout counts from
+        // `last_led`, so restart it here.
+        *self.leadership.last_led.lock() = Instant::now();
+        self.transfer(successor).await
+    }
+
+    /// Waits until `wanted`, or any voter if that is `None`, has answered a heartbeat that was sent after this call. If
+    /// `needs_log`, the node must also have all entries. Returns that node.
+    ///
+    /// A voter that can't apply the log, or whose database is corrupt, is chosen only if no healthy voter answers.
+    async fn successor(
+        &self,
+        wanted: Option<&NodeId>,
+        term: u64,
+        needs_log: bool,
+        deadline: Instant,
+    ) -> Result<NodeId, Error> {
+        let asked = Instant::now();
+        self.raft.send_heartbeats().await?;
+        while self.raft.is_leader() && self.leadership.term() == term && !self.leadership.lease.is_given_up(term) {
+            let fit = self.fit_voter();
+            let last = self.raft.log.last().map(|last| last.index).filter(|_| needs_log);
+            let is_ready = |other: &Follower<'_>| {
+                let is_wanted = match wanted {
+                    Some(wanted) => other.id == wanted,
+                    None => other.is_voter && other.node.wants_vote && (fit.is_none() || self.is_fit(other)),
+                };
+                let answered = other.answered.and_then(|ago| Instant::now().checked_sub(ago));
+                is_wanted && answered >= Some(asked) && other.matched >= last
+            };
+            let disk =
+                |other: &Follower<'_>| Reverse(self.raft.network.reports.of(other.id.as_str()).map(|it| it.sync_time));
+            let ready = self.raft.state().followers().filter(is_ready).max_by_key(disk).map(|other| other.id.clone());
+            match ready {
+                Some(ready) => return Ok(ready),
+                None if Instant::now() >= deadline => return Err(Error::Timeout),
+                None => sleep(SUCCESSOR_POLL_INTERVAL).await,
+            }
+        }
+        Err(Error::NotLeader)
+    }
+
+    /// Gives up leadership at once, and asks `to` to take over. If that doesn't work, the others elect a leader after their timeouts.
+    pub(super) async fn transfer(&self, to: NodeId) -> Result<(), Error> {
+        let _suspended = self.leadership.lease.suspend();
+        self.leadership.lease.end(self.raft.transfer_leadership(to).await?);
+        self.world.chaos.reached("leases: given up");
+        Ok(())
+    }
+
+    /// Returns a voter that could take over from this leader at once, and whose data is intact.
+    pub(crate) fn fit_voter(&self) -> Option<NodeId> {
+        let state = self.raft.state();
+        let others = state.followers().filter(|other| self.is_fit(other));
+        others.max_by_key(|other| other.matched).map(|other| other.id.clone())
+    }
+
+    /// Whether `other` is a voter that answers, has the current database, and knows of no damage in it.
+    pub(super) fn is_fit(&self, other: &Follower<'_>) -> bool {
+        let answers = other.answered.is_some_and(|ago| ago < self.options.timing.heartbeat_timeout);
+        let is_sound = self.raft.network.reports.of(other.id.as_str()).is_some_and(|report| report.is_fit());
+        other.is_voter && other.node.wants_vote && answers && is_sound
+    }
+
+    /// Starts an election at once if this node is the only voter, because it needs nobody else's vote.
+    pub async fn campaign_if_alone(&self) -> Result<(), Error> {
+        if votes_alone(self.raft.membership().await?.membership(), self.id()) {
+            self.raft.elect().await?;
+        }
+        Ok(())
+    }
+}
+
+/// Whether the node `id` is the only voter.
+pub(crate) fn votes_alone(membership: &Membership, id: &str) -> bool {
+    membership.voter_ids().eq([id.into()])
+}

@@ -1,0 +1,200 @@
+//! Forms clusters, lets nodes join, and removes them.
+//!
+//! A node that joins as a voter first becomes a member without a vote. It gets its vote once it has caught up, so the
+//! cluster never waits for a node that is still receiving its snapshot. The membership records that the node wants a
+//! vote, so that a new leader can complete the promotion ([`super::promote`]).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::change::{add, is_other, remove};
+use super::{Error, Member, Members, POLL_INTERVAL, pause_before, run_to_completion};
+use rqlite_base::format_version;
+use rqlite_raft::types::{Node, NodeId};
+
+/// A node that asks to join.
+#[derive(Clone, Debug)]
+pub struct Joiner {
+    pub id: String,
+    pub raft_addr: String,
+    pub http_addr: String,
+    pub voter: bool,
+    /// Whether the join returns before the node has its vote. Getting the vote may take as long as a restore.
+    pub votes_later: bool,
+    /// Fingerprint of the node's SQLite and options; see [`rqlite_db::fingerprint::fingerprint`].
+    pub fingerprint: String,
+    /// Whether the node has no data of a cluster: it is new, or has lost its data.
+    pub is_empty: bool,
+    /// Random names of the node's data directory (`instance`) and of its process (`run`). Both are empty if the node
+    /// runs an older version.
+    pub instance: String,
+    pub run: String,
+}
+
+/// Outcome of a join.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Joined {
+    /// The node was already a member, with the same address and data.
+    Already,
+    /// The node was a member at another address, or it has lost the data that it had.
+    Again,
+    New,
+}
+
+impl Members {
+    /// Forms a cluster of `members`, which all get a vote. Several of them may do this at once with the same members:
+    /// they all form the same cluster. Does nothing if this node has already been part of a cluster.
+    pub async fn bootstrap(&self, members: BTreeMap<String, Node>) -> Result<(), Error> {
+        let is_alone = members.len() == 1;
+        let members = members.into_iter().map(|(id, node)| (NodeId::from(id.as_str()), node));
+        let is_new = self.raft.initialize(members.collect()).await?;
+        if is_new && is_alone {
+            // No other node could be elected, so there is no reason to wait.
+            self.raft.elect().await?;
+        }
+        Ok(())
+    }
+
+    /// Makes `joiner` a member. If it joins as a voter, also waits until it has its vote, unless `votes_later` is set.
+    ///
+    /// Source: `docs/reference/server.md`, on the node that receives a join request.
+    pub async fn join(self: &Arc<Self>, joiner: &Joiner, timeout: Duration) -> Result<Joined, Error> {
+        let (members, joiner) = (self.clone(), joiner.clone());
+        run_to_completion(async move { members.add_member(&joiner, timeout).await }).await
+    }
+
+    async fn add_member(&self, joiner: &Joiner, timeout: Duration) -> Result<Joined, Error> {
+        let deadline = Instant::now() + timeout;
+        let id = NodeId::from(joiner.id.as_str());
+        let members = self.list();
+        // Only new members must have the cluster's fingerprint. An existing member may have been restarted with another
+        // version, which `SqliteUpgrade` handles.
+        let is_member = |member: &Member| member.id == joiner.id && !is_other(&member.node.instance, &joiner.instance);
+        let ours = self.observed.lock().fingerprint.clone();
+        if joiner.fingerprint != ours && !members.iter().any(is_member) {
+            return Err(Error::OtherFingerprint { ours, theirs: joiner.fingerprint.clone() });
+        }
+        // The format version may have risen since the node connected.
+        let known =
+            self.hello(&joiner.id).map_or(format_version::FIRST, |hello| format_version::named(hello.format_version));
+        let required = format_version::named(self.observed.lock().format_version);
+        if known < required {
+            return Err(Error::TooOld(format_version::release(required)));
+        }
+        if members.iter().any(|member| member.id != joiner.id && member.node.raft_addr == joiner.raft_addr) {
+            return Err(Error::DuplicateAddress(joiner.raft_addr.clone()));
+        }
+        let known = members.iter().find(|member| member.id == joiner.id);
+        if let Some(Member { node, .. }) = known
+            && (node.raft_addr != joiner.raft_addr || node.instance != joiner.instance)
+            && self.client.is_in_use(&joiner.id, &joiner.run, &node.raft_addr).await
+        {
+            return Err(Error::InUse { id: joiner.id.clone(), address: node.raft_addr.clone() });
+        }
+        let joined = match known {
+            // Raft assumes that a node still has the entries that it has acknowledged. A node that has lost them must
+            // not vote as the old member, so it is removed and joins as a new member.
+            Some(Member { node, .. })
+                if is_other(&node.instance, &joiner.instance)
+                    || joiner.is_empty && self.raft.network.acknowledgements.has(&id) =>
+            {
+                tracing::info!("node {id} joins again without its old data; removing the old member first");
+                self.remove_member(&id, timeout).await?;
+                Joined::Again
+            }
+            Some(known) if known.node.raft_addr != joiner.raft_addr => Joined::Again,
+            Some(_) => Joined::Already,
+            None => Joined::New,
+        };
+        let node = Node {
+            raft_addr: joiner.raft_addr.clone(),
+            http_addr: joiner.http_addr.clone(),
+            wants_vote: joiner.voter,
+            instance: joiner.instance.clone(),
+        };
+        let joining = timeout_at(deadline, self.join_lock.lock()).await.map_err(|_| Error::Timeout)?;
+        self.wait_for_purge(deadline).await?;
+        self.change(deadline, |membership| add(membership, &id, &node)).await?;
+        drop(joining);
+        if joined == Joined::Already {
+            // If the membership didn't change, nothing was written, so no quorum has confirmed that this node still
+            // leads. A newer leader may have removed the joining node, which would then wait forever.
+            let confirmed = self.leadership.while_leader_is_known(Duration::ZERO, self.raft.confirm_quorum());
+            let confirmed = timeout_at(deadline, confirmed).await.map_err(|_| Error::Timeout)?;
+            if !matches!(confirmed, Ok(Ok(_))) {
+                self.world.chaos.reached("members: a replaced leader was asked");
+            }
+            confirmed.map_err(|_| Error::NotLeader)??;
+        }
+        if known.is_some_and(|known| known.node.raft_addr != joiner.raft_addr) {
+            self.world.chaos.reached("members: joined again with a new address");
+        }
+        // A member that first joined as a non-voter stays a non-voter, even if it asks for a vote this time.
+        let is_done = |member: &Member| member.id == joiner.id && (member.is_voter || !member.node.wants_vote);
+        while joiner.voter && !joiner.votes_later && joined != Joined::Already && !self.list().iter().any(is_done) {
+            if Instant::now() >= deadline {
+                return Err(Error::Timeout);
+            }
+            // `Leadership::is_leader` would be wrong here. If the joining node is the second voter, this leader has no
+            // quorum until the new voter answers.
+            if !self.raft.is_leader() {
+                return Err(Error::NotLeader);
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        let counters = &self.metrics.store;
+        match joined {
+            Joined::Already => counters.num_ignored_joins.increment(),
+            Joined::Again | Joined::New => counters.num_joins.increment(),
+        }
+        if joined == Joined::Again {
+            counters.num_removed_before_joins.increment();
+        }
+        Ok(joined)
+    }
+
+    /// Removes the node `id` from the cluster. Does nothing if the node isn't a member.
+    pub async fn remove(self: &Arc<Self>, id: &str, timeout: Duration) -> Result<(), Error> {
+        let members = self.clone();
+        let id = NodeId::from(id);
+        run_to_completion(async move { members.remove_member(&id, timeout).await }).await
+    }
+
+    async fn remove_member(&self, id: &NodeId, timeout: Duration) -> Result<(), Error> {
+        let (deadline, leads) = (
+            Instant::now() + timeout,
+            id.as_str() == self.options.node_id && self.leadership.is_leader() && self.has_vote(id),
+        );
+        let members = self.raft.membership().await?;
+        // If another request has just removed the node, that entry may not be committed yet, and could still be lost.
+        // Wait for its commit.
+        while members.membership().get_node(id).is_none() && self.raft.state().cluster_committed() < *members.log_id() {
+            if !self.raft.is_leader() {
+                return Err(Error::NotLeader);
+            }
+            pause_before(deadline).await?;
+        }
+        self.change(deadline, |membership| remove(membership, id)).await?;
+        if leads && !self.has_vote(id) {
+            self.world.chaos.reached("members: leader removed");
+        }
+        self.raft.network.acknowledgements.forget(id);
+        if members.membership().get_node(id).is_some() {
+            tracing::info!("node {id} was removed from the cluster");
+        }
+        Ok(())
+    }
+
+    /// Waits until the log that a boot discarded is purged, because a new member must never be sent it
+    /// (`docs/design/hazards.md#h12`).
+    async fn wait_for_purge(&self, deadline: Instant) -> Result<(), Error> {
+        let void = self.raft.machine.call(|machine| machine.applied().discarded_by_boot).await;
+        while self.raft.state().purged() < void {
+            pause_before(deadline).await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,417 @@
+//! Changes the SQLite of a running cluster, during a rolling restart with another version.
+//!
+//! All voters must compute the same results, so the cluster requires one SQLite, identified by its *fingerprint*. A
+//! node with a different SQLite skips entries that contain SQL (`src/raft/machine/passed_over.rs`), and is then
+//! *waiting* for another node's database. When a majority of voters has the new SQLite, the leader writes an entry that
+//! switches the requirement: earlier entries belong to the old SQLite, and later entries to the new one. Nothing can be
+//! written until a node with the new SQLite has received the leader's database.
+//!
+//! If all nodes were killed and come back with the new version, no node can apply the end of the log with the old
+//! SQLite any more. The leader then *recomputes*: it applies those entries with the new SQLite, and the other nodes
+//! receive its database.
+//!
+//! A node whose data is [wrong](crate::upkeep::attest) or [corrupt](crate::upkeep::damage) also waits for a database, and receives it
+//! in the same way.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep};
+
+use super::members::{Member, Members};
+use crate::leadership::role::Leadership;
+use crate::past::archive::Archive;
+use crate::past::replay::extensions;
+use crate::statements::proposer::Proposer;
+use crate::upkeep::checkpoint::{Checkpointer, Purge};
+use crate::upkeep::damage::Damage;
+use crate::{Error, Store};
+use rqlite_base::format_version::LATEST;
+use rqlite_base::world::World;
+use rqlite_db::command::{Kind, Recompute, Settings};
+use rqlite_raft::Raft;
+use rqlite_raft::observed::Observed;
+
+/// How often a leader checks the versions of the others.
+const LEADER_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How often a follower checks whether others lack its database.
+const FOLLOWER_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long a voter may take to take over leadership.
+const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a node that stops waits for the last entries of its log.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long a leader that can't apply the log waits for members that it hasn't heard from. One of them may be able to
+/// apply it.
+const SILENT_MEMBER_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long such a leader waits for members that have a different SQLite, and may send their database.
+const DATABASE_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// Another node, as far as this leader knows.
+#[derive(Clone, Debug)]
+struct MemberStatus {
+    id: String,
+    /// Fingerprint of its SQLite, as it last reported.
+    fingerprint: Option<String>,
+    /// Whether the node has skipped entries, and thus lacks the current database. `None` if it hasn't reported lately.
+    is_waiting: Option<bool>,
+    /// Whether the node was chosen to recompute the entries that no node can apply with their own SQLite.
+    is_chosen: bool,
+    /// Whether the node has found corruption in its database. Such a node doesn't send its database to others.
+    is_damaged: bool,
+}
+
+impl MemberStatus {
+    /// Whether this node can't provide the database to a leader whose SQLite fingerprint is `ours`, and which has been
+    /// waiting for the duration `stuck`.
+    fn cannot_help(&self, ours: &str, stuck: Duration) -> bool {
+        match self.is_waiting {
+            _ if self.is_damaged => true,
+            None => stuck > SILENT_MEMBER_TIMEOUT,
+            // Only a non-voter gets here. It sends its database only if its SQLite differs from that of the others (see
+            // `follow`).
+            Some(false) => self.fingerprint.as_deref() == Some(ours),
+            Some(true) if self.fingerprint.as_deref() == Some(ours) => !self.is_chosen,
+            Some(true) => stuck > DATABASE_TIMEOUT,
+        }
+    }
+}
+
+/// What a leader does about the cluster's SQLite.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Action {
+    /// Make the cluster require the SQLite with this fingerprint.
+    Require(String),
+    /// Transfer leadership to this voter, because it can apply the log and this node can't.
+    HandOver(String),
+    /// No member can apply the log with the SQLite that it was written for, so this node applies it with its own.
+    Recompute,
+}
+
+/// Decides what a leader whose SQLite fingerprint is `ours` should do. `agreed` is the fingerprint that the end of the
+/// log requires. `stuck` is how long this leader has lacked the current database, or `None` if it has that database.
+fn decide(
+    ours: &str,
+    agreed: &str,
+    stuck: Option<Duration>,
+    voters: &[MemberStatus],
+    replicas: &[MemberStatus],
+) -> Option<Action> {
+    let mut ready = voters.iter().filter(|voter| voter.is_waiting == Some(false) && !voter.is_damaged);
+    if let Some(stuck) = stuck {
+        if let Some(voter) = ready.next() {
+            return Some(Action::HandOver(voter.id.clone()));
+        }
+        // A non-voter can't lead. But it sends its database to the other nodes once the cluster requires their SQLite.
+        let can_send =
+            |replica: &MemberStatus| replica.is_waiting == Some(false) && replica.fingerprint.as_deref() != Some(ours);
+        if replicas.iter().any(can_send) && agreed != ours {
+            return Some(Action::Require(ours.into()));
+        }
+        let is_alone = voters.iter().chain(replicas).all(|other| other.cannot_help(ours, stuck));
+        return is_alone.then_some(Action::Recompute);
+    }
+    let mut counts = BTreeMap::from([(ours, 1)]);
+    for fingerprint in voters.iter().filter_map(|voter| voter.fingerprint.as_deref()) {
+        *counts.entry(fingerprint).or_insert(0) += 1;
+    }
+    let most = counts
+        .into_iter()
+        .find(|(_, count)| count * 2 > voters.len() + 1)
+        .map_or(agreed, |(fingerprint, _)| fingerprint);
+    if most != agreed {
+        return Some(Action::Require(most.into()));
+    }
+    let able = ready.find(|voter| voter.fingerprint.as_deref() == Some(agreed)).filter(|_| ours != agreed);
+    able.map(|voter| Action::HandOver(voter.id.clone()))
+}
+
+/// Changes the cluster's SQLite when most voters have another one, and sends the database to nodes that lack it. Never returns.
+pub fn watch(store: Store) -> BoxFuture<'static, ()> {
+    Box::pin(async move { store.sqlite_upgrade().watch().await })
+}
+
+/// Moves the cluster to the SQLite that most voters have.
+pub struct SqliteUpgrade {
+    pub(crate) world: World,
+    pub(crate) options: Arc<crate::Options>,
+    pub(crate) raft: Raft,
+    pub(crate) observed: Arc<Mutex<Observed>>,
+    pub(crate) leadership: Arc<Leadership>,
+    pub(crate) members: Arc<Members>,
+    pub(crate) proposer: Arc<Proposer>,
+    pub(crate) checkpointer: Arc<Checkpointer>,
+    pub(crate) archive: Arc<Archive>,
+    pub(crate) damage: Arc<Damage>,
+}
+
+impl SqliteUpgrade {
+    /// Waits until the whole log is applied, if other nodes have a different SQLite. This node may be restarted with
+    /// their version, which can't apply the entries that are in the log now.
+    pub(crate) async fn finish_log(&self) {
+        let ours = self.members.identity().fingerprint();
+        if self
+            .members
+            .list()
+            .iter()
+            .any(|member| self.members.hello(&member.id).is_some_and(|hello| hello.fingerprint != ours))
+        {
+            let last = self.raft.log.last().map(|last| last.index);
+            let _ = self.raft.wait_applied(last, APPLY_TIMEOUT).await;
+        }
+    }
+
+    /// Whether this node leads, but lacks the current database, or has a different SQLite than the cluster requires or
+    /// is about to require.
+    pub fn is_outvoted(&self) -> bool {
+        let (ours, (agreed, is_waiting), (voters, replicas)) =
+            (self.members.identity().fingerprint(), self.agreed(), self.others());
+        let stuck = is_waiting.then_some(Duration::ZERO);
+        let required = match decide(ours, &agreed, stuck, &voters, &replicas) {
+            Some(Action::Require(fingerprint)) => fingerprint,
+            _ => agreed,
+        };
+        self.leadership.is_leader() && (is_waiting || required != ours)
+    }
+
+    async fn watch(&self) {
+        let mut stuck_since = None;
+        let mut has_logged = false;
+        loop {
+            let is_leader = self.leadership.is_leader();
+            sleep(if is_leader { LEADER_INTERVAL } else { FOLLOWER_INTERVAL }).await;
+            if self.observed.lock().is_waiting && self.raft.machine.call(|machine| machine.missing()).await.is_some() {
+                // This node was chosen to recompute the entries that no other node can apply.
+                let _ = self.raft.catch_up().await;
+            }
+            stuck_since = stuck_since.filter(|_| is_leader && self.observed.lock().is_waiting);
+            if is_leader && self.observed.lock().is_waiting {
+                stuck_since.get_or_insert_with(Instant::now);
+            }
+            let stuck = stuck_since.map(|since| since.elapsed());
+            has_logged &= stuck.is_some();
+            let checked = if is_leader { self.lead(stuck, &mut has_logged).await } else { self.follow().await };
+            if let Err(error) = checked {
+                tracing::debug!(%error, "the cluster's SQLite can't be changed yet");
+            }
+        }
+    }
+
+    /// One check on the leader. Switches the cluster to another SQLite if a majority of voters has it, transfers
+    /// leadership if another voter can apply the log and this node can't, and sends the database to nodes that lack it.
+    /// `has_logged` says whether the error that needs an operator has already been logged.
+    async fn lead(&self, stuck: Option<Duration>, has_logged: &mut bool) -> Result<(), Error> {
+        let (agreed, _) = self.agreed();
+        if agreed.is_empty() {
+            // A new leader proposes the first fingerprint together with the other settings.
+            return Ok(());
+        }
+        let (voters, replicas) = self.others();
+        match decide(self.members.identity().fingerprint(), &agreed, stuck, &voters, &replicas) {
+            // Postpone the switch while a load is open, because the load could not be completed after it.
+            Some(Action::Require(_)) if self.raft.machine.call(|machine| machine.open_load()).await.is_some() => {
+                return Ok(());
+            }
+            Some(Action::Require(fingerprint)) => {
+                tracing::info!("the cluster now requires this version of SQLite: {fingerprint}");
+                let settings = Settings { fingerprint: Some(fingerprint), ..Settings::default() };
+                self.proposer.propose(Kind::Settings(settings)).await?;
+                self.world.chaos.reached("engines: changed");
+                self.archive.wake();
+                return Ok(());
+            }
+            Some(Action::HandOver(to)) => {
+                let Observed { is_distrusted, is_abandoned, .. } = *self.observed.lock();
+                let has =
+                    if is_distrusted || is_abandoned { "sound data" } else { "the SQLite that the cluster requires" };
+                tracing::info!("handing leadership to node {to}, which has {has}");
+                if let Err(error) = self.members.step_down(Some(&to), HAND_OVER_TIMEOUT).await {
+                    tracing::warn!("node {to} did not take over leadership: {error}");
+                }
+                return Ok(());
+            }
+            // Recomputing doesn't help with a corrupt database. `Damage` tells the operator what does.
+            Some(Action::Recompute) if self.damage.is_damaged() => return Ok(()),
+            // Writes that need the functions of an extension would fail without it, although clients were told that they succeeded.
+            Some(Action::Recompute) if self.has_other_extensions() => {
+                if !std::mem::replace(has_logged, true) {
+                    tracing::error!(
+                        "no node can apply the log, because it was written with other SQLite extensions; start all nodes with the \
+                         -extensions-path that they had before, and change it once /readyz?sync answers 200"
+                    );
+                }
+                return Ok(());
+            }
+            Some(Action::Recompute) => {
+                let fingerprint = self.members.identity().fingerprint().into();
+                let instance = self.options.node.instance.clone();
+                let recompute = Recompute { fingerprint, instance, format_version: LATEST };
+                self.proposer.propose(Kind::Recompute(recompute)).await?;
+                return Ok(());
+            }
+            None => {}
+        }
+        let needs = |node: &MemberStatus| node.is_waiting == Some(true) && node.fingerprint.as_ref() == Some(&agreed);
+        let nodes = voters.into_iter().chain(replicas).filter(needs);
+        self.share(nodes.map(|node| node.id).collect()).await
+    }
+
+    /// Returns the fingerprint that the end of the log requires, and whether this node has skipped entries.
+    fn agreed(&self) -> (String, bool) {
+        let observed = self.observed.lock();
+        (observed.required_fingerprint.clone(), observed.is_waiting)
+    }
+
+    /// Whether the next entries that this node has to apply were written for different extensions than it has.
+    fn has_other_extensions(&self) -> bool {
+        let observed = self.observed.lock();
+        extensions(&observed.fingerprint) != extensions(self.members.identity().fingerprint())
+    }
+
+    /// Returns the other voters, and then the nodes without a vote.
+    fn others(&self) -> (Vec<MemberStatus>, Vec<MemberStatus>) {
+        let others = self.members.others();
+        let (voters, replicas): (Vec<Member>, Vec<Member>) = others.partition(|member| member.is_voter);
+        let chosen = self.observed.lock().chosen_instance.clone();
+        let other = |member: Member| {
+            let is_chosen = !chosen.is_empty() && member.node.instance == chosen;
+            let fingerprint = self.members.hello(&member.id).map(|hello| hello.fingerprint);
+            let report = self.raft.network.reports.of(&member.id);
+            let is_damaged = report.is_some_and(|report| report.is_damaged);
+            MemberStatus {
+                id: member.id,
+                fingerprint,
+                is_waiting: report.map(|report| report.is_waiting),
+                is_chosen,
+                is_damaged,
+            }
+        };
+        (voters.into_iter().map(other).collect(), replicas.into_iter().map(other).collect())
+    }
+
+    /// One check on a follower. It sends this node's database in two cases:
+    ///
+    /// - to the leader, if the leader's database is corrupt;
+    /// - to nodes with the new SQLite after a switch, if this node has the old SQLite. This is needed when only nodes
+    ///   with the old SQLite have the database as of the switch, and none of them leads.
+    async fn follow(&self) -> Result<(), Error> {
+        let (agreed, is_waiting) = self.agreed();
+        if let Some(leader) = self.members.leader().filter(|leader| leader.id != self.members.id())
+            && self.raft.network.attestation.findings().needs_database
+            && !is_waiting
+        {
+            return self.share(vec![leader.id]).await;
+        }
+        if agreed.is_empty() || agreed == self.members.identity().fingerprint() {
+            return Ok(());
+        }
+        let has_it = |id: &str| self.members.hello(id).is_some_and(|hello| hello.fingerprint == agreed);
+        self.share(self.members.list().into_iter().map(|member| member.id).filter(|id| has_it(id)).collect()).await
+    }
+
+    /// Sends this node's database to the first of `nodes` that needs it and can take it.
+    async fn share(&self, nodes: Vec<String>) -> Result<(), Error> {
+        if nodes.is_empty() || self.damage.is_damaged() {
+            return Ok(());
+        }
+        // The database is sent as of the last checkpoint, which may be older than the switch.
+        self.checkpointer.run(Purge::Window).await;
+        let mut last = Ok(());
+        for node in nodes {
+            last = self.raft.share_database(&node).await;
+            if last.is_ok() {
+                break;
+            }
+        }
+        Ok(last?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_sqlite_of_most_voters_is_required() {
+        let require = |fingerprint: &str| Some(Action::Require(fingerprint.into()));
+        let hand_over = |id: &str| Some(Action::HandOver(id.into()));
+        check("new", "old", &[], require("new"));
+        check("old", "old", &["old", "old"], None);
+        check("old", "old", &["new waits", "old"], None);
+        check("old", "old", &["new waits", ""], None);
+        check("old", "old", &["new waits", "new waits"], require("new"));
+        check("new", "old", &["new", "?"], require("new"));
+        // Neither version has a majority.
+        check("old", "old", &["new waits", "new waits", "old"], None);
+        // The change is made, and this leader still has the old version.
+        check("old", "new", &["new waits", "new waits"], None);
+        check("old", "new", &["new waits", "new"], hand_over("2"));
+        // A leader with the new version, before the change.
+        check("new", "old", &["old waits", "old"], hand_over("2"));
+
+        /// Each voter is described by its fingerprint, and whether it waits.
+        #[track_caller]
+        fn check(ours: &str, agreed: &str, voters: &[&str], want: Option<Action>) {
+            assert_eq!(decide(ours, agreed, None, &others(voters), &[]), want);
+        }
+    }
+
+    /// What a leader does that can't apply the log.
+    #[test]
+    fn only_a_leader_whom_nobody_can_help_recomputes() {
+        let hand_over = |id: &str| Some(Action::HandOver(id.into()));
+        let recompute = Some(Action::Recompute);
+        check(0, &[], &[], recompute.clone());
+        check(0, &["new waits", "old"], &[], hand_over("2"));
+        check(0, &["new waits", "new waits"], &[], recompute.clone());
+        // A node that doesn't answer may have the database.
+        check(1, &["new waits", "?"], &[], None);
+        check(31, &["new waits", "?"], &[], recompute.clone());
+        // A node that has the old version may send the database.
+        check(31, &["new waits", "old waits"], &[], None);
+        check(301, &["new waits", "old waits"], &[], recompute.clone());
+        // A node that was already chosen does the work, unless it no longer can.
+        check(301, &["new waits", "new chosen"], &[], None);
+        check(0, &["new waits", "new chosen and damaged"], &[], recompute.clone());
+        check(0, &["new waits"], &["old"], Some(Action::Require("new".into())));
+        // A non-voter that also has the new version never sends its database.
+        check(0, &["new waits"], &["new"], recompute.clone());
+        check(0, &["new waits"], &["new waits"], recompute);
+
+        #[track_caller]
+        fn check(stuck: u64, voters: &[&str], replicas: &[&str], want: Option<Action>) {
+            let stuck = Some(Duration::from_secs(stuck));
+            assert_eq!(decide("new", "old", stuck, &others(voters), &others(replicas)), want);
+        }
+    }
+
+    #[test]
+    fn a_fingerprint_tells_its_extensions() {
+        assert_eq!(extensions("source options 75f17c54 rules 1"), None);
+        assert_eq!(extensions("source options 75f17c54 rules 1 extensions 0badcafe"), Some("0badcafe"));
+    }
+
+    /// Parses descriptions of nodes: a fingerprint, and optionally a state such as `waits`. `?` is a node of which
+    /// nothing is known.
+    fn others(texts: &[&str]) -> Vec<MemberStatus> {
+        let other = |(at, text): (usize, &&str)| {
+            let (fingerprint, state) = text.split_once(' ').unwrap_or((text, ""));
+            let is_known = !fingerprint.is_empty() && fingerprint != "?";
+            MemberStatus {
+                id: (at + 1).to_string(),
+                fingerprint: is_known.then(|| fingerprint.into()),
+                is_waiting: is_known.then_some(!state.is_empty()),
+                is_chosen: state.contains("chosen"),
+                is_damaged: state.contains("damaged"),
+            }
+        };
+        texts.iter().enumerate().map(other).collect()
+    }
+}

@@ -1,0 +1,406 @@
+//! Provides what the log archive (`src/backup/archive`) needs from the leader: the applied log entries, and from time
+//! to time a *base backup* of the whole database. A base backup and the entries after it allow point-in-time recovery.
+//! A *timeline* is one unbroken sequence of base backups and entries in the archive.
+//!
+//! The index of the last archived entry is replicated, so that every voter keeps the part of the log that isn't
+//! archived yet.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures::{Stream, StreamExt, stream};
+use parking_lot::Mutex;
+use prost::Message;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep};
+
+use crate::Error;
+use crate::leadership::role::Leadership;
+use crate::membership::format_version::FormatVersion;
+use crate::statements::consistency::Consistency;
+use crate::statements::proposer::Proposer;
+use crate::transfers::backup::{self, Backup, Backups, DatabaseState, Options};
+use rqlite_base::version;
+use rqlite_db::backup::Format;
+use rqlite_db::command::{Kind, Settings};
+use rqlite_db::image::Image;
+use rqlite_db::past::{Changes, RecentPast};
+use rqlite_db::pin::{FilePin, RunningBackup};
+use rqlite_raft::Raft;
+use rqlite_raft::applied::Applied;
+use rqlite_raft::convert::{self, log_id};
+use rqlite_raft::machine::{Machine, Pinned};
+use rqlite_raft::observed::Observed;
+use rqlite_raft::types::proto;
+
+pub use rqlite_raft::archive::{Archived, Damaged, Decoder};
+
+/// How often a boot or a shutdown checks whether the archive has caught up.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// How often a time-travel query checks whether the archive has an entry.
+const QUERY_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Pause before retrying the proposal that ends the archive.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// First format version in which base backups are stored as pages. An older leader would conclude that such a timeline
+/// has no base backups.
+const PAGES_FORMAT_VERSION: u32 = 6;
+
+/// First format version in which leaders keep a manifest in the object store. An older leader would not update the
+/// manifest.
+const MANIFEST_FORMAT_VERSION: u32 = 8;
+
+/// Whether `timeline` names a timeline that exists in the archive. While the first base backup is being uploaded, the
+/// cluster's timeline is a placeholder, which begins with a dash.
+pub fn has_begun(timeline: &str) -> bool {
+    !timeline.is_empty() && !timeline.starts_with('-')
+}
+
+/// The database for a base backup.
+pub enum BaseContent {
+    /// The compressed file.
+    Whole(Box<Backup>),
+    Pages(BasePages),
+}
+
+/// Two ways to read the pages of the database.
+pub struct BasePages {
+    /// For reading all pages in order. A checkpoint must first copy all pages that haven't been read yet.
+    pub pin: Arc<FilePin>,
+    /// For reading only some pages. A checkpoint must save only the pages that it overwrites.
+    pub image: Arc<dyn Image>,
+    /// The pages that have changed since the last base backup that this process began.
+    pub changes: Changes,
+    pub running: RunningBackup,
+}
+
+/// What there is to archive, and how far the archive has got.
+#[derive(Clone, Debug)]
+pub struct ArchiveProgress {
+    pub cluster_id: String,
+    /// The timeline that this database continues; empty if there is none.
+    pub timeline: String,
+    /// Index of the last archived entry, as far as the cluster knows.
+    pub archived: u64,
+    /// Index of the last entry that changed the database.
+    pub changed: u64,
+    /// Index of the entry that switched the cluster to another SQLite fingerprint. A timeline that began before that
+    /// entry ends there.
+    pub fingerprint_since: u64,
+    /// Indexes of the entries that an operator wants skipped.
+    pub skipped: Vec<u64>,
+}
+
+/// Describes a base backup in the archive.
+#[derive(Clone, Debug, Default)]
+pub struct BaseBackup {
+    /// Term and index of the last entry that the file contains.
+    pub term: u64,
+    pub index: u64,
+    /// Index of the last entry that changed the database.
+    pub changed: u64,
+    /// The timeline that this database continues.
+    pub timeline: String,
+    /// When the entry at `index` was proposed, as time since 1970. If that entry has no command, this is the time of
+    /// the last earlier entry that has one.
+    pub time: Duration,
+    /// Fingerprint of the SQLite that applies the entries after this base backup.
+    pub fingerprint: String,
+    /// See [`ArchiveProgress::fingerprint_since`].
+    pub fingerprint_since: u64,
+    /// Release of rqlited that made the file.
+    pub version: String,
+    /// The previous timeline, and the index of the last entry that both timelines share. Empty if there is no previous
+    /// timeline.
+    pub previous: (String, u64),
+    /// The highest timestamp of any entry since the previous base backup. It can be later than `time`, because
+    /// timestamps go backwards after a clock was wrong.
+    pub latest: Duration,
+    pub(crate) applied: Applied,
+}
+
+/// Why the description of a base backup can't be used.
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidDescription {
+    #[error("{0}")]
+    Encoding(#[from] prost::DecodeError),
+    #[error("{0}")]
+    State(#[from] convert::Error),
+    #[error("it has no replicated state")]
+    NoState,
+    #[error("nothing was applied yet")]
+    NothingApplied,
+}
+
+impl BaseBackup {
+    /// Encodes the description for the archive.
+    pub fn encode(&self) -> Vec<u8> {
+        let message = proto::Base {
+            applied: Some((&self.applied).into()),
+            version: self.version.clone(),
+            previous: self.previous.0.clone(),
+            previous_end: self.previous.1,
+            latest_ms: self.latest.as_millis() as u64,
+        };
+        message.encode_to_vec()
+    }
+
+    /// Decodes what [`BaseBackup::encode`] returned.
+    pub fn decode(bytes: &[u8]) -> Result<Self, InvalidDescription> {
+        let message = proto::Base::decode(bytes)?;
+        let applied = Applied::try_from(message.applied.ok_or(InvalidDescription::NoState)?)?;
+        let base = Self::new(applied, message.version).ok_or(InvalidDescription::NothingApplied)?;
+        let latest = base.latest.max(Duration::from_millis(message.latest_ms));
+        Ok(Self { previous: (message.previous, message.previous_end), latest, ..base })
+    }
+
+    /// Returns which state of which cluster the file holds.
+    pub fn state(&self) -> Option<DatabaseState> {
+        backup::state(&self.applied)
+    }
+
+    /// Returns the SHA-256 of the file that the cluster's database was loaded from; empty if there was no load.
+    pub fn origin(&self) -> &str {
+        &self.applied.loaded_sha256
+    }
+
+    /// Whether the entries after this base backup are still applied as they were when it was made: neither the SQLite
+    /// fingerprint nor the list of skipped entries has changed.
+    pub fn fits(&self, progress: &ArchiveProgress) -> bool {
+        self.fingerprint_since == progress.fingerprint_since && self.applied.skipped == progress.skipped
+    }
+
+    /// Returns `None` if nothing was applied yet.
+    pub(crate) fn new(applied: Applied, version: String) -> Option<Self> {
+        let last = applied.last_applied?;
+        Some(Self {
+            term: last.leader_id.term,
+            index: last.index,
+            changed: applied.last_change.map_or(0, |id| id.index),
+            timeline: applied.timeline.clone(),
+            time: Duration::from_millis(applied.time_ms),
+            fingerprint: applied.fingerprint.clone(),
+            fingerprint_since: applied.fingerprint_since,
+            version,
+            previous: Default::default(),
+            latest: Duration::from_millis(applied.time_ms),
+            applied,
+        })
+    }
+}
+
+/// The store's side of the log archive: what the archiver reads, and how far it has got.
+pub struct Archive {
+    pub(crate) options: Arc<crate::Options>,
+    pub(crate) raft: Raft,
+    pub(crate) observed: Arc<Mutex<Observed>>,
+    pub(crate) leadership: Arc<Leadership>,
+    pub(crate) format_version: Arc<FormatVersion>,
+    pub(crate) proposer: Arc<Proposer>,
+    pub(crate) consistency: Arc<Consistency>,
+    pub(crate) backups: Arc<Backups>,
+    /// Notified while a caller waits for the archive to catch up, so that the archiver uploads at once.
+    pub(crate) archive_wanted: Notify,
+}
+
+impl Archive {
+    /// Whether this node knows what there is to archive. A node that skips entries doesn't know, unless it skips them
+    /// only because it has abandoned a corrupt database.
+    pub fn follows_log(&self) -> bool {
+        self.proposer.applies_all_entries() || self.proposer.has_only_abandoned()
+    }
+
+    /// Returns what there is to archive. Fails if this node doesn't lead.
+    pub async fn archive_progress(&self, timeout: Duration) -> Result<ArchiveProgress, Error> {
+        self.consistency.log_index(timeout).await?;
+        let applied = self.raft.machine.call(|machine| machine.applied().clone()).await;
+        Ok(ArchiveProgress {
+            timeline: applied.timeline,
+            archived: applied.archived,
+            changed: applied.last_change.map_or(0, |id| id.index),
+            fingerprint_since: applied.fingerprint_since,
+            skipped: applied.skipped,
+            cluster_id: applied.cluster_id,
+        })
+    }
+
+    /// Returns the applied entries `from..=upto` in the archive's format. Entries that this node has already purged are
+    /// fetched from other voters. The stream yields an error for an entry that no voter has, or that a boot has
+    /// discarded.
+    pub async fn archived(
+        &self,
+        from: u64,
+        upto: u64,
+    ) -> impl Stream<Item = io::Result<Archived>> + Send + Unpin + use<> {
+        let applied = self.raft.machine.call(|machine| machine.applied().clone()).await;
+        let discarded = applied.discarded_by_boot.filter(|void| void.index >= from);
+        let error =
+            discarded.map(|void| Err(io::Error::other(format!("/boot has discarded entries up to {}", void.index))));
+        // An empty range makes the stream end after the error.
+        let upto = if error.is_some() { 0 } else { upto };
+        let skipped: Arc<[u64]> = applied.skipped.into();
+        let purged = self.raft.state().purged().unwrap_or(log_id(0, 0));
+        let here = self.raft.log.archived(from.max(purged.index + 1), upto, skipped.clone());
+        let elsewhere = self.raft.fetch_entries(from, upto, purged);
+        let elsewhere = elsewhere.map(move |entry| entry.map(|entry| Archived::of(entry, &skipped)));
+        stream::iter(error).chain(elsewhere).chain(here)
+    }
+
+    /// Whether this node's log, or another voter's, has the entry at `index` that was proposed in `term`.
+    pub async fn has_entry(&self, term: u64, index: u64) -> bool {
+        let purged = self.raft.state().purged();
+        let is_there = |entry: io::Result<Archived>| entry.is_ok_and(|entry| entry.term == term);
+        purged == Some(log_id(term, index)) || self.archived(index, index).await.next().await.is_some_and(is_there)
+    }
+
+    /// Waits until the archive, if there is one, has everything that was written before the call. After the timeout,
+    /// logs a warning that the archive lacks the last entries.
+    pub(crate) async fn wait_for_archive(&self, timeout: Duration) {
+        if let Err(lacking) = self.flush(timeout).await {
+            tracing::warn!("the log archive will lack {lacking}: the upload didn't finish in time");
+        }
+    }
+
+    /// Makes the archiver upload now, and waits until the archive has everything that was written before the call.
+    /// Returns at once if there is no archive. The error describes what the archive still lacks after the timeout.
+    pub async fn flush(&self, timeout: Duration) -> Result<(), String> {
+        let (wanted, began) = (self.last_change(), Instant::now());
+        while let Some(lacking) = self.lacking_up_to(wanted) {
+            if began.elapsed() >= timeout {
+                return Err(lacking);
+            }
+            self.archive_wanted.notify_one();
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// Describes the writes that the archive doesn't have yet. Returns `None` if it has all writes, or if there is no
+    /// archive.
+    pub fn lacking(&self) -> Option<String> {
+        self.lacking_up_to(self.last_change())
+    }
+
+    fn lacking_up_to(&self, wanted: u64) -> Option<String> {
+        if self.awaits_first_base() {
+            return Some("the first base backup of this timeline, and the writes since".into());
+        }
+        let observed = self.observed.lock();
+        let is_behind = has_begun(&observed.timeline) && observed.archived < wanted;
+        is_behind.then(|| format!("the log entries {} to {wanted}", observed.archived + 1))
+    }
+
+    fn last_change(&self) -> u64 {
+        self.observed.lock().last_change.map_or(0, |id| id.index)
+    }
+
+    /// Whether the database has data and is to be archived, but its timeline has no base backup yet.
+    pub fn awaits_first_base(&self) -> bool {
+        let observed = self.observed.lock();
+        self.options.archives.load(Ordering::Relaxed)
+            && observed.last_change.is_some()
+            && !has_begun(&observed.timeline)
+    }
+
+    /// Returns how many bytes of commands this process has applied.
+    pub fn command_bytes(&self) -> u64 {
+        self.observed.lock().command_bytes
+    }
+
+    /// Waits until another task asks for an immediate upload.
+    pub async fn archive_wanted(&self) {
+        self.archive_wanted.notified().await;
+    }
+
+    /// Replicates the index of the last archived entry, and returns the index of the entry that records it. `timeline`
+    /// is `Some` if the database continues a different timeline from here on. An empty name means that the archive has
+    /// ended.
+    pub async fn set_archived(&self, timeline: Option<String>, archived: u64) -> Result<u64, Error> {
+        let settings = Settings { timeline, archived: Some(archived), ..Settings::default() };
+        Ok(self.proposer.propose(Kind::Settings(settings)).await?.index)
+    }
+
+    /// Records whether this node's reloaded configuration asks for an archive. If it doesn't and this node leads, ends
+    /// the archive, so that the nodes stop keeping their logs for it.
+    pub async fn set_archives(&self, archives: bool) {
+        self.options.archives.store(archives, Ordering::Relaxed);
+        let has_timeline = || !self.observed.lock().timeline.is_empty();
+        while !archives && self.leadership.is_leader() && has_timeline() {
+            let settings = Settings { timeline: Some(String::new()), ..Settings::default() };
+            match self.proposer.propose(Kind::Settings(settings)).await {
+                Ok(_) => tracing::info!(
+                    "the log archive ends here: the configuration file of -auto-backup asks for none any more"
+                ),
+                Err(_) => sleep(RETRY_INTERVAL).await,
+            }
+        }
+    }
+
+    /// Whether base backups are stored as pages, which requires that all members support that format.
+    pub fn has_paged_bases(&self) -> bool {
+        self.format_version.current() >= PAGES_FORMAT_VERSION
+    }
+
+    /// Whether all members support the manifest.
+    pub async fn has_manifest(&self) -> Result<bool, Error> {
+        self.format_version.is_at_least(MANIFEST_FORMAT_VERSION).await
+    }
+
+    /// Returns the node's recent past: the pages that its recent checkpoints have overwritten.
+    pub fn recent_past(&self) -> &Arc<RecentPast> {
+        &self.backups.past
+    }
+
+    /// Starts a base backup of the leader's database. The caller fills in the fields that only the archive knows, such
+    /// as the previous timeline.
+    pub async fn base_backup(&self, timeout: Duration) -> Result<(BaseBackup, BaseContent), Error> {
+        let (content, applied) = if self.format_version.is_at_least(PAGES_FORMAT_VERSION).await? {
+            let deadline = Instant::now() + timeout;
+            self.consistency.read_index(timeout).await?;
+            let past = self.backups.past.clone();
+            let with =
+                move |machine: &Machine| (machine.applied().clone(), past.image_before(u64::MAX), past.take_changes());
+            let (Pinned { pin, .. }, (applied, image, changes), running) =
+                self.backups.pin_with(deadline, with).await?;
+            let (image, _) = image.ok_or(Error::NotReady)?;
+            (BaseContent::Pages(BasePages { pin, image, changes, running }), applied)
+        } else {
+            let options = Options { format: Format::Binary, compress: true, noleader: false, timeout };
+            let (backup, applied) = self.backups.backup_with_state(options).await?;
+            (BaseContent::Whole(Box::new(backup)), applied)
+        };
+        let version = format!("{} (commit {})", version::RELEASE, version::COMMIT);
+        Ok((BaseBackup::new(applied, version).ok_or(Error::NotReady)?, content))
+    }
+
+    /// Waits until the archive has every change of the database up to the entry at `index`. Returns the index up to
+    /// which the archive must be replayed to reach that state, or `None` if the wait takes longer than `timeout`.
+    pub async fn wait_until_archived(&self, index: u64, timeout: Duration) -> Option<u64> {
+        let began = Instant::now();
+        loop {
+            let (changed, archived) = {
+                let observed = self.observed.lock();
+                (observed.last_change.map_or(0, |id| id.index), observed.archived)
+            };
+            let wanted = index.min(changed);
+            if archived >= wanted {
+                return Some(wanted);
+            }
+            if began.elapsed() >= timeout {
+                return None;
+            }
+            // Only the leader uploads. On other nodes, this has no effect, and the loop just waits for the leader.
+            self.archive_wanted.notify_one();
+            sleep(QUERY_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Makes the archiver upload now instead of after its interval.
+    pub(crate) fn wake(&self) {
+        self.archive_wanted.notify_one();
+    }
+}

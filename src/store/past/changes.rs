@@ -1,0 +1,71 @@
+//! The store's side of change data capture ([`rqlite_cluster::cdc`]): decides whether changes of rows are recorded, and
+//! tracks which of them have been delivered.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use crate::Error;
+use crate::membership::members::Members;
+use crate::statements::proposer::Proposer;
+use rqlite_base::world::Lane;
+use rqlite_db::changes::Reader;
+use rqlite_db::command::{Kind, Settings};
+use rqlite_db::database::Paths;
+use rqlite_raft::machine::Machine;
+use rqlite_raft::observed::Observed;
+
+/// The changes of rows that change data capture delivers.
+pub struct RecordedChanges {
+    pub(crate) paths: Paths,
+    pub(crate) options: Arc<crate::Options>,
+    pub(crate) machine: Lane<Machine>,
+    pub(crate) observed: Arc<Mutex<Observed>>,
+    pub(crate) members: Arc<Members>,
+    pub(crate) proposer: Arc<Proposer>,
+}
+
+impl RecordedChanges {
+    /// Returns a reader of the recorded changes, and the number of changes that have been delivered. Returns `None` if
+    /// changes aren't being recorded.
+    pub async fn changes(&self) -> Option<(Reader, u64)> {
+        self.machine.call(|machine| Some((machine.changes()?, machine.applied().delivered))).await
+    }
+
+    /// Tells all nodes that all changes before the change `number` have been delivered.
+    pub async fn set_delivered(&self, number: u64) -> Result<(), Error> {
+        if self.observed.lock().is_waiting {
+            // A node that waits for another node's database would skip the entry.
+            return Err(Error::LeaderNotFound);
+        }
+        let settings = Settings { delivered: Some(number), ..Settings::default() };
+        self.proposer.propose(Kind::Settings(settings)).await.map(drop)
+    }
+
+    /// Returns how many changes the cluster has recorded so far, and how many of them are delivered.
+    pub fn recorded_and_delivered(&self) -> (u64, u64) {
+        let observed = self.observed.lock();
+        // A node that has abandoned its database records no more changes, but still learns how many the other nodes
+        // have delivered. `delivered` can thus exceed `changes`.
+        (observed.changes.max(observed.delivered), observed.delivered)
+    }
+
+    /// Returns the directory of the recorded changes.
+    pub fn changes_directory(&self) -> PathBuf {
+        self.paths.changes()
+    }
+
+    /// Returns whether changes should be recorded, or `None` if the cluster's current setting, `captures`, is already
+    /// right.
+    ///
+    /// Recording is switched on if this leader is configured to deliver changes. It is switched off only once it is
+    /// known that no voter would deliver them.
+    pub(crate) fn should_capture(&self, captures: bool) -> Option<bool> {
+        let others = self.members.others().filter(|member| member.is_voter);
+        let wanted = self.options.delivers_changes
+            || (captures
+                && !others.map(|member| self.members.hello(&member.id)).all(|peer| peer.is_some_and(|peer| !peer.cdc)));
+        (wanted != captures).then_some(wanted)
+    }
+}

@@ -1,0 +1,81 @@
+//! Opens a file read-only instead of loading it. It can then be queried, compared and restored like a recovery point.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::Stream;
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::{DatabaseCopy, FILE, RestoredPoint, TimeTravel};
+use crate::Error;
+use rqlite_base::world::Lane;
+use rqlite_db::check;
+use rqlite_db::command::LoadContent;
+use rqlite_db::temporary::TemporaryFile;
+use rqlite_db::value::StatementResult;
+
+/// An opened file is identified by a random number below this limit. The number is kept short, because people may have
+/// to type it.
+const NUMBERS: u64 = 1_000_000_000;
+
+impl TimeTravel {
+    /// Opens the file in `body`. SQL text is run against an empty database, and the result is opened. The arguments are
+    /// those of [`crate::transfers::load::Loads::load_encoded`].
+    pub async fn open_upload<S, E>(
+        self: &Arc<Self>,
+        body: S,
+        announced: Option<u64>,
+        encoding: Option<String>,
+        permit: OwnedSemaphorePermit,
+    ) -> Result<(DatabaseCopy, Vec<String>), Error>
+    where
+        S: Stream<Item = Result<Bytes, E>> + Unpin + Send,
+    {
+        let permit = Arc::new(permit);
+        let file = self.temporaries.file("upload");
+        let received = self.uploads.receive(body, announced, file.path().into()).await?;
+        let received = received.ok_or_else(|| Error::InvalidData("the file is empty".into()))?;
+        let (file, received) = self.uploads.convert(file, received, encoding, permit.clone()).await?;
+        if received.content == LoadContent::Database {
+            return self.open_file(file, None, permit).await;
+        }
+        let (built, _, executed) = self.uploads.build(file.path(), &received).await?;
+        match executed.results.into_iter().next() {
+            Some(StatementResult::Error(error)) => Err(Error::InvalidData(error.message)),
+            _ => self.open_file(built, None, permit).await,
+        }
+    }
+
+    /// Opens a copy of the database as it is now. Only the leader can do this.
+    pub async fn open_present(&self) -> Result<DatabaseCopy, Error> {
+        let time = self.world.clock.unix_now();
+        let (directory, file) = self.present().await?;
+        self.open_copy(directory, &file, self.name_file(Some(time)))
+    }
+
+    /// Checks and opens a database file. `time` is the time of the state in the file, if known. `permit` is held until
+    /// the work has ended. Also returns the warnings of the check.
+    pub async fn open_file(
+        &self,
+        file: TemporaryFile,
+        time: Option<Duration>,
+        permit: impl Clone + Send + 'static,
+    ) -> Result<(DatabaseCopy, Vec<String>), Error> {
+        let warnings = self.uploads.check_and_rebuild(file.path(), permit.clone()).await?.warnings;
+        let disk = self.world.disk.clone();
+        let prepare = move |(): &mut ()| {
+            let _permit = permit;
+            check::prepare(&*disk, file.path()).map(|()| file)
+        };
+        let prepared = Lane::background(&*self.world.lanes, "check", ()).call(prepare).await;
+        let file = prepared.map_err(Error::database("preparing the file to open"))?;
+        let copy =
+            self.open_copy(self.temporaries.directory(), &file.path().to_path_buf().into(), self.name_file(time))?;
+        Ok((copy, warnings))
+    }
+
+    fn name_file(&self, time: Option<Duration>) -> RestoredPoint {
+        RestoredPoint { timeline: FILE.into(), index: self.world.entropy.next_u64() % NUMBERS, time }
+    }
+}

@@ -1,0 +1,107 @@
+//! Opens recovery points from this node's own data, without the log archive. The node keeps the pages that its recent
+//! checkpoints have overwritten, which is called its *recent past*. A recovery point is built from such a checkpoint
+//! and the log after it. The database isn't copied.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::{DatabaseCopy, RestoredPoint, TimeTravel};
+use crate::Error;
+use crate::past::archive::BaseBackup;
+use crate::past::replay::{PartOfEntry, Replay};
+use rqlite_db::image::Image;
+use rqlite_db::past::DatabaseFile;
+use rqlite_db::temporary::TemporaryDirectory;
+use rqlite_raft::applied::Applied;
+use rqlite_raft::machine::Machine;
+
+/// How long opening the present state may wait for a quorum, and for an open load to end.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+impl TimeTravel {
+    /// Whether the node keeps a recent past.
+    pub fn has_recent_past(&self) -> bool {
+        self.past.is_kept()
+    }
+
+    /// Returns the oldest recovery point of the recent past: the index of its last entry, and when that entry was
+    /// proposed. `None` if the recent past is empty.
+    pub fn recent_past_begins(&self) -> Option<(u64, Duration)> {
+        self.past.points().first().map(|oldest| (oldest.next.saturating_sub(1), oldest.time))
+    }
+
+    /// Returns the time back to which the recent past reaches, if the node keeps one. The time is 0 if it reaches back
+    /// before the cluster's first write.
+    pub(crate) fn recent_past_time(&self) -> Option<Duration> {
+        let (_, time) = self.recent_past_begins().filter(|_| self.has_recent_past())?;
+        Some(time)
+    }
+
+    /// Returns the database as it was after the entry at `index`, or after a `part` of that entry. The copy is labelled
+    /// with `timeline`. Returns `None` if that point is older than the recent past, or if this node can't provide it at
+    /// the moment.
+    pub async fn restore_recent(
+        &self,
+        timeline: &str,
+        index: u64,
+        part: Option<PartOfEntry>,
+    ) -> Result<Option<DatabaseCopy>, Error> {
+        if !self.consistency.is_ready() {
+            return Ok(None);
+        }
+        let applied = self.consistency.applied_index();
+        // Entries after the last command don't change the database, so the replay can stop there.
+        let last = index.min(self.log.applied_end().next.saturating_sub(1));
+        if index > last.max(applied) {
+            return Ok(None);
+        }
+        let Some((image, applied)) = self.past.image_before(index - u64::from(part.is_some())) else { return Ok(None) };
+        let applied = Applied::decode(&applied).map_err(Error::database("reading the recent past"))?;
+        let (directory, file) = self.layer_over(image)?;
+        let (replay, mut next, mut time) = match BaseBackup::new(applied, String::new()) {
+            Some(base) => (Replay::begin(&self.world, directory.path(), file, &base).await?, base.index + 1, base.time),
+            None => (Replay::begin_empty(&self.world, directory.path()).await?, 0, Duration::ZERO),
+        };
+        let mut replay = replay.up_to(part);
+        while next <= last {
+            let entries = self.log.recent_entries_from(next, last).await?;
+            next = entries.last().ok_or(Error::EntryPurged(next))?.index + 1;
+            for entry in entries {
+                time = entry.time().unwrap_or(time);
+                replay.apply(entry).await?;
+            }
+        }
+        let file = replay.finish().await?;
+        self.open_copy(directory, &file, RestoredPoint { timeline: timeline.into(), index, time: Some(time) }).map(Some)
+    }
+
+    /// Returns the database as it is now, and the directory that has its file. Only the leader can do this.
+    pub(crate) async fn present(&self) -> Result<(TemporaryDirectory, DatabaseFile), Error> {
+        let deadline = Instant::now() + TIMEOUT;
+        self.consistency.read_index(TIMEOUT).await?;
+        let past = self.past.clone();
+        let (_, image, _) = self.backups.pin_with(deadline, move |_: &Machine| past.image_before(u64::MAX)).await?;
+        self.layer_over(image.ok_or(Error::NotReady)?.0)
+    }
+
+    /// Returns the state that this node has applied last, and the directory that has its file. The caller should read
+    /// and drop it quickly, because checkpoints have to preserve its pages meanwhile.
+    pub(crate) async fn present_without_checkpoint(&self) -> Result<(TemporaryDirectory, DatabaseFile), Error> {
+        let past = self.past.clone();
+        let image = self
+            .backups
+            .machine
+            .call(move |machine| machine.present(past.image_before(u64::MAX).map(|(image, _)| image)));
+        self.layer_over(image.await.map_err(Error::database("opening the database as it is"))?)
+    }
+
+    fn layer_over(&self, image: Arc<dyn Image>) -> Result<(TemporaryDirectory, DatabaseFile), Error> {
+        let (directory, disk) = (self.temporaries.directory(), &*self.world.disk);
+        let file = disk
+            .create_dir(directory.path())
+            .and_then(|()| DatabaseFile::over(image, disk, directory.path().join("base.sqlite")));
+        Ok((directory, file.map_err(Error::io("opening the database as it was"))?))
+    }
+}

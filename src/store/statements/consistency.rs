@@ -1,0 +1,303 @@
+//! Enforces the consistency levels of reads: a read waits here until this node can answer it without showing an older
+//! state than the level allows.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use super::proposer::Proposer;
+use super::shared_answer::SharedAnswer;
+use crate::Error;
+use crate::leadership::role::Leadership;
+use crate::upkeep::free_space::FreeSpace;
+use rqlite_base::metrics::Metrics;
+use rqlite_base::world::World;
+use rqlite_db::command::{Barrier, Kind};
+use rqlite_raft::Raft;
+use rqlite_raft::observed::Observed;
+use rqlite_raft::state::Role;
+use rqlite_raft::types::LogId;
+
+/// How long a leader without a valid read lease waits for a quorum to confirm it.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Consistency level of a read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ConsistencyLevel {
+    /// This node's own state, however old it is.
+    None,
+    /// The leader's state. The leader relies on its lease, and contacts no other node.
+    #[default]
+    Weak,
+    /// Everything that was acknowledged before the request. A quorum confirms the leader.
+    Linearizable,
+    /// Everything that was acknowledged before the request. An entry in the log ensures this.
+    Strong,
+    /// `None` on read replicas, `Weak` on all other nodes.
+    Auto,
+}
+
+/// What entitles a node to answer a read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReadBasis {
+    /// The client asked for this node's own state.
+    Own,
+    /// The node leads in this term, and its read lease was valid when the read began.
+    Lease(u64),
+    /// A quorum has confirmed that the node leads in this term.
+    Quorum(u64),
+    /// A strong read first writes an empty entry to the log. The node has applied it.
+    Entry { index: u64, term: u64 },
+}
+
+/// Why leadership could not be confirmed.
+#[derive(Clone)]
+pub(crate) enum Unconfirmed {
+    NotLeader,
+    QuorumLost,
+    Stopped(String),
+}
+
+impl From<Error> for Unconfirmed {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::LeaderNotFound => Self::NotLeader,
+            // The error comes from a no-op entry, which changes nothing even if it is committed later. So the client
+            // may simply read again.
+            Error::QuorumLost | Error::LeadershipLost => Self::QuorumLost,
+            other => Self::Stopped(other.to_string()),
+        }
+    }
+}
+
+impl From<Unconfirmed> for Error {
+    fn from(why: Unconfirmed) -> Self {
+        match why {
+            Unconfirmed::NotLeader => Self::LeaderNotFound,
+            Unconfirmed::QuorumLost => Self::QuorumLost,
+            Unconfirmed::Stopped(why) => Self::Stopped(why),
+        }
+    }
+}
+
+/// Decides when this node may answer a read.
+pub struct Consistency {
+    pub(crate) world: World,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) raft: Raft,
+    pub(crate) observed: Arc<Mutex<Observed>>,
+    pub(crate) free_space: Arc<FreeSpace>,
+    pub(crate) leadership: Arc<Leadership>,
+    pub(crate) proposer: Arc<Proposer>,
+    /// The last entry that was committed before this start. Reads are refused until it is applied again, so that
+    /// clients never see an older state than before the restart (`docs/design/hazards.md#h22`).
+    pub(crate) ready_at: Option<LogId>,
+    /// See [`crate::Options::awaits_backup`].
+    pub(crate) awaits_backup: AtomicBool,
+    /// Confirms that this node leads, once for all reads that wait at the same time.
+    pub(crate) confirmation: SharedAnswer<Result<(), Unconfirmed>>,
+    /// Writes a no-op entry to the log, one for all strong reads that wait at the same time.
+    pub(crate) barrier: SharedAnswer<Result<u64, Unconfirmed>>,
+    /// Term of the last strong read; 0 if there was none.
+    pub(crate) strong_read_term: AtomicU64,
+}
+
+impl Consistency {
+    /// Whether this node may answer reads. That requires that everything committed before the last restart has been
+    /// applied again (`docs/design/hazards.md#h22`). A new cluster also needs its first settings, and the backup that
+    /// it starts from.
+    pub fn is_ready(&self) -> bool {
+        let is_applied = self.raft.state().applied() >= self.ready_at;
+        is_applied && !self.awaits_settings() && !self.awaits_backup() && !self.observed.lock().lacks_writes
+    }
+
+    /// Whether this node leads a new cluster whose first settings, such as `-fk`, aren't applied yet.
+    fn awaits_settings(&self) -> bool {
+        let is_new = self.observed.lock().cluster_id.is_empty();
+        is_new && self.leadership.is_leader()
+    }
+
+    /// Whether this node leads a cluster that still waits for the backup that it starts from.
+    pub fn awaits_backup(&self) -> bool {
+        // Ask Raft too: a leader that has lost its quorum for a moment doesn't count as the leader here, but Raft would
+        // still accept its writes into the log.
+        let leads = || self.leadership.is_leader() || self.raft.is_leader();
+        self.awaits_backup.load(Ordering::Relaxed) && !self.was_written() && leads()
+    }
+
+    /// Lets the cluster start with an empty database instead of a backup.
+    pub fn begin_empty(&self) {
+        self.awaits_backup.store(false, Ordering::Relaxed);
+    }
+
+    /// Confirms that this node leads, and that everything is applied here that was acknowledged before the call. This doesn't
+    /// wait for a long statement that is still running.
+    pub async fn read_index(&self, timeout: Duration) -> Result<(), Error> {
+        self.confirm_leadership(timeout).await?;
+        self.check_has_writes()
+    }
+
+    /// Like [`Consistency::read_index`], for work that needs only the log and the replicated state, not the database. A
+    /// leader that has abandoned its corrupt database still has both. It must keep writing the log archive, from which
+    /// the database will be restored.
+    pub(crate) async fn log_index(&self, timeout: Duration) -> Result<(), Error> {
+        self.confirm_leadership(timeout).await?;
+        if self.proposer.has_only_abandoned() { Ok(()) } else { self.check_has_writes() }
+    }
+
+    async fn confirm_leadership(&self, timeout: Duration) -> Result<(), Error> {
+        let confirmation = self.confirmation.wait(|| confirm(self.leadership.clone()));
+        // The confirmation may have to wait for the previous heartbeat's round trip before it makes its own, which
+        // matters between distant nodes.
+        let timeout = timeout + 2 * self.leadership.round_trip();
+        // Large futures are boxed here and below, so that reads that don't wait don't have to copy them.
+        let confirmed = Box::pin(tokio::time::timeout(timeout, confirmation)).await;
+        self.metrics.store.num_verify_leader.increment();
+        let confirmed = confirmed.unwrap_or(Err(Unconfirmed::NotLeader));
+        confirmed.map_err(|why| {
+            self.metrics.store.num_verify_leader_failed.increment();
+            Error::from(why)
+        })
+    }
+
+    /// Fails if the database lacks entries that Raft counts as applied, because this node had to skip them.
+    fn check_has_writes(&self) -> Result<(), Error> {
+        if self.observed.lock().lacks_writes { Err(Error::LeaderNotFound) } else { Ok(()) }
+    }
+
+    /// Returns the index up to which a node must have applied the log to have everything that was acknowledged before
+    /// the call. On a leader, this is the last entry that it has applied itself, because a write is acknowledged only
+    /// after it is applied.
+    pub fn acknowledged_index(&self) -> u64 {
+        // The client is told that an entry is applied before Raft is, so Raft's applied index alone could be too low.
+        let applied = self.observed.lock().last_command;
+        let state = self.raft.state();
+        let is_prepared = state.role() == Role::Leader && self.leadership.lease.was_granted(state.term());
+        let last = if is_prepared { applied.max(state.applied()) } else { state.local_committed() };
+        last.map_or(0, |id| id.index)
+    }
+
+    /// Returns [`Consistency::acknowledged_index`] after making sure that this node leads. A node that was just
+    /// elected, or that was replaced without knowing it, may not know of the last writes.
+    pub async fn confirmed_index(&self) -> Result<u64, Error> {
+        if !self.leadership.has_read_lease() {
+            self.read_index(CONFIRM_TIMEOUT).await?;
+        }
+        Ok(self.acknowledged_index())
+    }
+
+    /// Writes a no-op entry, and returns its index once it is applied. Everything acknowledged before the call is
+    /// applied then, too. Calls that come before the entry is written share it.
+    async fn barrier(&self) -> Result<u64, Error> {
+        let proposer = self.proposer.clone();
+        let write = || async move {
+            let proposed = proposer.propose(Kind::Barrier(Barrier {})).await?;
+            Ok(proposed.index)
+        };
+        Ok(Box::pin(self.barrier.wait(write)).await?)
+    }
+
+    /// Waits until this node may answer a read at `level`, and returns what entitles it to answer.
+    pub(crate) async fn wait_until_readable(
+        &self,
+        level: ConsistencyLevel,
+        timeout: Duration,
+    ) -> Result<ReadBasis, Error> {
+        if !self.is_ready() {
+            // After a restart, the node becomes ready a moment after the cluster has a leader, so waiting is
+            // worthwhile.
+            let waiting = async {
+                let _ = self.raft.wait_applied(self.ready_at.map(|last| last.index), timeout).await;
+                while self.awaits_settings() {
+                    tokio::time::sleep(Duration::from_millis(1)).await;
+                }
+            };
+            let _ = Box::pin(tokio::time::timeout(timeout, waiting)).await;
+            if !self.is_ready() {
+                return Err(Error::NotReady);
+            }
+        }
+        let term = self.leadership.term();
+        match level {
+            ConsistencyLevel::None => Ok(ReadBasis::Own),
+            // Raft has stopped, so it can confirm nothing. A valid lease then means that this node is the only voter.
+            _ if self.free_space.is_full() => {
+                self.leadership.read_lease_term().map(ReadBasis::Lease).ok_or(Error::LeaderNotFound)
+            }
+            ConsistencyLevel::Auto if self.leadership.is_read_replica() => Ok(ReadBasis::Own),
+            ConsistencyLevel::Weak | ConsistencyLevel::Auto => match self.leadership.read_lease_term() {
+                Some(term) => Ok(ReadBasis::Lease(term)),
+                // A leader that was just elected, or that is transferring leadership, has no valid read lease. It asks
+                // a quorum instead.
+                None => self.read_index(timeout).await.map(|()| ReadBasis::Quorum(term)),
+            },
+            ConsistencyLevel::Linearizable => self.read_index(timeout).await.map(|()| ReadBasis::Quorum(term)),
+            ConsistencyLevel::Strong => {
+                let index = self.barrier().await?;
+                self.check_has_writes()?;
+                self.strong_read_term.store(self.raft.state().term(), Ordering::Relaxed);
+                Ok(ReadBasis::Entry { index, term })
+            }
+        }
+    }
+
+    /// Checks that the rows read so far may be sent. The process may have been paused between checking its lease and
+    /// reading. If the lease has expired meanwhile, a quorum has to confirm that this node still leads in the same
+    /// term.
+    pub(crate) async fn confirm_lease(&self, basis: ReadBasis) -> Result<(), Error> {
+        // Check the last entry of the log too, not only the last applied change. Readers can see the first statements
+        // of an entry before the node records that the entry is applied.
+        if let ReadBasis::Quorum(term) | ReadBasis::Entry { term, .. } = basis
+            && is_too_new(self.raft.log.last().max(self.observed.lock().last_change), term)
+        {
+            return Err(Error::LeaderNotFound);
+        }
+        let ReadBasis::Lease(term) = basis else { return Ok(()) };
+        if self.leadership.read_lease_term() == Some(term) {
+            return Ok(());
+        }
+        self.world.chaos.reached("reads: the lease had run out");
+        self.read_index(CONFIRM_TIMEOUT).await?;
+        // In a new term, another node may have led in between.
+        if self.raft.state().term() == term { Ok(()) } else { Err(Error::LeaderNotFound) }
+    }
+
+    /// Whether anything was ever written to the database.
+    pub fn was_written(&self) -> bool {
+        self.observed.lock().last_change.is_some()
+    }
+
+    /// Waits until everything up to `index` is applied here. Returns false if that takes longer than `timeout`.
+    pub async fn catch_up(&self, index: u64, timeout: Duration) -> bool {
+        self.raft.wait_applied(Some(index), timeout).await.is_ok()
+    }
+
+    /// Returns the index of the last entry that this node has applied.
+    pub(crate) fn applied_index(&self) -> u64 {
+        self.raft.state().applied().map_or(0, |id| id.index)
+    }
+
+    /// Returns the index of the last entry that this node knows to be committed.
+    pub fn commit_index(&self) -> u64 {
+        self.raft.state().local_committed().map_or(0, |id| id.index)
+    }
+}
+
+/// Whether a state with this `last_change` is too new to be read by a node that was confirmed as the leader of `term`.
+/// The node may since have become a follower, and have applied a write earlier than the new leader. A later read on the
+/// new leader would then return older data than this read.
+pub(crate) fn is_too_new(last_change: Option<LogId>, term: u64) -> bool {
+    last_change.is_some_and(|id| id.leader_id.term > term)
+}
+
+/// Lets a quorum confirm that this node leads.
+async fn confirm(leadership: Arc<Leadership>) -> Result<(), Unconfirmed> {
+    // A leader acknowledges only writes that it has applied. It can thus lack only writes that earlier leaders have
+    // acknowledged, and only until it has caught up in its new term, which is when its lease is granted.
+    let has_everything = |term| leadership.lease.was_granted(term);
+    let confirmed = leadership.raft.confirm_leadership(has_everything);
+    let confirmed = leadership.while_leader_is_known(Duration::ZERO, confirmed).await?;
+    Ok(confirmed.map_err(Error::from)?)
+}

@@ -1,0 +1,74 @@
+//! What a Hrana stream needs outside of its transactions. A *stream* is a client's connection in libSQL's protocol
+//! Hrana, with its own state, such as pragmas.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::consistency::ConsistencyLevel;
+use super::execute::check_pragmas;
+pub use super::proposer::{RequestWrites, Sender};
+use super::transaction::READ_TIMEOUT;
+use crate::{Error, Store};
+use rqlite_db::command::{Execute, Kind};
+use rqlite_db::execute::Executed;
+use rqlite_db::read_memory::Share;
+
+/// The first format version whose entries carry the state of a stream.
+const FORMAT_VERSION_MIN: u32 = 5;
+
+/// How far back the log is searched for a request that may have been sent before.
+const REPEAT_WINDOW: Duration = Duration::from_secs(300);
+
+impl Store {
+    /// Whether the cluster's format version lets log entries carry the state of a stream.
+    pub async fn logs_streams(&self) -> Result<bool, Error> {
+        let version = &self.parts.format_version;
+        if version.current() >= FORMAT_VERSION_MIN {
+            return Ok(true);
+        }
+        // A new leader may not yet have applied the entry that raised the version.
+        self.parts.consistency.wait_until_readable(ConsistencyLevel::Weak, READ_TIMEOUT).await?;
+        version.is_at_least(FORMAT_VERSION_MIN).await
+    }
+
+    /// Whether the cluster enforces foreign keys in requests that don't come from a stream.
+    pub async fn has_foreign_keys(&self) -> Result<bool, Error> {
+        self.parts.consistency.wait_until_readable(ConsistencyLevel::None, READ_TIMEOUT).await?;
+        Ok(self.parts.observed.lock().foreign_keys)
+    }
+
+    /// Whether a new stream enforces foreign keys, provided that [entries have its state](Store::logs_streams).
+    pub async fn streams_have_foreign_keys(&self) -> Result<bool, Error> {
+        Ok(self.has_foreign_keys().await? || self.parts.settings.stream_foreign_keys())
+    }
+
+    /// Returns a new, empty share of the memory for reads.
+    pub fn read_memory(&self) -> Arc<Share> {
+        self.parts.readers.memory()
+    }
+
+    /// Checks that no entry from the index `from` on belongs to this request of a stream. Returns the term for which
+    /// that holds, or `None` if there is such an entry. The caller must ensure that this process has no entry of the
+    /// request in flight.
+    pub async fn check_unwritten(&self, request: u64, from: u64) -> Result<Option<u64>, Error> {
+        let parts = &self.parts;
+        let term = parts.leadership.term();
+        // After this wait, each entry of an earlier term is either applied here, or never will be.
+        parts.consistency.wait_until_readable(ConsistencyLevel::Weak, READ_TIMEOUT).await?;
+        let since = parts.world.clock.unix_now().saturating_sub(REPEAT_WINDOW);
+        Ok((!parts.log.has_request(request, from, since).await?).then_some(term))
+    }
+
+    /// Runs the statements of a stream as one entry, in which reads return their rows.
+    ///
+    /// Errors: those of [`Store::execute`].
+    pub async fn execute_for(
+        &self,
+        sender: Sender<'_>,
+        request: Execute,
+        db_timeout: Option<Duration>,
+    ) -> Result<Executed, Error> {
+        check_pragmas(&request.statements)?;
+        Ok(self.parts.executor.run(sender, request, Kind::Request, db_timeout).await?.0)
+    }
+}

@@ -1,0 +1,59 @@
+//! Sums up a SQL text for the list of writes, which can't show the text itself.
+
+use std::io;
+use std::path::Path;
+
+use super::{CHUNK_SIZE, Uploads};
+use crate::Error;
+use rqlite_base::sql::{Class, Splitter, classify};
+use rqlite_base::world::{File, Lane, Open};
+use rqlite_db::command::{Outline, Statement};
+
+/// Most statements in an outline. With more, it names no tables, so that any of them may be meant.
+const STATEMENTS_MAX: usize = 64;
+
+/// Bytes of a statement that are looked at, and that are kept.
+const READ_BYTES: usize = 1024;
+const KEPT_BYTES: usize = 200;
+
+/// A longer statement is left to the load, which may refuse it.
+const STATEMENT_BYTES_MAX: usize = 16 << 20;
+
+impl Uploads {
+    pub(crate) async fn outline(&self, path: &Path) -> Result<Outline, Error> {
+        let (disk, path) = (self.world.disk.clone(), path.to_path_buf());
+        let lane = Lane::background(&*self.world.lanes, "check", ());
+        let outlined = lane.call(move |()| outline(&*disk.open(&path, Open::Read)?));
+        outlined.await.map_err(Error::io("reading the file to load"))
+    }
+}
+
+fn outline(file: &dyn File) -> io::Result<Outline> {
+    let (mut outline, mut classes, mut is_whole) = (Outline::default(), Vec::new(), true);
+    let mut note = |sql: &[u8]| {
+        let sql = String::from_utf8_lossy(&sql[..sql.len().min(READ_BYTES)]);
+        let Class::Write(verb, table) = classify(&sql) else { return true };
+        if !classes.contains(&(verb, table.clone())) {
+            classes.push((verb, table.clone()));
+            let sql = sql.trim();
+            outline
+                .statements
+                .push(Statement { sql: sql[..sql.floor_char_boundary(KEPT_BYTES)].into(), parameters: Vec::new() });
+            outline.tables.extend(table.filter(|table| !outline.tables.contains(table)));
+        }
+        classes.len() < STATEMENTS_MAX
+    };
+    let (mut splitter, mut piece, mut offset) = (Splitter::default(), vec![0; CHUNK_SIZE], 0);
+    while is_whole && let count @ 1.. = file.read_at(&mut piece, offset)? {
+        offset += count as u64;
+        splitter.push(&piece[..count]);
+        while is_whole && let Some(statement) = splitter.next_statement() {
+            is_whole = note(statement);
+        }
+        is_whole &= splitter.pending() <= STATEMENT_BYTES_MAX;
+    }
+    if !(is_whole && splitter.finish().is_none_or(note)) {
+        outline.tables.clear();
+    }
+    Ok(outline)
+}

@@ -1,0 +1,8 @@
+//! Background work that keeps a node healthy: checkpoints, VACUUM, watching the disk, and detecting and repairing corruption.
+
+pub mod attest;
+pub mod checkpoint;
+pub mod damage;
+pub mod free_space;
+pub mod maintenance;
+pub(crate) mod suspect;

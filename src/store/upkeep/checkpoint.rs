@@ -1,0 +1,328 @@
+//! Decides when to make a checkpoint, and purges the log after it.
+//!
+//! A checkpoint copies SQLite's WAL into the main file, and fsyncs the file (`src/db/files/checkpoint.rs`). From then
+//! on, a restart needs only the log after the checkpoint. rqlite calls this a snapshot. Backups make checkpoints too,
+//! and so does the writer when disk space is low (`src/raft/machine.rs`).
+//!
+//! Most of the copying happens in the background (`src/raft/machine/steps.rs`). The duration of a checkpoint that
+//! /status and /debug/vars report is therefore not its total time, but the longest time for which it blocked writes.
+
+mod purge;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use tokio::time::{Instant, timeout};
+
+use super::free_space::FreeSpace;
+use crate::lifecycle::fatal::Fatal;
+use crate::{Error, Store};
+use rqlite_base::metrics::Metrics;
+use rqlite_base::world::{Lane, World, spawn};
+use rqlite_db::database::{Fault, Paths};
+use rqlite_db::readers::Readers;
+use rqlite_raft::machine::{Checkpoint, DiskSpace, Progress, Step};
+use rqlite_raft::observed::Observed;
+use rqlite_raft::{self as raft, Raft};
+
+/// SQLite's default page size. Used to convert a number of WAL frames to bytes.
+const PAGE_SIZE: u64 = 4096;
+
+/// How long Raft may take to register a checkpoint.
+const REGISTER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Pause before the next attempt, if a checkpoint could not complete.
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+
+/// How long Raft may take to purge a part of the log.
+const PURGE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Pause after each step of truncating the WAL or purging the log, so that writes get the disk to themselves in
+/// between.
+const STEP_PAUSE: Duration = Duration::from_millis(10);
+
+/// Number of attempts to truncate the WAL after a checkpoint. If all fail, the next checkpoint tries again.
+const SHORTEN_ATTEMPTS: usize = 3;
+
+/// A periodic checkpoint waits for running backups if they still have to read at least this many bytes of the main
+/// file.
+const UNREAD_BYTES_MIN: u64 = 256 << 20;
+
+/// A checkpoint stops waiting for backups when the WAL reaches this size, or a quarter of the bytes that they still
+/// have to read.
+const WAL_MAX: u64 = 256 << 20;
+
+/// How often a waiting checkpoint checks the progress of the backups.
+const PIN_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Number of attempts in one round. The next round begins after the usual interval.
+const ATTEMPTS: usize = 20;
+
+/// When checkpoints are due. The flags are rqlite's.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// `-raft-snap`: a checkpoint is due after this many entries.
+    pub entries: u64,
+    /// `-raft-snap-wal-size`: a checkpoint is due at this size of the WAL in bytes; 0 means never.
+    pub wal_bytes: u64,
+    /// `-raft-snap-int`: how often both conditions are checked. Random jitter makes the real interval up to twice as
+    /// long.
+    pub interval: Duration,
+    /// The log isn't kept for a follower that has not answered for this long. No flag sets this; the simulation shortens it.
+    pub away_after: Duration,
+}
+
+/// The usual value of [`Options::away_after`].
+pub const AWAY_AFTER: Duration = Duration::from_secs(30);
+
+/// Which part of the log is purged after a checkpoint.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Purge {
+    /// Keep this many entries, because a client asked for it.
+    Keep(u64),
+    /// Keep a window of entries, so that a follower that was away for a short time needs no snapshot.
+    Window,
+    /// Keep no window, because the log holds the chunks of a load.
+    All,
+}
+
+/// Makes a checkpoint whenever one is due. Returns only after a fault.
+pub fn watch(store: Store) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let checkpointer = store.checkpointer();
+        loop {
+            if let Err(fault) = checkpointer.run_when_due().await {
+                checkpointer.fatal.stop(fault);
+                return;
+            }
+        }
+    })
+}
+
+/// Makes checkpoints, and purges the log after them.
+pub struct Checkpointer {
+    pub(crate) world: World,
+    pub(crate) paths: Paths,
+    pub(crate) options: Arc<crate::Options>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) raft: Raft,
+    pub(crate) readers: Readers,
+    pub(crate) observed: Arc<Mutex<Observed>>,
+    pub(crate) fatal: Fatal,
+    pub(crate) free_space: Arc<FreeSpace>,
+    /// How long writes stopped during the last checkpoint, in microseconds.
+    pub(crate) last_pause_us: AtomicU64,
+}
+
+impl Checkpointer {
+    /// Makes a checkpoint, in the background if there is much to copy, then purges the log.
+    pub async fn run(&self, purge: Purge) {
+        for _ in 0..ATTEMPTS {
+            match self.attempt().await {
+                Ok(Checkpoint::Clean(Some(index))) => {
+                    self.metrics.store.num_snapshots.increment();
+                    self.metrics.store.num_snapshots_incremental.increment();
+                    return self.purge_log(index, purge).await;
+                }
+                Ok(Checkpoint::Clean(None) | Checkpoint::LoadOpen | Checkpoint::Damaged) => return,
+                Ok(Checkpoint::Pinned) => self.spool_pins().await,
+                Ok(Checkpoint::Busy | Checkpoint::Running) => tokio::time::sleep(RETRY_INTERVAL).await,
+                Err(fault) => {
+                    self.fatal.stop(fault);
+                    return;
+                }
+            }
+        }
+        tracing::warn!(
+            "the checkpoint is postponed, because a backup or another checkpoint is in its way; trying again soon"
+        );
+    }
+
+    /// Waits for one interval, or until the writer asks for a checkpoint. Then makes one if it is due.
+    async fn run_when_due(&self) -> Result<(), Fault> {
+        let interval = self.options.checkpoint.interval;
+        let jitter = self.world.entropy.next_u64() % (interval.as_millis() as u64).max(1);
+        let asked =
+            timeout(interval + Duration::from_millis(jitter), self.raft.checkpoint_due.notified()).await.is_ok();
+        self.raft.machine.call(|machine| machine.trim_changes()).await?;
+        if !asked && !self.is_due().await? {
+            return Ok(());
+        }
+        if self.waits_for_pins().await? {
+            tokio::time::sleep(PIN_POLL_INTERVAL).await;
+        } else {
+            self.run(Purge::Window).await;
+        }
+        Ok(())
+    }
+
+    async fn is_due(&self) -> Result<bool, Fault> {
+        let options = &self.options.checkpoint;
+        let (frames, applied, clean) = self
+            .raft
+            .machine
+            .call(|machine| {
+                let index = |applied: &rqlite_raft::applied::Applied| applied.last_applied.map_or(0, |id| id.index);
+                Ok((machine.wal_frames()?, index(machine.applied()), index(machine.last_checkpoint())))
+            })
+            .await?;
+        let wal_is_due = options.wal_bytes > 0 && frames * PAGE_SIZE >= options.wal_bytes;
+        Ok(wal_is_due || applied - clean >= options.entries || self.keeps_too_much())
+    }
+
+    /// Whether a periodic checkpoint should wait until running backups have read the main file. Otherwise the
+    /// checkpoint would first have to copy the unread rest of the file for them. For a large database, that takes more
+    /// time and space than letting the WAL grow for a while.
+    async fn waits_for_pins(&self) -> Result<bool, Fault> {
+        let pins = self.raft.machine.call(|machine| machine.pins().clone()).await;
+        if !pins.any_reads_main_file() {
+            return Ok(false);
+        }
+        let unread = Lane::start(&*self.world.lanes, "spool", ()).call(move |_| pins.unread()).await;
+        let wal = self.world.disk.stat(&self.paths.wal(self.readers.generation())).map_or(0, |stat| stat.size);
+        if unread < UNREAD_BYTES_MIN || wal >= WAL_MAX.min(unread / 4) {
+            return Ok(false);
+        }
+        // Don't wait if disk space has run out, because no entries are applied then until the checkpoint is done.
+        Ok(self.raft.machine.call(|machine| machine.ensure_disk_space()).await? != DiskSpace::None)
+    }
+
+    /// Copies what backups have not read yet, so that no pin reads the main file any more.
+    pub(crate) async fn spool_pins(&self) {
+        let pins = self.raft.machine.call(|machine| machine.pins().clone()).await;
+        let disk = self.world.disk.clone();
+        let directory = self.paths.temporary();
+        let lane = Lane::start(&*self.world.lanes, "spool", ());
+        lane.call(move |_| pins.spool(&disk, &directory)).await;
+    }
+
+    /// Tries to make a checkpoint, step by step.
+    pub(crate) async fn attempt(&self) -> Result<Checkpoint, Fault> {
+        let inject = |name| u32::from(self.world.chaos.should_inject(name));
+        let rounds_min = inject("checkpoint in the background") * (1 + inject("checkpoint in the background, twice"));
+        let mut progress = Progress::new(rounds_min);
+        let mut pause = Duration::ZERO;
+        let outcome = loop {
+            let step = self.raft.machine.call(move |machine| {
+                let began = Instant::now();
+                let step = machine.continue_checkpoint(&mut progress);
+                (step, progress, began.elapsed())
+            });
+            let (step, after, took) = step.await;
+            (progress, pause) = (after, pause.max(took));
+            match step? {
+                Step::Done(outcome) => break outcome,
+                Step::Sync(wal) => {
+                    let copier = Lane::start(&*self.world.lanes, "checkpoint", ());
+                    let synced = copier.call(move |()| wal.sync()).await;
+                    synced.map_err(|error| Fault(format!("checkpoint: {error}")))?;
+                }
+                Step::Keep(keeper) => {
+                    Lane::start(&*self.world.lanes, "checkpoint", ()).call(move |()| keeper.keep_changed()).await;
+                }
+                Step::Copy(background) => {
+                    let copier = Lane::start(&*self.world.lanes, "checkpoint", ());
+                    let copying = copier.call(move |()| {
+                        let copied = background.copy();
+                        (background, copied)
+                    });
+                    let (background, copied) = copying.await;
+                    copied?;
+                    progress.copied = Some(background);
+                }
+            }
+        };
+        self.record_pause(pause);
+        if progress.leaves_long_wal && matches!(outcome, Checkpoint::Clean(_)) {
+            self.shorten_wal().await?;
+        }
+        Ok(outcome)
+    }
+
+    /// Truncates the WAL in small steps after a checkpoint, to free its disk space.
+    async fn shorten_wal(&self) -> Result<(), Fault> {
+        for _ in 0..SHORTEN_ATTEMPTS {
+            while self.raft.machine.call(|machine| machine.shorten_wal()).await? {
+                tokio::time::sleep(STEP_PAUSE).await;
+            }
+            if self.raft.machine.call(|machine| machine.empty_short_wal()).await? {
+                break;
+            }
+            self.raft.machine.call(|machine| machine.restart_wal()).await?;
+        }
+        Ok(())
+    }
+
+    fn record_pause(&self, pause: Duration) {
+        self.last_pause_us.store(pause.as_micros() as u64, Ordering::Relaxed);
+        self.metrics.times.checkpoint_pause.took(pause);
+        self.metrics.db.checkpoints.increment();
+        self.metrics.db.checkpoint_duration_ms.set(pause.as_millis() as i64);
+    }
+
+    async fn purge_log(&self, index: u64, purge: Purge) {
+        if let Err(error) = self.raft.register_checkpoint(index, REGISTER_TIMEOUT).await {
+            tracing::debug!(%error, "Raft has not registered the checkpoint in time, so the log may not be purged");
+        }
+        // As in rqlite, the window is 1.25 times the number of entries after which a checkpoint is due.
+        let window = match purge {
+            Purge::All => 0,
+            Purge::Keep(entries) => entries,
+            Purge::Window => self.options.checkpoint.entries + self.options.checkpoint.entries / 4,
+        };
+        let retention = self.retention(index, window);
+        let upto = retention.purge();
+        if retention.is_past_a_follower(upto) {
+            self.world.chaos.reached("log purged past a follower");
+        }
+        if upto > 0 && retention.archived.is_some_and(|archived| upto >= archived) {
+            self.world.chaos.reached("log purged past the archive");
+        }
+        if upto > 0
+            && let Err(error) = self.purge_in_steps(upto).await
+        {
+            tracing::debug!(%error, "the log was not purged, because raft is stopping");
+        }
+    }
+
+    async fn purge_in_steps(&self, upto: u64) -> Result<(), raft::consensus::Error> {
+        loop {
+            let step = self.raft.log.purge_step(upto);
+            self.raft.purge(step).await?;
+            let has_gone = || self.raft.log.stats().first.is_none_or(|first| first > step);
+            let began = Instant::now();
+            while step < upto && !has_gone() && began.elapsed() < PURGE_TIMEOUT {
+                tokio::time::sleep(STEP_PAUSE).await;
+            }
+            if step == upto || !has_gone() {
+                // If the entries are still there, Raft may be sending them to a follower. It then purges them later.
+                return if step == upto { Ok(()) } else { self.raft.purge(upto).await };
+            }
+            // When the sync returns, the purged files have been removed. An error can be ignored here, because it stops
+            // the node anyway.
+            let _ = self.raft.log.sync().await;
+            tokio::time::sleep(STEP_PAUSE).await;
+        }
+    }
+
+    /// Makes the checkpoint that a client asks for with `/snapshot`, and purges the log. `kept` is the number of entries to keep; `None`
+    /// keeps as many as after other checkpoints. Returns false if there was nothing new.
+    pub async fn snapshot(self: &Arc<Self>, kept: Option<u64>) -> Result<bool, Error> {
+        let states = || {
+            self.raft.machine.call(|machine| (machine.applied().last_applied, machine.last_checkpoint().last_applied))
+        };
+        let (wanted, clean) = states().await;
+        if clean == wanted {
+            return Ok(false);
+        }
+        let checkpointer = self.clone();
+        // The checkpoint runs to its end, even if the client disconnects.
+        let run = spawn(async move { checkpointer.run(kept.map_or(Purge::Window, Purge::Keep)).await });
+        run.await.map_err(|_| Error::Stopped("the node is stopping".into()))?;
+        let (_, clean) = states().await;
+        if clean >= wanted { Ok(true) } else { Err(Error::TooBusy) }
+    }
+}

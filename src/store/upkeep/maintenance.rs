@@ -1,0 +1,63 @@
+//! Runs `PRAGMA optimize` and VACUUM periodically. The leader proposes them as log entries, so that every node runs
+//! them at the same point of the log. Otherwise the nodes could plan queries differently, and then hold different data
+//! (`docs/design/hazards.md#h10`).
+
+use std::time::Duration;
+
+use crate::{Error, Store};
+use rqlite_db::command::{Execute, Statement};
+
+/// Intervals of the periodic tasks; zero means never.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// `-auto-optimize-int`
+    pub optimize: Duration,
+    /// `-auto-vacuum-int`
+    pub vacuum: Duration,
+    /// `-attest-int`: see [`super::attest`].
+    pub attest: Duration,
+}
+
+/// Free disk space that a VACUUM needs, as a multiple of the database's size. It writes the whole database to the WAL,
+/// and the checkpoint copies that to the main file.
+const VACUUM_SPACE: f64 = 2.5;
+
+/// Runs both commands at their intervals.
+pub async fn watch(store: Store) {
+    let Options { optimize, vacuum, .. } = store.parts.options.maintenance.clone();
+    tokio::join!(every(&store, optimize, "PRAGMA optimize"), every(&store, vacuum, "VACUUM"));
+}
+
+async fn every(store: &Store, interval: Duration, sql: &'static str) {
+    while !interval.is_zero() {
+        tokio::time::sleep(interval).await;
+        if !store.is_leader() {
+            continue;
+        }
+        let counters = &store.parts.metrics.store;
+        let (done, failed) = match sql {
+            "VACUUM" => (&counters.num_auto_vacuums, &counters.num_auto_vacuums_failed),
+            _ => (&counters.num_auto_optimizes, &counters.num_auto_optimizes_failed),
+        };
+        match propose(store, sql).await {
+            Ok(()) => done.increment(),
+            Err(error) => {
+                failed.increment();
+                tracing::warn!("the periodic {sql} failed; it runs again after its usual interval: {error}");
+            }
+        }
+    }
+}
+
+async fn propose(store: &Store, sql: &str) -> Result<(), Error> {
+    if sql == "VACUUM" && !store.parts.executor.vacuums_in_parts() {
+        let need = (store.free_space().used().unwrap_or(0) as f64 * VACUUM_SPACE) as u64;
+        let free = store.free_space().bytes().unwrap_or(0);
+        if free < need {
+            return Err(Error::DiskSpace { need, free });
+        }
+    }
+    let statement = Statement { sql: sql.into(), parameters: Vec::new() };
+    let request = Execute { statements: vec![statement].into(), transaction: false };
+    store.execute(request, None).await.map(|_| ())
+}
