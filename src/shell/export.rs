@@ -24,6 +24,7 @@ use super::target_file::TargetFile;
 use rqlite_base::escape;
 use rqlite_base::sql::{Class, classify, identifier, literal};
 use rqlite_db::dump::write_value;
+use rqlite_import::table::quoting::is_for_blobs;
 
 /// Formats by the extension of the file.
 const FORMATS: &[(&str, Mode)] = &[
@@ -84,6 +85,9 @@ pub(crate) async fn export(session: &mut Session, argument: Option<&str>) -> Res
     let mut out = BufWriter::with_capacity(64 << 10, file);
     let mut export =
         Export { rows: &mut rows, interrupts: &session.interrupts, options, has_blobs: false, has_lost_bytes: false };
+    if mode != Mode::Insert && mode != Mode::Markdown {
+        export.warn_of_texts_among_blobs(&columns)?;
+    }
     let count = match mode {
         Mode::Insert => export.inserts(&columns.names, &settings, &mut out)?,
         Mode::Csv => export.csv(&columns, &settings, &mut out)?,
@@ -201,6 +205,25 @@ impl Export<'_> {
         let count = self.for_each_as_text(|row| writer.row(&Vec::from_iter(row.iter().map(value))))?;
         writer.end(None)?;
         Ok(count)
+    }
+
+    /// Warns if a `BLOB` column has texts or numbers, which the file can't tell from encoded BLOBs.
+    fn warn_of_texts_among_blobs(&mut self, columns: &Columns) -> Result<(), Error> {
+        let blobs: Vec<usize> = (0..columns.types.len()).filter(|at| is_for_blobs(&columns.types[*at])).collect();
+        let mut found = None;
+        if !blobs.is_empty() {
+            self.rows.for_each(self.interrupts, |row| {
+                found = found.or(blobs.iter().find(|at| matches!(row[**at].kind, Kind::Text | Kind::Number)));
+                Ok(())
+            })?;
+        }
+        if let Some(&at) = found {
+            let name = escape::line(&columns.names[at]);
+            eprintln!(
+                "Warning: the BLOB column {name} has other values too, which an import may decode. A .sql file keeps them"
+            );
+        }
+        Ok(())
     }
 
     fn names(&self, names: &[String]) -> Vec<String> {

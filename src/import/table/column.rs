@@ -162,7 +162,9 @@ impl Stats {
         let is_required = target.is_some_and(|target| target.is_not_null) && plan.affinity == Affinity::Text;
         plan.keeps_quotes =
             is_required || (!is_numeric && keeps_texts) || self.has(Sign::Empty(Form::Plain)) || !quotes_nulls;
-        plan.keeps_nothing = (!is_numeric && file.spells_null) || (is_required && options.is_exact);
+        // In CSV, one `\N` may be an ordinary text, so it says nothing about the other columns.
+        let is_affected = options.escapes.is_some() || file.separator == Some(b'\t') || self.has(Sign::SpelledNull);
+        plan.keeps_nothing = (!is_numeric && file.spells_null && is_affected) || (is_required && options.is_exact);
     }
 
     /// Returns the notation if the column has BLOBs. `affinity` is `None` for a new column.
@@ -271,6 +273,8 @@ impl Stats {
             let mut others = file.columns.iter().map(Readings::declared);
             others.any(|other| other.has(Sign::Only(decimal)) && other.has(Sign::Fraction(decimal)))
         };
+        let others_prove_commas =
+            file.columns.iter().any(|other| other.open.has(Sign::NoList) && other.open.has(Sign::Only(Comma)));
         let decimal = match (options.decimal, self.has(Sign::Only(Point)), self.has(Sign::Only(Comma))) {
             (Some(given), ..) => {
                 let other = Sign::Only(if given == Point { Comma } else { Point });
@@ -284,6 +288,10 @@ impl Stats {
                 return self.ask(Sign::Only(Comma), "but other numbers there have a decimal point");
             }
             (_, true, true) => return text(Sign::Only(Comma), "it has decimal points and commas"),
+            // Beside decimal commas, 10.2020 is more likely a month than a number, which would lose its last zero.
+            (_, true, false) if others_prove_commas && !is_declared && self.has(Sign::LastZero(Point)) => {
+                return text(Sign::LastZero(Point), "other columns have decimal commas, so its values may be codes");
+            }
             (_, true, false) => Point,
             (_, false, true) if is_european || is_declared || self.has(Sign::NoList) => Comma,
             (_, false, true) => {
@@ -297,6 +305,7 @@ impl Stats {
                         // No program writes both 1.000 and 950 with a decimal point.
                         || (self.has(Sign::LastZero(Point)) && self.has(Sign::Integer(Point)))
                         || (is_european && !others_have(Point))
+                        || others_prove_commas
                         || (file.separator != Some(b',') && others_have(Comma)) =>
                 {
                     return self.ask(

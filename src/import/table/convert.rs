@@ -118,7 +118,8 @@ impl Plan {
         if !is_same {
             let quote =
                 if cell.text.is_empty() || text != cell.text || matches!(value, Value::Text(_)) { "'" } else { "" };
-            let note = change.unwrap_or(Note::Doubt("spaces around values are dropped"));
+            let has_only_spaces = text.is_empty() && !cell.text.is_empty() && form != Form::Null;
+            let note = change.filter(|_| !has_only_spaces).unwrap_or(Note::Doubt("spaces around values are dropped"));
             notes.add(note, line, || format!("{quote}{}{quote} → {}", cell.text, value.literal()));
         }
         if let Some(doubt) = self.check(form, &value)? {
@@ -219,6 +220,9 @@ impl Plan {
             }
             () if self.date.is_some() && !dates::is_readable(text) => Some("other texts stay among its dates"),
             () if self.is_as_written => None,
+            () if matches!(self.affinity, Affinity::Date | Affinity::Time) && !dates::is_readable(text) => {
+                Some("it is for dates or times, but gets texts that SQLite's functions don't understand")
+            }
             () if dates::has_unreadable_time(text) => Some("SQLite's functions don't understand its times"),
             () if text.trim_matches(' ') != text => Some("spaces around values are kept"),
             () => (!text.is_ascii() && text.contains('\u{a0}')).then_some("a no-break space isn't equal to a space"),

@@ -66,9 +66,8 @@ impl Evidence {
         self.has_null
     }
 
-    /// Returns a value that has two readings. Both programs separate values by tabs unless they are told otherwise, so a
-    /// file with another separator is suspected only if it has `\N`.
-    pub(crate) fn ambiguous(&self, has_tabs: bool) -> Option<&Seen> {
-        self.first_escape.as_ref().filter(|_| (has_tabs || self.has_null) && !self.has_plain_backslash)
+    /// Returns a value with backslashes, if all backslashes of the file are valid escapes.
+    pub(crate) fn possible_escape(&self) -> Option<&Seen> {
+        self.first_escape.as_ref().filter(|_| !self.has_plain_backslash)
     }
 }

@@ -19,7 +19,10 @@ struct ParserProgress {
     /// The last byte.
     last: Counter<u8>,
     lines: Counter<u64>,
+    /// Number of bytes since the end of the last object.
     since_object: Counter<usize>,
+    /// The line in which the current object begins, once its brace was read.
+    object_line: Counter<Option<u64>>,
 }
 
 /// Counts what is read. The parser reads single bytes.
@@ -33,8 +36,11 @@ struct Counted<'a, R> {
 impl<R: Read> Read for Counted<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let length = self.text.read(buffer)?;
-        let ParserProgress { last, lines, since_object } = self.position;
+        let ParserProgress { last, lines, since_object, object_line } = self.position;
         last.set(buffer[..length].last().copied().unwrap_or_default());
+        if object_line.get().is_none() && last.get() == b'{' {
+            object_line.set(Some(lines.get() + 1));
+        }
         lines.set(lines.get() + memchr::memchr_iter(b'\n', &buffer[..length]).count() as u64);
         since_object.set(since_object.get() + length);
         if since_object.get() > self.object_max {
@@ -65,7 +71,7 @@ pub(crate) fn for_each_row(
     let (mut taken, mut number) = (Ok(true), 0);
     let mut pass = |object| {
         position.since_object.set(0);
-        let line = position.lines.get() + 1;
+        let line = position.object_line.take().unwrap_or(position.lines.get() + 1);
         number += 1;
         let cells = cells(object, names).map_err(|why| Error::unusable(format!("line {line}: {why}")));
         taken = cells.and_then(|cells| take(&mut Row { line, number, cells, has_total: false }));

@@ -12,6 +12,11 @@ pub fn is_misleading(text: &str) -> bool {
     numbers::is_number(text.trim()) || is_date || is_special
 }
 
+/// Whether an import into a column of the type `kind` takes texts for encoded BLOBs.
+pub fn is_for_blobs(kind: &str) -> bool {
+    Affinity::of(kind) == Affinity::Blob
+}
+
 /// Whether a column of the type `kind` takes a text only if its quotes mark it.
 pub fn is_for_numbers(kind: &str) -> bool {
     let affinity = Affinity::of(kind);

@@ -21,6 +21,8 @@ pub(super) enum Sign {
     /// A value of this form that is neither empty nor NULL.
     Filled(Form),
     Empty(Form),
+    /// `\N`, or a text that the user has named for NULL.
+    SpelledNull,
     /// The number of spaces before the value. `None`: there are spaces after it.
     Padding(Option<u8>),
     /// A number with either decimal separator.
@@ -163,7 +165,7 @@ impl Stats {
             return self.signs.add(Sign::Empty(form), line, String::new);
         }
         if form == Form::Null {
-            return;
+            return self.signs.add(Sign::SpelledNull, line, String::new);
         }
         self.values.get_or_insert_with(|| Seen::new(line, text)).count += 1;
         let mut add = |sign| self.signs.add(sign, line, || text.into());

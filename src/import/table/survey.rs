@@ -4,7 +4,7 @@ use super::cell::{Form, Row};
 use super::layout::{self, Layout};
 use super::options::Options;
 use super::stats::Readings;
-use super::tally::{Tally, plural, shortened};
+use super::tally::{Seen, Tally, plural, shortened};
 use super::{csv, escapes, workbook};
 use crate::Error;
 
@@ -26,6 +26,8 @@ pub(super) struct Survey {
     pub escapes: escapes::Evidence,
     /// The number of values that each row must have. `None`: any number is allowed.
     width: Option<usize>,
+    /// Whether `--uneven` has allowed short rows. Long ones are still errors then if the table exists.
+    allows_short: bool,
     separator: Option<u8>,
     is_json: bool,
     marks_texts: bool,
@@ -37,7 +39,8 @@ pub(super) struct Survey {
     uncomputed: Option<u64>,
     /// Signs that the quotes of the file may be ordinary characters.
     quotes: Tally<&'static str>,
-    has_quoted: bool,
+    /// The first value that is in quotes.
+    quoted: Option<Seen>,
     /// The last row, if its first value is a word such as "Total".
     labelled_total: Option<Row>,
 }
@@ -46,7 +49,8 @@ impl Survey {
     pub(super) fn new(layout: &Layout, options: &Options, separator: Option<u8>, is_json: bool) -> Survey {
         Survey {
             columns: vec![Readings::default(); layout.names.len()],
-            width: Some(layout.names.len()).filter(|_| !is_json && !options.is_uneven),
+            width: Some(layout.names.len()).filter(|_| !is_json && (!options.is_uneven || options.knows_table())),
+            allows_short: options.is_uneven,
             separator,
             is_json,
             marks_texts: layout.marks_texts,
@@ -60,7 +64,7 @@ impl Survey {
         let count =
             if self.is_json { row.cells.len() } else { row.width().max(row.cells.len().min(self.columns.len())) };
         match self.width {
-            Some(width) if count != width => {
+            Some(width) if count > width || (count < width && !self.allows_short) => {
                 self.uneven.push(format!("line {} has {} instead of {width}", row.line, plural(count as u64, "value")));
             }
             None if count > self.columns.len() => self.columns.resize(count, Readings::default()),
@@ -80,7 +84,9 @@ impl Survey {
             }
             let Some(separator) = self.separator else { continue };
             self.escapes.add(row.line, cell);
-            self.has_quoted |= matches!(cell.form, Form::Quoted | Form::Literal);
+            if matches!(cell.form, Form::Quoted | Form::Literal) {
+                self.quoted.get_or_insert_with(|| Seen::new(row.line, &cell.text));
+            }
             if let Some(why) = csv::doubt_quotes(cell, separator, width) {
                 self.quotes.add(why, row.line, || cell.text.clone());
             }
@@ -96,18 +102,9 @@ impl Survey {
     /// Fails if the rows can't be imported without a further option. Returns warnings about the whole file.
     pub(super) fn check(&self, layout: &Layout, options: &Options) -> Result<Vec<String>, Error> {
         // Escapes come first, because an escaped separator or line break also makes rows uneven.
-        if let Some(seen) = self.escapes.ambiguous(self.separator == Some(b'\t')).filter(|_| options.guesses_escapes())
-        {
-            let separator = self.separator.filter(|separator| *separator != b'\t');
-            let separator = separator.map_or(String::new(), |byte| format!(" --separator \"{}\"", byte.escape_ascii()));
-            return Err(Error::unusable(format!(
-                "line {} has '{}', whose backslashes may be escapes, as PostgreSQL and MySQL write them; --escapes{separator} \
-                 decodes them, and --no-escapes keeps them",
-                seen.line, seen.example
-            )));
-        }
+        let escapes = if options.guesses_escapes() { self.check_escapes()? } else { None };
         if !self.uneven.is_empty() {
-            return Err(self.uneven_rows(layout));
+            return Err(self.uneven_rows(layout, options));
         }
         if !options.all && !self.is_json {
             if !self.totals.is_empty() {
@@ -122,11 +119,36 @@ impl Survey {
         if let Some(line) = self.uncomputed {
             return Err(workbook::uncomputed(line));
         }
-        let doubts = self.quotes.all().filter(|_| self.has_quoted);
-        Ok(doubts.map(|(why, seen)| format!("{why} ({}); --no-quotes keeps all quotes", seen.place())).collect())
+        let doubts = self.quotes.all().filter(|_| self.quoted.is_some());
+        let doubts = doubts.map(|(why, seen)| format!("{why} ({}); --no-quotes keeps all quotes", seen.place()));
+        Ok(doubts.chain(escapes).collect())
     }
 
-    fn uneven_rows(&self, layout: &Layout) -> Error {
+    /// Fails if the file may well be in the text format of PostgreSQL or MySQL, and would mean something else then. Both
+    /// write tabs and `\N` by default. Without either of these, the result is only a warning.
+    fn check_escapes(&self) -> Result<Option<String>, Error> {
+        let has_tabs = self.separator == Some(b'\t');
+        if let Some(seen) = self.escapes.possible_escape() {
+            let separator = self.separator.filter(|_| !has_tabs && self.columns.len() > 1);
+            let separator = separator.map_or(String::new(), |byte| format!(" --separator \"{}\"", byte.escape_ascii()));
+            let why = format!(
+                "line {} has '{}', whose backslashes may be escapes, as PostgreSQL and MySQL write them; --escapes{separator} \
+                 decodes them, and --no-escapes keeps them",
+                seen.line, seen.example
+            );
+            return if has_tabs || self.escapes.has_null() { Err(Error::unusable(why)) } else { Ok(Some(why)) };
+        }
+        match self.quoted.as_ref().filter(|_| has_tabs && self.escapes.has_null()) {
+            Some(seen) => Err(Error::unusable(format!(
+                "line {} has '{}' in quotes, which belong to the value if PostgreSQL or MySQL has written the file; --escapes \
+                 keeps them, and --no-escapes --null \\N drops them",
+                seen.line, seen.example
+            ))),
+            None => Ok(None),
+        }
+    }
+
+    fn uneven_rows(&self, layout: &Layout, options: &Options) -> Error {
         let mut lines = self.uneven.clone();
         if let Some(count) = layout.wider_after {
             lines.push(format!(
@@ -134,9 +156,12 @@ impl Survey {
                 layout.line
             ));
         }
-        lines.push(
-            "--uneven takes such rows: missing values are NULL, and further values get columns of their own".into(),
-        );
+        let uneven = if options.knows_table() {
+            "--uneven takes short rows, whose missing values are NULL"
+        } else {
+            "--uneven takes such rows: missing values are NULL, and further values get columns of their own"
+        };
+        lines.push(format!("{uneven}; --without leaves lines out"));
         if self.width == Some(1) {
             lines.push("for a single column, give --separator a sign that the file lacks".into());
         }

@@ -37,6 +37,7 @@ fn times_are_stored_as_sqlite_reads_them() {
     check("at\n2024-01-31 09:05:00.25+00\n", "", "", "at TEXT\n'2024-01-31 09:05:00.25+00:00'\n");
     check("at\n9:05:00\n10:15:00\n", "", "", "at TEXT\n'09:05:00'\n'10:15:00'\n");
     check("at\n9:05\n10:15\n", "", "at TIME", "at TIME\n'09:05'\n'10:15'\n");
+    check("d\n01.02.24\n", "--dates dmy", "d DATE", "column d: it is for dates or times, but gets texts that");
     check("verse\n3:16\n", "", "", "column verse stays text: its values may be times");
     check("at\n2024-01-31 09:05:00 CET\n", "", "", "column at: SQLite's functions don't understand its times");
     check(r#"{"at": "2024-01-31 09:05:00+00"}"#, "", "", "--dates converts them");
@@ -51,7 +52,9 @@ fn backslashes_with_two_readings_need_an_option() {
     check(copy, "--no-names --escapes", "", rows);
     check("id\tpath\n1\tC:\\new\n", "--no-escapes", "", "1,'C:\\new'\n");
     check("id\tpath\n1\tC:\\new\n2\tC:\\data\n", "", "", "1,'C:\\new'\n2,'C:\\data'\n");
-    check("id,path\n1,C:\\new\n", "", "", "1,'C:\\new'\n");
+    check("id,path\n1,C:\\new\n", "", "", "--no-escapes keeps them\nid INTEGER, path TEXT\n1,'C:\\new'\n");
+    check("1\t\"Heroes\"\t\\N\n", "--no-names", "", "line 1 has 'Heroes' in quotes, which belong to the value if");
+    check("id,a,b\n1,\\N,\n2,x,y\n", "", "", "1,NULL,NULL\n");
     let mysql = "id,note\n1,\"a \\\"b\\\"\"\n2,\\N\n";
     check(mysql, "", "", "--escapes --separator \",\" decodes them");
     check(mysql, "--escapes --separator ,", "", "1,'a \"b\"'\n2,NULL\n");
@@ -84,6 +87,17 @@ fn quotes_mean_the_same_in_a_whole_column() {
 }
 
 #[test]
+fn decimal_commas_in_one_column_cast_doubt_on_points_in_another() {
+    check("n,price\n1.250,\"1.003,75\"\n", "", "", "column n has '1.250', which may have decimals or thousands");
+    check("month;price\n10.2020;1.003,75\n", "", "", "month TEXT, price REAL\n'10.2020',1003.75\n");
+}
+
+#[test]
+fn an_object_has_the_line_of_its_opening_brace() {
+    check("[{\"a\": 1},\n{\n\"a\": \"007\"\n}]", "", "a INTEGER", "line 2: column a has '007'");
+}
+
+#[test]
 fn uneven_rows_name_their_options() {
     let short = "id,name,phone\n1,Ann,555 0100\n2,Bo\n3,Cy,555 0102,again\n";
     check(
@@ -100,6 +114,12 @@ fn uneven_rows_name_their_options() {
     );
     let bank = "\"Konto\";\"DE00\"\n\"\"\n\"Tag\";\"Wer\";\"Betrag\"\n".to_string()
         + &"\"13.01.2024\";\"Laden\";\"-1,50\"\n".repeat(4);
+    check(
+        "a,b\n1\n2,3,4\n",
+        "--uneven",
+        "a INTEGER,b INTEGER",
+        "line 3 has 3 values instead of 2\n--uneven takes short",
+    );
     check(&bank, "", "", "use --skip 2");
     check(&bank, "--skip 2", "", "'2024-01-13','Laden',-1.5\n");
 }
