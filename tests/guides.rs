@@ -87,7 +87,8 @@ fn check(page: &str) {
     script.env("ROOT", ROOT).env("TESTS", env::current_exe().unwrap());
     script.env("USER_HOME", env::var_os("HOME").unwrap_or_default());
     let ran = script.output().unwrap();
-    let (stdout, stderr) = (String::from_utf8_lossy(&ran.stdout), String::from_utf8_lossy(&ran.stderr));
+    let stdout = String::from_utf8_lossy(&ran.stdout);
+    let stderr = String::from_utf8_lossy(&ran.stderr);
     assert!(ran.status.success(), "{page}: {}\n{stdout}\n{stderr}", ran.status);
     // The numbers of queued writes begin with the time of the start.
     let times = regex_lite::Regex::new("[0-9]{19}").unwrap();

@@ -70,10 +70,12 @@ impl Driver {
     /// Starts `program` on the machine `name` before the next step, and ends any program that was running there. Each
     /// restart of the machine runs `program` again.
     pub fn host<F: Future<Output = turmoil::Result> + 'static>(&self, name: &str, program: impl Fn() -> F + 'static) {
-        let (name, programs) = (name.to_string(), self.programs.clone());
+        let name = name.to_string();
+        let programs = self.programs.clone();
         let program: Program = Rc::new(move || program().boxed_local());
         self.each_step(move |sim| {
-            let (key, programs) = (name.clone(), programs.clone());
+            let key = name.clone();
+            let programs = programs.clone();
             if programs.borrow_mut().insert(name.clone(), program.clone()).is_some() {
                 sim.bounce(key);
             } else {
@@ -116,7 +118,8 @@ pub fn drive<F: Future<Output = ()> + 'static>(
     // Leak the simulation. The process ends soon after it, and the destructors of its machines would only get in the
     // way.
     let sim = Box::leak(Box::new(builder.build()));
-    let (driver, mut hooks) = (Driver::default(), Vec::<Hook>::new());
+    let driver = Driver::default();
+    let mut hooks = Vec::<Hook>::new();
     // All clients share this machine, because each machine costs time at every tick, even if it is idle.
     sim.client("script", scope(seed, script(driver.clone())).map(Ok));
     loop {

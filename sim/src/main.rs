@@ -78,7 +78,8 @@ fn play(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         (None, Some(scenario)) => Options::directed(seed, scenario),
         (None, None) => Options::draw(seed),
     };
-    let (faults, parts) = (arguments.without.iter().filter(|part| part.contains("-fault-")), options.parts());
+    let faults = arguments.without.iter().filter(|part| part.contains("-fault-"));
+    let parts = options.parts();
     for part in &arguments.without {
         ensure!(
             parts.contains(&&**part) || part.contains("-fault-"),

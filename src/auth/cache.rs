@@ -109,7 +109,8 @@ mod tests {
 
     #[test]
     fn a_wrong_password_is_known_until_too_many_follow() {
-        let (cache, cached) = (PasswordCache::new([7; 32]), CacheEntry::default());
+        let cache = PasswordCache::new([7; 32]);
+        let cached = CacheEntry::default();
         let digest = |n: usize| cache.digest(&n.to_string());
         for n in 0..=WRONG_MAX {
             assert_eq!(cached.check(&digest(n)), Verdict::Unknown);

@@ -73,7 +73,10 @@ impl HashQueue {
         waiting.insert(key.clone(), PendingHash { from, is_right: is_right.clone() });
         // The job keeps its place in the queue, and runs, even if the client disconnects. Otherwise a client could get
         // around the limits by disconnecting and sending further passwords.
-        let (all, users, given, found) = (self.waiting.clone(), users.clone(), given.clone(), is_right.clone());
+        let all = self.waiting.clone();
+        let users = users.clone();
+        let given = given.clone();
+        let found = is_right.clone();
         self.lane.submit(move |()| {
             let is_right = users.verify(&given);
             all.lock().remove(&key);

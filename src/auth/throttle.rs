@@ -98,8 +98,9 @@ impl Throttle {
         if now - failures.last > RESET_AFTER {
             *failures = new();
         }
-        (failures.count, failures.last, failures.unlogged) =
-            (failures.count.saturating_add(1), now, failures.unlogged + 1);
+        failures.count = failures.count.saturating_add(1);
+        failures.last = now;
+        failures.unlogged += 1;
         let delay = match failures.count {
             count if count <= FREE_FAILURES => Duration::ZERO,
             count if count <= MANY_FAILURES => DELAY,
@@ -114,7 +115,8 @@ impl Throttle {
         };
 
         if state.window_start.is_none_or(|window_start| now - window_start >= LOG_WINDOW) {
-            (state.window_start, state.lines) = (Some(now), 0);
+            state.window_start = Some(now);
+            state.lines = 0;
         }
         if state.lines < LOG_LINES_MAX && failures.logged_at.is_none_or(|logged_at| now - logged_at >= LOG_WINDOW) {
             state.lines += 1;
@@ -144,7 +146,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn guesses_take_longer_and_longer_on_all_connections_together() {
         let throttle = Throttle::default();
-        let (began, mut tried) = (Instant::now(), 0);
+        let began = Instant::now();
+        let mut tried = 0;
         while began.elapsed() < Duration::from_secs(60) {
             // Many connections at once, none of which waits for its answer.
             while throttle.may_try(HERE, "a") {

@@ -129,12 +129,14 @@ impl AutoBackups {
         let Some(Current { name, state, made_at, bytes }) = outcome? else { return Ok(false) };
         self.record_in_manifest(&*bucket, &name).await;
         let mut status = self.backup_status();
-        (status.index, status.name) = (state.changed.1, heartbeat.name.clone());
+        status.index = state.changed.1;
+        status.name = heartbeat.name.clone();
         if let Some(bytes) = bytes {
             let took = started.elapsed();
             let size = go::bytes::friendly(bytes);
             tracing::info!("completed auto upload of {size} to {} in {}", self.location, go::Duration::from_std(took));
-            (status.uploaded_at, status.took) = (Some(now), took);
+            status.uploaded_at = Some(now);
+            status.took = took;
             uploader.num_uploads_ok.increment();
             uploader.last_upload_bytes.set(bytes as i64);
             uploader.total_upload_bytes.add(bytes as usize);
@@ -154,8 +156,11 @@ impl AutoBackups {
         }
         let mut health = self.health();
         health.complete_at = if bytes.is_some() || state == wanted { Some(asked_at) } else { made_at };
-        (memory.known, memory.made_at) = (Some(state), made_at);
-        (health.newest, health.heartbeat, health.error) = (vec![name], Some(heartbeat), None);
+        memory.known = Some(state);
+        memory.made_at = made_at;
+        health.newest = vec![name];
+        health.heartbeat = Some(heartbeat);
+        health.error = None;
         Ok(bytes.is_some())
     }
 
@@ -256,12 +261,14 @@ impl AutoBackups {
         }
         uploader.num_verifications_ok.increment();
         memory.replaced = None;
-        (memory.verified, memory.unverified) = (Some((Instant::now(), name)), None);
+        memory.verified = Some((Instant::now(), name));
+        memory.unverified = None;
         let took = began.elapsed();
         uploader.last_verification_ms.set(took.as_millis() as i64);
         let mut status = self.backup_status();
-        (status.verified_at, status.verification_took, status.damaged) =
-            (Some(self.world.clock.unix_now()), took, None);
+        status.verified_at = Some(self.world.clock.unix_now());
+        status.verification_took = took;
+        status.damaged = None;
         Ok(())
     }
 
@@ -378,7 +385,8 @@ impl Job for AutoBackups {
     }
 
     fn forget(memory: &mut BackupMemory) {
-        (memory.known, memory.prefix) = (None, BackupPrefix::default());
+        memory.known = None;
+        memory.prefix = BackupPrefix::default();
     }
 
     fn record_failure(&self, failure: &Failure, memory: &mut BackupMemory) {

@@ -139,7 +139,8 @@ impl Catalogue {
         for (name, entry) in &self.0 {
             let number = if with_numbers.contains(entry.log().0) { entry.rank() } else { 0 };
             let (highest, last) = logs.entry(entry.log()).or_insert((0, ""));
-            (*highest, *last) = (number.max(*highest), name.as_str());
+            *highest = number.max(*highest);
+            *last = name.as_str();
         }
         let all = self.0.iter().map(|(name, entry)| (name.as_str(), entry));
         let is_wanted = |entry: &Entry| cluster.is_none_or(|cluster| entry.state.cluster_id == cluster);

@@ -539,7 +539,9 @@ mod tests {
         let settings =
             parse_backup(&format!(r#"{{{file},"timestamp":true,"keep":7,"history":{{"keep":"7d"}}}}"#)).unwrap();
         assert_eq!(settings.keep, Keep::Newest(7));
-        let (every, base_every, renew_after) = (ARCHIVE_INTERVAL, BASE_INTERVAL, RENEW_AFTER);
+        let every = ARCHIVE_INTERVAL;
+        let base_every = BASE_INTERVAL;
+        let renew_after = RENEW_AFTER;
         let history =
             archive::Settings { every, keep: Some(DAY * 7), tiers: Tiers::default(), base_every, renew_after };
         assert_eq!(settings.history, Some(history.clone()));
@@ -615,7 +617,8 @@ mod tests {
 
     #[test]
     fn a_setting_that_cannot_work_is_refused_by_its_name() {
-        let (s3, azure) = (r#""bucket":"b","path":"p""#, r#""account":"a","container":"c","path":"p""#);
+        let s3 = r#""bucket":"b","path":"p""#;
+        let azure = r#""account":"a","container":"c","path":"p""#;
         for (kind, required, more, key) in [
             ("s3", s3, r#""server_side_encryption":"yes""#, "invalid server_side_encryption"),
             ("s3", s3, r#""server_side_encryption":"aws:kms","kms_key_id":"""#, "kms_key_id is empty"),
@@ -636,7 +639,8 @@ mod tests {
 
     #[test]
     fn a_missing_file_differs_from_an_invalid_one() {
-        let (world, file) = (rqlite_os::world(), tempfile::NamedTempFile::new().unwrap());
+        let world = rqlite_os::world();
+        let file = tempfile::NamedTempFile::new().unwrap();
         assert!(matches!(backup(&world, file.path()), Err(Error::Invalid { .. })));
         assert!(matches!(backup(&world, &file.path().with_extension("missing")), Err(Error::Unreadable { .. })));
     }

@@ -93,7 +93,8 @@ impl AutoBackups {
             archiver.rounds.ask().await;
             if let Some((root, index)) = archiver.base_with(changed) {
                 // The base backup may be old, and somebody may have removed its objects since it was made.
-                let (point, bucket) = (NamedPoint::new(name, &root, index), self.bucket().map_err(unavailable)?.into());
+                let point = NamedPoint::new(name, &root, index);
+                let bucket = self.bucket().map_err(unavailable)?.into();
                 if point.loss(&bucket, &timelines::root(&self.location)).await?.is_none() {
                     return Ok(point);
                 }
@@ -144,6 +145,7 @@ impl AutoBackups {
 }
 
 fn taken(point: &NamedPoint) -> Error {
-    let (name, time) = (&point.name, rfc3339(Some(point.time())));
+    let name = &point.name;
+    let time = rfc3339(Some(point.time()));
     Error::Refused(format!("the name {name} was given to the state of {time}; choose another one, or remove it first"))
 }

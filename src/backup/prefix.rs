@@ -157,7 +157,8 @@ impl BackupPrefix {
     }
 
     fn choose(&mut self, name: String, found: Option<ObjectInfo>) -> Option<String> {
-        (self.name, self.found) = (Some(name), found);
+        self.name = Some(name);
+        self.found = found;
         self.name.clone()
     }
 
@@ -338,8 +339,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_copied_disk_never_takes_the_prefix_of_its_original() {
         let directory = tempfile::tempdir().unwrap();
-        let (bucket, interval) = (Folder::open(&os::world(), directory.path()), HEARTBEAT_INTERVAL_MIN);
-        let (original, copy) = (heartbeat("1"), heartbeat("2"));
+        let bucket = Folder::open(&os::world(), directory.path());
+        let interval = HEARTBEAT_INTERVAL_MIN;
+        let original = heartbeat("1");
+        let copy = heartbeat("2");
         let mut prefix = BackupPrefix::default();
         for _ in 0..=CHANGES_TO_PROVE_ALIVE {
             assert_eq!(original.renew(&bucket, &mut None).await, Ok(true));

@@ -131,7 +131,8 @@ async fn steps(world: &World, path: &Path, on_progress: OnProgress<'_>) -> Resul
 /// rate.
 async fn try_bandwidth(http: &Http, location: &Location, limit: u64) -> Result<String, Error> {
     let bucket = location.open(&http.limited(Bandwidth::new(limit, Duration::ZERO)).in_background())?;
-    let (probe, bytes) = (probe_name(location), limit.saturating_mul(2).min(LARGE_BYTES as u64));
+    let probe = probe_name(location);
+    let bytes = limit.saturating_mul(2).min(LARGE_BYTES as u64);
     let began = Instant::now();
     put(&*bucket, &probe, &Labels::new(), Condition::None, vec![0; bytes as usize].into()).await?;
     let rate = friendly((bytes as f64 / began.elapsed().as_secs_f64()) as u64);

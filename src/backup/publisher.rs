@@ -211,7 +211,8 @@ where
                 () = sleep_until(due) => false,
             };
             if is_wanted || Instant::now() >= next {
-                (next, backoff) = (Instant::now() + interval, BACKOFF_MIN);
+                next = Instant::now() + interval;
+                backoff = BACKOFF_MIN;
             }
             let mut outcome = Ok(());
             if self.store.is_leader() {
@@ -234,20 +235,25 @@ where
                 _ if !is_leader => {
                     Self::forget(&mut memory);
                     let mut health = self.health();
-                    (health.begun, health.heartbeat) = (None, None);
+                    health.begun = None;
+                    health.heartbeat = None;
                     health.newest.clear();
                     health.duty_errors = Default::default();
                     health.error.take_if(|error| error.starts_with(UNAVAILABLE));
                 }
                 Ok(()) if self.duty_error(Duty::Check).or(self.duty_error(Duty::Removal)).is_none() => {}
-                Ok(()) => (due, backoff) = (next.min(now + backoff), BACKOFF_MAX.min(backoff * 2)),
+                Ok(()) => {
+                    due = next.min(now + backoff);
+                    backoff = BACKOFF_MAX.min(backoff * 2);
+                }
                 Err(Failure::Early) => due = now + interval.min(FIRST_ROUND_WAIT_MAX),
                 Err(failure) => {
                     self.record_failure(&failure, &mut memory);
                     self.report(&failure.to_string());
                     is_refused = matches!(failure, Failure::Refused(_) | Failure::Ahead(..) | Failure::Twin(_));
                     if !is_refused && now + backoff < next {
-                        (due, backoff) = (now + backoff, BACKOFF_MAX.min(backoff * 2));
+                        due = now + backoff;
+                        backoff = BACKOFF_MAX.min(backoff * 2);
                     }
                 }
             }

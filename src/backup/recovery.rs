@@ -156,7 +156,8 @@ pub async fn has_archive(http: &Http, settings: &Restore) -> Result<bool, Restor
 /// Whether the object store is known to have nothing of the database that `settings` name. Fails if the object store
 /// doesn't answer, or may be hiding objects from the account.
 pub async fn is_empty(world: &World, http: &Http, settings: &Restore) -> Result<bool, RestoreError> {
-    let (bucket, name) = (settings.location.open(http)?, settings.location.name());
+    let bucket = settings.location.open(http)?;
+    let name = settings.location.name();
     let looking = async {
         // Unlike a request for one object, a listing fails if the bucket doesn't exist.
         let names = bucket.names(objects::split(name).0).await?;

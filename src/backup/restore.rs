@@ -193,7 +193,8 @@ impl Restore {
 
     /// Asks the leader to transfer leadership to this node, unless the leader restores the backup itself.
     async fn ask_to_lead(&self, leader: &Member) -> Result<Asked, cluster::client::Error> {
-        let (address, id) = (&leader.node.raft_addr, &leader.id);
+        let address = &leader.node.raft_addr;
+        let id = &leader.id;
         let description = self.client.describe(address, LEADER_TIMEOUT).await?;
         if description.is_empty {
             tracing::info!("node {id} leads without -auto-restore; asking it to let this node lead");
@@ -262,7 +263,9 @@ impl Restore {
             };
             self.metrics.downloader.num_downloads_fail.increment();
             if bytes > furthest {
-                (furthest, advanced, backoff) = (bytes, Instant::now(), BACKOFF_MIN);
+                furthest = bytes;
+                advanced = Instant::now();
+                backoff = BACKOFF_MIN;
             }
             let left = self.settings.timeout.saturating_sub(advanced.elapsed());
             if left.is_zero() {

@@ -56,7 +56,8 @@ impl AutoBackups {
     /// Returns the bandwidth limit in bytes per second, if the limit has delayed log segments recently: in the last
     /// minute, or in the last two upload intervals if that is longer.
     pub fn overrun_bandwidth(&self) -> Option<u64> {
-        let (bandwidth, interval) = (self.http.bandwidth()?, self.archiver()?.interval());
+        let bandwidth = self.http.bandwidth()?;
+        let interval = self.archiver()?.interval();
         (bandwidth.last_overrun()?.elapsed() < OVERRUN_REPORTED.max(2 * interval)).then(|| bandwidth.bytes_per_second())
     }
 

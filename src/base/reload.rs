@@ -116,14 +116,16 @@ impl<T: Send + Sync + 'static> Reloaded<T> {
         let lane = Lane::serial_queue(&*world.lanes, "reload", ());
         loop {
             sleep(POLL_INTERVAL).await;
-            let (files, disk) = (self.clone(), world.disk.clone());
+            let files = self.clone();
+            let disk = world.disk.clone();
             lane.call(move |()| files.refresh(&*disk)).await;
         }
     }
 
     /// Parses the files again if they have changed, without waiting for the next poll.
     pub async fn refresh_now(&self, world: &World) {
-        let (files, disk) = (self.clone(), world.disk.clone());
+        let files = self.clone();
+        let disk = world.disk.clone();
         Lane::serial_queue(&*world.lanes, "reload", ()).call(move |()| files.refresh(&*disk)).await;
     }
 

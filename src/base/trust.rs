@@ -309,7 +309,8 @@ mod tests {
     fn a_trusted_certificate_fits_its_names_while_it_is_valid() {
         let mut params = CertificateParams::new(vec!["example.com".into()]).unwrap();
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-        (params.not_before, params.not_after) = (rcgen::date_time_ymd(2020, 1, 1), rcgen::date_time_ymd(2030, 1, 1));
+        params.not_before = rcgen::date_time_ymd(2020, 1, 1);
+        params.not_after = rcgen::date_time_ymd(2030, 1, 1);
         let own = params.self_signed(&KeyPair::generate().unwrap()).unwrap().der().clone();
         let other = params.self_signed(&KeyPair::generate().unwrap()).unwrap().der().clone();
         let in_year = |year: u64| UnixTime::since_unix_epoch(Duration::from_secs((year - 1970) * 31_557_600));

@@ -112,7 +112,9 @@ pub fn form<'a>(
         if let Some(registry) = discovery.and_then(Discovery::registry).cloned() {
             if has_peers {
                 tracing::info!("preexisting node configuration detected, not registering with discovery service");
-                let (registry, store, client) = (registry.clone(), store.clone(), client.clone());
+                let registry = registry.clone();
+                let store = store.clone();
+                let client = client.clone();
                 spawn(async move { registry.join_again(&store, &client, &joining).await });
             } else if registry.register(store, client, &joining).await? {
                 form_alone(store).await?;

@@ -207,7 +207,8 @@ impl Client {
         let peer = self.peer.clone();
         let address = address.to_string();
         Body::from_stream(stream::unfold(Some((connection, 0)), move |state| {
-            let (peer, address) = (peer.clone(), address.clone());
+            let peer = peer.clone();
+            let address = address.clone();
             async move {
                 let (mut connection, crc32c) = state?;
                 match connection.answer(KEEP_ALIVE_TIMEOUT).await {

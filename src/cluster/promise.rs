@@ -77,7 +77,8 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let start = || Promise::new(os::world().disk, directory.path());
         let nodes = |ids: &[&str]| ids.iter().map(|id| (id.to_string(), format!("disk {id}"))).collect::<Nodes>();
-        let (one, other) = (nodes(&["a", "b", "c"]), nodes(&["b", "d", "e"]));
+        let one = nodes(&["a", "b", "c"]);
+        let other = nodes(&["b", "d", "e"]);
         let mut promise = start();
         assert!(promise.make(one.clone()).unwrap());
         sleep(PROMISE_DURATION / 2).await;

@@ -369,7 +369,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_leader_has_some_time_to_read_the_new_users() {
-        let (mut unauthorized, refused) = (UnauthorizedSince::default(), cluster::client::Error::Unauthorized.into());
+        let mut unauthorized = UnauthorizedSince::default();
+        let refused = cluster::client::Error::Unauthorized.into();
         // The time before the first refusal doesn't count.
         assert!(!unauthorized.has_expired(&store::Error::LeaderNotFound.into()));
         sleep(2 * UNAUTHORIZED_GRACE).await;

@@ -106,7 +106,8 @@ impl ClusterService {
             },
             Kind::Describe(_) => {
                 self.metrics.cluster.num_get_node_api_resp.increment();
-                let (members, is_leader) = (self.store.members().list(), self.store.is_leader());
+                let members = self.store.members().list();
+                let is_leader = self.store.is_leader();
                 let time_travel = self.store.time_travel();
                 let begins = time_travel.recent_past_begins().filter(|_| time_travel.has_recent_past());
                 Answer::Description(Description {

@@ -251,7 +251,8 @@ pub fn parse(arguments: &[String], cwd: &Path) -> Outcome {
         if !args.has("at") {
             return exit(1, "fatal: -restore-from needs -at; -history lists the recovery points\n");
         }
-        let (config, at) = (absolute(cwd, args.text("restore-from")), args.text("at").into());
+        let config = absolute(cwd, args.text("restore-from"));
+        let at = args.text("at").into();
         let extensions = extensions(&args, cwd);
         return match file {
             Some(file) => Outcome::Restore { config, at, file, extensions },
@@ -772,7 +773,8 @@ mod tests {
 
     #[test]
     fn a_recovery_point_is_restored_to_a_file() {
-        let (config, extensions) = (Path::new("/c"), vec!["/x".into()]);
+        let config = Path::new("/c");
+        let extensions = vec!["/x".into()];
         let restore = |file: &str| Outcome::Restore {
             config: config.into(),
             at: "a/7".into(),

@@ -221,7 +221,8 @@ impl<'a> Planner<'a> {
     fn proved(self, plan: Option<PathBuf>) -> Result<Proved> {
         let report = self.report()?;
         let Self { states, migration, obstacle, pairs, searches, lacks_a_table } = self;
-        let (wanted, reach) = (migration.wanted.to_vec(), migration.reach);
+        let wanted = migration.wanted.to_vec();
+        let reach = migration.reach;
         // Without a separate `after`, the undo reverts everything up to the present, including what is written during
         // the planning. Such a plan has no later writes to keep, so it can't be settled.
         let findings = states.files.after.is_some().then_some(Findings {

@@ -159,7 +159,9 @@ async fn answer<T: DeserializeOwned>(
     let (baton, requests, held) = parse(held)?;
     forwarded?;
     let may_write = requests.iter().any(task::may_write);
-    let (streams, user, random) = (&call.api.streams, user(&call), baton.random);
+    let streams = &call.api.streams;
+    let user = user(&call);
+    let random = baton.random;
     let key = (random != 0 && may_write).then(|| RequestKey::new(random, user, &bytes));
     let mark = key.map_or(0, |key| key.mark);
     let work = Work { call: call.clone(), form, baton, requests, mark, body_bytes: bytes.len(), held };
@@ -238,7 +240,8 @@ impl Work {
             if waiters.is_some_and(|waiters| waiters.are_gone()) {
                 stream.release_write_lock();
             }
-            (stream.baton.random, stream.baton.from) = (u128::from_le_bytes(random), store.log().applied_end().next);
+            stream.baton.random = u128::from_le_bytes(random);
+            stream.baton.from = store.log().applied_end().next;
             let is_kept = stream.must_be_kept();
             let old = if is_logged { None } else { stream.baton.to_old_text(is_kept) };
             let text = old.unwrap_or_else(|| stream.baton.to_string());

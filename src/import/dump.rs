@@ -255,7 +255,8 @@ impl Cleaner<'_> {
             }
             let line = self.line(&text);
             self.last_line = line;
-            let (mut is_skipped, mut mended) = (false, None);
+            let mut is_skipped = false;
+            let mut mended = None;
             match action_for(&text, self.origin) {
                 Action::Nothing => {}
                 Action::Run if self.has_late_pragma && foreign_keys::switched_to(&text).is_some() => is_skipped = true,

@@ -359,7 +359,9 @@ mod tests {
         let found = DetectedEncoding::named("utf-16le").unwrap();
         assert_eq!(read(&raw, found).unwrap(), text);
         // Some readers ask for single bytes.
-        let (mut reader, mut byte, mut bytes) = (Utf8::new(raw.as_slice(), found), [0], Vec::new());
+        let mut reader = Utf8::new(raw.as_slice(), found);
+        let mut byte = [0];
+        let mut bytes = Vec::new();
         while reader.read(&mut byte).unwrap() == 1 {
             bytes.push(byte[0]);
         }

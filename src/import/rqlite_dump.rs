@@ -88,13 +88,15 @@ impl Mender {
 
     /// Notes the virtual table that `sql` creates. Returns the statements that add it to the schema instead, if that is wanted.
     fn virtual_table(&mut self, sql: &str) -> Option<String> {
-        let (name, module) = (words(sql).nth(3)?.name()?, VirtualTable::of(sql)?.module);
+        let name = words(sql).nth(3)?.name()?;
+        let module = VirtualTable::of(sql)?.module;
         self.virtual_tables.push(Created {
             insert: format!("INSERT INTO {} VALUES(", identifier(&name)),
             shadow: SHADOWS.iter().find(|(known, _)| *known == module).map(|(_, end)| format!("{name}{end}")),
             is_read_only: READ_ONLY.contains(&module.as_str()),
         });
-        let (name, definition) = (literal(&name), literal(sql.trim_end_matches(';')));
+        let name = literal(&name);
+        let definition = literal(sql.trim_end_matches(';'));
         self.converts_virtual_tables.then(|| {
             format!(
                 "PRAGMA writable_schema=ON; INSERT INTO sqlite_schema(type,name,tbl_name,rootpage,sql) \

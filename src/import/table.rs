@@ -258,8 +258,11 @@ impl<R: Read + Seek> Table<R> {
 
     /// Calls `take` with each row of the table, until it returns false. Returns how many lines were read, and which were left out.
     fn for_each_row(&mut self, take: TakeRow<'_>) -> Result<(u64, Tally<&'static str>), Error> {
-        let (options, layout, is_json) = (&self.options, &self.layout, self.source.is_json());
-        let (mut left_out, mut is_fenced) = (Tally::default(), false);
+        let options = &self.options;
+        let layout = &self.layout;
+        let is_json = self.source.is_json();
+        let mut left_out = Tally::default();
+        let mut is_fenced = false;
         let read = self.source.for_each_row(&mut |row| {
             let first = row.cells.first().map_or("", |cell| cell.text.as_str());
             let is_fence = first.starts_with("```") && row.cells.len() == 1 && (row.line == 1 || is_fenced);

@@ -18,7 +18,10 @@ pub fn in_quotes(text: &str) -> Option<(String, &str)> {
         let (part, after) = rest.split_once(quote)?;
         name += part;
         match after.strip_prefix(quote) {
-            Some(more) => (name, rest) = (name + &quote.to_string(), more),
+            Some(more) => {
+                name = name + &quote.to_string();
+                rest = more;
+            }
             None => return Some((name, after)),
         }
     }

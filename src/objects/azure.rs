@@ -99,9 +99,13 @@ impl Azure {
 
     /// Returns a function that reads ranges of one `version` of a blob.
     fn ranges(&self, name: &str, version: &str) -> OpenRange {
-        let (client, name, version) = (self.0.clone(), name.to_string(), unquoted(version).to_string());
+        let client = self.0.clone();
+        let name = name.to_string();
+        let version = unquoted(version).to_string();
         Arc::new(move |range| {
-            let (client, name, version) = (client.clone(), name.clone(), version.clone());
+            let client = client.clone();
+            let name = name.clone();
+            let version = version.clone();
             let reading = async move {
                 match client.get_range(&name, &range).await {
                     Ok(response) if unquoted(header(&response, ETAG.as_str())) == version => {

@@ -62,7 +62,8 @@ pub(crate) fn download(
 
 /// Returns the `size` bytes of an object, which it asks for in ranges of `range_bytes`, one after the other.
 pub(crate) fn download_in_steps(size: u64, range_bytes: u64, open: OpenRange, retries: &Retries) -> Content {
-    let (transfer, retries) = ((size > SERIAL_BYTES_MAX).then(|| retries.begin_transfer()), retries.clone());
+    let transfer = (size > SERIAL_BYTES_MAX).then(|| retries.begin_transfer());
+    let retries = retries.clone();
     let read = move |start: u64| {
         let _held = &transfer;
         let remaining = start..size.min(start + range_bytes);
@@ -200,7 +201,8 @@ mod tests {
         first: usize,
         open: impl Fn(Bytes, u64) -> Result<Content, AttemptError> + Send + Sync + 'static,
     ) -> (Content, Arc<AtomicBool>) {
-        let (shared, is_serial) = (object.clone(), Arc::default());
+        let shared = object.clone();
+        let is_serial = Arc::default();
         let open: OpenRange = Arc::new(move |range| {
             std::future::ready(open(shared.slice(range.start as usize..range.end as usize), range.end)).boxed()
         });
@@ -228,7 +230,8 @@ mod tests {
             seen.fetch_max(end, Ordering::Relaxed);
             Ok(connection(&bytes, usize::MAX))
         });
-        let (mut read, mut lead) = (0, 0);
+        let mut read = 0;
+        let mut lead = 0;
         while let Some(bytes) = scope(1, content.try_next()).await.unwrap() {
             tokio::time::sleep(Duration::from_secs(1)).await;
             lead = lead.max(furthest.load(Ordering::Relaxed).saturating_sub(read));

@@ -97,7 +97,8 @@ impl Folder {
         &self,
         work: impl FnOnce(&Arc<dyn Disk>, &Path) -> io::Result<R> + Send + 'static,
     ) -> Result<R, Error> {
-        let (disk, path) = (self.world.disk.clone(), self.path.clone());
+        let disk = self.world.disk.clone();
+        let path = self.path.clone();
         self.lane.call(move |()| work(&disk, &path)).await.map_err(|error| failed(&self.path, &error))
     }
 
@@ -428,7 +429,9 @@ impl Upload for FileUpload {
     async fn finish(&mut self) -> Result<(), Error> {
         let synced = self.lane.call(|output| output.file.sync()).await;
         synced.map_err(|error| failed(&self.folder.path, &error))?;
-        let (name, temporary, condition) = (self.name.clone(), self.temporary.clone(), self.condition.clone());
+        let name = self.name.clone();
+        let temporary = self.temporary.clone();
+        let condition = self.condition.clone();
         let labels = self.labels.clone();
         let now = self.folder.world.clock.unix_now();
         let lock = self.folder.lock().await?;
@@ -496,7 +499,8 @@ mod tests {
     /// Several clusters may make backups to one directory.
     #[tokio::test]
     async fn objects_that_are_written_at_the_same_time_keep_their_labels() {
-        let (directory, world) = (tempfile::tempdir().unwrap(), os::world());
+        let directory = tempfile::tempdir().unwrap();
+        let world = os::world();
         let names: Vec<String> = (0..8).map(|cluster| format!("db.{cluster}")).collect();
         let labels: Vec<Labels> = names.iter().map(|name| Labels::from([("name".into(), name.clone())])).collect();
         let clusters: Vec<Folder> = names.iter().map(|_| Folder::open(&world, directory.path())).collect();

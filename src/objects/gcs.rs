@@ -164,7 +164,8 @@ impl Gcs {
         let credential =
             credential.map_err(|error| AttemptError { error: Error::Failed(describe(&error)), ..error.into() })?;
         let mut request = HttpRequest::new(HttpRequestBody::from(body));
-        (*request.method_mut(), *request.uri_mut()) = (method, uri);
+        *request.method_mut() = method;
+        *request.uri_mut() = uri;
         for (name, value) in headers.iter().chain([&(AUTHORIZATION, format!("Bearer {}", credential.bearer))]) {
             let value = value.parse().map_err(|_| invalid(format!("the header {name} has an invalid value")))?;
             request.headers_mut().insert(name, value);
@@ -186,7 +187,8 @@ impl Gcs {
         let gcs = self.clone();
         let url = self.media(name, generation);
         Arc::new(move |range| {
-            let (gcs, url) = (gcs.clone(), url.clone());
+            let gcs = gcs.clone();
+            let url = url.clone();
             let reading = async move {
                 let headers = [(RANGE, format!("bytes={}-{}", range.start, range.end - 1))];
                 let response = gcs.attempt(Method::GET, &url, &headers, Bytes::new()).await?;

@@ -194,7 +194,8 @@ impl HttpService for Http {
         let time_limit =
             RESPONSE_TIMEOUT + Duration::from_secs(request.body().content_length() as u64 / UPLOAD_RATE_MIN);
         let request = request.map(|body| ThrottledBody::new(body, self.throttle.clone()));
-        let (began, delay) = (Instant::now(), request.body().delay.clone());
+        let began = Instant::now();
+        let delay = request.body().delay.clone();
         let deadline = || began + time_limit + *delay.lock();
         let mut responding = pin!(self.client.request(request));
         let response = loop {

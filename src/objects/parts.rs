@@ -89,7 +89,8 @@ impl S3Upload {
     }
 
     async fn begin(&self) -> Result<Multipart, AttemptError> {
-        let (http, client) = (&self.http, self.clients.for_parts(&self.http)?);
+        let http = &self.http;
+        let client = self.clients.for_parts(&self.http)?;
         let store = &client.usual;
         // A forced multipart upload only tests the object store, so it doesn't wait through outages.
         let transfer = (self.buffer.length() >= self.part_bytes).then(|| http.retries.begin_transfer());
@@ -108,8 +109,10 @@ impl S3Upload {
         let multipart = self.multipart.as_mut().expect("begun above");
         multipart.wait_for_parts(PARTS_IN_FLIGHT - 1).await?;
         let index = multipart.uploaded.len() + multipart.in_flight.len();
-        let (http, client) = (self.http.clone(), multipart.client.clone());
-        let (name, id) = (self.name.clone(), multipart.id.clone());
+        let http = self.http.clone();
+        let client = multipart.client.clone();
+        let name = self.name.clone();
+        let id = multipart.id.clone();
         multipart.in_flight.push_back(InFlight::start(async move {
             http.retries.run(|| client.send(|store| store.put_part(&name, &id, index, payload.clone()))).await
         }));
@@ -311,7 +314,8 @@ impl Upload for S3Upload {
 
     async fn abort(&mut self) {
         let Some(id) = self.multipart.take().map(|multipart| multipart.id) else { return };
-        let (http, store) = (&self.http, &self.clients.plain);
+        let http = &self.http;
+        let store = &self.clients.plain;
         // If this fails, a later upload removes the parts.
         let _ = http.retries.separate().run(|| store.abort_multipart(&self.name, &id).err_into()).await;
     }

@@ -235,7 +235,9 @@ impl Backoff {
         if self.outage.take().and_then(Arc::into_inner).is_some() {
             self.retries.policy.recovered();
         }
-        (self.tries, self.refusals, self.since) = (0, 0, None);
+        self.tries = 0;
+        self.refusals = 0;
+        self.since = None;
     }
 }
 

@@ -133,7 +133,8 @@ mod tests {
 
     #[test]
     fn the_rules_of_s3_that_apply_to_objects_without_tags() {
-        let (on, days) = ("<Status>Enabled</Status>", "<Expiration><Days>3</Days></Expiration>");
+        let on = "<Status>Enabled</Status>";
+        let days = "<Expiration><Days>3</Days></Expiration>";
         let to = |class| format!("<Transition><Days>1</Days><StorageClass>{class}</StorageClass></Transition>");
         let rules = [
             format!("<ID>a</ID>{on}<Filter/>{days}"),

@@ -270,7 +270,9 @@ impl S3 {
         let store = self.clients.plain.clone();
         let version = unquoted(version).to_string();
         Arc::new(move |range| {
-            let (store, path, version) = (store.clone(), path.clone(), version.clone());
+            let store = store.clone();
+            let path = path.clone();
+            let version = version.clone();
             let reading = async move {
                 let options = GetOptions { range: Some(GetRange::Bounded(range)), ..GetOptions::default() };
                 match store.get_opts(&path, options).await.map_err(AttemptError::from) {
@@ -473,7 +475,8 @@ impl Bucket for S3 {
         if !self.settings.storage_class.is_empty() {
             attributes.insert(Attribute::StorageClass, self.settings.storage_class.clone().into());
         }
-        let (http, clients) = (self.http.clone(), self.clients.clone());
+        let http = self.http.clone();
+        let clients = self.clients.clone();
         Ok(Box::new(S3Upload::new(http, clients, Box::new(self.clone()), path(name)?, attributes, condition, size)))
     }
 
@@ -543,7 +546,8 @@ mod tests {
             let page: Page = quick_xml::de::from_str(&format!("<Page>{object}{fields}</Page>")).unwrap();
             page.next(&asked).ok()
         };
-        let (cut, marker) = ("<IsTruncated>true</IsTruncated>", |name: &str| Continuation::Marker(name.into()));
+        let cut = "<IsTruncated>true</IsTruncated>";
+        let marker = |name: &str| Continuation::Marker(name.into());
         assert_eq!(next("<IsTruncated>false</IsTruncated>", Continuation::Start), Some(None));
         assert_eq!(next(cut, Continuation::Start), Some(Some(marker("b"))));
         assert_eq!(next(&format!("{cut}<NextMarker>c/</NextMarker>"), marker("a")), Some(Some(marker("c/"))));

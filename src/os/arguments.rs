@@ -18,7 +18,8 @@ pub fn show_arguments(shown: impl FnOnce(&[String]) -> Vec<String>) {
     if shown == texts {
         return;
     }
-    let (mut before, mut after) = (Vec::new(), Vec::new());
+    let mut before = Vec::new();
+    let mut after = Vec::new();
     for ((given, text), shown) in given.iter().zip(&texts).zip(shown) {
         let is_same = *text == shown;
         let mut shown = if is_same { given.clone() } else { shown.into_bytes() };

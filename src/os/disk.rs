@@ -172,7 +172,8 @@ impl File for OsFile {
     fn begin_write(&self, offset: u64, length: u64) {
         // This advice makes Linux start writing the dirty pages. If it has no effect, the next fsync just has more to
         // do.
-        let (offset, length) = (offset as libc::off_t, length as libc::off_t);
+        let offset = offset as libc::off_t;
+        let length = length as libc::off_t;
         let _ = posix_fadvise(&self.0, offset, length, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
     }
 

@@ -303,7 +303,8 @@ mod tests {
 
     /// Runs `test` on a tokio thread, once with a lane that has a thread, and once with a serial queue.
     fn run<F: Future<Output = ()> + Send + 'static>(test: impl Fn(Numbers) -> F) {
-        let (runtime, threads) = (runtime().unwrap(), Threads::new());
+        let runtime = runtime().unwrap();
+        let threads = Threads::new();
         for start in [Lane::start, Lane::serial_queue] {
             runtime.block_on(runtime.spawn(test(start(&threads, "lane", Vec::new())))).unwrap();
         }

@@ -171,7 +171,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_name_keeps_its_last_address_while_lookups_fail() {
         let (old, new): (SocketAddr, SocketAddr) = ("10.0.0.1:1".parse().unwrap(), "10.0.0.2:1".parse().unwrap());
-        let (fails, hangs) = (|| async { Err(io::ErrorKind::NotFound.into()) }, std::future::pending);
+        let fails = || async { Err(io::ErrorKind::NotFound.into()) };
+        let hangs = std::future::pending;
         assert!(addresses(None, fails()).await.is_err());
         let known = |failed| Some(LastAddress { address: old, failed });
         assert_eq!(addresses(known(None), async { Ok(vec![new]) }).await.unwrap(), (vec![new], None));

@@ -239,7 +239,8 @@ impl Pool {
                 drop(runtime.spawn(async {}));
             }
             if state.runs != runs || !state.counted.is_empty() {
-                (runs, since) = (state.runs, Instant::now());
+                runs = state.runs;
+                since = Instant::now();
             }
             let is_over = since.elapsed() > IDLE_TIMEOUT;
             state.is_watched = !is_over;

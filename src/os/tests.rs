@@ -10,8 +10,10 @@ use crate::world;
 
 #[test]
 fn what_a_link_leads_to_stays() {
-    let (disk, directory) = (world().disk, tempfile::tempdir().unwrap());
-    let (ours, other) = (directory.path().join("ours"), directory.path().join("other"));
+    let disk = world().disk;
+    let directory = tempfile::tempdir().unwrap();
+    let ours = directory.path().join("ours");
+    let other = directory.path().join("other");
     disk.create_dir(&ours.join("a/b")).unwrap();
     disk.create_dir(&other).unwrap();
     disk.open(&ours.join("a/b/file"), Open::CreateNew).unwrap();

@@ -170,7 +170,8 @@ impl Client {
             return Err(InUseAt(address));
         }
         // The probe runs in its own task, so that its result is recorded even if the caller times out.
-        let (client, theirs) = (self.clone(), theirs.clone());
+        let client = self.clone();
+        let theirs = theirs.clone();
         let asked = rqlite_base::world::spawn(async move {
             if client.is_in_use(&theirs.node_id, &theirs.run, &address).await {
                 return Err(InUseAt(address));

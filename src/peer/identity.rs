@@ -192,7 +192,8 @@ pub(crate) fn check(ours: &Hello, theirs: &Hello) -> Result<(), String> {
     if is_new(ours) || is_new(theirs) {
         return Ok(());
     }
-    let (node, cluster) = (&theirs.node_id, &theirs.cluster_id);
+    let node = &theirs.node_id;
+    let cluster = &theirs.cluster_id;
     // After a recovery, a node knows its new incarnation, but perhaps not yet the id of its cluster.
     let are_named = !ours.cluster_id.is_empty() && !cluster.is_empty();
     if are_named && ours.cluster_id != *cluster {
@@ -261,7 +262,8 @@ mod tests {
 
         #[track_caller]
         fn check_pair(ours: (&str, &str), theirs: (&str, &str), want: bool) {
-            let (ours, theirs) = (hello(ours.0, ours.1), hello(theirs.0, theirs.1));
+            let ours = hello(ours.0, ours.1);
+            let theirs = hello(theirs.0, theirs.1);
             assert_eq!(check(&ours, &theirs).is_ok(), want);
             assert_eq!(check(&theirs, &ours).is_ok(), want);
         }

@@ -36,7 +36,9 @@ impl Wires {
     fn client(&self, node_id: &str, cluster_id: &str, run: &str, raft_addr: &str) -> Client {
         let cluster = Arc::new(Cluster::default());
         cluster.set(ClusterInfo { cluster_id: cluster_id.into(), ..ClusterInfo::default() });
-        let (node_id, run, raft_addr) = (node_id.into(), run.into(), raft_addr.into());
+        let node_id = node_id.into();
+        let run = run.into();
+        let raft_addr = raft_addr.into();
         let http_addr = format!("{node_id}:4001");
         let identity = Identity::new(Hello { node_id, http_addr, run, raft_addr, ..Hello::default() }, cluster);
         Client::new(Arc::new(self.clone()), Arc::new(identity), Arc::default(), 5 * SECOND)
@@ -44,7 +46,8 @@ impl Wires {
 
     /// Starts a node that serves at its own address until the returned task is aborted.
     async fn node(&self, node_id: &str, run: &str, raft_addr: &str) -> (Client, tokio::task::JoinHandle<()>) {
-        let (client, listener) = (self.client(node_id, "", run, raft_addr), self.listen(raft_addr).await.unwrap());
+        let client = self.client(node_id, "", run, raft_addr);
+        let listener = self.listen(raft_addr).await.unwrap();
         (client.clone(), spawn(serve(listener, server(client, Arc::default()), 64)))
     }
 }
@@ -129,7 +132,8 @@ struct Fixture {
 impl Fixture {
     /// Node n2 of the cluster `theirs` listens, and node n1 of cluster "a" calls it.
     async fn new(theirs: &str) -> Self {
-        let (wires, echo) = (Wires::default(), Arc::new(Echo::default()));
+        let wires = Wires::default();
+        let echo = Arc::new(Echo::default());
         let listener = wires.listen(ADDRESS).await.unwrap();
         spawn(serve(listener, server(wires.client("n2", theirs, "", ADDRESS), echo.clone()), 64));
         let client = wires.client("n1", "a", "", "n1:4002");
@@ -373,7 +377,8 @@ async fn rqlite(mut listener: Box<dyn Listener>, lengths: Arc<Mutex<Vec<u64>>>) 
 #[test]
 fn rqlite_is_recognised_and_gets_no_length_but_that_of_its_own_probe() {
     run(async {
-        let (wires, lengths) = (Wires::default(), Arc::<Mutex<Vec<u64>>>::default());
+        let wires = Wires::default();
+        let lengths = Arc::<Mutex<Vec<u64>>>::default();
         spawn(rqlite(wires.listen(ADDRESS).await.unwrap(), lengths.clone()));
         let client = wires.client("n1", "a", "", "n1:4002");
         for purpose in [Purpose::Raft, Purpose::Cluster] {

@@ -63,7 +63,10 @@ impl Archived {
         let mut head = proto::ArchivedEntry { log_id: Some((&id).into()), command_bytes, ..Default::default() };
         match outcome {
             Outcome::Unknown => {}
-            Outcome::Rows { changed, deleted } => (head.rows_changed, head.rows_deleted) = (Some(changed), deleted),
+            Outcome::Rows { changed, deleted } => {
+                head.rows_changed = Some(changed);
+                head.rows_deleted = deleted;
+            }
             Outcome::Failed => head.failed = true,
         }
         let head = head.encode_to_vec();
@@ -168,7 +171,8 @@ mod tests {
         ) {
             let bytes = |entry: &Archived| [&entry.head(outcome(entry))[..], entry.command.as_deref().unwrap_or_default()].concat();
             let bytes = entries.iter().flat_map(bytes).collect::<Vec<_>>();
-            let (mut decoder, mut found) = (command_max.map_or_else(Decoder::default, Decoder::cutting), Vec::new());
+            let mut decoder = command_max.map_or_else(Decoder::default, Decoder::cutting);
+            let mut found = Vec::new();
             if let Some(most) = command_max {
                 entries.iter_mut().filter_map(|entry| entry.command.as_mut()).for_each(|command| command.truncate(most));
             }

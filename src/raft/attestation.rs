@@ -106,13 +106,16 @@ impl Attestation {
         self.update(|known| {
             let before = std::mem::replace(known, findings);
             if known.equal_index == 0 {
-                (known.equal_index, known.equal_ms) = (before.equal_index, before.equal_ms);
+                known.equal_index = before.equal_index;
+                known.equal_ms = before.equal_ms;
                 if known.different.is_empty() && before.undecided_since > 0 {
-                    (known.different, known.undecided_since) = (before.different, before.undecided_since);
+                    known.different = before.different;
+                    known.undecided_since = before.undecided_since;
                 }
             }
             if known.inspected_index == 0 {
-                (known.inspected_index, known.inspected_ms) = (before.inspected_index, before.inspected_ms);
+                known.inspected_index = before.inspected_index;
+                known.inspected_ms = before.inspected_ms;
             }
         });
     }

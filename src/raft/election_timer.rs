@@ -11,7 +11,8 @@ use rqlite_base::world::runtime::draw_seed;
 impl Raft {
     /// Starts a pre-vote whenever one is due. Returns when Raft stops.
     pub async fn hold_elections(&self) {
-        let (started, mut changes) = (Instant::now(), self.watch_role());
+        let started = Instant::now();
+        let mut changes = self.watch_role();
         let mut spread = draw_spread();
         while let Ok(due) = self.next_election(started, spread).await {
             if due.is_some_and(|due| due <= Instant::now()) {

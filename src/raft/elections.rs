@@ -78,7 +78,8 @@ impl Elections {
     /// Records that this node starts a pre-vote.
     pub(crate) fn note_pre_vote(&self) {
         let mut attempts = self.attempts.lock();
-        (attempts.asked, attempts.yielded) = (Some(Instant::now()), None);
+        attempts.asked = Some(Instant::now());
+        attempts.yielded = None;
     }
 
     /// Whether this node has yielded since its last pre-vote, and the rival's time to win isn't over yet. The time
@@ -126,21 +127,24 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn of_two_nodes_that_ask_at_once_exactly_one_yields() {
-        let (a, b) = (NodeId::from("a"), NodeId::from("b"));
+        let a = NodeId::from("a");
+        let b = NodeId::from("b");
         let yields = |ours: Candidate<'_>, rival: Candidate<'_>| {
             let elections = Elections::new(SECOND, SECOND);
             elections.note_pre_vote();
             elections.consider_yielding(ours, rival);
             elections.has_yielded()
         };
-        let (short, long) = (Some(log_id(2, 7)), Some(log_id(2, 8)));
+        let short = Some(log_id(2, 7));
+        let long = Some(log_id(2, 8));
         assert_eq!([yields((short, &a), (short, &b)), yields((short, &b), (short, &a))], [false, true]);
         assert_eq!([yields((short, &a), (long, &b)), yields((long, &b), (short, &a))], [true, false]);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_rival_that_never_wins_delays_a_node_only_once() {
-        let (elections, began) = (Elections::new(SECOND, SECOND), Instant::now());
+        let elections = Elections::new(SECOND, SECOND);
+        let began = Instant::now();
         for _ in 0..2 {
             sleep(SECOND).await;
             elections.consider_yielding((None, &"b".into()), (None, &"a".into()));

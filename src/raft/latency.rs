@@ -17,7 +17,8 @@ impl Latency {
     pub(crate) fn record(&mut self, began: Instant) {
         let now = Instant::now();
         self.times.rotate_right(1);
-        (self.times[0], self.measured) = (now - began, Some(now));
+        self.times[0] = now - began;
+        self.measured = Some(now);
     }
 
     /// Returns the time that the last operation took.
@@ -42,7 +43,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_three_slow_operations_in_a_row_count() {
-        let (mut latency, mut sustained) = (Latency::default(), Vec::new());
+        let mut latency = Latency::default();
+        let mut sustained = Vec::new();
         for seconds in [5, 6, 7, 8, 1, 9] {
             let began = Instant::now();
             tokio::time::sleep(Duration::from_secs(seconds)).await;

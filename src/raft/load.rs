@@ -140,7 +140,8 @@ mod tests {
 
     #[test]
     fn a_disk_error_is_kept_until_the_commit() {
-        let (disk, directory) = (rqlite_os::world().disk, tempfile::tempdir().unwrap());
+        let disk = rqlite_os::world().disk;
+        let directory = tempfile::tempdir().unwrap();
         let begin = LoadBegin { size: 1, ..LoadBegin::default() };
         let mut load = Load::begin(&disk, 1, &begin, None, directory.path().join("missing/load"));
         assert!(load.append(0, b"x"));

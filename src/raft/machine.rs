@@ -275,7 +275,8 @@ impl Machine {
         );
         self.database.replace_applied(&applied.encode())?;
         self.cluster.set(applied.cluster_info());
-        (self.last_checkpoint, self.applied) = (applied.clone(), applied);
+        self.last_checkpoint = applied.clone();
+        self.applied = applied;
         Ok(())
     }
 
@@ -615,7 +616,8 @@ impl Machine {
         self.current.set_schema_changes(self.database.writer().schema_changes());
         let mut observed = self.observed.lock();
         observed.database_bytes = database_bytes;
-        (observed.written, observed.command_bytes) = (self.written, self.command_bytes);
+        observed.written = self.written;
+        observed.command_bytes = self.command_bytes;
         if let Some((log_id, proposed_at)) = command {
             observed.last_command = Some(log_id);
             observed.applied_at = Some(self.world.clock.unix_now());
@@ -636,12 +638,14 @@ impl Machine {
         let over = self.passed_over.as_ref();
         observed.required_fingerprint.clone_from(over.map_or(&self.applied.fingerprint, |over| &over.required));
         observed.chosen_instance = over.map_or(String::new(), |over| over.chosen.clone());
-        (observed.format_version, observed.statement_bytes) =
-            (self.applied.format_version, self.applied.statement_bytes);
+        observed.format_version = self.applied.format_version;
+        observed.statement_bytes = self.applied.statement_bytes;
         observed.timeline.clone_from(&self.applied.timeline);
         observed.archived = self.applied.archived;
         let Applied { captures, changes, delivered, .. } = self.applied;
-        (observed.captures, observed.changes, observed.delivered) = (captures, changes, delivered);
+        observed.captures = captures;
+        observed.changes = changes;
+        observed.delivered = delivered;
     }
 
     fn last_change(&self) -> u64 {

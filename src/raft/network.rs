@@ -444,7 +444,8 @@ impl RaftNetworkV2<TypeConfig> for Link {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
-        let (round_trips, id) = (self.network.round_trips.clone(), self.target.id.clone());
+        let round_trips = self.network.round_trips.clone();
+        let id = self.target.id.clone();
         // The first request of a stream is always sent. It may be a heartbeat, or a probe for the follower's last entry.
         let mut sent_upto = None;
         let requests = requests.filter(move |request| {
@@ -529,8 +530,10 @@ mod tests {
     #[test]
     fn a_node_that_lost_what_it_acknowledged_is_found() {
         let target = |id: &str, instance: &str| Target { id: NodeId::from(id), instance: instance.into() };
-        let (a, b) = (target("a", "1"), target("b", "2"));
-        let (term3, term4) = (Vote::new_committed(3, a.id.clone()), Vote::new_committed(4, a.id.clone()));
+        let a = target("a", "1");
+        let b = target("b", "2");
+        let term3 = Vote::new_committed(3, a.id.clone());
+        let term4 = Vote::new_committed(4, a.id.clone());
         let acknowledgements = Acknowledgements::default();
         assert!(!acknowledgements.has_lost_entries(&b, &term3, None));
         acknowledgements.record(&b, &term3, None);

@@ -262,7 +262,8 @@ fn a_leader_that_hands_over_writes_nothing_until_another_is_elected() {
 fn a_follower_elects_nobody_else_during_the_lease() {
     run(async |nodes| {
         let (leader, others) = nodes.form(&["a", "b", "c"]).await;
-        let (candidate, voter) = (others[0].node_id(), &others[1]);
+        let candidate = others[0].node_id();
+        let voter = &others[1];
         let last = leader.metrics().borrow_watched().last_applied;
         let vote = async || {
             let term = voter.metrics().borrow_watched().current_term + 1;

@@ -122,7 +122,8 @@ impl Outcomes {
 
     /// Whether one of these entries may have deleted rows.
     pub fn may_have_deleted(&self, entries: RangeInclusive<u64>) -> bool {
-        let (known, last) = (self.next - self.last.len() as u64, self.next.saturating_sub(1).min(*entries.end()));
+        let known = self.next - self.last.len() as u64;
+        let last = self.next.saturating_sub(1).min(*entries.end());
         let has_deleted = |index| matches!(self.get(index), Outcome::Failed | Outcome::Rows { deleted: 1.., .. });
         *entries.start() < known || (*entries.start()..=last).any(has_deleted)
     }

@@ -120,7 +120,8 @@ impl RaftService {
             // statement, and heartbeats must not wait for it.
             return Ok(());
         }
-        let (incarnation, skipped) = (leader.incarnation.clone(), leader.skipped.clone());
+        let incarnation = leader.incarnation.clone();
+        let skipped = leader.skipped.clone();
         let adopted = self.raft.machine.call(move |machine| machine.adopt_incarnation(&incarnation, &skipped)).await;
         adopted
             .map_err(|fault| {
@@ -168,7 +169,8 @@ impl RaftService {
             }
             Request::PreVote(request) => {
                 let request = request.convert(&self.vote().await?).map_err(text)?;
-                let (rival_log, rival) = (request.last_log_id, request.vote.leader_id.voted_for.clone());
+                let rival_log = request.last_log_id;
+                let rival = request.vote.leader_id.voted_for.clone();
                 let answer = self.raft.core.pre_vote(request).await.map_err(text)?;
                 if answer.vote_granted {
                     let ours = (answer.last_log_id, self.raft.core.node_id());

@@ -32,7 +32,9 @@ pub async fn ask(client: &Client, voters: Vec<(Target, String)>, load_id: u64, i
     for (target, address) in &voters {
         answers.push(async move { (&target.id, ask_voter(client, target, address, load_id, index).await) });
     }
-    let (began, mut staged, mut wait_max) = (Instant::now(), Staged::default(), Duration::MAX);
+    let began = Instant::now();
+    let mut staged = Staged::default();
+    let mut wait_max = Duration::MAX;
     while let Ok(Some((id, answer))) = timeout(wait_max, answers.next()).await {
         match answer {
             Ok(refusal) if refusal.is_empty() => staged.ready += 1,

@@ -106,7 +106,8 @@ impl StateMachine {
     /// entries at once, however large they are, which could take too much memory.
     pub(crate) async fn replay(&mut self) -> io::Result<()> {
         let mut log = self.log.clone();
-        let (committed, (applied, _)) = (log.read_committed().await?, self.applied_state().await?);
+        let committed = log.read_committed().await?;
+        let (applied, _) = self.applied_state().await?;
         let next = applied.next_index();
         if log.stats().first.is_none_or(|first| first > next) {
             // There is nothing to apply, or entries are missing, which openraft reports.
@@ -176,7 +177,8 @@ impl StateMachine {
                 // Only a single entry runs as a quick job. An answer may be delayed until a quick job ends, so no other
                 // entries may follow in the same job.
                 let is_alone = batch.len() == 1;
-                let (entries, began) = (batch.len(), Instant::now());
+                let entries = batch.len();
+                let began = Instant::now();
                 let job = move |machine: &mut Machine| apply(machine, batch);
                 let mut applying = if is_alone { self.machine.begin_quick(job) } else { self.machine.begin(job) };
                 let applied = loop {

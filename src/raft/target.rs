@@ -52,7 +52,8 @@ async fn open_at(
     timeout: Duration,
 ) -> Result<Connection, peer::Error> {
     let connection = client.open(Purpose::Raft, address, timeout).await?;
-    let (id, instance) = (&connection.peer.node_id, &connection.peer.instance);
+    let id = &connection.peer.node_id;
+    let instance = &connection.peer.instance;
     let reason = if id != target.id.as_str() {
         format!("this address belongs to node {id}, not {}", target.id)
     } else if [instance, &target.instance].iter().all(|instance| !instance.is_empty()) && *instance != target.instance {

@@ -454,7 +454,8 @@ async fn open(
     (auto, backups, cdc): (Option<Auto>, Option<Reloaded<backups::Settings>>, Option<Cdc>),
     reads_max: usize,
 ) -> Result<(Store, Option<Restore>), Error> {
-    let (takeover, data_dir) = (own.takeover(), &mut own.data_dir);
+    let takeover = own.takeover();
+    let data_dir = &mut own.data_dir;
     let start = if data_dir.is_preexisting || takeover.is_some() {
         "starting with the data in"
     } else {
@@ -556,13 +557,17 @@ async fn open(
         spawn(cdc.watch());
     }
     if let Some(settings) = backups {
-        let (world, store, metrics) = (world.clone(), store.clone(), api.metrics.clone());
+        let world = world.clone();
+        let store = store.clone();
+        let metrics = api.metrics.clone();
         let begins_with = own.data_dir.begins_with().into();
         spawn(backups::run(world, store, metrics, settings, running, begins_with));
     }
     let Some(Auto { http, recovered, .. }) = auto else { return Ok((store, None)) };
     let restore = restore.filter(|_| awaits_backup).map(|settings| {
-        let (world, store, metrics) = (world.clone(), store.clone(), api.metrics.clone());
+        let world = world.clone();
+        let store = store.clone();
+        let metrics = api.metrics.clone();
         Restore { world, store, http, settings, metrics, client, recovered, node_id: config.node_id.clone() }
     });
     Ok((store, restore))

@@ -174,7 +174,8 @@ impl RestoreTarget {
 /// Splits an argument before the word `option`, or at its end.
 fn split_at_option<'a>(argument: &'a str, option: &str) -> (&'a str, &'a str) {
     let is_word = |at: &usize| {
-        let (before, after) = (argument[..*at].chars().next_back(), argument[at + option.len()..].chars().next());
+        let before = argument[..*at].chars().next_back();
+        let after = argument[at + option.len()..].chars().next();
         before.is_none_or(char::is_whitespace) && after.is_none_or(|next| next.is_whitespace() || next == '=')
     };
     argument.split_at(argument.match_indices(option).map(|(at, _)| at).find(is_word).unwrap_or(argument.len()))

@@ -109,7 +109,8 @@ async fn resolves_conflicts(session: &mut Session, target: &str) -> Result<bool,
 }
 
 async fn texts(session: &mut Session, sql: &str) -> Result<Vec<String>, Error> {
-    let (settings, mut texts) = (session.settings.clone(), Names::default());
+    let settings = session.settings.clone();
+    let mut texts = Names::default();
     query(session, &settings, sql).await?.parse(&mut texts)?;
     Ok(texts.0)
 }

@@ -38,7 +38,8 @@ pub(crate) async fn log(session: &mut Session, argument: Option<&str>) -> Result
 
 /// Returns what an argument adds to the query string. Options may stand before the text and after it.
 fn parameters(mut argument: &str) -> Result<String, Error> {
-    let (mut parameters, mut text) = (String::new(), String::new());
+    let mut parameters = String::new();
+    let mut text = String::new();
     while !argument.is_empty() {
         let option = |name| match names::option(argument, &format!("--{name}")) {
             (Some(value), rest) => Some((name, value, rest)),

@@ -385,7 +385,8 @@ mod tests {
     #[test]
     fn counts_belong_to_statements_that_change_rows() {
         let json = r#"{"results":[{"rows_affected":3},{"last_insert_id":7,"rows_affected":3}]}"#;
-        let (settings, mut out) = (Settings::default(), Vec::new());
+        let settings = Settings::default();
+        let mut out = Vec::new();
         let statements = ["INSERT INTO t SELECT * FROM u;", "/* next */ CREATE TABLE v(a);"].map(String::from);
         parse_text(json, &mut Writer::new(&mut out, None, Measure::new(&settings)).of(&statements)).unwrap();
         assert_eq!(String::from_utf8(out).unwrap(), "3 rows affected\n0 row affected\n");

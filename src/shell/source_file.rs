@@ -217,7 +217,8 @@ mod tests {
                 let paths = fs::read_dir(&crashed).unwrap().map(|entry| entry.unwrap().path());
                 paths.map(|path| (path.clone(), fs::read(path).unwrap())).collect::<std::collections::BTreeMap<_, _>>()
             };
-            let (before, mut copy) = (files(), NamedTempFile::new().unwrap());
+            let before = files();
+            let mut copy = NamedTempFile::new().unwrap();
             io::copy(&mut copy_database(&crashed.path().join(name)).unwrap(), &mut copy).unwrap();
             assert!(files() == before, "the files have changed");
             assert_eq!(open(copy.path()).query_row("SELECT count(*) FROM t", [], |row| row.get(0)), Ok(2));

@@ -160,7 +160,8 @@ mod tests {
     #[test]
     fn a_symbolic_link_stays_one() {
         let directory = tempfile::tempdir().unwrap();
-        let (link, target) = (directory.path().join("link"), directory.path().join("target"));
+        let link = directory.path().join("link");
+        let target = directory.path().join("target");
         fs::write(&target, "old").unwrap();
         symlink("target", &link).unwrap();
         write(&link, "new");

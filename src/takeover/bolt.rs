@@ -71,7 +71,8 @@ impl Bolt {
         }
         let newest = first.into_iter().chain(second).max_by_key(|meta| meta.transaction);
         let meta = newest.ok_or_else(|| invalid("it is no BoltDB file, or both of its meta pages are damaged"))?;
-        let (length, needed) = (file.len()?, meta.pages.saturating_mul(meta.page_size));
+        let length = file.len()?;
+        let needed = meta.pages.saturating_mul(meta.page_size);
         if length < needed {
             return Err(invalid(format!("it is cut off: it has {length} bytes instead of at least {needed}")));
         }
@@ -180,7 +181,8 @@ fn meta(file: &dyn File, offset: u64) -> io::Result<Option<Meta>> {
 /// Returns the elements of `page`, which begins with its header.
 fn elements(mut page: Region<'_>) -> io::Result<Vec<Element<'_>>> {
     let header: [u8; HEADER as usize] = page.split(HEADER)?.array()?;
-    let (kind, count) = (number(&header[8..10]), number(&header[10..12]));
+    let kind = number(&header[8..10]);
+    let count = number(&header[10..12]);
     if kind != LEAF && kind != BRANCH {
         return Err(invalid("a page has no valid kind"));
     }

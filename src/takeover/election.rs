@@ -142,7 +142,8 @@ pub(crate) fn next(id: &str, own: &Ballot, members: &[Member], seen: &BTreeMap<S
     }
     let absent = lacking(&|_| true);
     if voters.len() - absent.len() < needed {
-        let (all, absent) = (voters.len(), list(&absent, seen));
+        let all = voters.len();
+        let absent = list(&absent, seen);
         return Step::Wait(format!("until {needed} of the {all} voters run this program: {absent}"));
     }
     // Voters that differ in `-fk` can't all have the setting that rqlite ran with, and the result must not depend on
@@ -261,7 +262,8 @@ mod tests {
         }
 
         fn act(&mut self, node: usize) {
-            let (id, answers) = (node.to_string(), std::mem::take(&mut self.answers[node]));
+            let id = node.to_string();
+            let answers = std::mem::take(&mut self.answers[node]);
             if self.winners.contains(&node) {
                 return;
             }

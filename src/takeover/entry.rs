@@ -162,7 +162,11 @@ impl<'a> Entry<'a> {
     }
 
     fn read(index: u64, mut value: Region<'a>, reads_request: bool) -> io::Result<Self> {
-        let (mut own_index, mut term, mut kind, mut data, mut time_ms) = (None, None, None, None, None);
+        let mut own_index = None;
+        let mut term = None;
+        let mut kind = None;
+        let mut data = None;
+        let mut time_ms = None;
         for _ in 0..rmp::decode::read_map_len(&mut value).map_err(|error| unpacking(error.into()))? {
             match small_value(&mut value)?.as_str() {
                 Some("Data") => data = Some(bytes(&mut value)?),
@@ -209,7 +213,9 @@ pub(crate) fn in_entry(index: u64, error: io::Error) -> io::Error {
 }
 
 fn command(mut data: Region<'_>, reads_request: bool) -> io::Result<Content<'_>> {
-    let (mut kind, mut body, mut is_gzipped) = (0, data.split(0)?, false);
+    let mut kind = 0;
+    let mut body = data.split(0)?;
+    let mut is_gzipped = false;
     while data.left() > 0 {
         // A protobuf key, written in octal: the first digit is the field's number, and the last digit is its wire type,
         // 0 for a varint or 2 for a length followed by bytes.

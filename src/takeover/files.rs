@@ -119,7 +119,8 @@ pub fn owner(disk: &dyn Disk, path: &Path) -> Result<Owner, Error> {
     if has_work && has(UNDOING)? {
         return Err(Error::Refused(format!("-undo-takeover was interrupted in {shown}; run it again")));
     }
-    let (log, is_node) = (log(disk, path)?, has("node.json")?);
+    let log = log(disk, path)?;
+    let is_node = has("node.json")?;
     Ok(match if has_work { read_state(disk, path)? } else { None } {
         Some(State { is_done: true, outcome: Some(outcome), .. }) if is_node => Owner::TakenOver(outcome),
         Some(State { is_done: true, .. }) => {
@@ -243,7 +244,8 @@ impl Directory {
         if is_first {
             self.set_guard()?;
         }
-        let (file, bytes) = (self.path.join(STATE), serde_json::to_vec(&state).expect("the state is plain data"));
+        let file = self.path.join(STATE);
+        let bytes = serde_json::to_vec(&state).expect("the state is plain data");
         replace_small(&*self.disk, &file, &bytes).map_err(Error::io(&file))?;
         if state.is_done || state.outcome.as_ref().is_some_and(|outcome| !outcome.has_won) {
             remove_rebuilt(&*self.disk, &self.path)?;
@@ -266,13 +268,15 @@ impl Directory {
     }
 
     fn set_guard(&mut self) -> Result<(), Error> {
-        let (disk, kept) = (&*self.disk, self.path.join(KEPT));
+        let disk = &*self.disk;
+        let kept = self.path.join(KEPT);
         disk.create_dir(&kept).map_err(Error::io(&kept))?;
         for name in [LOG].iter().chain(&NAMES_OF_RQLITE) {
             link_all(disk, &self.path.join(name), &kept.join(name)).map_err(Error::io(&self.path.join(name)))?;
         }
         // The guard is renamed within one directory, which is atomic on any file system.
-        let (file, new) = (self.path.join(LOG), snapshot::with_suffix(&self.path.join(LOG), ".tmp"));
+        let file = self.path.join(LOG);
+        let new = snapshot::with_suffix(&self.path.join(LOG), ".tmp");
         let written = [&kept, &self.path.join(WORK)].into_iter().try_for_each(|directory| disk.sync_dir(directory));
         written.and_then(|()| replace_small(disk, &new, GUARD.as_bytes())).map_err(Error::io(&new))?;
         self.locks.push(lock_file(disk, &new)?);
@@ -309,7 +313,8 @@ impl Drop for Directory {
 /// Puts rqlite's files back into the directory at `path`. Returns the directory to which the node's files have moved, if it had any.
 /// If this is interrupted, neither program starts until it has run again.
 pub fn undo(disk: &dyn Disk, path: &Path) -> Result<Option<PathBuf>, Error> {
-    let (marker, kept_files) = (path.join(UNDOING), path.join(KEPT));
+    let marker = path.join(UNDOING);
+    let kept_files = path.join(KEPT);
     let has = |name: &str| exists(disk, &path.join(name));
     disk.stat(path).map_err(Error::io(path))?;
     let _node = has("LOCK")?.then(|| lock_file(disk, &path.join("LOCK"))).transpose()?;
@@ -371,7 +376,8 @@ fn check_undo(disk: &dyn Disk, path: &Path) -> Result<(), Error> {
 }
 
 fn log(disk: &dyn Disk, path: &Path) -> Result<Log, Error> {
-    let (file, mut start) = (path.join(LOG), [0; 32]);
+    let file = path.join(LOG);
+    let mut start = [0; 32];
     match disk.open(&file, Open::Read).and_then(|file| file.read_at(&mut start, 0)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Log::Nothing),
         Err(error) => Err(Error::io(&file)(error)),

@@ -36,12 +36,16 @@ pub(crate) fn walk(work: &Work<'_>, served: &Served, commits: u64) -> Result<Opt
 }
 
 fn try_requests(work: &Work<'_>, served: &Served, commits: u64) -> Result<Option<Walk>, Error> {
-    let (disk, own_wal) = (&*work.world.disk, with_suffix(work.file, "-wal"));
+    let disk = &*work.world.disk;
+    let own_wal = with_suffix(work.file, "-wal");
     let Some(path) = served.wal_path() else { return Ok(None) };
     let wal = disk.open(path, Open::Read).map_err(Error::reading(path))?;
     copy(disk, &served.main, work.file)?;
-    let (mut requests, mut session) = (work.requests()?, None);
-    let (mut used, mut frame, mut idle) = (0, 0, Vec::new());
+    let mut requests = work.requests()?;
+    let mut session = None;
+    let mut used = 0;
+    let mut frame = 0;
+    let mut idle = Vec::new();
     loop {
         create(disk, &own_wal)?;
         let mut pass = work.open(requests, SHIFT_MS)?;

@@ -60,7 +60,10 @@ pub(crate) fn find(
     }
     let bytes = work.world.disk.stat(work.file).map_err(Error::io(work.file))?.size;
     let first = commits.saturating_sub((SEARCH_BYTES / bytes.max(1)).clamp(1, SEARCH_COMMITS_MAX));
-    let (mut pass, mut equal, mut fitting, mut count) = (work.begin(0)?, None, None, 0);
+    let mut pass = work.begin(0)?;
+    let mut equal = None;
+    let mut fitting = None;
+    let mut count = 0;
     for wanted in first..=commits {
         if wanted > first && pass.commits() >= wanted {
             continue;
@@ -69,7 +72,8 @@ pub(crate) fn find(
         if stop.contents == *served {
             equal = Some(stop);
         } else if fits(&stop) {
-            (fitting, count) = (Some(stop), count + 1);
+            fitting = Some(stop);
+            count += 1;
         }
     }
     // If the match is at the first place that was searched, an earlier place might match too, so it isn't known to be
@@ -80,7 +84,8 @@ pub(crate) fn find(
 /// Replays the log once more, with shifted times and other random numbers. Returns the columns that this changes,
 /// either at the place `counted` or at the `end` of the log.
 fn unstable_columns(work: &Work<'_>, counted: Option<&Stop>, end: &Contents) -> Result<Unstable, Error> {
-    let (mut pass, mut unstable) = (work.begin(SHIFT_MS)?, Unstable::default());
+    let mut pass = work.begin(SHIFT_MS)?;
+    let mut unstable = Unstable::default();
     let again = counted.map(|first| Stop::after(&mut pass, first.commits)).transpose()?;
     if let Some((first, again)) = counted.zip(again.as_ref()) {
         unstable.add(&first.contents, &again.contents);

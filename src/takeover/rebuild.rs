@@ -83,7 +83,9 @@ pub fn check_space(world: &World, survey: &Survey, directory: &Path) -> Result<(
     let left = disk.stat(&directory.join(super::files::REBUILT_NAME)).map_or(0, |stat| stat.size);
     match disk.free_space(directory) {
         Ok(free) if free + left < needed => {
-            let (directory, needed, free) = (directory.display(), needed.div_ceil(1 << 20), free >> 20);
+            let directory = directory.display();
+            let needed = needed.div_ceil(1 << 20);
+            let free = free >> 20;
             Err(Error::Refused(format!(
                 "a copy of the database needs {needed} MB in {directory}, which has {free} MB free"
             )))
@@ -110,7 +112,8 @@ struct Comparison<'a>(Work<'a>);
 
 impl Comparison<'_> {
     fn run(&self) -> Result<Verdict, Error> {
-        let (work, disk) = (&self.0, &*self.0.world.disk);
+        let work = &self.0;
+        let disk = &*self.0.world.disk;
         let served = match Served::find(disk, &work.survey.directory) {
             Err(Error::Damaged { why, .. }) => return self.replay_unchecked(&why),
             served => served?,
@@ -151,7 +154,8 @@ impl Comparison<'_> {
         if end == theirs.contents {
             return self.replay_rest(pass);
         }
-        let (commits, idle) = (pass.commits(), std::mem::take(&mut pass.idle));
+        let commits = pass.commits();
+        let idle = std::mem::take(&mut pass.idle);
         drop(pass);
         if let Some(why) = self.why_useless(served).filter(|_| !is_counted) {
             return self.replay_unchecked(why);
@@ -223,7 +227,8 @@ impl Comparison<'_> {
         if place.session.is_none() && pass.requests() > place.requests {
             return Ok(None);
         }
-        let (more, failures) = (pass.commits(), pass.close()?);
+        let more = pass.commits();
+        let failures = pass.close()?;
         if failures.follow_attach {
             return Ok(None);
         }
@@ -309,7 +314,8 @@ impl Comparison<'_> {
 
     /// Returns an upper bound on the number of commits that rqlite has made for the requests.
     fn commits_max(&self) -> Result<u64, Error> {
-        let (mut requests, mut commits) = (self.0.requests()?, 0);
+        let mut requests = self.0.requests()?;
+        let mut commits = 0;
         while let Some(request) = requests.next()? {
             commits += request.commits_max();
         }

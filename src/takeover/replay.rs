@@ -80,7 +80,9 @@ impl<'a> Requests<'a> {
                 && let Entry { content: Content::Request(request), time_ms, .. } =
                     Entry::decode(index, value).map_err(&reading)?
             {
-                (self.parts, self.index, self.time_ms) = (request.split().into_iter(), index, time_ms);
+                self.parts = request.split().into_iter();
+                self.index = index;
+                self.time_ms = time_ms;
             }
         }
     }
@@ -147,7 +149,8 @@ impl<'a> Pass<'a> {
             let mut seed = [0; 16];
             self.world.entropy.fill(&mut seed);
             let time_ms = self.requests.time_ms.unwrap_or_else(|| self.world.clock.unix_now().as_millis() as u64);
-            let (had_attach, before) = (self.has_refused_attach(), (self.commits(), self.replay.changes()));
+            let had_attach = self.has_refused_attach();
+            let before = (self.commits(), self.replay.changes());
             let errors = self.replay.run(&request, time_ms + self.shift_ms, &seed).map_err(self.failed())?;
             self.idle.push(self.commits() == before.0 && (self.replay.changes() == before.1 || !errors.is_empty()));
             for error in errors {
@@ -274,7 +277,8 @@ pub(crate) fn copy(disk: &dyn Disk, part: &Part, to: &Path) -> Result<(), Error>
 
 fn write(disk: &dyn Disk, mut from: impl Read, to: &Path, reading: impl Fn(io::Error) -> Error) -> Result<(), Error> {
     let file = create(disk, to)?;
-    let (mut piece, mut offset) = (vec![0; 256 << 10], 0);
+    let mut piece = vec![0; 256 << 10];
+    let mut offset = 0;
     loop {
         let length = from.read(&mut piece).map_err(&reading)?;
         if length == 0 {
@@ -288,7 +292,8 @@ fn write(disk: &dyn Disk, mut from: impl Read, to: &Path, reading: impl Fn(io::E
 /// Returns a function that converts an error that occurs while data from `source` is applied to `file`. A fault is
 /// reported as an I/O error of `file`, and anything else as damage in `source`.
 pub(crate) fn failed(source: &Path, file: &Path) -> impl Fn(rqlite::Error) -> Error + use<> {
-    let (source, file) = (source.to_path_buf(), file.to_path_buf());
+    let source = source.to_path_buf();
+    let file = file.to_path_buf();
     move |error| match error {
         rqlite::Error::Fault(fault) => Error::io(&file)(io::Error::other(fault)),
         error => Error::damaged(&source, error.to_string()),

@@ -51,7 +51,8 @@ struct Record {
 impl Served {
     /// Finds the files in rqlite's data directory. Fails with [`Error::Damaged`] if the main file is missing.
     pub(crate) fn find(disk: &dyn Disk, directory: &Path) -> Result<Self, Error> {
-        let (path, record) = (directory.join(NAME), directory.join("clean_snapshot"));
+        let path = directory.join(NAME);
+        let record = directory.join("clean_snapshot");
         let wal = with_suffix(&path, "-wal");
         let has_wal = disk.exists(&wal).map_err(Error::io(&wal))?;
         let wal = has_wal.then(|| Part::new(disk, wal, None)).transpose()?.filter(|wal| wal.bytes > 0);
@@ -75,7 +76,8 @@ impl Served {
 
     /// Copies the database to `file`, and reads all its tables there. Fails with [`Error::Damaged`] if that is impossible.
     pub(crate) fn read(&self, disk: &dyn Disk, rules: Rules, file: &Path) -> Result<Reading, Error> {
-        let (replay, failed) = (self.open_copy(disk, rules, file)?, failed(&self.main.path, file));
+        let replay = self.open_copy(disk, rules, file)?;
+        let failed = failed(&self.main.path, file);
         let wal = with_suffix(file, "-wal");
         let wal = disk.open(&wal, Open::Read).map_err(Error::io(&wal))?;
         Ok(Reading {
@@ -112,11 +114,14 @@ pub(crate) fn pages_checksum(disk: &dyn Disk, path: &Path) -> Result<u32, Error>
 
 /// Returns the CRC-32C of a whole file, and its [`pages_checksum`].
 fn checksums(disk: &dyn Disk, part: &Part) -> Result<(u32, u32), Error> {
-    let (mut whole, mut pages, mut is_empty) = (0, 0, true);
+    let mut whole = 0;
+    let mut pages = 0;
+    let mut is_empty = true;
     part.read(disk, |piece, offset| {
         let after_header = piece.get(HEADER_BYTES.saturating_sub(offset) as usize..).unwrap_or_default();
         is_empty &= offset > 0 || after_header.starts_with(&EMPTY_SCHEMA);
-        (whole, pages) = (crc32c::crc32c_append(whole, piece), crc32c::crc32c_append(pages, after_header));
+        whole = crc32c::crc32c_append(whole, piece);
+        pages = crc32c::crc32c_append(pages, after_header);
         Ok(())
     })?;
     Ok((whole, if is_empty { 0 } else { pages }))

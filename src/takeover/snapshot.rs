@@ -68,7 +68,8 @@ struct Checksum {
 impl Snapshot {
     /// Returns the newest snapshot in the data directory `data`, if there is one. Its files exist, but aren't read yet.
     pub(crate) fn newest(disk: &dyn Disk, data: &Path) -> Result<Option<Self>, Error> {
-        let (new, old) = (directories(disk, &data.join(V10))?, directories(disk, &data.join(V8))?);
+        let new = directories(disk, &data.join(V10))?;
+        let old = directories(disk, &data.join(V8))?;
         let plan = data.join(V10).join(MERGE_PLAN);
         if let Some(plan) = read_small(disk, &plan).map_err(Error::io(&plan))? {
             return Self::half_merged(disk, &new, &plan)?.map(Some).ok_or_else(|| unfinished_merge(data));
@@ -108,11 +109,13 @@ impl Snapshot {
     /// directories. Applying a WAL twice does no harm, so the database and all remaining WALs give the newest state, no
     /// matter where the merge has stopped. The result is accepted only if `db.sqlite` confirms it.
     fn half_merged(disk: &dyn Disk, snapshots: &[(LogPosition, PathBuf)], plan: &[u8]) -> Result<Option<Self>, Error> {
-        let (mut database, mut wals) = (None, Vec::new());
+        let mut database = None;
+        let mut wals = Vec::new();
         for (_, directory) in snapshots {
             let names = names(disk, directory)?;
             if names.iter().any(|name| name == "data.db") {
-                (database, wals) = (Some(Part::new(disk, directory.join("data.db"), None)?), Vec::new());
+                database = Some(Part::new(disk, directory.join("data.db"), None)?);
+                wals = Vec::new();
             }
             // `data.db-wal` is the WAL that was being applied when rqlite stopped, so it comes first.
             for name in names
@@ -175,7 +178,8 @@ impl Part {
     ) -> Result<(), Error> {
         let file = disk.open(&self.path, Open::Read).map_err(Error::reading(&self.path))?;
         let mut piece = vec![0; self.bytes.clamp(1, 1 << 20) as usize];
-        let (mut offset, mut crc32c) = (0, 0);
+        let mut offset = 0;
+        let mut crc32c = 0;
         loop {
             let length = file.read_at(&mut piece, offset).map_err(Error::reading(&self.path))?;
             if length == 0 {
@@ -285,7 +289,8 @@ fn checked_part(disk: &dyn Disk, path: PathBuf) -> Result<Part, Error> {
 fn parts_of_v8(disk: &dyn Disk, snapshots: &[(LogPosition, PathBuf)]) -> Result<(Part, Vec<Part>), Error> {
     let exists = |path: &PathBuf| disk.exists(path).map_err(Error::io(path));
     let ((_, newest), older) = snapshots.split_last().expect("there is a snapshot");
-    let (mut database, wal) = (with_suffix(newest, ".db"), with_suffix(newest, ".db-wal"));
+    let mut database = with_suffix(newest, ".db");
+    let wal = with_suffix(newest, ".db-wal");
     if !exists(&wal)? {
         return Ok((Part::new(disk, database, None)?, Vec::new()));
     }

@@ -143,7 +143,8 @@ impl Survey {
     }
 
     fn read_log(&mut self, disk: &dyn Disk) -> Result<(), Error> {
-        let (bolt, path) = (self.open_log(disk)?, self.log_path());
+        let bolt = self.open_log(disk)?;
+        let path = self.log_path();
         if bolt.has_one_meta {
             self.warnings.push(format!(
                 "one of the two meta pages of {} is invalid, as after a power failure. The other one counts, as it does for rqlite. \
@@ -174,7 +175,8 @@ impl Survey {
                 continue;
             }
             if index - 1 != self.position.index || is_overruled {
-                let (from, to) = (self.position.index + 1, index - 1);
+                let from = self.position.index + 1;
+                let to = index - 1;
                 return Err(Error::damaged(
                     &path,
                     format!("entries {from} to {to} are in neither the log nor a snapshot"),
@@ -199,7 +201,8 @@ impl Survey {
                 }
             }
             self.writes += 1;
-            (self.written_in, self.last_write) = (position.term, position);
+            self.written_in = position.term;
+            self.last_write = position;
         }
         self.vote = self.read_vote(&bolt).map_err(&reading)?;
         Ok(())

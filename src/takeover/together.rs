@@ -83,7 +83,8 @@ pub fn run<'a>(
     options: &'a Options,
 ) -> BoxFuture<'a, Result<(Directory, Outcome), Error>> {
     Box::pin(async move {
-        let (state, source) = (directory.state(), directory.source());
+        let state = directory.state();
+        let source = directory.source();
         let directory = Lane::start(&*world.lanes, "takeover", Some(directory));
         let outcome = find_outcome(world, &directory, listener, options, state, source).await;
         // After a failure, dropping the directory removes the files that the takeover has created. Take the directory
@@ -269,7 +270,9 @@ impl Negotiation<'_> {
     /// Rebuilds this node's database, and puts the checksums of its tables into the ballot for the other nodes.
     async fn rebuild(&self) -> Result<Own, Error> {
         (self.options.on_wait)("replaying the log of rqlite".into());
-        let (world, options, began) = (self.world.clone(), self.options.rebuild, Instant::now());
+        let world = self.world.clone();
+        let options = self.options.rebuild;
+        let began = Instant::now();
         let has_others = self.has_other_voters();
         let mut survey = self.survey.clone();
         let rebuilding = self.directory.call(move |directory| {
@@ -318,7 +321,9 @@ impl Negotiation<'_> {
 /// reason if the comparison has to wait for another node.
 fn compare_copies(id: &str, ballot: &Ballot, own: &Own, seen: &BTreeMap<String, Seen>) -> Result<(), String> {
     let Some(copy) = &own.copy else { return Ok(()) };
-    let (mut same, mut other, mut unknown) = (Vec::new(), Vec::new(), Vec::new());
+    let mut same = Vec::new();
+    let mut other = Vec::new();
+    let mut unknown = Vec::new();
     let voters =
         seen.iter().filter_map(|(id, seen)| Some((id.as_str(), seen.ballot().filter(|theirs| theirs.is_voter)?)));
     for (id, theirs) in voters {
@@ -380,7 +385,8 @@ impl Waiting {
     fn report(&mut self, why: String, options: &Options) {
         let text = format!("taking over the data of rqlite, and waiting {why}");
         if why != self.why {
-            (self.why, self.log_at) = (why, Instant::now() + LOG_AFTER);
+            self.why = why;
+            self.log_at = Instant::now() + LOG_AFTER;
         } else if Instant::now() >= self.log_at {
             tracing::warn!("{text}");
             self.log_at = Instant::now() + LOG_INTERVAL;

@@ -157,7 +157,8 @@ fn it_waits_for_the_write_lock() {
     let mut node = node("CREATE TABLE t(a)");
     let start = Start { foreign_keys: false, stream: Some(StreamState::default()) };
     let memory = ReadMemory::new(read_memory::Limits::NONE, &node.world().host).share();
-    let (path, snapshots) = (node.main_path(), node.machine().current().snapshots().clone());
+    let path = node.main_path();
+    let snapshots = node.machine().current().snapshots().clone();
     let mut overlay = Overlay::open(&snapshots, &path, &node.scratch(), start, &memory).unwrap();
     let run = |overlay: &mut Overlay, sql: &str| {
         let ran = entry::scope(TIME_MS, &[3; 16], || overlay.run(0, &step(sql), &Limits::default()));

@@ -156,7 +156,8 @@ fn all_nodes_record_the_same() {
         let inserts = values.iter().map(|value| format!("INSERT INTO t(v) VALUES ({value}), (10 + {value})"));
         inserts.map(|sql| request(&[&sql, "INSERT INTO old VALUES (0)"])).collect::<Vec<_>>()
     };
-    let (mut alone, mut together) = (node(), node());
+    let mut alone = node();
+    let mut together = node();
     for command in commands() {
         alone.apply(command);
     }

@@ -32,14 +32,16 @@ impl Client {
         let unchanged_since = applied.last_change.map_or(0, |id| id.index);
         let start = Start { foreign_keys: stream.map_or(applied.foreign_keys, |stream| stream.foreign_keys), stream };
         let memory = ReadMemory::new(read_memory::Limits::NONE, &node.world().host).share();
-        let (path, snapshots) = (node.main_path(), node.machine().current().snapshots().clone());
+        let path = node.main_path();
+        let snapshots = node.machine().current().snapshots().clone();
         let overlay = Overlay::open(&snapshots, &path, &node.scratch(), start, &memory).unwrap();
         overlay.allow_writes();
         Self { overlay, steps: Vec::new(), unchanged_since, start }
     }
 
     pub fn step(&mut self, sql: &str) -> Result<StepResult, Stop> {
-        let (number, step) = (self.steps.len(), step(sql));
+        let number = self.steps.len();
+        let step = step(sql);
         let (ran, _) = entry::scope(TIME_MS, &SEED, || self.overlay.run(number, &step, &Limits::default()))?;
         let is_read = !ran.is_write && sql.starts_with("SELECT");
         self.steps.push(Step { is_read, outcome: ran.outcome.as_bytes().to_vec().into(), ..step });

@@ -52,7 +52,8 @@ fn the_check_finds_what_integrity_check_finds_for_long() {
 
 fn compare(seeds: impl Iterator<Item = u64>) {
     initialize();
-    let (world, directory) = (os::world(), tempfile::tempdir().unwrap());
+    let world = os::world();
+    let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("file.sqlite");
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     let on_lanes = || runtime.block_on(check_on_lanes(&world, &path, ()));
@@ -103,7 +104,8 @@ fn compare(seeds: impl Iterator<Item = u64>) {
 /// most larger changes.
 fn damaged(mut file: Vec<u8>, random: &mut Random) -> Vec<u8> {
     let mut page = || PAGE * (1 + random.below((file.len() / PAGE - 1) as u32) as usize);
-    let (start, other) = (page(), page());
+    let start = page();
+    let other = page();
     let number = |at: usize| usize::from(u16::from_be_bytes([file[at], file[at + 1]]));
     let pointers = start + if matches!(file[start], 2 | 5) { 12 } else { 8 };
     let cells = number(start + 3).clamp(2, 100) as u32;

@@ -48,7 +48,9 @@ async fn read(readers: &Readers, sql: &str) -> String {
 fn a_reader_explains_by_the_schema_that_it_has() {
     let mut node = Node::new();
     node.run("CREATE TABLE a_table_with_a_long_name(a, b)");
-    let (world, paths, current) = (node.world().clone(), node.paths(), node.machine().current().clone());
+    let world = node.world().clone();
+    let paths = node.paths();
+    let current = node.machine().current().clone();
     let bounds = PoolLimits { readers: 1, kept_bytes: 1 << 20, memory: Limits::NONE };
     let readers = Readers::new(&world, &paths, current, bounds);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();

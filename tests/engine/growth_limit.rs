@@ -23,7 +23,8 @@ fn check(make: impl Fn() -> Command) {
     nodes[1].restart();
 
     // A limit that is too low, and one that is high enough.
-    let (mut low, mut high) = (1_u64 << 20, 256_u64 << 20);
+    let mut low = 1_u64 << 20;
+    let mut high = 256_u64 << 20;
     while high - low > 2048 {
         let growth_bytes = (low + high) / 2;
         // Each command has a different seed, so that every page really changes: SQLite doesn't write a page whose

@@ -83,7 +83,8 @@ fn readers_do_not_disturb_the_draws() {
     let stop = Arc::new(AtomicBool::new(false));
     let path = disturbed.main_path();
     let hammer = std::thread::spawn({
-        let (stop, vfs) = (stop.clone(), disturbed.world().disk.sqlite_vfs().to_owned());
+        let stop = stop.clone();
+        let vfs = disturbed.world().disk.sqlite_vfs().to_owned();
         move || {
             let reader = Connection::open(&path, &vfs, Role::Reader).unwrap();
             while !stop.load(Ordering::Relaxed) {

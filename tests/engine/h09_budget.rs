@@ -21,7 +21,8 @@ fn count(to: i64, limits: Limits) -> Command {
 
 /// Returns the smallest count, from `from` on, at which the statement exceeds the budget `steps(2)`.
 fn bound(node: &mut Node, from: i64) -> i64 {
-    let (mut low, mut high) = (from, 40_000);
+    let mut low = from;
+    let mut high = 40_000;
     while low < high {
         let middle = (low + high) / 2;
         match show(&node.apply(count(middle, steps(2)))).as_str() {
@@ -130,7 +131,8 @@ fn large_values_are_charged_alike() {
         let command = from_statements(vec![statement(sql, vec![integer(count)])], false);
         show(&node.apply(Command { limits: Some(steps(100)), ..command }))
     };
-    let (mut cold, mut warm) = (node(), node());
+    let mut cold = node();
+    let mut warm = node();
     assert!(run(&mut warm, 1).ends_with("/1"));
     warm.run("INSERT INTO t SELECT randomblob(9000000)");
     warm.run("DELETE FROM t");
@@ -146,7 +148,8 @@ fn large_values_are_charged_alike() {
 fn what_a_statement_holds_is_bounded_alike() {
     const MOST: i64 = (512 << 20) / 3;
     let run = |node: &mut Node, bytes: i64| node.run(&format!("INSERT INTO t SELECT length(hex(zeroblob({bytes})))"));
-    let (mut cold, mut warm) = (node(), node());
+    let mut cold = node();
+    let mut warm = node();
     warm.run("CREATE TABLE u(v)");
     warm.run("INSERT INTO u SELECT randomblob(9000000) UNION ALL SELECT randomblob(9000000)");
     warm.run("UPDATE u SET v = v || v");

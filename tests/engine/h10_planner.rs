@@ -38,10 +38,9 @@ fn join(change: &str, restart: bool) -> Node {
 
 #[test]
 fn statistics_that_a_client_changes_hold_at_once_and_after_a_restart() {
-    let (mut plain, mut swapped) = (
-        join("SELECT 1", false),
-        join("UPDATE sqlite_stat1 SET stat = CASE idx WHEN 'ax' THEN '20 3' ELSE '2000000 300000' END", false),
-    );
+    let mut plain = join("SELECT 1", false);
+    let mut swapped =
+        join("UPDATE sqlite_stat1 SET stat = CASE idx WHEN 'ax' THEN '20 3' ELSE '2000000 300000' END", false);
     assert_ne!(plain.value(ORDER), swapped.value(ORDER), "the changed statistics have no effect");
     for change in [
         "UPDATE sqlite_stat1 SET stat = CASE idx WHEN 'ax' THEN '20 3' ELSE '2000000 300000' END",
@@ -52,7 +51,8 @@ fn statistics_that_a_client_changes_hold_at_once_and_after_a_restart() {
         "REINDEX",
         "PRAGMA optimize",
     ] {
-        let (mut warm, mut cold) = (join(change, false), join(change, true));
+        let mut warm = join(change, false);
+        let mut cold = join(change, true);
         assert_eq!(warm.value(ORDER), cold.value(ORDER), "{change}");
         assert_equal(&mut warm, &mut cold);
     }
@@ -206,7 +206,9 @@ fn change(node: &mut Node, random: &mut Random, patterns: &[&str]) -> String {
         let offset = format!("{} % max(1, (SELECT count(*) {names}))", random.below(1_000));
         identifier(&node.value(&format!("SELECT coalesce((SELECT name {names} LIMIT 1 OFFSET {offset}), 'none')")))
     };
-    let (table, index, name) = (existing("'table', 'view'"), existing("'index'"), format!("n{}", random.below(30)));
+    let table = existing("'table', 'view'");
+    let index = existing("'index'");
+    let name = format!("n{}", random.below(30));
     let fill = |character| match character {
         '?' => table.clone(),
         '!' => index.clone(),
@@ -219,7 +221,8 @@ fn change(node: &mut Node, random: &mut Random, patterns: &[&str]) -> String {
 #[test]
 fn after_random_changes_the_writer_has_the_schema_that_a_start_reads() {
     for seed in 0..12 {
-        let (mut generator, mut random) = (Generator::new(seed, 3_040_001), Random::new(seed));
+        let mut generator = Generator::new(seed, 3_040_001);
+        let mut random = Random::new(seed);
         let (mut node, kept) = Kept::node();
         let schema = generator.schema();
         let mut unused = schema.statements.iter().filter(|_| seed % 3 > 0);
@@ -243,7 +246,8 @@ fn after_random_changes_the_writer_has_the_schema_that_a_start_reads() {
             } else {
                 node.apply(command(&sqls.iter().map(String::as_str).collect::<Vec<_>>(), random.percent(15)));
             }
-            let (kept, read) = (kept.get(), read_schema(&mut node));
+            let kept = kept.get();
+            let read = read_schema(&mut node);
             let difference = kept.lines().zip(read.lines()).find(|(kept, read)| kept != read);
             assert_eq!(difference, None, "seed {seed}: {sqls:?}");
             if random.percent(2) {

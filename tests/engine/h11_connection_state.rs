@@ -12,7 +12,8 @@ use crate::node::{Node, assert_equal, command, request, show, transaction};
 /// Returns the answer.
 #[track_caller]
 fn same_after_restart(earlier: &[&str], entry: &[&str], in_transaction: bool) -> String {
-    let (mut warm, mut cold) = (Node::new(), Node::new());
+    let mut warm = Node::new();
+    let mut cold = Node::new();
     for sql in earlier {
         assert_eq!(warm.run(sql), cold.run(sql));
     }
@@ -63,7 +64,8 @@ fn a_full_text_index_remembers_nothing_of_earlier_requests() {
     same_after_restart(&earlier, &["INSERT INTO t SELECT words FROM words"], false);
     // A new row gets its rowid by inserting a placeholder row, which must not keep a bound value of the previous row.
     // The placeholder's size decides where in the page the row is stored.
-    let (insert, delete) = ("INSERT INTO words VALUES ('one')", "DELETE FROM words WHERE rowid = 1");
+    let insert = "INSERT INTO words VALUES ('one')";
+    let delete = "DELETE FROM words WHERE rowid = 1";
     same_after_restart(&[create, insert, insert, insert, delete], &[insert], false);
 }
 
@@ -219,7 +221,8 @@ fn no_pragma_changes_the_writers_connection() {
             format!("/**/ PRAGMA {}(1)", pragma.to_uppercase()),
             format!("EXPLAIN PRAGMA {pragma}=1"),
         ] {
-            let (before, content) = (settings(&mut node), node.content());
+            let before = settings(&mut node);
+            let content = node.content();
             node.run(&sql);
             // These four may change something: it is replicated state, which is the same on all nodes.
             if !["application_id", "foreign_keys", "optimize", "user_version"].contains(&pragma.as_str()) {

@@ -67,7 +67,9 @@ async fn open(readers: &Readers, sql: &str) -> Reading {
 }
 
 fn readers(node: &mut Node) -> Readers {
-    let (world, paths, current) = (node.world().clone(), node.paths(), node.machine().current().clone());
+    let world = node.world().clone();
+    let paths = node.paths();
+    let current = node.machine().current().clone();
     Readers::new(&world, &paths, current, PoolLimits { readers: 100, kept_bytes: 1 << 30, memory: Limits::NONE })
 }
 
@@ -115,7 +117,8 @@ fn reads_return_what_sqlite_returned_when_they_began() {
         block_on(async {
             let mut begun: Vec<Begun> = Vec::new();
             for round in 0..150 {
-                let (modulus, count) = (2 + draw(9), 1 + draw(600));
+                let modulus = 2 + draw(9);
+                let count = 1 + draw(600);
                 match draw(10) {
                     0 | 1 => write(
                         &mut node,
@@ -164,7 +167,8 @@ fn reads_return_what_sqlite_returned_when_they_began() {
 fn a_reader_describes_the_real_database() {
     let mut node = Node::new();
     node.run("CREATE TABLE t(v)");
-    let (readers, path) = (readers(&mut node), node.main_path().display().to_string());
+    let readers = readers(&mut node);
+    let path = node.main_path().display().to_string();
     block_on(async {
         for (sql, want) in [("PRAGMA journal_mode", "wal"), ("SELECT file FROM pragma_database_list", &path)] {
             assert_eq!(open(&readers, sql).await.next(Texts::default(), usize::MAX).await.0.0, [want]);

@@ -120,7 +120,8 @@ fn a_text_can_turn_foreign_keys_off_for_itself() {
 #[test]
 fn the_length_of_a_statement_is_limited() {
     initialize();
-    let (world, directory) = (os::world(), tempfile::tempdir().unwrap());
+    let world = os::world();
+    let directory = tempfile::tempdir().unwrap();
     let load = |name: &str, length: usize, end: &str| {
         let text = format!("CREATE TABLE t(v); INSERT INTO t VALUES('{}{end}", "a".repeat(length));
         let path = directory.path().join(name);

@@ -191,7 +191,8 @@ impl Node {
         content: LoadContent,
         unchanged_since: Option<u64>,
     ) -> Result<Response, Fault> {
-        let (size, crc32c) = (bytes.len() as u64, crc32c::crc32c(&bytes));
+        let size = bytes.len() as u64;
+        let crc32c = crc32c::crc32c(&bytes);
         let load_id = self.log.len() as u64 + 1;
         let data = bytes.into();
         let mut response = Response::Done;
@@ -319,7 +320,8 @@ pub fn executed(response: Response) -> Executed {
 pub fn without_counters(mut executed: Executed) -> Executed {
     for result in &mut executed.results {
         if let StatementResult::Write { last_insert_id, rows_affected, .. } = result {
-            (*last_insert_id, *rows_affected) = (0, 0);
+            *last_insert_id = 0;
+            *rows_affected = 0;
         }
     }
     executed

@@ -24,7 +24,8 @@ fn it_keeps_its_state_and_its_writes_to_itself() {
     // A part of the state is in the main file, and a part in the WAL.
     node.checkpoint();
     node.run("INSERT INTO t(v) VALUES (3)");
-    let (mut one, mut other) = (Client::begin(&mut node), Client::begin(&mut node));
+    let mut one = Client::begin(&mut node);
+    let mut other = Client::begin(&mut node);
     assert_eq!(one.run("SELECT group_concat(v) FROM t"), "[1,2,3]");
     assert_eq!(one.run("UPDATE t SET v = v * 10"), "3");
     node.run("DELETE FROM t");
@@ -122,7 +123,9 @@ fn it_keeps_its_state_across_checkpoints() {
 #[test]
 fn it_is_lost_when_too_much_has_changed() {
     let mut node = node();
-    let (world, paths, current) = (node.world().clone(), node.paths(), node.machine().current().clone());
+    let world = node.world().clone();
+    let paths = node.paths();
+    let current = node.machine().current().clone();
     let _readers =
         Readers::new(&world, &paths, current, PoolLimits { readers: 1, kept_bytes: 1 << 20, memory: ReadLimits::NONE });
     node.run("CREATE TABLE large AS SELECT zeroblob(7000000) AS v");

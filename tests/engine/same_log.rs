@@ -177,7 +177,8 @@ proptest! {
         more in prop::sample::select(&[&[], FULL_TEXT_APART, FULL_TEXT, AUTO_VACUUM][..]),
         steps in prop::collection::vec(step(), 5..30),
     ) {
-        let (mut a, mut b) = (Side::new(Node::new(), more), Side::new(Node::with_cache(5), more));
+        let mut a = Side::new(Node::new(), more);
+        let mut b = Side::new(Node::with_cache(5), more);
         let mut n = 0;
         for step in &steps {
             match step {
@@ -209,7 +210,8 @@ proptest! {
                     for _ in 0..parts {
                         let kind = Some(Kind::Vacuum(Vacuum { from, bytes: 1, packs }));
                         let command = Command { kind, ..Command::default() };
-                        let (on_a, on_b) = (a.node.respond(command.clone()), b.node.respond(command));
+                        let on_a = a.node.respond(command.clone());
+                        let on_b = b.node.respond(command);
                         prop_assert_eq!(&on_a, &on_b);
                         let Response::Vacuumed(Some(Vacuumed { next: Some(next), .. })) = on_a else { break };
                         from = Some(next);
@@ -217,7 +219,8 @@ proptest! {
                 }
             }
         }
-        (a.reader, b.reader) = (None, None);
+        a.reader = None;
+        b.reader = None;
         assert_eq!(a.node.digest(), b.node.digest());
         assert_eq!(a.node.value("PRAGMA integrity_check"), "ok");
         assert_equal(&mut a.node, &mut b.node);

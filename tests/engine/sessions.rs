@@ -18,7 +18,9 @@ const LONG: &str =
 fn run(work: impl AsyncFnOnce(&mut Node, Readers)) {
     let mut node = Node::new();
     ["CREATE TABLE t(v)", "INSERT INTO t VALUES (1)", "CREATE TABLE u(v)"].iter().for_each(|sql| drop(node.run(sql)));
-    let (world, paths, current) = (node.world().clone(), node.paths(), node.machine().current().clone());
+    let world = node.world().clone();
+    let paths = node.paths();
+    let current = node.machine().current().clone();
     let memory = read_memory::Limits::NONE;
     let readers = Readers::new(&world, &paths, current, PoolLimits { readers: 8, kept_bytes: 1 << 20, memory });
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -80,7 +82,8 @@ fn long_reads_run_again_before_the_commit() {
             let steps = [read, "UPDATE t SET v = v + 1"];
             let transaction = finish(node, &readers, steps, "INSERT INTO u VALUES (1)").await.unwrap();
             assert_eq!(transaction.unchanged_since == first, runs_again, "{read}");
-            let (stream, kind) = (Some(StreamState::default()), Some(Kind::Transaction(transaction)));
+            let stream = Some(StreamState::default());
+            let kind = Some(Kind::Transaction(transaction));
             assert_eq!(ending(node.respond(Command { stream, kind, ..Command::default() })), "committed");
         }
         // A conflict in a long read is found before there is an entry, so no write has to wait for a transaction that
@@ -110,7 +113,8 @@ fn sqlite_says_which_statements_need_the_write_lock() {
 #[test]
 fn it_catches_up_unless_its_client_would_notice() {
     run(async |node, readers| {
-        let (session, count) = (begin(&readers), |count| Ok(Some(Value::Integer(count))));
+        let session = begin(&readers);
+        let count = |count| Ok(Some(Value::Integer(count)));
         // Nothing is read yet.
         value(node, &session, "SAVEPOINT s").await.unwrap();
         node.run("INSERT INTO t VALUES (2)");

@@ -99,7 +99,8 @@ fn only_what_the_client_has_seen_matters() {
             let client = Client::begin_with(&mut node, stream);
             assert_eq!(with_client(&mut node, client, steps, meanwhile), want, "{steps:?} beside {meanwhile:?}");
             meanwhile.iter().for_each(|sql| drop(without.run(sql)));
-            let (found, without) = (node.content(), without.content());
+            let found = node.content();
+            let without = without.content();
             assert_eq!(found == without, want != "committed", "{steps:?} beside {meanwhile:?}: {found}");
         }
     }
@@ -136,7 +137,8 @@ fn the_state_of_a_stream_narrows_the_check() {
 #[test]
 fn no_money_is_lost() {
     let mut node = node();
-    let (mut random, mut committed) = (Random::new(1), 0);
+    let mut random = Random::new(1);
+    let mut committed = 0;
     for _ in 0..200 {
         let mut clients: Vec<_> =
             (0..2).map(|_| (Client::begin(&mut node), random.one(&["a", "b"]), random.one(&["b", "c"]))).collect();
@@ -205,7 +207,8 @@ proptest::proptest! {
     #[test]
     fn all_nodes_decide_alike(seed in 0_u64..1_000_000) {
         let mut random = Random::new(seed);
-        let (mut one, mut other) = (Node::new(), Node::with_cache(5));
+        let mut one = Node::new();
+        let mut other = Node::with_cache(5);
         for node in [&mut one, &mut other] {
             node.begin_digest();
             SCHEMA.iter().for_each(|sql| drop(node.run(sql)));

@@ -111,7 +111,8 @@ fn run(number: usize, seed: u64, steps: &[Step]) -> Outcome {
             },
         });
     }
-    let (digest, file) = (node.digest(), node.file());
+    let digest = node.digest();
+    let file = node.file();
     let seen = seen.lock().unwrap().clone();
     Outcome { answers, seen, digest, file }
 }

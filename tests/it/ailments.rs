@@ -86,8 +86,8 @@ pub fn problem(node: &Node, kind: &str) -> Option<String> {
 /// Writes a configuration file for backups to `DIRECTORY/backups`, with `settings` added. Returns the file's path.
 pub fn backups(directory: &Path, mut settings: Value) -> String {
     fs::create_dir_all(directory.join("backups")).unwrap();
-    (settings["type"], settings["sub"]) =
-        (json!("file"), json!({"dir": directory.join("backups"), "name": "db.sqlite"}));
+    settings["type"] = json!("file");
+    settings["sub"] = json!({"dir": directory.join("backups"), "name": "db.sqlite"});
     write_config(directory, "backups.json", &settings)
 }
 
@@ -106,7 +106,8 @@ pub struct Firewall(Arc<Mutex<Option<Vec<TcpStream>>>>);
 impl Firewall {
     /// Puts a firewall in front of `node`, which must not have started yet.
     pub fn before(node: &mut Node) -> Self {
-        let (outside, inside) = (free_address(), node.raft());
+        let outside = free_address();
+        let inside = node.raft();
         node.add_flags(&["-raft-adv-addr", &outside]);
         let listener = TcpListener::bind(outside).unwrap();
         let open = Arc::new(Mutex::new(Some(Vec::new())));
@@ -117,7 +118,8 @@ impl Firewall {
                     continue;
                 };
                 for (from, to) in [(&caller, &node), (&node, &caller)] {
-                    let (from, to) = (from.try_clone().unwrap(), to.try_clone().unwrap());
+                    let from = from.try_clone().unwrap();
+                    let to = to.try_clone().unwrap();
                     thread::spawn(move || (io::copy(&mut &from, &mut &to), to.shutdown(Shutdown::Write)));
                 }
                 open.extend([caller, node]);

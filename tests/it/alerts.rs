@@ -72,7 +72,8 @@ fn each_alert_has_a_cause_here() {
 fn the_rules_pass_the_cases_for_promtool() {
     let output = Command::new(PROMTOOL).args(["test", "rules", CASES]).output();
     let output = output.unwrap_or_else(|error| panic!("{PROMTOOL}: {error}; `cargo xtask servers` installs it"));
-    let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{stdout}{stderr}");
 }
 
@@ -83,7 +84,9 @@ fn each_alert_fires_for_its_cause_and_for_no_other() {
     let [recommended, outside_at, store_at] = directories.each_ref().map(|directory| directory.path());
     let mut healthy =
         Cluster::form_with(3, &["-auto-backup", &backups(recommended, json!({"history": {"keep": "7d"}}))]);
-    let (mut dead_node, repair, mut no_majority) = (Cluster::form(3), Cluster::form(3), Cluster::form(2));
+    let mut dead_node = Cluster::form(3);
+    let repair = Cluster::form(3);
+    let mut no_majority = Cluster::form(2);
     let (walled, firewall) = behind_firewall();
     let damage = Node::started(&[]);
     let users = write_config(outside_at, "users.json", &json!([{"username": "*", "perms": ["all"]}]));
@@ -95,7 +98,8 @@ fn each_alert_fires_for_its_cause_and_for_no_other() {
     let disk = SmallDisk::mount(500).expect("only root can mount a small disk");
     let mut small = Node::new(disk.path(), &[]);
     small.start();
-    let (mut all_down, mut no_quorum) = (Cluster::form(3), Cluster::form(3));
+    let mut all_down = Cluster::form(3);
+    let mut no_quorum = Cluster::form(3);
     let groups: [&[Node]; 11] = [
         &healthy.nodes,
         &dead_node.nodes,

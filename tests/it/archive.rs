@@ -146,7 +146,8 @@ fn the_recovery_point_before_a_mistake_is_restored() {
 /// Changes the times in the newest log segment.
 fn change_times(directory: &TempDir, change: impl Fn(&mut u64)) {
     let newest = objects(directory, "*/log/*").pop().unwrap();
-    let (mut decoder, mut changed) = (Decoder::default(), GzEncoder::new(Vec::new(), Compression::fast()));
+    let mut decoder = Decoder::default();
+    let mut changed = GzEncoder::new(Vec::new(), Compression::fast());
     let mut packed = Vec::new();
     MultiGzDecoder::new(&*std::fs::read(&newest).unwrap()).read_to_end(&mut packed).unwrap();
     decoder.push(&packed);
@@ -235,7 +236,8 @@ fn copy(from: &Path, to: &Path) {
 #[test]
 fn a_node_that_was_set_back_never_mixes_two_timelines() {
     let directory = tempfile::tempdir().unwrap();
-    let (data, copied) = (directory.path().join("data"), directory.path().join("copy"));
+    let data = directory.path().join("data");
+    let copied = directory.path().join("copy");
     let mut node = start(&directory);
     node.execute("CREATE TABLE t(a)");
     node.execute("INSERT INTO t VALUES(1)");
@@ -467,7 +469,8 @@ impl Faults for Expiring {
 
 #[test]
 fn a_restore_goes_on_while_old_base_backups_are_removed() {
-    let (directory, expiring) = (tempfile::tempdir().unwrap(), Arc::new(Expiring::default()));
+    let directory = tempfile::tempdir().unwrap();
+    let expiring = Arc::new(Expiring::default());
     let store = S3::start_with(expiring.clone());
     let config = store.config("db.gz", json!({"interval": "1h", "history": {"every": "50ms"}}));
     let config = write_config(directory.path(), "backup.json", &config);
@@ -563,7 +566,8 @@ fn objects(directory: &TempDir, pattern: &str) -> Vec<String> {
 #[test]
 #[ignore = "takes TEST_SECONDS, or an hour: `cargo xtask ci history` runs it"]
 fn recovery_points_are_right_after_many_kills_in_s3() {
-    let (directory, store) = (tempfile::tempdir().unwrap(), S3::start());
+    let directory = tempfile::tempdir().unwrap();
+    let store = S3::start();
     let more = json!({"interval": "1m", "history": {"every": "1s"}});
     write_config(directory.path(), "backup.json", &store.config("db.gz", more));
     check_recovery_points_for_long(&directory);
@@ -602,7 +606,9 @@ fn check_recovery_points(
     let urls: Vec<String> = cluster.nodes.iter().map(|node| node.url("/db/execute")).collect();
     let agent = cluster.nodes[0].agent();
     thread::scope(|scope| {
-        let (is_over, urls, agent) = (&is_over, &urls, &agent);
+        let is_over = &is_over;
+        let urls = &urls;
+        let agent = &agent;
         scope.spawn(move || {
             for at in 0.. {
                 if is_over.load(Ordering::Relaxed) {
@@ -673,7 +679,8 @@ fn a_store_or_a_file_that_can_not_be_used_is_named() {
     configure(&directory, "50ms");
     let config = config_file(&directory);
     let path = |name: &str| directory.path().join(name).display().to_string();
-    let (store, file) = (path("backups"), path("new.db"));
+    let store = path("backups");
+    let file = path("new.db");
     let check = |arguments: &[&str], want: &str| {
         let output = rqlited(arguments);
         let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();

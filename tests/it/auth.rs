@@ -122,7 +122,8 @@ fn every_endpoint_asks_for_its_permissions_on_every_node() {
     eventually("the file is read again", || cluster.nodes.iter().all(|node| get(node, "/status").status == 401));
 
     for (node, row) in nodes.iter().flat_map(|node| ROWS.iter().map(move |row| (node, row))) {
-        let (path, needed) = (row.0, row.4);
+        let path = row.0;
+        let needed = row.4;
         let mut wrong = Vec::new();
         let mut check = |who: &str, credentials, is_allowed| {
             let status = status(node, row, credentials);
@@ -194,7 +195,8 @@ fn nodes_need_a_permission_to_join() {
     fs::write(&file, users(&["ready", "status"]).to_string()).unwrap();
     let auth = ["-auth", file.to_str().unwrap()];
     let mut cluster = Cluster::form_with(1, &[&auth[..], &["-join-as", "join"]].concat());
-    let (directory, leader) = (cluster.directory.path().join("refused"), cluster.nodes[0].raft());
+    let directory = cluster.directory.path().join("refused");
+    let leader = cluster.nodes[0].raft();
     fs::create_dir(&directory).unwrap();
     let refused = |number: usize, flags: &[&str]| {
         let mut node = node(&directory, number);

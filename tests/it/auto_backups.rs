@@ -81,7 +81,8 @@ fn unpacked(object: &Object) -> Vec<u8> {
 
 #[test]
 fn s12_an_unchanged_state_is_uploaded_once() {
-    let (directory, store) = (tempdir().unwrap(), S3::start());
+    let directory = tempdir().unwrap();
+    let store = S3::start();
     let mut node = node(directory.path(), &store, json!({}));
     node.start();
     assert_eq!(status(&node)["upload_destination"], format!("{}/backups/{NAME}", store.url));
@@ -116,7 +117,8 @@ pub fn remove_heartbeats(store: &S3) {
 
 #[test]
 fn s11_s46_a_cluster_begins_with_a_backup_once_and_goes_on_with_its_own() {
-    let (directory, store) = (tempdir().unwrap(), S3::start());
+    let directory = tempdir().unwrap();
+    let store = S3::start();
     let mut node = node(directory.path(), &store, json!({}));
     node.start();
     node.execute("CREATE TABLE t(a)");
@@ -156,7 +158,8 @@ fn s11_s46_a_cluster_begins_with_a_backup_once_and_goes_on_with_its_own() {
 
 #[test]
 fn s32_the_backup_of_another_is_left_alone_or_copied() {
-    let (directory, store) = (tempdir().unwrap(), S3::start());
+    let directory = tempdir().unwrap();
+    let store = S3::start();
     store.objects.put("backups", NAME, "precious", Default::default());
     let mut node = node(directory.path(), &store, json!({}));
     node.start();
@@ -183,7 +186,8 @@ fn s32_the_backup_of_another_is_left_alone_or_copied() {
 
 #[test]
 fn s13_backups_with_their_time_are_kept_as_long_as_wanted() {
-    let (directory, store) = (tempdir().unwrap(), S3::start());
+    let directory = tempdir().unwrap();
+    let store = S3::start();
     let more = json!({"timestamp": true, "keep": 2, "interval": "1s", "no_compress": true, "vacuum": true});
     let mut node = node(directory.path(), &store, more);
     let ours =
@@ -222,7 +226,8 @@ impl Faults for Unseen {
 #[test]
 fn an_older_backup_is_not_restored_because_the_newest_cant_be_looked_at() {
     let faults = Arc::new(Unseen::default());
-    let (directory, store) = (tempdir().unwrap(), S3::start_with(faults.clone()));
+    let directory = tempdir().unwrap();
+    let store = S3::start_with(faults.clone());
     let mut node = node(directory.path(), &store, json!({"timestamp": true, "interval": "1s"}));
     node.start();
     for n in 0..2 {
@@ -244,7 +249,8 @@ fn an_older_backup_is_not_restored_because_the_newest_cant_be_looked_at() {
 /// When a node's clock jumps forward, all backups suddenly look old to it.
 #[test]
 fn s13_a_clock_that_jumps_by_months_removes_few_backups() {
-    let (directory, store) = (tempdir().unwrap(), S3::start());
+    let directory = tempdir().unwrap();
+    let store = S3::start();
     let mut node = node(directory.path(), &store, json!({"timestamp": true, "keep": "30d", "interval": "1s"}));
     node.start();
     node.execute("CREATE TABLE t(a)");
@@ -285,7 +291,8 @@ impl Faults for Down {
 fn s14_what_the_store_refuses_is_told_once_and_tried_again() {
     let faults = Arc::new(Down::default());
     faults.0.store(true, Ordering::Relaxed);
-    let (directory, store) = (tempdir().unwrap(), S3::start_with(faults.clone()));
+    let directory = tempdir().unwrap();
+    let store = S3::start_with(faults.clone());
     let mut node = node(directory.path(), &store, json!({}));
     node.start();
     node.execute("CREATE TABLE t(a)");
@@ -325,7 +332,8 @@ fn stores_are_reached_by_https_if_they_can_be_trusted() {
 
 #[test]
 fn s33_a_cluster_without_its_backup_doesn_t_begin_unless_it_may() {
-    let (directory, store) = (tempdir().unwrap(), S3::start());
+    let directory = tempdir().unwrap();
+    let store = S3::start();
     let restore = json!({"timeout": "1s"});
     let config = write_config(directory.path(), "restore.json", &store.config(NAME, restore));
     let mut node = Node::new(directory.path(), &["-auto-restore", &config, "-auto-backup", &config]);
@@ -398,7 +406,8 @@ impl Faults for NoParts {
 #[test]
 fn s44_a_large_backup_that_breaks_off_leaves_the_one_before() {
     let faults = Arc::new(NoParts::default());
-    let (directory, store) = (tempdir().unwrap(), S3::start_with(faults.clone()));
+    let directory = tempdir().unwrap();
+    let store = S3::start_with(faults.clone());
     let mut node = node(directory.path(), &store, json!({}));
     node.start();
     node.execute("CREATE TABLE t(a)");
@@ -440,7 +449,8 @@ impl Faults for Cut {
 #[test]
 fn a_download_goes_on_where_its_connection_broke() {
     let faults = Arc::new(Cut::default());
-    let (directory, store) = (tempdir().unwrap(), S3::start_with(faults.clone()));
+    let directory = tempdir().unwrap();
+    let store = S3::start_with(faults.clone());
     let mut node = node(directory.path(), &store, json!({}));
     node.start();
     node.execute("CREATE TABLE t AS SELECT randomblob(4000000) AS a");
@@ -458,7 +468,8 @@ fn a_download_goes_on_where_its_connection_broke() {
 
 #[test]
 fn s42_an_old_disk_replaces_no_newer_backup() {
-    let (directory, store) = (tempdir().unwrap(), S3::start());
+    let directory = tempdir().unwrap();
+    let store = S3::start();
     let mut node = node(directory.path(), &store, json!({}));
     node.start();
     node.execute("CREATE TABLE t(a)");
@@ -513,7 +524,8 @@ fn serve(answers: &'static [(&'static str, &'static str)]) -> String {
 #[test]
 fn credentials_are_found_where_aws_has_them() {
     const KEYS: &str = r#"{"AccessKeyId":"AKIDEXAMPLE","SecretAccessKey":"a/secret+key","Token":"t","Expiration":"2999-01-01T00:00:00Z"}"#;
-    let (directory, store) = (tempdir().unwrap(), S3::start());
+    let directory = tempdir().unwrap();
+    let store = S3::start();
     let config = json!({"type": "s3", "interval": "1m", "sub": {"bucket": "backups", "path": NAME}});
     let config = write_config(directory.path(), "backup.json", &config);
     let file = |name: &str, text: String| {
@@ -529,7 +541,8 @@ fn credentials_are_found_where_aws_has_them() {
     ]);
     let profile =
         file("credentials", format!("[me]\naws_access_key_id={ACCESS_KEY}\naws_secret_access_key={SECRET_KEY}\n"));
-    let (token, container) = (file("token", "token".into()), format!("{machine}/container"));
+    let token = file("token", "token".into());
+    let container = format!("{machine}/container");
     let found: &[&[(&str, &str)]] = &[
         &[("AWS_ACCESS_KEY_ID", ACCESS_KEY), ("AWS_SECRET_ACCESS_KEY", SECRET_KEY)],
         &[("AWS_PROFILE", "me"), ("AWS_SHARED_CREDENTIALS_FILE", &profile)],
@@ -552,7 +565,8 @@ fn credentials_are_found_where_aws_has_them() {
 /// If a node without `-auto-restore` became the first leader and kept that role, the cluster would start empty.
 #[test]
 fn one_node_with_auto_restore_is_enough_whoever_leads_first() {
-    let (directory, store) = (tempdir().unwrap(), S3::start());
+    let directory = tempdir().unwrap();
+    let store = S3::start();
     let mut node = node(directory.path(), &store, json!({}));
     node.start();
     node.execute("CREATE TABLE t(v)");
@@ -579,7 +593,8 @@ fn one_node_with_auto_restore_is_enough_whoever_leads_first() {
 
 #[test]
 fn a_node_says_if_its_cluster_has_begun_without_the_backup() {
-    let (directory, store) = (tempdir().unwrap(), S3::start());
+    let directory = tempdir().unwrap();
+    let store = S3::start();
     // Without `leader-ops`, the node with the flag can't make the leader hand over.
     let users = json!([{"username": "*", "perms": ["join", "ready", "status", "query", "execute"]}]);
     let users = write_config(directory.path(), "users.json", &users);
@@ -598,7 +613,8 @@ fn a_node_says_if_its_cluster_has_begun_without_the_backup() {
 #[test]
 fn a_directory_serves_as_a_store_also_when_it_is_copied() {
     let directory = tempdir().unwrap();
-    let (store, copy) = (directory.path().join("store"), directory.path().join("copy"));
+    let store = directory.path().join("store");
+    let copy = directory.path().join("copy");
     let config = |name: &str, place: &Path| {
         let sub = json!({"dir": place, "name": "db.sqlite3.gz"});
         write_config(directory.path(), name, &json!({"type": "file", "interval": "100ms", "sub": sub}))
@@ -630,7 +646,8 @@ fn a_directory_serves_as_a_store_also_when_it_is_copied() {
 
 #[test]
 fn a_restore_file_that_was_wrong_can_be_corrected() {
-    let (directory, store) = (tempdir().unwrap(), S3::start());
+    let directory = tempdir().unwrap();
+    let store = S3::start();
     let mut node = node(directory.path(), &store, json!({}));
     node.start();
     node.execute("CREATE TABLE t(a)");
@@ -648,7 +665,8 @@ fn a_restore_file_that_was_wrong_can_be_corrected() {
 
 #[test]
 fn a_cluster_that_begins_with_a_backup_of_rqlite_goes_on_backing_up() {
-    let (directory, store) = (tempdir().unwrap(), S3::start());
+    let directory = tempdir().unwrap();
+    let store = S3::start();
     let mut node = node(directory.path(), &store, json!({}));
     node.start();
     node.execute("CREATE TABLE t(a)");
@@ -667,7 +685,8 @@ fn a_cluster_that_begins_with_a_backup_of_rqlite_goes_on_backing_up() {
 
 #[test]
 fn with_a_log_archive_the_full_backup_is_daily_whatever_restarts() {
-    let (directory, store) = (tempdir().unwrap(), S3::start());
+    let directory = tempdir().unwrap();
+    let store = S3::start();
     let mut node = node(directory.path(), &store, json!({"interval": null, "history": {"every": "50ms"}}));
     let restart = |node: &mut Node| {
         node.kill();
@@ -695,7 +714,8 @@ fn with_a_log_archive_the_full_backup_is_daily_whatever_restarts() {
 
 #[test]
 fn the_log_says_once_what_an_interval_uploads_a_day() {
-    let (directory, store) = (tempdir().unwrap(), S3::start());
+    let directory = tempdir().unwrap();
+    let store = S3::start();
     let mut node = node(directory.path(), &store, json!({"history": {}}));
     node.start();
     for table in ["one", "two"] {

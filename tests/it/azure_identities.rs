@@ -17,7 +17,8 @@ use tempfile::tempdir;
 /// of each request.
 fn mock() -> (String, Receiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (url, (sender, requests)) = (format!("http://{}", listener.local_addr().unwrap()), channel());
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let (sender, requests) = channel();
     thread::spawn(move || {
         for stream in listener.incoming() {
             let mut stream = BufReader::new(stream.unwrap());
@@ -41,7 +42,8 @@ fn mock() -> (String, Receiver<String>) {
 
 #[test]
 fn a_token_is_fetched_once_and_sent_with_each_request() {
-    let (directory, (url, requests)) = (tempdir().unwrap(), mock());
+    let directory = tempdir().unwrap();
+    let (url, requests) = mock();
     let sub =
         json!({"endpoint": format!("{url}/account"), "account": "account", "container": "backups", "path": "db.gz"});
     let config = write_config(directory.path(), "backup.json", &json!({"type": "azure", "sub": sub}));

@@ -147,7 +147,8 @@ fn only_a_new_node_begins_with_the_backup() {
     packed.write_all(&plain).unwrap();
     let counted = |node: &Node| {
         let vars = get(node, "/debug/vars").json();
-        let (store, downloads) = (&vars["store"], &vars["downloader"]["num_downloads_ok"]);
+        let store = &vars["store"];
+        let downloads = &vars["downloader"]["num_downloads_ok"];
         [&store["num_auto_restores"], &store["num_auto_restores_skipped"], downloads].map(Value::as_u64)
     };
     // The name doesn't tell whether a backup is compressed.

@@ -32,8 +32,10 @@ impl Endpoint {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
         let url = format!("http://{}/cdc", listener.local_addr().unwrap());
-        let (bodies, status) = (Arc::<Mutex<Vec<String>>>::default(), Arc::new(AtomicU16::new(200)));
-        let (kept, answers) = (bodies.clone(), status.clone());
+        let bodies = Arc::<Mutex<Vec<String>>>::default();
+        let status = Arc::new(AtomicU16::new(200));
+        let kept = bodies.clone();
+        let answers = status.clone();
         let take = move |body: String| async move {
             let status = StatusCode::from_u16(answers.load(Ordering::Relaxed)).unwrap();
             if status == StatusCode::OK {
@@ -69,7 +71,8 @@ impl Endpoint {
 
 #[test]
 fn the_endpoint_gets_what_rqlite_would_send() {
-    let (directory, endpoint) = (tempfile::tempdir().unwrap(), Endpoint::start());
+    let directory = tempfile::tempdir().unwrap();
+    let endpoint = Endpoint::start();
     let mut node = Node::new(directory.path(), &["-cdc-config", &endpoint.url, "-node-id", "c1"]);
     node.start();
     node.execute("CREATE TABLE foo(id INTEGER PRIMARY KEY, name TEXT, x REAL, b BLOB)");
@@ -88,7 +91,8 @@ fn the_endpoint_gets_what_rqlite_would_send() {
 
 #[test]
 fn a_file_says_what_is_delivered() {
-    let (directory, endpoint) = (tempfile::tempdir().unwrap(), Endpoint::start());
+    let directory = tempfile::tempdir().unwrap();
+    let endpoint = Endpoint::start();
     let config = directory.path().join("cdc.json");
     let settings = json!({
         "endpoint": endpoint.url, "service_id": "shop", "row_ids_only": true, "table_filter": "^(orders|items)$",
@@ -110,7 +114,8 @@ fn a_file_says_what_is_delivered() {
 /// The endpoint is away while the node writes, restarts and writes again.
 #[test]
 fn an_endpoint_that_was_away_gets_everything_in_order() {
-    let (directory, endpoint) = (tempfile::tempdir().unwrap(), Endpoint::start());
+    let directory = tempfile::tempdir().unwrap();
+    let endpoint = Endpoint::start();
     let mut node =
         Node::new(directory.path(), &["-cdc-config", &endpoint.url, "-raft-snap", "16", "-raft-snap-int", "20ms"]);
     node.start();
@@ -154,7 +159,9 @@ impl Scripted {
         let kept = seen.clone();
         let port = address.rsplit_once(':').unwrap().1.to_string();
         let handle = move |request: Request| {
-            let (kept, answer, port) = (kept.clone(), answer.clone(), port.clone());
+            let kept = kept.clone();
+            let answer = answer.clone();
+            let port = port.clone();
             async move {
                 let (head, body) = request.into_parts();
                 let body = String::from_utf8(to_bytes(body, usize::MAX).await.unwrap().into()).unwrap();
@@ -311,7 +318,8 @@ fn a_request_that_is_refused_early_does_no_harm_to_the_next() {
         let (second, _) = listener.accept().unwrap();
         let rest = thread::spawn(move || io::copy(&mut first, &mut io::sink()));
         let mut second = BufReader::new(second);
-        let (mut line, mut length) = (String::new(), 0);
+        let mut line = String::new();
+        let mut length = 0;
         while line != "\r\n" {
             line.clear();
             second.read_line(&mut line).unwrap();
@@ -350,7 +358,9 @@ fn kills_of_the_leader_lose_no_change() {
     thread::scope(|scope| {
         let writers: Vec<_> = (0..3)
             .map(|table| {
-                let (sent, urls, agent) = (&sent, &urls, &agent);
+                let sent = &sent;
+                let urls = &urls;
+                let agent = &agent;
                 scope.spawn(move || {
                     let mut at = 0;
                     while sent.fetch_add(25, Ordering::Relaxed) < ROWS {
@@ -382,7 +392,8 @@ fn kills_of_the_leader_lose_no_change() {
     let began = Instant::now();
     loop {
         // Skip duplicates: a new leader delivers the previous leader's last changes again.
-        let (mut known, mut found) = (BTreeSet::new(), BTreeMap::<String, Vec<u64>>::new());
+        let mut known = BTreeSet::new();
+        let mut found = BTreeMap::<String, Vec<u64>>::new();
         for one in endpoint.transactions() {
             if known.insert(one["index"].as_u64().unwrap()) {
                 for event in one["events"].as_array().unwrap() {

@@ -81,7 +81,8 @@ fn any_node_can_be_asked() {
 #[test]
 fn a_redirect_names_the_leaders_api() {
     let cluster = Cluster::form(3);
-    let (leader, follower) = (&cluster.nodes[cluster.leader(0)], cluster.follower());
+    let leader = &cluster.nodes[cluster.leader(0)];
+    let follower = cluster.follower();
     let answer = follower.agent().post(follower.url("/db/execute?redirect&pretty")).send(CREATE.as_bytes()).unwrap();
     assert_eq!(answer.status(), 301);
     assert_eq!(answer.headers()["location"].to_str().unwrap(), leader.url("/db/execute?redirect&pretty"));
@@ -236,7 +237,8 @@ fn a_vacuum_lets_other_writes_through() {
     let pages = |node: &Node, pragma: &str| {
         get(node, &format!("/db/query?q=PRAGMA%20{pragma}")).json()["results"][0]["values"][0][0].clone()
     };
-    let (before, rows) = (pages(node, "page_count").as_u64().unwrap(), sum(node, "strong").as_u64().unwrap());
+    let before = pages(node, "page_count").as_u64().unwrap();
+    let rows = sum(node, "strong").as_u64().unwrap();
     let mut writes = 0;
     thread::scope(|scope| {
         let vacuum = scope.spawn(|| node.post("/db/execute", r#"["VACUUM"]"#));

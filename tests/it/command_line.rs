@@ -8,7 +8,8 @@ use harness::programs;
 
 #[test]
 fn what_is_printed_and_the_exit_code() {
-    let (server, shell) = (&programs::rqlited(), &programs::rqlite());
+    let server = &programs::rqlited();
+    let shell = &programs::rqlite();
 
     check(server, "-version", 0, "rqlited 10 ");
     check(server, "-help", 0, "rqlite is a lightweight");

@@ -48,7 +48,8 @@ impl Network {
         if !is_root() {
             make.args(["--user", "--map-root-user"]);
         }
-        let (names, log) = (directory.path().join("names"), directory.path().join("log"));
+        let names = directory.path().join("names");
+        let log = directory.path().join("log");
         fs::write(&names, "{}").unwrap();
         make.args(["--net", &format!("{SCRIPTS}/network.sh")]).arg(names);
         let said = File::create(&log).unwrap();

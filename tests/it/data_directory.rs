@@ -178,7 +178,8 @@ fn a_copy_without_an_id_does_not_take_that_of_its_original() {
     node.start();
     node.execute("CREATE TABLE t(a)");
     node.kill();
-    let (id, copy) = (node.raft(), directory.path().join("copy"));
+    let id = node.raft();
+    let copy = directory.path().join("copy");
     let copied = Command::new("cp").arg("-a").args([&node.data_dir, &copy]).status().unwrap();
     assert!(copied.success());
     node.data_dir = copy;

@@ -77,7 +77,8 @@ fn diagnostics_of_a_cluster_have_the_keys_of_rqlite() {
     cluster.nodes[0].execute("CREATE TABLE t(a)");
     cluster.join(&["-raft-non-voter"]);
     let leader = cluster.leader(0);
-    let (follower, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let follower = (leader + 1) % 3;
+    let other = (leader + 2) % 3;
     // These nodes forward a write, so that /status shows their connections to the leader.
     for number in [follower, 3] {
         cluster.nodes[number].execute("INSERT INTO t VALUES(1)");

@@ -73,7 +73,8 @@ struct Site {
 impl Site {
     fn new() -> Self {
         let reads = Arc::new(Reads::default());
-        let (store, directory) = (S3::start_with(reads.clone()), tempfile::tempdir().unwrap());
+        let store = S3::start_with(reads.clone());
+        let directory = tempfile::tempdir().unwrap();
         Self { store, reads, directory, files: AtomicU32::new(0) }
     }
 
@@ -91,7 +92,8 @@ impl Site {
 
     /// Returns a new node that isn't started. Each of the `flags` is passed with the path of the settings as its value.
     fn node(&self, flags: &[&str], more: Value) -> Node {
-        let (directory, settings) = (self.directory.path().join(self.new_name()), self.settings(more));
+        let directory = self.directory.path().join(self.new_name());
+        let settings = self.settings(more);
         fs::create_dir(&directory).unwrap();
         Node::new(&directory, &flags.iter().flat_map(|flag| [flag, &*settings]).collect::<Vec<_>>())
     }
@@ -183,7 +185,8 @@ fn no_more_is_lost_than_the_drill_has_said() {
     let mut cluster = Cluster::form_with(3, &["-auto-backup", &settings]);
     cluster.nodes[0].execute("CREATE TABLE t(a INTEGER PRIMARY KEY)");
     let urls: Vec<String> = cluster.nodes.iter().map(|node| node.url("/db/execute")).collect();
-    let (agent, is_over) = (cluster.nodes[0].agent(), AtomicBool::new(false));
+    let agent = cluster.nodes[0].agent();
+    let is_over = AtomicBool::new(false);
     let acknowledged = thread::scope(|scope| {
         let writer = scope.spawn(|| {
             let write = |row: i64| {

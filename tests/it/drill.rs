@@ -37,7 +37,8 @@ fn configure(directory: &TempDir) {
 
 /// Runs a drill, which must leave no temporary files, and change nothing in the object store.
 fn drill(directory: &TempDir, arguments: &[&str]) -> (Output, String) {
-    let (temporary, store) = (tempfile::tempdir().unwrap(), directory.path().join("backups"));
+    let temporary = tempfile::tempdir().unwrap();
+    let store = directory.path().join("backups");
     let before = content(&store);
     let mut command = Command::new(programs::rqlited());
     command.args(["-drill", &config_file(directory)]).args(arguments);

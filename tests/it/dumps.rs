@@ -80,7 +80,8 @@ impl Setup {
     #[track_caller]
     fn comes_back(&self, script: impl AsRef<[u8]>, parameters: &str, queries: &str) -> String {
         self.begin_with(script);
-        let (want, dump) = (system_sqlite::run(&self.path("original"), queries), dump(&self.node, parameters));
+        let want = system_sqlite::run(&self.path("original"), queries);
+        let dump = dump(&self.node, parameters);
         load_into_new(&self.node, &dump);
         assert_eq!(self.ask(queries), want, "in the node");
         system_sqlite::create(&self.path("of-stock"), &dump);
@@ -225,7 +226,8 @@ fn older_dumps_load_unless_they_may_be_in_a_code_page() {
         [format!("{HEADER}CREATE TABLE t(a);\nINSERT INTO {name} VALUES('").as_bytes(), value, b"');\nCOMMIT;\n"]
             .concat()
     };
-    let (mixed, latin) = (b"\xc3\xbc\xc3\x9f\xfc", b"M\xfcller");
+    let mixed = b"\xc3\xbc\xc3\x9f\xfc";
+    let latin = b"M\xfcller";
     for (value, want) in [(&mixed[..], "C3BCC39FFC\n"), (b"\x01\x02\x03\x04\x05\xff", "0102030405FF\n")] {
         load_into_new(&setup.node, &older("\"t\"", value));
         assert_eq!(setup.ask("SELECT hex(a) FROM t;"), want);

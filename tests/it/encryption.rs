@@ -45,7 +45,8 @@ fn only_who_has_a_key_can_read_what_is_uploaded() {
     let status = |node: &Node| node.request("GET", "/status", &[], Vec::new()).into_body();
     let archive = |node: &Node| {
         let status: Value = serde_json::from_slice(&status(node)).unwrap();
-        let (backups, changed) = (&status["auto_backups"], status["store"]["db_applied_index"].as_u64().unwrap());
+        let backups = &status["auto_backups"];
+        let changed = status["store"]["db_applied_index"].as_u64().unwrap();
         let is_complete = backups["history"]["index"].as_u64().is_some_and(|index| index >= changed);
         is_complete
             && backups["last_verified_age"] != "never"

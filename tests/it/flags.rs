@@ -22,7 +22,8 @@ fn an_address_without_a_host_is_every_address() {
 fn fk_holds_from_the_first_write_on() {
     let mut node = Node::temporary(&["-fk"]);
     node.spawn();
-    let (agent, url) = (node.agent(), node.url("/db/execute"));
+    let agent = node.agent();
+    let url = node.url("/db/execute");
     let orphan =
         ["CREATE TABLE p(id INTEGER PRIMARY KEY)", "CREATE TABLE c(p REFERENCES p)", "INSERT INTO c VALUES(1)"];
     // The node answers as soon as it leads its new cluster.

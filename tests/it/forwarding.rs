@@ -178,14 +178,15 @@ fn queued_writes_wait_for_a_leader() {
     let mut cluster = Cluster::form(3);
     cluster.nodes[0].post("/db/execute", CREATE);
     let leader = cluster.leader(0);
-    let (stays, goes) = ((leader + 1) % 3, (leader + 2) % 3);
+    let stays = (leader + 1) % 3;
+    let goes = (leader + 2) % 3;
     for number in [leader, goes] {
         cluster.nodes[number].kill();
     }
     eventually("nobody leads", || get(&cluster.nodes[stays], "/status?key=store.leader.addr").json() == "");
     assert_eq!(cluster.nodes[stays].post("/db/execute?queue", r#"["INSERT INTO t(v) VALUES(1)"]"#).status, 503);
-    let (agent, url) =
-        (cluster.nodes[stays].agent(), cluster.nodes[stays].url("/db/execute?queue&noleader&wait&timeout=50s"));
+    let agent = cluster.nodes[stays].agent();
+    let url = cluster.nodes[stays].url("/db/execute?queue&noleader&wait&timeout=50s");
     let waiting = thread::spawn(move || try_post(&agent, &url, br#"["INSERT INTO t(v) VALUES(7)"]"#).unwrap().status);
     eventually("a write was tried", || cluster.nodes[stays].log().contains("cannot write queued writes: "));
     assert!(!waiting.is_finished());

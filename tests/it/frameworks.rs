@@ -116,7 +116,8 @@ fn installed(name: &str) -> String {
 #[track_caller]
 fn run(cluster: &Cluster, command: &[&str]) {
     let ran = program("timeout").arg(TIMEOUT).args(command).current_dir(cluster.directory.path()).output().unwrap();
-    let (stdout, stderr) = (String::from_utf8_lossy(&ran.stdout), String::from_utf8_lossy(&ran.stderr));
+    let stdout = String::from_utf8_lossy(&ran.stdout);
+    let stderr = String::from_utf8_lossy(&ran.stderr);
     assert!(ran.status.success(), "{command:?}: {}\n{stdout}\n{stderr}", ran.status);
     print!("{stdout}");
 }

@@ -17,7 +17,8 @@ fn check(node: &Node, kind: &str, is_ready: bool, line: &str) {
     // Check the log first: the node must log the problem by itself, before any request asks about its health.
     node.wait_until(|node| node.log().contains(line));
     node.wait_until(|node| {
-        let (metrics, ready) = (get(node, "/metrics").text(), u8::from(is_ready));
+        let metrics = get(node, "/metrics").text();
+        let ready = u8::from(is_ready);
         metrics.contains(&format!("\nrqlite_problem{{kind=\"{kind}\"}} 1\n"))
             && metrics.contains(&format!("\nrqlite_ready {ready}\n"))
             && node.status("health.ready") == is_ready

@@ -145,12 +145,15 @@ struct Asked<'a> {
 fn replay(topology: &str, asked: Asked<'_>) -> usize {
     let Asked { leader, follower } = asked;
     let empty = sqlite_file("CREATE TABLE x(a); DROP TABLE x;");
-    let (mut same, mut problems) = (0, Vec::new());
+    let mut same = 0;
+    let mut problems = Vec::new();
     let mut listed: Vec<_> = DIFFERENT.iter().map(|(name, _)| *name).collect();
     for line in include_str!("../../fixtures/http/http-cases.jsonl").lines() {
         let case: Value = serde_json::from_str(line).unwrap();
-        let (name, setup) = (case["name"].as_str().unwrap(), case["setup"].as_array().unwrap());
-        let (request, want) = (&case["request"], &case["response"]);
+        let name = case["name"].as_str().unwrap();
+        let setup = case["setup"].as_array().unwrap();
+        let request = &case["request"];
+        let want = &case["response"];
         if case["topology"] != topology {
             listed.retain(|listed| *listed != name);
             continue;

@@ -76,7 +76,8 @@ fn a_copy_of_the_directory_of_a_running_node_does_not_start() {
 #[test]
 fn two_that_wait_with_the_same_id_form_nothing() {
     let directory = tempfile::tempdir().unwrap();
-    let (a, b) = (directory.path().join("a"), directory.path().join("b"));
+    let a = directory.path().join("a");
+    let b = directory.path().join("b");
     fs::create_dir(&a).unwrap();
     fs::create_dir(&b).unwrap();
     let mut nodes = [node(&a, 1), node(&b, 1), node(directory.path(), 2)];

@@ -134,7 +134,8 @@ mod s29_bad_loads {
     fn a_good_header_and_nothing_good_behind_it() {
         let mut old = Old::new();
         let good = file(ROWS);
-        let (size, length) = (page_size(&good), good.len());
+        let size = page_size(&good);
+        let length = good.len();
 
         let mut garbage = good.clone();
         garbage[100..].fill(0x5a);
@@ -190,7 +191,8 @@ mod s29_bad_loads {
 
         let text = format!("{INVALID}auto-vacuum data is damaged; load a copy that was made with VACUUM INTO\n");
         let good = file(&format!("PRAGMA auto_vacuum=FULL; {ROWS} {view}"));
-        let (mut last_root, mut root) = (good.clone(), good.clone());
+        let mut last_root = good.clone();
+        let mut root = good.clone();
         last_root[55] += 1;
         old.refuses(&last_root, 400, &text);
         // The first pointer map is page 2. It begins with page 3, which is the root of the table.

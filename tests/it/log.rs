@@ -89,7 +89,8 @@ fn writes_are_found_by_text_table_and_time() {
     let all = log(&node, "");
     let time = |at: usize| &all["writes"][at]["time"];
     let between = log(&node, &format!("from={}&until={}", time(2).as_str().unwrap(), time(0).as_str().unwrap()));
-    let (from, until) = (comparable(time(2)), comparable(time(0)));
+    let from = comparable(time(2));
+    let until = comparable(time(0));
     let times: Vec<_> = between["writes"].as_array().unwrap().iter().map(|write| comparable(&write["time"])).collect();
     assert!(!times.is_empty() && times.iter().all(|one| (&from..&until).contains(&one)), "{between}");
     assert_eq!(texts(&log(&node, "from=10m")).len(), 5);
@@ -152,7 +153,8 @@ fn writes_are_found_by_the_rows_that_they_have_deleted() {
 
 /// Asks for one page after the other.
 fn pages(node: &Node, query: &str) -> Vec<Value> {
-    let (mut pages, mut next) = (Vec::new(), String::new());
+    let mut pages = Vec::new();
+    let mut next = String::new();
     loop {
         pages.push(log(node, &format!("{query}{next}")));
         match pages.last().unwrap()["next"].as_str() {
@@ -289,7 +291,8 @@ fn each_write_names_its_client() {
         let requests: Vec<_> = sqls.iter().map(|sql| json!({"type": "execute", "stmt": {"sql": sql}})).collect();
         json!({"requests": requests}).to_string()
     };
-    let (create, mut last) = ("CREATE TABLE IF NOT EXISTS t(a)", 0);
+    let create = "CREATE TABLE IF NOT EXISTS t(a)";
+    let mut last = 0;
     for node in &cluster.nodes {
         for (path, body) in [
             ("/db/execute", json!([create]).to_string()),

@@ -54,7 +54,8 @@ fn who_joins_again_is_ignored_or_moved() {
 #[test]
 fn a_new_node_says_that_no_leader_reaches_it() {
     let cluster = Cluster::form(1);
-    let (mut new, nobody) = (node(cluster.directory.path(), 2), free_address());
+    let mut new = node(cluster.directory.path(), 2);
+    let nobody = free_address();
     new.add_flags(&["-join", &cluster.nodes[0].raft(), "-raft-adv-addr", &nobody]);
     new.spawn();
     let want = format!(

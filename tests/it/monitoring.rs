@@ -213,7 +213,8 @@ fn a_hosted_collector_gets_its_key_and_rejects_a_part() {
 #[test]
 fn the_log_shows_requests_and_slow_statements() {
     let cluster = Cluster::form_with(3, &["-log-level", "debug", "-log-format", "json", "-log-slow", "1ns"]);
-    let (leader, follower) = (&cluster.nodes[cluster.leader(0)], cluster.follower());
+    let leader = &cluster.nodes[cluster.leader(0)];
+    let follower = cluster.follower();
     leader.execute("CREATE TABLE t(a PRIMARY KEY, b)");
     let body = json!([["SELECT b FROM t WHERE a = ?", 7]]).to_string().into_bytes();
     let headers = [("X-Request-Id", "shop-4711"), ("Content-Type", "application/json")];
@@ -236,12 +237,14 @@ fn the_log_shows_requests_and_slow_statements() {
 #[test]
 fn a_forwarded_request_counts_on_both_nodes() {
     let cluster = Cluster::form(2);
-    let (leader, follower) = (&cluster.nodes[cluster.leader(0)], cluster.follower());
+    let leader = &cluster.nodes[cluster.leader(0)];
+    let follower = cluster.follower();
     follower.execute("CREATE TABLE t(a)");
     for path in ["/db/query?q=SELECT+1", "/db/query?q=SELECT+2", "/db/query?level=none&q=SELECT+3", "/db/backup"] {
         assert_eq!(get(follower, path).status, 200, "{path}");
     }
-    let (sent, received) = (get(follower, "/debug/vars").json(), get(leader, "/debug/vars").json());
+    let sent = get(follower, "/debug/vars").json();
+    let received = get(leader, "/debug/vars").json();
     for (there, here, count) in [
         ("remote_executions", "num_execute_req", 1),
         ("remote_queries", "num_query_req", 2),

@@ -196,7 +196,8 @@ fn damage_and_what_cannot_be_rebuilt_are_refused() {
 fn boot_open_and_the_shell_say_what_was_rebuilt() {
     let directory = tempdir().unwrap();
     let node = Node::started(&[]);
-    let (file, path) = (older(&format!("{ITEMS} {CENTS}")), directory.path().join("older.sqlite"));
+    let file = older(&format!("{ITEMS} {CENTS}"));
+    let path = directory.path().join("older.sqlite");
     assert!(warning(&node.post("/boot", &file)).starts_with("rebuilt index cents"));
     assert_eq!(node.query(BY_CENTS), [json!([1])]);
 

@@ -18,7 +18,8 @@ const NUMBERS: &str = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 F
 
 /// Sends a request, and returns its connection. Dropping the connection makes the client hang up.
 fn begin(node: &Node, path: &str, body: impl AsRef<[u8]>) -> TcpStream {
-    let (mut connection, body) = (node.connect(), body.as_ref());
+    let mut connection = node.connect();
+    let body = body.as_ref();
     let head = format!("POST {path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n", body.len());
     connection.write_all(&[head.as_bytes(), body].concat()).unwrap();
     connection
@@ -39,7 +40,8 @@ fn readers_in_use(node: &Node) -> Value {
 #[test]
 fn work_ends_with_its_client() {
     let cluster = Cluster::form(2);
-    let (leader, follower) = (&cluster.nodes[cluster.leader(0)], cluster.follower());
+    let leader = &cluster.nodes[cluster.leader(0)];
+    let follower = cluster.follower();
     leader.execute("CREATE TABLE t(v)");
     let endless = &format!("{NUMBERS} SELECT count(*) FROM n");
     let cases: String = (0..400_000).map(|number| format!("WHEN v = {number} THEN 1 ")).collect();
@@ -141,7 +143,8 @@ fn a_long_cursor_has_all_entries_in_order() {
     let text = node.post("/v3/cursor", json!({"batch": batch}).to_string()).text();
     let mut lines = text.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
     let baton = lines.next().unwrap()["baton"].take();
-    let (mut outline, mut count) = (Vec::new(), 0);
+    let mut outline = Vec::new();
+    let mut count = 0;
     for line in lines {
         match line["type"].as_str().unwrap() {
             "row" => {

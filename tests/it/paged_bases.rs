@@ -36,7 +36,8 @@ struct Site {
 
 impl Site {
     fn new() -> Self {
-        let (directory, reads) = (tempfile::tempdir().unwrap(), Arc::new(PageReads::default()));
+        let directory = tempfile::tempdir().unwrap();
+        let reads = Arc::new(PageReads::default());
         let store = S3::start_with(reads.clone());
         let config = store.config("db.gz", json!({"history": {"every": "50ms", "base_every": "1ms"}}));
         let config = write_config(directory.path(), "backup.json", &config);

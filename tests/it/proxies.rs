@@ -104,7 +104,8 @@ fn haproxy_of_the_guide_serves_clients() {
 fn kill_during_backups(settings: Settings, choose: fn(&Cluster) -> &Node) {
     let program = settings.program();
     let cluster = Cluster::form(2);
-    let (node, directory) = (choose(&cluster), cluster.directory.path());
+    let node = choose(&cluster);
+    let directory = cluster.directory.path();
     fill(node, LARGE_MB);
     let relay = Relay::start(node);
     let proxy = Proxy::start(&program, settings, [&relay.address; 3]);
@@ -134,7 +135,8 @@ fn kill_during_backups(settings: Settings, choose: fn(&Cluster) -> &Node) {
 fn serve_clients(settings: Settings) {
     let program = settings.program();
     let cluster = Cluster::form_with(1, &["-http-allow-hosts", "db.example.com"]);
-    let (node, directory) = (&cluster.nodes[0], cluster.directory.path());
+    let node = &cluster.nodes[0];
+    let directory = cluster.directory.path();
     fill(node, 3);
     let relay = Relay::start(node);
     let proxy = Proxy::start(&program, settings, [&free_address(), &relay.address, &relay.address]);

@@ -46,7 +46,8 @@ fn random_databases_come_back() {
         let some = dump(&node, &format!("&tables={}", utf8_percent_encode(&names.join(","), NON_ALPHANUMERIC)));
 
         if !named.is_empty() {
-            let (want, got) = (describe_some(&case.schema, &named, true), describe_some(&case.schema, &named, false));
+            let want = describe_some(&case.schema, &named, true);
+            let got = describe_some(&case.schema, &named, false);
             case.check(&node, "some", &some, &want, &got);
         }
         let all = describe_all(&case.schema);
@@ -158,7 +159,8 @@ impl Case {
         system_sqlite::create(&original, format!("{NO_SYNC}{}\n;\n", schema.statements.join("\n;\n")));
         let mut case = Case { generator, schema, original };
         // Without foreign keys, rows can lose their parents. A dump has to restore that, too.
-        let (is_enforced, end) = (seed % 4 != 3, ["", "ANALYZE;", "VACUUM;"][seed as usize % 3]);
+        let is_enforced = seed % 4 != 3;
+        let end = ["", "ANALYZE;", "VACUUM;"][seed as usize % 3];
         let writes = format!("PRAGMA foreign_keys={is_enforced};\n{}{end}", case.writes(200));
         write(&case.original, &writes);
         case
@@ -172,7 +174,8 @@ impl Case {
     /// the script `want` prints for the original. Returns the path of the node's database.
     fn check(&self, node: &Node, name: &str, dump: &[u8], want: &str, got: &str) -> PathBuf {
         let path = |end: &str| self.original.with_file_name(format!("{name}{end}"));
-        let (by_node, by_stock) = (path("-by-node.sqlite"), path("-by-stock.sqlite"));
+        let by_node = path("-by-node.sqlite");
+        let by_stock = path("-by-stock.sqlite");
         fs::write(path(".sql"), dump).unwrap();
         assert!(str::from_utf8(dump).unwrap().ends_with("\nCOMMIT;\n"), "{}", path(".sql").display());
         load_into_new(node, dump);

@@ -28,11 +28,13 @@ fn random_mistakes_are_undone_or_refused() {
     let seeds = env::var("SEEDS").unwrap_or("0..40".into());
     let (first, end) = seeds.split_once("..").expect("SEEDS is a range such as 0..100");
     let mut node = Node::started(&FLAGS);
-    let (mut free, mut undone) = (0, 0);
+    let mut free = 0;
+    let mut undone = 0;
     for seed in first.parse().unwrap()..end.parse().unwrap() {
         let mut case = Case::new(seed, &mut node);
         if let Some((is_free, answer)) = case.run() {
-            (free, undone) = (free + u32::from(is_free), undone + u32::from(is_free && answer["complete"] == true));
+            free = free + u32::from(is_free);
+            undone = undone + u32::from(is_free && answer["complete"] == true);
             if is_free && answer["complete"] != true {
                 println!("seed {seed} has no conflict, but: {:.300}", answer.to_string());
             }
@@ -69,7 +71,8 @@ impl<'a> Case<'a> {
         let directory = tempfile::Builder::new().prefix(&format!("undo-seed-{seed}-")).tempdir().unwrap().keep();
         let mut case =
             Self { seed, node, generator, schema, directory, pragma: format!("PRAGMA foreign_keys={}", seed % 5 != 4) };
-        let (file, writes) = (case.directory.join("first.sqlite"), case.writes(80));
+        let file = case.directory.join("first.sqlite");
+        let writes = case.writes(80);
         system_sqlite::try_run(
             &file,
             format!("PRAGMA synchronous=OFF;\n{}", case.script(&[case.schema.statements.clone(), writes].concat())),
@@ -125,7 +128,8 @@ impl<'a> Case<'a> {
         let at = self.generator.below(statements.len() + 1);
         statements.splice(at..at, own);
         fs::write(self.directory.join("mistake.sql"), self.script(&statements)).unwrap();
-        let (before, last) = (self.state("before"), self.last_write());
+        let before = self.state("before");
+        let last = self.last_write();
         match self.generator.below(6) {
             0 => _ = self.send("/db/execute?transaction", json!(statements)),
             1 => {
@@ -138,7 +142,8 @@ impl<'a> Case<'a> {
                 }
             }
             2 => {
-                let (earlier, later) = (self.writes(2), self.writes(2));
+                let earlier = self.writes(2);
+                let later = self.writes(2);
                 for (request, wait) in [(&earlier, ""), (&statements, ""), (&later, "&wait")] {
                     self.send(&format!("/db/execute?queue{wait}"), json!(request));
                 }
@@ -194,7 +199,8 @@ impl<'a> Case<'a> {
             if answer.status == 200 { answer.json() } else { json!({"refusal": answer.text()}) }
         };
         let answer = restore(&format!("write={name}"));
-        let (result, what) = (self.state("result"), format!("{what}: {:.600}", answer.to_string()));
+        let result = self.state("result");
+        let what = format!("{what}: {:.600}", answer.to_string());
         let same = |got: &Lines, want: &Lines, why: &str| {
             assert!(got == want, "{what}: {why}: {:.3000}", format!("{:#?}", want.step_to(got)))
         };
@@ -214,7 +220,8 @@ impl<'a> Case<'a> {
         }
         // The mistake is free of conflicts if the later writes would have had the same effect without it, and have
         // changed only other rows.
-        let (mistaken, written) = (before.visible().step_to(&after.visible()), after.visible().step_to(&now.visible()));
+        let mistaken = before.visible().step_to(&after.visible());
+        let written = after.visible().step_to(&now.visible());
         let unmistaken = self.stock("before", &all_later, "unmistaken").visible();
         let altered = mistaken.only(&["schema"]);
         let is_free = before.visible().step_to(&unmistaken) == written

@@ -64,7 +64,8 @@ fn a_database_is_recovered_from_minio() {
 #[ignore = "starts MinIO and rclone: `cargo xtask ci stores` runs it"]
 fn a_copy_that_rclone_makes_while_the_cluster_writes_is_a_second_backup() {
     assert_installed(RCLONE);
-    let (store, directory) = (Store::minio(), tempdir().unwrap());
+    let store = Store::minio();
+    let directory = tempdir().unwrap();
     let mut config: Value = serde_json::from_slice(&fs::read(store.config(json!("1s"))).unwrap()).unwrap();
     config["history"] = json!({"every": "20ms", "base_every": "300ms"});
     let mut node =
@@ -72,7 +73,8 @@ fn a_copy_that_rclone_makes_while_the_cluster_writes_is_a_second_backup() {
     node.start();
     node.execute("CREATE TABLE t(a)");
     let copy = directory.path().join("copy");
-    let (file_name, folder) = (NAME.rsplit('/').next().unwrap(), copy.join(NAME).parent().unwrap().to_path_buf());
+    let file_name = NAME.rsplit('/').next().unwrap();
+    let folder = copy.join(NAME).parent().unwrap().to_path_buf();
     let of_copy = write_config(
         directory.path(),
         "copy.json",
@@ -163,7 +165,8 @@ impl Store {
         const OSD: &str = "7a1f6c1e-0000-4000-8000-000000000002";
         assert_installed(&format!("{CEPH}/usr/bin/radosgw"));
         let mut store = Self::new();
-        let (root, monitor) = (store.directory.path().display().to_string(), free_address());
+        let root = store.directory.path().display().to_string();
+        let monitor = free_address();
         let libraries = format!("{CEPH}/usr/lib/{ARCH}-linux-gnu");
         let settings = format!(
             "[global]
@@ -307,7 +310,8 @@ impl Store {
     /// Writes the settings for backups to this object store, with this `interval`. Returns the path of the file.
     fn config(&self, interval: Value) -> String {
         let mut config = self.settings.clone();
-        (config["interval"], config["history"]) = (interval, json!({"every": "200ms"}));
+        config["interval"] = interval;
+        config["history"] = json!({"every": "200ms"});
         write_config(self.directory.path(), "backup.json", &config)
     }
 
@@ -338,7 +342,8 @@ impl Store {
             node.log()
         );
         wait_for_archive(&node);
-        let (sum, backed_up) = ("SELECT count(*), sum(length(a)) FROM t", [json!([4, 20_000_003])]);
+        let sum = "SELECT count(*), sum(length(a)) FROM t";
+        let backed_up = [json!([4, 20_000_003])];
         assert_eq!(node.query(sum), backed_up);
 
         // With the recommended settings, only the log archive gets the next write.
@@ -370,7 +375,8 @@ impl Store {
         let mut config: Value = serde_json::from_slice(&fs::read(self.config(json!("1s"))).unwrap()).unwrap();
         config["sub"]["path"] = "encrypted/db.gz".into();
         config["history"] = json!({"every": "100ms", "base_every": "1ms"});
-        (config["encrypt_to"], config["decrypt_with"]) = (json!([public]), key_file.into());
+        config["encrypt_to"] = json!([public]);
+        config["decrypt_with"] = key_file.into();
         let config = write_config(directory.path(), "backup.json", &config);
         let mut node = Node::new(directory.path(), &["-auto-backup", &config]);
         node.start();

@@ -131,7 +131,8 @@ fn an_empty_node_does_not_complete_a_recovery() {
     cluster.nodes[1].kill();
     cluster.nodes[2].kill();
     give_peers(&cluster, &[0, 1]);
-    let (forgotten, kept) = (file(&cluster.nodes[1], "peers.json"), cluster.directory.path().join("kept"));
+    let forgotten = file(&cluster.nodes[1], "peers.json");
+    let kept = cluster.directory.path().join("kept");
     let peers = fs::read(&forgotten).unwrap();
     fs::remove_file(&forgotten).unwrap();
     start(&mut cluster, &[0, 1]);

@@ -32,7 +32,8 @@ impl Drop for Etcd {
 #[ignore = "needs etcd: `cargo xtask ci stores` runs it"]
 fn nodes_find_each_other_through_etcd() {
     let directory = tempfile::tempdir().unwrap();
-    let (client, peer) = (free_address(), format!("http://{}", free_address()));
+    let client = free_address();
+    let peer = format!("http://{}", free_address());
     let url = format!("http://{client}");
     let arguments = [
         "--data-dir",
@@ -121,7 +122,8 @@ fn the_nodes_of_a_takeover_find_each_other_through_consul() {
 fn a_leader_that_has_lost_its_disk_forms_no_second_cluster() {
     let keys = Keys::default();
     let (address, _runtime) = serve(consul(&keys));
-    let (directory, config) = (tempfile::tempdir().unwrap(), json!({"address": address}).to_string());
+    let directory = tempfile::tempdir().unwrap();
+    let config = json!({"address": address}).to_string();
     let mut nodes: Vec<Node> = (1..=3).map(|number| node(directory.path(), number)).collect();
     for node in &mut nodes {
         node.add_flags(&["-disco-mode", "consul-kv", "-disco-key", "shop", "-disco-config", &config]);
@@ -151,7 +153,8 @@ fn a_leader_that_has_lost_its_disk_forms_no_second_cluster() {
 /// The variables are those of Consul's own programs.
 #[test]
 fn consul_is_found_through_the_environment() {
-    let (keys, heads) = (Keys::default(), Arc::<Mutex<Vec<String>>>::default());
+    let keys = Keys::default();
+    let heads = Arc::<Mutex<Vec<String>>>::default();
     let kept = heads.clone();
     let keep = axum::middleware::map_request(move |request: Request| {
         let token = request.headers().get("x-consul-token").map_or("", |token| token.to_str().unwrap());

@@ -51,11 +51,14 @@ fn ten_rolling_restarts_fail_no_request() {
     for node in &cluster.nodes {
         eventually("the node has the table", || get(node, "/readyz?sync").status == 200);
     }
-    let (agent, counted) = (cluster.nodes[0].agent(), AtomicU64::new(0));
-    let (mut errors, mut leaders_stopped) = (Vec::new(), 0);
+    let agent = cluster.nodes[0].agent();
+    let counted = AtomicU64::new(0);
+    let mut errors = Vec::new();
+    let mut leaders_stopped = 0;
     for restarted in (0..3).cycle().take(3 * ROUNDS) {
         leaders_stopped += usize::from(cluster.leader(restarted) == restarted);
-        let (is_over, started) = (AtomicBool::new(false), AtomicU64::new(0));
+        let is_over = AtomicBool::new(false);
+        let started = AtomicU64::new(0);
         let work = |url: String, statements: &[&str]| {
             for calls in 0.. {
                 let is_last = is_over.load(SeqCst);

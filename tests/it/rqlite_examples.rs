@@ -41,7 +41,8 @@ fn made_by_sqlite3(directory: &Path) {
 }
 
 fn curl_load(node: &Node, directory: &Path, content_type: &str, file: &str) -> String {
-    let (header, body) = (format!("Content-type: {content_type}"), format!("@{file}"));
+    let header = format!("Content-type: {content_type}");
+    let body = format!("@{file}");
     let url = node.url("/db/load");
     run(program("curl").current_dir(directory).args(["-sS", "-XPOST", &url, "-H", &header, "--data-binary", &body]))
 }
@@ -99,7 +100,8 @@ fn foreign_keys_after_a_dump() {
     let mut node = started(directory.path());
     let mut said = curl_load(&node, directory.path(), "text/plain", "fk.sql") + "\n";
     let execute = |node: &Node, sql: &str| {
-        let (url, body) = (node.url("/db/execute?pretty"), format!("[\"{sql}\"]"));
+        let url = node.url("/db/execute?pretty");
+        let body = format!("[\"{sql}\"]");
         let header = "Content-Type: application/json";
         run(program("curl").args(["-sS", "-XPOST", &url, "-H", header, "-d", &body])) + "\n"
     };

@@ -25,7 +25,8 @@ use crate::auto_backups::{
 #[test]
 fn a_copy_of_a_cluster_that_lives_gets_a_backup_prefix_of_its_own() {
     for more in [json!({}), json!({"timestamp": true, "latest": true, "interval": "1s"})] {
-        let (directory, store) = (tempdir().unwrap(), S3::start());
+        let directory = tempdir().unwrap();
+        let store = S3::start();
         let mut production = node(directory.path(), &store, more.clone());
         production.start();
         production.execute("CREATE TABLE t(a)");
@@ -58,7 +59,8 @@ fn a_copy_of_a_cluster_that_lives_gets_a_backup_prefix_of_its_own() {
 
 #[test]
 fn a_backup_that_somebody_removes_is_made_again() {
-    let (directory, store) = (tempdir().unwrap(), S3::start());
+    let directory = tempdir().unwrap();
+    let store = S3::start();
     let mut node = node(directory.path(), &store, json!({}));
     node.start();
     node.execute("CREATE TABLE t(a)");
@@ -70,7 +72,8 @@ fn a_backup_that_somebody_removes_is_made_again() {
 
 #[test]
 fn unfinished_uploads_of_other_programs_stay() {
-    let (directory, store) = (tempdir().unwrap(), S3::start());
+    let directory = tempdir().unwrap();
+    let store = S3::start();
     let old = SystemTime::now() - Duration::from_secs(48 * 3600);
     for key in ["other-app/big_db.gz", "big_db.gz", "db.gz.old"] {
         store.objects.begin_upload("backups", key, old);
@@ -97,7 +100,8 @@ impl Faults for WriteOnly {
 #[test]
 fn an_account_that_may_only_write_makes_backups() {
     for more in [json!({}), json!({"timestamp": true, "interval": "1s"})] {
-        let (directory, store) = (tempdir().unwrap(), S3::start_with(Arc::new(WriteOnly)));
+        let directory = tempdir().unwrap();
+        let store = S3::start_with(Arc::new(WriteOnly));
         let config = write_config(directory.path(), "backup.json", &store.config(NAME, more.clone()));
         let tested = Command::new(programs::rqlited()).args(["-auto-backup-test", &config]).output().unwrap();
         let said = String::from_utf8_lossy(&tested.stdout);
@@ -130,7 +134,8 @@ impl Faults for NoList {
 
 #[test]
 fn an_account_that_may_not_list_makes_backups_after_a_restart() {
-    let (directory, store) = (tempdir().unwrap(), S3::start_with(Arc::new(NoList)));
+    let directory = tempdir().unwrap();
+    let store = S3::start_with(Arc::new(NoList));
     let mut node = node(directory.path(), &store, json!({}));
     for table in ["one", "two"] {
         node.start();
@@ -151,7 +156,8 @@ impl Faults for Locked {
 
 #[test]
 fn objects_have_checksums_if_the_store_wants_them() {
-    let (directory, store) = (tempdir().unwrap(), S3::start_with(Arc::new(Locked)));
+    let directory = tempdir().unwrap();
+    let store = S3::start_with(Arc::new(Locked));
     let config = write_config(directory.path(), "backup.json", &store.config(NAME, json!({})));
     let tested = Command::new(programs::rqlited()).args(["-auto-backup-test", &config]).output().unwrap();
     assert!(tested.status.success(), "{}", String::from_utf8_lossy(&tested.stdout));
@@ -166,7 +172,8 @@ fn objects_have_checksums_if_the_store_wants_them() {
 
 #[test]
 fn odd_names_of_others_end_no_list() {
-    let (directory, store) = (tempdir().unwrap(), S3::start());
+    let directory = tempdir().unwrap();
+    let store = S3::start();
     store.objects.put("backups", "dir//odd", "of others", Default::default());
     store.objects.put("backups", &format!("{NAME}.history//odd"), "of others", Default::default());
     let more = json!({"timestamp": true, "latest": true, "interval": "1s", "history": {"every": "50ms"}});
@@ -182,7 +189,8 @@ fn odd_names_of_others_end_no_list() {
 
 #[test]
 fn a_cluster_starts_from_a_log_archive_without_a_backup() {
-    let (directory, store) = (tempdir().unwrap(), S3::start());
+    let directory = tempdir().unwrap();
+    let store = S3::start();
     let more = json!({"interval": "1h", "history": {"every": "50ms"}});
     let mut node = node(directory.path(), &store, more.clone());
     node.start();
@@ -198,7 +206,8 @@ fn a_cluster_starts_from_a_log_archive_without_a_backup() {
 
 #[test]
 fn the_first_backup_does_not_wait_for_a_long_interval() {
-    let (directory, store) = (tempdir().unwrap(), S3::start());
+    let directory = tempdir().unwrap();
+    let store = S3::start();
     let mut node = node(directory.path(), &store, json!({"interval": "1h"}));
     node.start();
     node.execute("CREATE TABLE t(a)");
@@ -207,7 +216,8 @@ fn the_first_backup_does_not_wait_for_a_long_interval() {
 
 #[test]
 fn a_log_archive_that_somebody_removes_begins_again() {
-    let (directory, store) = (tempdir().unwrap(), S3::start());
+    let directory = tempdir().unwrap();
+    let store = S3::start();
     let mut node = node(directory.path(), &store, json!({"history": {"every": "50ms"}}));
     node.start();
     node.execute("CREATE TABLE t(a)");
@@ -224,7 +234,8 @@ fn a_log_archive_that_somebody_removes_begins_again() {
 
 #[test]
 fn a_cluster_that_follows_is_newer_whatever_clocks_say() {
-    let (directory, store) = (tempdir().unwrap(), S3::start());
+    let directory = tempdir().unwrap();
+    let store = S3::start();
     let more = json!({"timestamp": true, "latest": true, "interval": "1s"});
     let mut lost = node(directory.path(), &store, more.clone());
     lost.start();
@@ -255,8 +266,10 @@ fn a_cluster_that_follows_is_newer_whatever_clocks_say() {
 
 /// Runs a proxy that connects clients with any server on this machine. Returns its URL, and counts the connections.
 fn proxy() -> (String, Arc<AtomicUsize>) {
-    let (listener, count) = (TcpListener::bind("127.0.0.1:0").unwrap(), Arc::new(AtomicUsize::new(0)));
-    let (url, counted) = (format!("http://{}", listener.local_addr().unwrap()), count.clone());
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let count = Arc::new(AtomicUsize::new(0));
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let counted = count.clone();
     thread::spawn(move || {
         for client in listener.incoming().flatten() {
             let mut request = Vec::new();
@@ -301,7 +314,8 @@ fn stores_are_reached_through_a_proxy() {
 /// allowed.
 #[test]
 fn full_text_tables_with_rows_outside_the_index_are_restored() {
-    let (directory, store) = (tempdir().unwrap(), S3::start());
+    let directory = tempdir().unwrap();
+    let store = S3::start();
     let mut node = node(directory.path(), &store, json!({}));
     node.start();
     node.execute("CREATE TABLE t(a)");

@@ -14,7 +14,8 @@ use crate::cluster::{CREATE, sum};
 #[test]
 fn a_transaction_of_the_shell_ends_with_its_leader() {
     let cluster = Cluster::form(3);
-    let (leader, follower) = (&cluster.nodes[cluster.leader(0)], cluster.follower());
+    let leader = &cluster.nodes[cluster.leader(0)];
+    let follower = cluster.follower();
     leader.post("/db/execute", CREATE);
     let mut shell = Command::new(programs::rqlite())
         .args(["-p", follower.port()])
@@ -25,7 +26,8 @@ fn a_transaction_of_the_shell_ends_with_its_leader() {
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
-    let (mut stdin, stdout) = (shell.stdin.take().unwrap(), BufReader::new(shell.stdout.take().unwrap()));
+    let mut stdin = shell.stdin.take().unwrap();
+    let stdout = BufReader::new(shell.stdout.take().unwrap());
     let mut answers = stdout.lines().map(Result::unwrap);
     let mut send = |text: &str| writeln!(stdin, "{text}").unwrap();
 

@@ -62,7 +62,8 @@ fn report(store: &S3) -> String {
 /// object store accepts conditions in some form, so that the node keeps sending them.
 fn backups_go_on(refusal: Refusal, may_probe: bool, keeps_conditions: bool) {
     let quirky = Arc::new(Quirky { refusal, may_probe, taken: Mutex::default() });
-    let (directory, store) = (tempdir().unwrap(), S3::start_with(quirky.clone()));
+    let directory = tempdir().unwrap();
+    let store = S3::start_with(quirky.clone());
     let mut node = node(directory.path(), &store, json!({"no_compress": true}));
     node.start();
     let mut before = String::new();
@@ -121,7 +122,8 @@ fn backups_go_on_if_a_store_begins_to_refuse_what_it_took() {
     let refusal: Refusal =
         |what, condition| refuses_quotes(what, condition).filter(|_| HAS_CHANGED.load(Ordering::Relaxed));
     let quirky = Quirky { refusal, may_probe: true, taken: Mutex::default() };
-    let (directory, store) = (tempdir().unwrap(), S3::start_with(Arc::new(quirky)));
+    let directory = tempdir().unwrap();
+    let store = S3::start_with(Arc::new(quirky));
     let mut node = node(directory.path(), &store, json!({}));
     node.start();
     for table in ["one", "two"] {

@@ -73,7 +73,8 @@ fn run(node: &Node, seed: u64) -> Result<(), String> {
 
     let copy = directory.path().join("node.sqlite");
     fs::write(&copy, file_of(node)).unwrap();
-    let (want, got) = (Connection::open(&file).content(), Connection::open(&copy).content());
+    let want = Connection::open(&file).content();
+    let got = Connection::open(&copy).content();
     match want.iter().zip(&got).find(|(want, got)| want != got) {
         Some((want, got)) => Err(format!("  ! the content differs:\n  ! SQLite {want:?}\n  !   node {got:?}")),
         None => Ok(()),
@@ -135,7 +136,8 @@ impl Comparison<'_> {
 
     fn compare(&mut self, stream: usize, request: &Request) -> Result<(), String> {
         let (client, model) = &mut self.streams[stream];
-        let (want, got) = (model.answer(request), client.send(request));
+        let want = model.answer(request);
+        let got = client.send(request);
         writeln!(self.history, "stream {stream}: {:?}{}", request.form, if request.closes { ", close" } else { "" })
             .unwrap();
         for (at, statement) in request.statements.iter().enumerate() {

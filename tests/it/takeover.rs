@@ -93,7 +93,8 @@ impl Sample {
 
 /// Returns all files below `directory`, by their paths there.
 fn files(directory: &Path) -> BTreeMap<String, Vec<u8>> {
-    let (mut files, mut left) = (BTreeMap::new(), vec![directory.to_path_buf()]);
+    let mut files = BTreeMap::new();
+    let mut left = vec![directory.to_path_buf()];
     while let Some(path) = left.pop() {
         if path.is_dir() {
             left.extend(fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path()));
@@ -150,9 +151,11 @@ pub(crate) fn check_refused(mut node: Node, why: &str) {
 /// Answers connections at `address` as rqlite does. Returns the largest message length that a caller has announced,
 /// which the real rqlite would allocate.
 fn imitate_rqlite(address: &str) -> Arc<AtomicU64> {
-    let (listener, largest) = (TcpListener::bind(address).unwrap(), Arc::<AtomicU64>::default());
+    let listener = TcpListener::bind(address).unwrap();
+    let largest = Arc::<AtomicU64>::default();
     let serve = |mut stream: TcpStream, largest: Arc<AtomicU64>| {
-        let (mut service, mut length) = ([0], [0; 8]);
+        let mut service = [0];
+        let mut length = [0; 8];
         stream.read_exact(&mut service).ok().filter(|()| service == [2])?;
         stream.read_exact(&mut length).ok()?;
         largest.fetch_max(u64::from_le_bytes(length), Ordering::Relaxed);
@@ -302,7 +305,8 @@ fn a_check_changes_nothing_and_an_undo_brings_everything_back() {
 #[test]
 fn relative_links_and_permissions_survive_an_undo() {
     let mut node = single(&[Entry::sql(&["INSERT INTO t VALUES(1)"])]);
-    let (log, snapshots) = (node.data_dir.join("raft.db"), node.data_dir.join("wsnapshots"));
+    let log = node.data_dir.join("raft.db");
+    let snapshots = node.data_dir.join("wsnapshots");
     let elsewhere = tempfile::tempdir_in(node.data_dir.parent().unwrap()).unwrap();
     fs::rename(&log, elsewhere.path().join("log")).unwrap();
     symlink(Path::new("..").join(elsewhere.path().file_name().unwrap()).join("log"), &log).unwrap();
@@ -339,7 +343,8 @@ fn requests_are_replayed_by_the_rules_of_rqlite() {
         };
         Entry::Write(Request { texts: values.iter().map(text).collect(), ..request })
     };
-    let (plain, unified) = (Request::default, || Request { is_unified: true, ..Request::default() });
+    let plain = Request::default;
+    let unified = || Request { is_unified: true, ..Request::default() };
     let with_arguments =
         |sql: &str, arguments: &[u32]| Entry::Write(Request { texts: vec![(sql.into(), arguments.into())], ..plain() });
     let endless = "INSERT INTO t WITH c(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM c) SELECT max(n) FROM c";
@@ -401,7 +406,8 @@ fn what_cannot_be_proved_is_refused() {
     for name in ["raft/peers.json", "wsnapshots/REAP_PLAN", "snapshots/1-2-3/state.bin"] {
         check_refused(with(name, Vec::new()), "rqlite has unfinished work");
     }
-    let (mut lacking, ours) = (with("extensions/vec0.so", Vec::new()), tempfile::tempdir().unwrap());
+    let mut lacking = with("extensions/vec0.so", Vec::new());
+    let ours = tempfile::tempdir().unwrap();
     put(&lacking, &vec![("extensions/text.so".into(), Vec::new())]);
     fs::write(ours.path().join("text.so"), "").unwrap();
     lacking.add_flags(&["-extensions-path", ours.path().to_str().unwrap()]);
@@ -507,7 +513,8 @@ fn newer_writes_of_rqlite_do_not_give_way_to_an_earlier_takeover() {
 
 #[test]
 fn a_second_takeover_keeps_both_backups_of_rqlite() {
-    let (directory, mut node) = (tempfile::tempdir().unwrap(), single(&[]));
+    let directory = tempfile::tempdir().unwrap();
+    let mut node = single(&[]);
     let file = |name: &str| directory.path().join(name);
     let settings = json!({"type": "file", "interval": "100ms", "sub": {"dir": directory.path(), "name": "backup"}});
     fs::write(file("backup.rqlite"), "first").unwrap();
@@ -524,7 +531,8 @@ fn a_second_takeover_keeps_both_backups_of_rqlite() {
 
 #[test]
 fn the_data_of_rqlite_counts_for_more_than_a_backup_to_start_from() {
-    let (directory, mut node) = (tempfile::tempdir().unwrap(), single(&[Entry::sql(&["INSERT INTO t VALUES(1)"])]));
+    let directory = tempfile::tempdir().unwrap();
+    let mut node = single(&[Entry::sql(&["INSERT INTO t VALUES(1)"])]);
     let settings =
         json!({"version": 1, "type": "file", "interval": "1s", "sub": {"dir": directory.path(), "name": "backup"}});
     let settings = write_config(directory.path(), "settings.json", &settings);

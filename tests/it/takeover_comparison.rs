@@ -178,7 +178,8 @@ fn with_customer() -> (Rqlite, String) {
 #[test]
 fn a_file_with_a_commit_for_each_write_is_complete() {
     let (mut rqlite, visit) = with_customer();
-    let (evidence, visits) = ("has a commit for each write in the log", "SELECT visits FROM customers");
+    let evidence = "has a commit for each write in the log";
+    let visits = "SELECT visits FROM customers";
     assert_eq!(take_over(rqlite.run(&[&visit, &visit]).killed(), evidence, visits), 2);
     rqlite.run(&["DELETE FROM customers WHERE 0", "INSERT INTO customers(name) VALUES('ann')", &visit]);
     assert_eq!(take_over(rqlite.killed(), evidence, visits), 3);
@@ -251,7 +252,8 @@ fn local_times_are_replayed_in_the_zone_of_the_machine() {
 fn a_file_that_is_missing_or_damaged_is_named() {
     let mut rqlite = Rqlite::new();
     rqlite.run(&["CREATE TABLE t(v)", "INSERT INTO t VALUES(1)"]).checkpoint();
-    let (missing, damaged) = (rqlite.killed(), rqlite.killed());
+    let missing = rqlite.killed();
+    let damaged = rqlite.killed();
     fs::remove_file(missing.data_dir.join("db.sqlite")).unwrap();
     put(&damaged, &vec![("db.sqlite".into(), [&rqlite.file("db.sqlite").1[..4096], &[0xff; 4096]].concat())]);
     for node in [missing, damaged] {
@@ -281,7 +283,8 @@ fn snapshots_that_are_half_merged_are_taken_over() {
     let wal = rqlite.run(&["UPDATE t SET v = v * 10"]).file("db.sqlite-wal").1;
     let merged = rqlite.checkpoint().file("db.sqlite").1;
     rqlite.run(&["UPDATE t SET v = v + 1"]);
-    let (first, second) = ("wsnapshots/2-3-1600000000000", "wsnapshots/2-4-1600000000000");
+    let first = "wsnapshots/2-3-1600000000000";
+    let second = "wsnapshots/2-4-1600000000000";
     let in_first = |name: &str, bytes: &[u8]| (format!("{first}/{name}"), bytes.to_vec());
     let steps = [
         vec![(format!("{second}/1.wal"), wal.clone())],

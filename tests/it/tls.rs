@@ -49,7 +49,8 @@ impl Authority {
     fn issue_until(&self, common_name: &str, year: i32) -> Pair {
         let mut params = CertificateParams::new(vec!["localhost".into(), "127.0.0.1".into()]).unwrap();
         params.distinguished_name.push(DnType::CommonName, common_name);
-        (params.not_before, params.not_after) = (date_time_ymd(2020, 1, 1), date_time_ymd(year, 1, 1));
+        params.not_before = date_time_ymd(2020, 1, 1);
+        params.not_after = date_time_ymd(year, 1, 1);
         let key = KeyPair::generate().unwrap();
         let certificate = params.signed_by(&key, &self.issuer).unwrap();
         let path = |ending: &str| self.directory.path().join(format!("{common_name}.{ending}"));
@@ -92,7 +93,8 @@ fn text(output: &Output) -> String {
 
 #[test]
 fn clients_use_http_1_and_http_2() {
-    let (directory, authority) = (tempfile::tempdir().unwrap(), Authority::new());
+    let directory = tempfile::tempdir().unwrap();
+    let authority = Authority::new();
     let node = start(directory.path(), &authority.issue("server"), &[]);
     let ca = authority.file();
     for (version, shown) in [("--http1.1", "1.1"), ("--http2", "2")] {
@@ -142,7 +144,8 @@ fn unusual(name: &str) -> String {
 /// so we have to as well.
 #[test]
 fn keys_on_p521_and_certificates_of_version_1_work() {
-    let (directory, ca) = (tempfile::tempdir().unwrap(), unusual("ca.crt"));
+    let directory = tempfile::tempdir().unwrap();
+    let ca = unusual("ca.crt");
     let pair = |name: &str| Pair {
         certificate: unusual(&format!("{name}.crt")).into(),
         key: unusual(&format!("{name}.key")).into(),
@@ -185,7 +188,8 @@ fn keys_on_p521_and_certificates_of_version_1_work() {
 
 #[test]
 fn plain_http_gets_a_400() {
-    let (directory, authority) = (tempfile::tempdir().unwrap(), Authority::new());
+    let directory = tempfile::tempdir().unwrap();
+    let authority = Authority::new();
     let node = start(directory.path(), &authority.issue("server"), &[]);
     let arguments = ["-sS", "-w", "%{http_code}", &node.url("/status")];
     let answer = text(&Command::new("curl").args(arguments).output().unwrap());
@@ -194,7 +198,8 @@ fn plain_http_gets_a_400() {
 
 #[test]
 fn clients_have_to_show_a_certificate() {
-    let (directory, authority) = (tempfile::tempdir().unwrap(), Authority::new());
+    let directory = tempfile::tempdir().unwrap();
+    let authority = Authority::new();
     let ca = authority.file();
     let flags = ["-http-ca-cert", &ca, "-http-verify-client", "-http-verify-common-name", "app"];
     let node = start(directory.path(), &authority.issue("server"), &flags);
@@ -212,7 +217,8 @@ fn clients_have_to_show_a_certificate() {
 
 #[test]
 fn a_renewed_certificate_is_used_without_a_failed_request() {
-    let (directory, [old, new]) = (tempfile::tempdir().unwrap(), [Authority::new(), Authority::new()]);
+    let directory = tempfile::tempdir().unwrap();
+    let [old, new] = [Authority::new(), Authority::new()];
     let pair = old.issue("server");
     let node = start(directory.path(), &pair, &[]);
     let both = directory.path().join("both.crt");
@@ -251,7 +257,8 @@ fn nodes_talk_only_to_those_with_the_right_certificate() {
     cluster.follower().execute("CREATE TABLE t (a)");
     assert_eq!(cluster.follower().query("SELECT count(*) FROM t"), [json!([0])]);
 
-    let (directory, member) = (tempfile::tempdir().unwrap(), cluster.nodes[0].raft());
+    let directory = tempfile::tempdir().unwrap();
+    let member = cluster.nodes[0].raft();
     let refused = |number: usize, flags: &[String]| {
         let mut node = node(directory.path(), number);
         node.add_flags(&["-join", &member, "-join-attempts", "1"]);
@@ -291,7 +298,8 @@ fn nodes_can_share_a_certificate_that_signs_itself() {
 /// The member's certificate is like those of `openssl req -x509`: self-signed, and allowed to sign other certificates.
 #[test]
 fn a_failed_join_names_an_untrusted_certificate() {
-    let (authority, directory) = (Authority::new(), tempfile::tempdir().unwrap());
+    let authority = Authority::new();
+    let directory = tempfile::tempdir().unwrap();
     let own = Pair { certificate: authority.file().into(), key: directory.path().join("ca.key") };
     fs::write(&own.key, authority.issuer.key().serialize_pem()).unwrap();
     let member = Node::started(&own.flags("node").each_ref().map(String::as_str));
@@ -319,7 +327,8 @@ fn the_shell_names_a_port_without_tls() {
 #[test]
 fn a_node_with_unusable_certificates_does_not_start() {
     let authority = Authority::new();
-    let (one, other) = (authority.issue("one"), authority.issue("other"));
+    let one = authority.issue("one");
+    let other = authority.issue("other");
     let mixed = Pair { certificate: one.certificate.clone(), key: other.key };
     let junk = authority.directory.path().join("junk");
     fs::write(&junk, "junk").unwrap();
@@ -359,7 +368,8 @@ fn a_node_with_unusable_certificates_does_not_start() {
 #[ignore = "needs an OTLP collector: `cargo xtask ci stores` runs it"]
 fn counters_are_reported_over_tls() {
     let authority = Authority::new();
-    let (ours, theirs) = (authority.issue("node"), authority.issue("collector"));
+    let ours = authority.issue("node");
+    let theirs = authority.issue("collector");
     let path = |path: &Path| path.to_str().unwrap().to_string();
     let root = concat!(env!("CARGO_MANIFEST_DIR"), "/");
     for trust in [["-otlp-ca-cert", &authority.file()], ["-otlp-no-verify", "-otlp-interval=500ms"]] {

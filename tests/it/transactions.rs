@@ -93,7 +93,8 @@ fn a_transaction_reads_decides_and_writes() {
     let node = Node::started(&["-fk"]);
     node.execute("CREATE TABLE t(id INTEGER PRIMARY KEY, v UNIQUE)");
     node.execute("CREATE TABLE c(t REFERENCES t(id) DEFERRABLE INITIALLY DEFERRED)");
-    let (mut one, mut other) = (Stream::new(&node), Stream::new(&node));
+    let mut one = Stream::new(&node);
+    let mut other = Stream::new(&node);
 
     one.run("BEGIN").unwrap();
     assert_eq!(one.run("INSERT INTO t(v) VALUES ('a') RETURNING id").unwrap(), [[json!("1")]]);
@@ -290,7 +291,8 @@ fn a_commit_that_is_sent_again_gets_the_same_answer() {
     assert_eq!(count(), 2);
 
     // A repeated COMMIT that had a conflict gets the same conflict again.
-    let (mut one, mut other) = (begin("SELECT count(*) FROM t"), begin("SELECT count(*) FROM t"));
+    let mut one = begin("SELECT count(*) FROM t");
+    let mut other = begin("SELECT count(*) FROM t");
     other.run("INSERT INTO t VALUES (3)").unwrap();
     one.run("INSERT INTO t VALUES (4)").unwrap();
     one.run("COMMIT").unwrap();
@@ -386,11 +388,15 @@ fn no_money_is_lost_when_leaders_are_killed() {
     let mut cluster = Cluster::form(3);
     cluster.nodes[0].execute("CREATE TABLE account(id INTEGER PRIMARY KEY, balance INTEGER)");
     cluster.nodes[0].execute("INSERT INTO account WITH RECURSIVE n(n) AS (SELECT 0 UNION ALL SELECT n + 1 FROM n WHERE n < 9) SELECT n, 100 FROM n");
-    let (done, next, is_over) = (AtomicU64::new(0), AtomicU64::new(0), AtomicBool::new(false));
+    let done = AtomicU64::new(0);
+    let next = AtomicU64::new(0);
+    let is_over = AtomicBool::new(false);
     let transfer = |stream: &mut Stream| -> Result<(), String> {
         // These numbers only have to look random.
         let n = next.fetch_add(1, Ordering::Relaxed).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 20;
-        let (from, to, amount) = (n % ACCOUNTS, n / ACCOUNTS % ACCOUNTS, n / 100 % 9 + 1);
+        let from = n % ACCOUNTS;
+        let to = n / ACCOUNTS % ACCOUNTS;
+        let amount = n / 100 % 9 + 1;
         stream.run("BEGIN")?;
         let balance = stream.number(&format!("SELECT balance FROM account WHERE id = {from}"))?;
         stream.run(&format!("UPDATE account SET balance = {} WHERE id = {from}", balance - amount as i64))?;
@@ -402,7 +408,9 @@ fn no_money_is_lost_when_leaders_are_killed() {
         (0..6).map(|n| (Stream::new(&cluster.nodes[n % 3]).agent, cluster.nodes[n % 3].url("/v3/pipeline"))).collect();
     thread::scope(|scope| {
         for (agent, url) in streams {
-            let (done, is_over, transfer) = (&done, &is_over, &transfer);
+            let done = &done;
+            let is_over = &is_over;
+            let transfer = &transfer;
             scope.spawn(move || {
                 while !is_over.load(Ordering::Relaxed) {
                     let mut stream = Stream { agent: agent.clone(), url: url.clone(), baton: Value::Null };
@@ -415,7 +423,8 @@ fn no_money_is_lost_when_leaders_are_killed() {
             });
         }
         for part in 1..=3 {
-            let (wanted, before) = (part * TRANSFERS / 3, done.load(Ordering::Relaxed));
+            let wanted = part * TRANSFERS / 3;
+            let before = done.load(Ordering::Relaxed);
             eventually("transfers go on", || done.load(Ordering::Relaxed) >= wanted.max(before + 20));
             if part < 3 {
                 let leader = cluster.leader(0);

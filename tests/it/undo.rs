@@ -230,7 +230,8 @@ fn a_large_undo_finishes_while_others_write_the_same_values() {
         "CREATE TABLE t(id INTEGER PRIMARY KEY, body, views);
          WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 10000) INSERT INTO t SELECT i, randomblob(500), 0 FROM n",
     );
-    let (drafted, is_over) = (mistake(leader, "UPDATE t SET body = 'draft'"), AtomicBool::new(false));
+    let drafted = mistake(leader, "UPDATE t SET body = 'draft'");
+    let is_over = AtomicBool::new(false);
     let (answer, writes) = thread::scope(|scope| {
         let others = scope.spawn(|| {
             let ids = (1..5000).take_while(|_| !is_over.load(Ordering::Relaxed));
@@ -273,7 +274,8 @@ fn a_leader_without_the_past_names_a_node_that_has_it() {
     let mut cluster = Cluster::form(1);
     let old = &cluster.nodes[0];
     old.execute("CREATE TABLE t(a); INSERT INTO t VALUES(1)");
-    let (deleted, id) = (mistake(old, "DELETE FROM t"), old.status("store.node_id"));
+    let deleted = mistake(old, "DELETE FROM t");
+    let id = old.status("store.node_id");
     // A node that joins after this gets a snapshot.
     (0..3).for_each(|number| old.execute(&format!("CREATE TABLE other{number}(a)")));
     assert_eq!(old.post("/snapshot?trailing_logs=1", "").status, 200);

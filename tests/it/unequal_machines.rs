@@ -130,7 +130,8 @@ fn write_and_compare(cluster: &mut Cluster, seed: u64, count: usize) {
     let sent = AtomicUsize::new(0);
     thread::scope(|scope| {
         for client in 0..CLIENTS {
-            let (targets, sent) = (&targets, &sent);
+            let targets = &targets;
+            let sent = &sent;
             scope.spawn(move || {
                 let mut random = Random::new(seed * 1_000 + client);
                 while sent.load(Ordering::Relaxed) < count {

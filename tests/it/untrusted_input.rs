@@ -88,7 +88,8 @@ fn an_old_password_keeps_nobody_else_out() {
     let query = |user: &str| ask(&node, user, "GET", "/db/query?q=SELECT+1", &[], "").0;
     thread::scope(|scope| {
         for number in 0..50 {
-            let (has_ended, query) = (&has_ended, &query);
+            let has_ended = &has_ended;
+            let query = &query;
             scope.spawn(move || {
                 // Half of the clients repeat the same old password, and the other half guess a new one each time.
                 for n in 0.. {

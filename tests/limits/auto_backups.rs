@@ -58,7 +58,8 @@ fn gigabyte(directory: &Path) -> Node {
 #[test]
 #[ignore = "slow: `cargo xtask ci limits` runs it"]
 fn a_gigabyte_is_uploaded_in_little_memory() {
-    let (directory, store) = (tempdir().unwrap(), S3::start());
+    let directory = tempdir().unwrap();
+    let store = S3::start();
     let mut node = gigabyte(directory.path());
     let config = write_config(directory.path(), "backup.json", &store.config("db.gz", json!({"interval": "15s"})));
     node.add_flags(&["-auto-backup", &config]);

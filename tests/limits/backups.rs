@@ -36,7 +36,8 @@ fn clients_that_stop_reading_backups_leave_room_for_writes() {
     // Other files fill the disk. The node has to remove the copies for these clients, or it would refuse writes for
     // ever.
     let _ballast = disk.fill_up_to(20);
-    let (started, mut rows) = (Instant::now(), 85);
+    let started = Instant::now();
+    let mut rows = 85;
     loop {
         // A copy has more than 70 MB. Until a copy is removed, a write succeeds only if the node hasn't noticed the
         // full disk yet, so such a success doesn't end the test.

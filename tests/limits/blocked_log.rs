@@ -22,7 +22,8 @@ fn log_much(node: &Node) {
 fn read_until(log: ChildStderr, text: &'static str) -> BufReader<ChildStderr> {
     let (found, wanted) = mpsc::channel();
     thread::spawn(move || {
-        let (mut log, mut line) = (BufReader::new(log), Vec::new());
+        let mut log = BufReader::new(log);
+        let mut line = Vec::new();
         while !String::from_utf8_lossy(&line).contains(text) {
             line.clear();
             assert!(log.read_until(b'\n', &mut line).unwrap() > 0, "the log has no line with `{text}`");

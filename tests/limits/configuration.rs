@@ -14,7 +14,8 @@ fn backups(field: &str, directory: &Path) -> Value {
 #[test]
 fn changed_backup_settings_are_used_unless_they_are_wrong() {
     let directory = tempfile::tempdir().unwrap();
-    let (file, place) = (directory.path().join("backup.json"), |name: &str| directory.path().join(name));
+    let file = directory.path().join("backup.json");
+    let place = |name: &str| directory.path().join(name);
     let configure = |field: &str, name: &str| fs::write(&file, backups(field, &place(name)).to_string()).unwrap();
     configure("interval", "one");
     let mut node = Node::new(directory.path(), &["-auto-backup", file.to_str().unwrap()]);

@@ -117,7 +117,8 @@ fn a_node_whose_disk_others_have_filled_comes_back_by_itself() {
     });
     let (rows, ballast, answer) = surprised.expect("the node looks up the free space too often for this test");
     assert!(answer.as_ref().is_ok_and(|answer| answer.status == 500) || answer.is_err(), "{}", answer.unwrap().text());
-    let (agent, url) = (node.agent(), node.url("/readyz"));
+    let agent = node.agent();
+    let url = node.url("/readyz");
     let why = "free some space";
     node.wait_until(|_| try_get(&agent, &url).is_ok_and(|answer| answer.text().contains(why)));
     // Until space is freed, the node serves reads, and says why it refuses writes.

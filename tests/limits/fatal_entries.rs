@@ -21,7 +21,8 @@ pub fn applying(node: &Node) -> u64 {
 fn killed_in_a_long_write(node: &mut Node) -> u64 {
     node.start();
     node.execute("CREATE TABLE t(a)");
-    let (agent, url) = (node.agent(), node.url("/db/execute"));
+    let agent = node.agent();
+    let url = node.url("/db/execute");
     let client =
         thread::spawn(move || try_post(&agent, &url, serde_json::json!([LONG]).to_string().as_bytes()).is_ok());
     node.wait_until(|node| applying(node) > 0);

@@ -19,7 +19,8 @@ fn a_schema_change_costs_little_with_many_tables() {
     let loaded = node.post("/db/load", (0..TABLES).map(table).collect::<String>());
     assert!(loaded.is_success() && !loaded.text().contains("error"), "{}", loaded.text());
     node.execute("INSERT INTO customer_7(name) VALUES(1)");
-    let (before, changes) = (node.processor_time(), 20);
+    let before = node.processor_time();
+    let changes = 20;
     for n in 0..changes {
         node.execute(&format!("CREATE TABLE another_{n}(a)"));
         node.execute("INSERT INTO customer_7(name) VALUES(1)");

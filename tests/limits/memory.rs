@@ -29,7 +29,8 @@ fn check(path: &str, body: &[u8], is_answer: impl Fn(u16, &str) -> bool) {
     node.start();
     node.execute("CREATE TABLE t(a)");
     let answer = node.post(path, body);
-    let (text, peak) = (answer.text(), node.peak_memory() >> 20);
+    let text = answer.text();
+    let peak = node.peak_memory() >> 20;
     let start: String = text.chars().take(200).collect();
     println!("{path}: {} bytes: {} {start}; {peak} MiB", body.len(), answer.status);
     assert!(is_answer(answer.status, &start), "{} {start}", answer.status);
@@ -116,7 +117,8 @@ fn reads_that_build_large_values_share_the_memory() {
     let idle = node.memory("VmData:");
     let read = br#"["SELECT hex(randomblob(30000000))"]"#;
     let statuses: Vec<u16> = thread::scope(|scope| {
-        let (agent, url) = (node.agent(), node.url("/db/query"));
+        let agent = node.agent();
+        let url = node.url("/db/query");
         let read = move || try_post(&agent, &url, read).expect("the node answers").status;
         let readers: Vec<_> = (0..10).map(|_| scope.spawn(read.clone())).collect();
         readers.into_iter().map(|reader| reader.join().unwrap()).collect()

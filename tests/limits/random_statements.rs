@@ -47,7 +47,9 @@ fn run(seed: u64, &Run { count, readers, memory }: &Run) {
         thread::scope(|scope| {
             let _end = End(&is_over);
             for reader in 1..=readers {
-                let (node, is_over, random) = (&node, &is_over, Random(random.0 ^ reader));
+                let node = &node;
+                let is_over = &is_over;
+                let random = Random(random.0 ^ reader);
                 scope.spawn(move || read(node, random, is_over));
             }
             while sent < until {
@@ -85,7 +87,8 @@ fn write(node: &Node, random: &mut Random) -> Result<usize, String> {
 
 /// Reads until `is_over`. Each request must get an answer, even if that only says that the node is too busy.
 fn read(node: &Node, mut random: Random, is_over: &AtomicBool) {
-    let (agent, url) = (node.agent(), node.url("/db/query?level=none&db_timeout=100ms"));
+    let agent = node.agent();
+    let url = node.url("/db/query?level=none&db_timeout=100ms");
     while !is_over.load(Ordering::Relaxed) {
         let large = format!("SELECT hex(zeroblob({}))", random.pick(&[1, 1_000_000, 30_000_000]));
         let body = json!([random.statement(), large]).to_string();

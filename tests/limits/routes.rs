@@ -145,7 +145,8 @@ fn send(node: &Node, method: &str, target: &str, body: &[u8]) -> u16 {
     );
     thread::scope(|scope| {
         scope.spawn(|| (&connection).write_all(head.as_bytes()).and_then(|()| (&connection).write_all(body)));
-        let (mut response, mut line) = (BufReader::new(&connection), String::new());
+        let mut response = BufReader::new(&connection);
+        let mut line = String::new();
         response.read_line(&mut line).unwrap();
         // A node that has refused the body may reset the connection.
         let _ = io::copy(&mut response, &mut io::sink());
@@ -183,12 +184,17 @@ fn measure(path: &str, input: Input) -> (String, usize) {
             send(&node, method, &format!("{target}{}", parameters.trim_start_matches('?')), &body(&node)).to_string()
         }
         Input::Held(first, item, last) => {
-            let (mut allowed, mut refused, mut status) = (1 << 10, TOO_MUCH, None);
+            let mut allowed = 1 << 10;
+            let mut refused = TOO_MUCH;
+            let mut status = None;
             while refused - allowed > allowed / 8 {
                 let size = (allowed * refused).isqrt();
                 match send(&node, method, &target, &repeated(first, item, last, size)) {
                     413 => refused = size,
-                    other => (allowed, status) = (size, Some(other)),
+                    other => {
+                        allowed = size;
+                        status = Some(other);
+                    }
                 }
             }
             format!("{status:?} at {} KiB, 413 at {} KiB", allowed >> 10, refused >> 10)

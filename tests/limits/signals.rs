@@ -42,7 +42,8 @@ fn a_stop_takes_a_minute_at_most() {
     let mut node = Node::started(&[]);
     let created =
         node.post("/db/execute?raft_index", r#"["CREATE TABLE t(a)"]"#).json()["raft_index"].as_u64().unwrap();
-    let (agent, url) = (node.agent(), node.url("/db/execute"));
+    let agent = node.agent();
+    let url = node.url("/db/execute");
     let endless = "INSERT INTO t WITH RECURSIVE n(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM n) SELECT max(n) FROM n";
     let client = thread::spawn(move || try_post(&agent, &url, json!([endless]).to_string().as_bytes()).is_ok());
     node.wait_until(|node| applying(node) > created);

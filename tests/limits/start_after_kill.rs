@@ -25,7 +25,9 @@ fn a_full_text_index_without_all_rows_survives_kills_during_checkpoints() {
     }
     for _ in 0..10 {
         node.execute("INSERT INTO t VALUES(zeroblob(3000000))");
-        let (before, agent, url) = (written(&node), node.agent(), node.url("/snapshot"));
+        let before = written(&node);
+        let agent = node.agent();
+        let url = node.url("/snapshot");
         let snapshot = thread::spawn(move || try_post(&agent, &url, b"").is_ok());
         while written(&node) == before && !snapshot.is_finished() {
             thread::yield_now();

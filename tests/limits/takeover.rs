@@ -14,7 +14,8 @@ const MEMORY_MAX: u64 = 96 << 20;
 #[ignore = "slow: `cargo xtask ci limits` runs it"]
 fn a_gigabyte_is_taken_over_in_constant_memory() {
     let directory = tempfile::tempdir().unwrap();
-    let (file, copy) = (directory.path().join("db"), directory.path().join("copy"));
+    let file = directory.path().join("db");
+    let copy = directory.path().join("copy");
     let fill = format!(
         "PRAGMA journal_mode=off; CREATE TABLE t(a INTEGER PRIMARY KEY, b); CREATE INDEX i ON t(a DESC);
          WITH n(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM n WHERE n < {ROWS}) INSERT INTO t SELECT n, randomblob(1000) FROM n"
@@ -22,7 +23,8 @@ fn a_gigabyte_is_taken_over_in_constant_memory() {
     rusqlite::Connection::open(&file).unwrap().execute_batch(&fill).unwrap();
     for source in ["a snapshot of v10", "a snapshot of v8", "a load in the log"] {
         let mut node = Node::temporary(&[]);
-        let (members, database) = (vec![("1".to_string(), node.raft(), true)], fs::read(&file).unwrap());
+        let members = vec![("1".to_string(), node.raft(), true)];
+        let database = fs::read(&file).unwrap();
         let mut log = vec![(2, Entry::Members(members.clone())), (2, Entry::Blank)];
         let mut files = Vec::new();
         match source {
@@ -39,9 +41,11 @@ fn a_gigabyte_is_taken_over_in_constant_memory() {
         }
         let began = Instant::now();
         fs::copy(&file, &copy).and_then(|_| fs::File::open(&copy)?.sync_all()).unwrap();
-        let (copied, began) = (began.elapsed(), Instant::now());
+        let copied = began.elapsed();
+        let began = Instant::now();
         node.start();
-        let (took, memory) = (began.elapsed(), node.peak_memory());
+        let took = began.elapsed();
+        let memory = node.peak_memory();
         println!("{source}: ready after {took:.1?} with {} MiB; a copy takes {copied:.1?}", memory >> 20);
         assert!(memory < MEMORY_MAX, "{source}: {memory} bytes");
         assert_eq!(node.query("SELECT max(a) FROM t")[0][0], ROWS + 8000);

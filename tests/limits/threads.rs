@@ -15,10 +15,13 @@ fn reads_without_threads_wait_for_those_that_there_are() {
     node.start();
     node.execute("CREATE TABLE t(x)");
     let long = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n";
-    let (body, url) = (json!([long]).to_string(), node.url("/db/query?db_timeout=3s&level=none"));
+    let body = json!([long]).to_string();
+    let url = node.url("/db/query?db_timeout=3s&level=none");
     thread::scope(|scope| {
         for _ in 0..READS {
-            let (body, url, agent) = (&body, &url, node.agent());
+            let body = &body;
+            let url = &url;
+            let agent = node.agent();
             scope.spawn(move || try_post(&agent, url, body.as_bytes()).map(|answer| answer.text()));
         }
         node.wait_until(|node| node.log().contains("cannot start another thread") || node.log().contains("panicked"));

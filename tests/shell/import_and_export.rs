@@ -93,7 +93,9 @@ fn imports_and_exports() {
 #[test]
 #[ignore = "needs pandas, openpyxl and PostgreSQL: `cargo xtask ci clients` runs it"]
 fn random_tables_of_other_programs_keep_their_meaning() {
-    let (node, directory, root) = (Node::start(), tempfile::tempdir().unwrap(), env!("CARGO_MANIFEST_DIR"));
+    let node = Node::start();
+    let directory = tempfile::tempdir().unwrap();
+    let root = env!("CARGO_MANIFEST_DIR");
     let ran = Command::new(format!("{root}/target/python/bin/python"))
         .arg(format!("{root}/fixtures/tables/random_tables.py"))
         .arg(harness::programs::rqlite())

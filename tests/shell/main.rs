@@ -354,12 +354,15 @@ fn a_signal_during_a_backup_leaves_nothing() {
 #[test]
 fn another_host_takes_over() {
     let stub = Stub::start(|_| Reply::ok(r#"{"results":[{"columns":["2"],"types":[""],"values":[[2]]}]}"#));
-    let (directory, dead) = (tempfile::tempdir().unwrap(), free_address().parse::<SocketAddr>().unwrap());
-    let (stub_address, dead_address) = (stub.address.to_string(), dead.to_string());
+    let directory = tempfile::tempdir().unwrap();
+    let dead = free_address().parse::<SocketAddr>().unwrap();
+    let stub_address = stub.address.to_string();
+    let dead_address = dead.to_string();
     let hide = |text: &str| text.replace(&stub_address, "LIVE").replace(&dead_address, "DEAD");
     let ran = run_exact(directory.path(), dead, &["-a", &stub_address], "SELECT 2");
     assert_eq!(ran.stdout, "+---+\n| 2 |\n+---+\n| 2 |\n+---+\n");
-    let (date, log) = (&ran.stderr[..28], hide(&ran.stderr[29..]));
+    let date = &ran.stderr[..28];
+    let log = hide(&ran.stderr[29..]);
     assert!(date.starts_with("[client] 20"), "{date}");
     assert_eq!(log, "host 'DEAD' is unavailable, retrying with the next available host\n");
     assert_eq!(ran.code, 0);

@@ -13,7 +13,8 @@ const MARGIN: usize = 12;
 pub fn of(screen: &Screen) -> String {
     let (rows, columns) = screen.size();
     let used = (0..rows).rev().find(|&row| has_text(screen, row, columns)).map_or(0, |row| row as usize + 1);
-    let (width, height) = (columns as f64 * WIDTH + 2.0 * MARGIN as f64, used * HEIGHT + 2 * MARGIN);
+    let width = columns as f64 * WIDTH + 2.0 * MARGIN as f64;
+    let height = used * HEIGHT + 2 * MARGIN;
     let mut svg = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {width} {height}\" width=\"{width}\" font-family=\"monospace\" \
          font-size=\"14\">\n<rect width=\"100%\" height=\"100%\" rx=\"6\" fill=\"#1d2329\"/>\n"
@@ -30,7 +31,8 @@ pub fn of(screen: &Screen) -> String {
             }
             let text = text.trim_end();
             if !text.is_empty() {
-                let (x, length) = (MARGIN as f64 + start as f64 * WIDTH, text.width() as f64 * WIDTH);
+                let x = MARGIN as f64 + start as f64 * WIDTH;
+                let length = text.width() as f64 * WIDTH;
                 let text = text.replace('&', "&amp;").replace('<', "&lt;");
                 writeln!(
                     svg,

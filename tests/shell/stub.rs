@@ -39,7 +39,8 @@ impl Stub {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         let requests = Arc::new(Mutex::new(Vec::new()));
-        let (seen, mut answer) = (requests.clone(), answer);
+        let seen = requests.clone();
+        let mut answer = answer;
         std::thread::spawn(move || {
             for stream in listener.incoming() {
                 // Errors are ignored, because in some tests the client disconnects.
@@ -65,7 +66,8 @@ fn serve(
     reader.read_line(&mut line)?;
     let mut words = line.split_whitespace().map(str::to_string);
     let (Some(method), Some(target)) = (words.next(), words.next()) else { return Ok(()) };
-    let (mut length, mut shown) = (0, String::new());
+    let mut length = 0;
+    let mut shown = String::new();
     loop {
         let mut header = String::new();
         reader.read_line(&mut header)?;

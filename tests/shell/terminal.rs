@@ -134,7 +134,8 @@ fn errors_in_a_transaction() {
     )
     .unwrap();
     let mut terminal = Terminal::start(directory.path(), node.address, (24, 80), &[]);
-    let (open, aborted) = (format!("{}*> ", terminal.port), format!("{}!> ", terminal.port));
+    let open = format!("{}*> ", terminal.port);
+    let aborted = format!("{}!> ", terminal.port);
     terminal.runs("CREATE TABLE t(a UNIQUE);");
     terminal.types("BEGIN IMMEDIATE;", &open);
     terminal.types("INSERT INTO t VALUES(1); INSERT INTO t VALUES(1); INSERT INTO t VALUES(2);", "1 row affected");

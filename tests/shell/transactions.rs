@@ -24,7 +24,8 @@ struct Driver {
 impl Driver {
     fn start(port: u16, directory: &Path) -> Driver {
         let mut child = shell(directory, &["-p", &port.to_string()]).spawn().unwrap();
-        let (mut stdin, stdout) = (child.stdin.take().unwrap(), BufReader::new(child.stdout.take().unwrap()));
+        let mut stdin = child.stdin.take().unwrap();
+        let stdout = BufReader::new(child.stdout.take().unwrap());
         stdin.write_all(b".mode list\n.headers off\n").unwrap();
         Driver { child, stdin, stdout }
     }

@@ -110,7 +110,8 @@ fn build(target: &str) -> anyhow::Result<()> {
     // The PGO profile was recorded with this setting, but zigbuild switches it off. Without the setting, each crate
     // that uses a procedural macro gets different symbols, which the profile doesn't match.
     let as_recorded = "target-applies-to-host=true";
-    let (with_glibc, optimised) = (format!("{target}.{GLIBC}"), profile.config());
+    let with_glibc = format!("{target}.{GLIBC}");
+    let optimised = profile.config();
     let common = ["--profile", CARGO_PROFILE, "--target", &with_glibc, "--config", as_recorded, "--config", &optimised];
     let zig = |verb, more: &[&str]| tool::run_verb("zigbuild", ZIGBUILD, verb, &[&common, more].concat(), &variables);
     zig("build", &["--bin", "rqlite"])?;

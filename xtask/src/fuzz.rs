@@ -47,7 +47,8 @@ fn targets() -> anyhow::Result<Vec<String>> {
 }
 
 fn fuzz(name: &str, time: Duration) -> anyhow::Result<()> {
-    let (found, known) = (format!("target/fuzz/{name}"), format!("fixtures/fuzz/{name}"));
+    let found = format!("target/fuzz/{name}");
+    let known = format!("fixtures/fuzz/{name}");
     fs::create_dir_all(Path::new(ROOT).join(&found))?;
     let limits = ["-timeout=10", "-rss_limit_mb=2048", "-print_final_stats=1"];
     // For libFuzzer, 0 seconds mean no limit.

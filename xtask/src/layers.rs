@@ -137,7 +137,8 @@ fn the_table_of_crates_is_true() {
     let table = section.split("\n\n").find(|paragraph| paragraph.starts_with('|')).expect("a table");
     for line in table.lines().skip(2) {
         let columns: Vec<&str> = line.split('|').map(str::trim).collect();
-        let (name, uses) = (columns[1].trim_matches('`'), columns[3]);
+        let name = columns[1].trim_matches('`');
+        let uses = columns[3];
         let uses: BTreeSet<&str> = match uses {
             "all" => crates.keys().map(String::as_str).filter(|other| ![name, "base"].contains(other)).collect(),
             _ => uses.split('`').skip(1).step_by(2).collect(),

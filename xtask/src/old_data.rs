@@ -127,7 +127,8 @@ impl FixtureWriter {
     fn loading(&self) {
         let mut node = self.started("loading", &[]);
         let text = format!("DROP TABLE orders;{}", " ".repeat(LOAD_BYTES));
-        let (agent, url) = (node.agent(), node.url("/db/load"));
+        let agent = node.agent();
+        let url = node.url("/db/load");
         let log = node.data_dir.join("raft/log");
         let segments = || {
             let files = fs::read_dir(&log).unwrap().map(|file| file.unwrap().path());
@@ -183,7 +184,8 @@ impl FixtureWriter {
         let complete = || {
             eventually("everything is in the store", || {
                 let status = try_get(&node.agent(), &node.url("/status")).unwrap().json();
-                let (backups, changed) = (&status["auto_backups"], status["store"]["db_applied_index"].as_u64());
+                let backups = &status["auto_backups"];
+                let changed = status["store"]["db_applied_index"].as_u64();
                 let backup = backups["last_index"].as_str().and_then(|index| index.parse().ok());
                 backups["history"]["index"].as_u64() >= changed && backup >= changed
             });

@@ -35,7 +35,8 @@ pub fn build(commit: &str) -> anyhow::Result<Older> {
     if program.exists() {
         return Ok(Older { commit, program });
     }
-    let (source, target) = (directory.join("source"), directory.with_file_name("build"));
+    let source = directory.join("source");
+    let target = directory.with_file_name("build");
     // An earlier build may have been interrupted.
     if source.exists() {
         fs::remove_dir_all(&source)?;

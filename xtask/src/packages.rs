@@ -68,7 +68,8 @@ pub fn install_from_pypi(environment: &str, packages: &[&str]) -> anyhow::Result
     if !succeeds(Command::new("python3").args(["-c", "import ensurepip"])) {
         install(&["python3", "python3-venv"]).context("python3-venv is missing: install it, then run this again")?;
     }
-    let (installed, wanted) = (format!("{environment}/installed"), packages.join(" "));
+    let installed = format!("{environment}/installed");
+    let wanted = packages.join(" ");
     if fs::read_to_string(&installed).is_ok_and(|versions| versions == wanted) {
         return Ok(());
     }
@@ -103,7 +104,8 @@ fn is_root() -> bool {
 /// Installs Node.js, and puts these packages into `directory`, unless they are there already.
 pub fn install_from_npm(directory: &str, packages: &[&str]) -> anyhow::Result<()> {
     install_missing(&[("node", "nodejs"), ("npm", "npm")])?;
-    let (installed, wanted) = (format!("{directory}/installed"), packages.join(" "));
+    let installed = format!("{directory}/installed");
+    let wanted = packages.join(" ");
     if fs::read_to_string(&installed).is_ok_and(|versions| versions == wanted) {
         return Ok(());
     }

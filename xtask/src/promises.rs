@@ -57,7 +57,8 @@ fn checks(texts: &BTreeMap<PathBuf, String>) -> BTreeSet<String> {
 /// Returns the rows of tables and the items of lists in [`SECTIONS`].
 fn items(page: &str) -> Vec<String> {
     let mut items: Vec<String> = Vec::new();
-    let (mut is_wanted, mut is_header) = (false, true);
+    let mut is_wanted = false;
+    let mut is_header = true;
     for line in page.lines() {
         if let Some(title) = line.strip_prefix('#') {
             is_wanted = SECTIONS.contains(&title.trim_start_matches('#').trim());

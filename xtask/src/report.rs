@@ -80,7 +80,8 @@ pub fn version() -> String {
         let output = Command::new(program).args(arguments).current_dir(env!("CARGO_MANIFEST_DIR")).output();
         output.map_or("unknown".into(), |output| String::from_utf8_lossy(&output.stdout).trim().to_string())
     };
-    let (time, commit) = (output("date", &["-u", "+%F %R UTC"]), output("git", &["describe", "--always", "--dirty"]));
+    let time = output("date", &["-u", "+%F %R UTC"]);
+    let commit = output("git", &["describe", "--always", "--dirty"]);
     format!("{time}, commit {commit}")
 }
 
@@ -185,7 +186,8 @@ mod tests {
     #[test]
     fn a_page_shows_what_failed_and_what_was_never_reached() {
         let counts = |counts: &[(&str, u64)]| counts.iter().map(|(what, times)| (what.to_string(), *times)).collect();
-        let (verdict, replay) = ("seed 8 FAILED: no end".into(), "sim --seed 8".into());
+        let verdict = "seed 8 FAILED: no end".into();
+        let replay = "sim --seed 8".into();
         let failure = Failure { verdict, replay, seed: 8, extra: Vec::new() };
         let sweep = Sweep {
             seeds: "`--seeds 7..10`".into(),

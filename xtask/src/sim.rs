@@ -208,7 +208,8 @@ fn run_once(binary: &Path, seed: u64, extra: &[String], trace: Option<&Path>) ->
 
 fn run_twice(binary: &Path, seed: u64) -> anyhow::Result<RunResult> {
     let trace = Some(Path::new("/dev/null"));
-    let (first, second) = (run_once(binary, seed, &[], trace)?, run_once(binary, seed, &[], trace)?);
+    let first = run_once(binary, seed, &[], trace)?;
+    let second = run_once(binary, seed, &[], trace)?;
     if first.digest != second.digest {
         bail!(
             "seed {seed} FAILED: two runs differ: {}, {}\n{}",
@@ -231,7 +232,8 @@ fn difference(binary: &Path, seed: u64) -> anyhow::Result<String> {
     }
     let [a, b] = [BufReader::new(File::open(&paths[0])?), BufReader::new(File::open(&paths[1])?)];
     for (number, (a, b)) in a.lines().zip(b.lines()).enumerate() {
-        let (a, b) = (a?, b?);
+        let a = a?;
+        let b = b?;
         if a != b {
             let [path_a, path_b] = paths.map(|path| path.display().to_string());
             return Ok(format!("line {}:\n  {a}\n  {b}\nin {path_a}, {path_b}", number + 1));

@@ -80,7 +80,8 @@ pub fn output(command: &mut Command) -> anyhow::Result<String> {
 
 /// Runs all steps, even after one has failed, and then prints the outcome of each. Each step is paired with its name.
 pub fn run_all(steps: impl IntoIterator<Item = (String, impl FnOnce() -> anyhow::Result<()>)>) -> anyhow::Result<()> {
-    let (mut report, mut failed) = (String::new(), Vec::new());
+    let mut report = String::new();
+    let mut failed = Vec::new();
     for (name, step) in steps {
         eprintln!("══ {name}");
         let started = Instant::now();

@@ -27,7 +27,8 @@ pub fn run_verb(
 /// Installs a program, unless it is there already. It is built without optimisation, because optimising would take far
 /// longer than the program ever runs.
 pub fn install(name: &str, version: &str) -> anyhow::Result<()> {
-    let (package, build) = (format!("cargo-{name}@{version}"), format!("{DIRECTORY}/build"));
+    let package = format!("cargo-{name}@{version}");
+    let build = format!("{DIRECTORY}/build");
     cargo_with(
         &[("CARGO_PROFILE_DEV_DEBUG", "false"), ("CARGO_INCREMENTAL", "0")],
         &["install", "--quiet", "--locked", "--debug", "--root", DIRECTORY, "--target-dir", &build, &package],

@@ -90,7 +90,9 @@ impl History {
     /// Sets the number after which the operations are numbered, whether the cluster inherits its data from another
     /// cluster, and whether its nodes have `-fk`.
     pub fn prepare(&mut self, first_id: OpId, inherits: bool, has_foreign_keys: bool) {
-        (self.first_id, self.awaits_data, self.has_foreign_keys) = (first_id, inherits, has_foreign_keys);
+        self.first_id = first_id;
+        self.awaits_data = inherits;
+        self.has_foreign_keys = has_foreign_keys;
     }
 
     /// Whether a node may serve its local data at `index` although that data is still empty, because the cluster's
@@ -132,7 +134,8 @@ impl History {
 
     /// Records the answer to the undo `id`. The answer has an index only if the undo has written something.
     pub fn end_undo(&mut self, id: OpId, answer: Answer) {
-        let (index, operation) = (answer.index, self.operation(id));
+        let index = answer.index;
+        let operation = self.operation(id);
         operation.answer = Some(answer);
         operation.outcome = if index.is_some() { Outcome::Acknowledged } else { Outcome::Refused };
         if let Some(index) = index {
@@ -338,7 +341,8 @@ impl History {
     /// Records that `node` says that it is in sync with its leader. `baseline` is [`History::baseline`] from when the
     /// node was asked. From now on, reads of the node's local data must show everything that clients had seen by then.
     pub fn catch_up(&mut self, node: &str, baseline: Index) {
-        let (applied, seen) = (self.members.of(node).applied, self.operations.last_index(baseline));
+        let applied = self.members.of(node).applied;
+        let seen = self.operations.last_index(baseline);
         self.record_check(invariants::reads::check_in_sync(node, applied, seen));
         let known = self.local_baselines.entry(node.into()).or_default();
         *known = baseline.max(*known);

@@ -27,7 +27,8 @@ pub async fn run(mut client: Client, mut random: Random, log: NodeLogs, shared: 
             sleep(Duration::from_millis(random.between(200, 800))).await;
             client.switch_to(random.below(client.servers() as u64) as usize);
         }
-        let (node, since) = (client.server().to_string(), refusing_since.take());
+        let node = client.server().to_string();
+        let since = refusing_since.take();
         let before = log.of(&node);
         let Ok(health) = client.get("/readyz", CALL_TIMEOUT).await else { continue };
         if health.status != 200 {

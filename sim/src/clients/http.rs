@@ -183,7 +183,8 @@ impl Client {
     /// Sends the next calls to the server at this position.
     pub fn switch_to(&mut self, at: usize) {
         if self.at != at {
-            (self.at, self.connection) = (at, None);
+            self.at = at;
+            self.connection = None;
         }
     }
 
@@ -206,7 +207,9 @@ impl Client {
         let body = body.into();
         let options = options.into();
         self.calls += 1;
-        let (call, length, hash) = (self.calls, body.len(), fold(HASH_START, &body));
+        let call = self.calls;
+        let length = body.len();
+        let hash = fold(HASH_START, &body);
         self.trace.line(format_args!("{} call {call} {method} {path} {length} {hash:016x}", self.name));
         let timeout = options.timeout * if options.timeout < Duration::from_secs(1) { 1 } else { self.slowdown };
         let exchange = self.exchange(method, path, body, options);

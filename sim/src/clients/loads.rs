@@ -57,7 +57,8 @@ pub async fn load(client: &mut Client, random: &mut Random, workload: &Workload,
 /// Sends two loads at the same time. The cluster allows only one load to be in progress.
 pub async fn two_loads(clients: [&mut Client; 2], random: &mut Random, workload: &Workload, shared: &Shared) -> bool {
     let [first, second] = clients;
-    let (mut of_first, mut of_second) = (random.fork("first"), random.fork("second"));
+    let mut of_first = random.fork("first");
+    let mut of_second = random.fork("second");
     let both = (load(first, &mut of_first, workload, shared), load(second, &mut of_second, workload, shared));
     let (first, second) = futures::join!(both.0, both.1);
     // `fork` doesn't advance `random`: without this, the next two loads would be the same as these.
@@ -90,7 +91,8 @@ pub async fn disconnect_during_load(client: &mut Client, random: &mut Random, sh
     };
     shared.history().call(Work::BadLoad);
     shared.history().deny(op);
-    let (sent, length) = (random.below(body.len() as u64) as usize, body.len());
+    let sent = random.below(body.len() as u64) as usize;
+    let length = body.len();
     let result =
         client.post("/db/load", body, CallOptions::new(TIMEOUT).disconnecting(Disconnect::Sending(sent))).await;
     let mut history = shared.history();

@@ -52,8 +52,12 @@ pub async fn check(client: &mut Client, random: &mut Random, slowdown: u32, shar
         clients.iter_mut().for_each(|client| client.switch_to(random.below(client.servers() as u64) as usize));
         clients
     };
-    let (steady, burst, readers, mut others) = (spread(STEADY_CLIENTS), spread(BURST_CLIENTS), spread(2), spread(1));
-    let (successes, is_over) = (Cell::new(0_u32), Cell::new(false));
+    let steady = spread(STEADY_CLIENTS);
+    let burst = spread(BURST_CLIENTS);
+    let readers = spread(2);
+    let mut others = spread(1);
+    let successes = Cell::new(0_u32);
+    let is_over = Cell::new(false);
     let steady = steady.into_iter().map(async |mut client| {
         let own_node = client.server().to_string();
         while !is_over.get() {

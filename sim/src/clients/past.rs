@@ -29,8 +29,8 @@ struct Moment(Duration, Index, OpId);
 /// Asks for the state at random indexes and times until the chaos phase ends. A node may refuse such a request, but any
 /// data that it returns must be correct.
 pub async fn travel(mut client: Client, mut random: Random, options: &Options, shared: &Shared) {
-    let (application, clock) =
-        (generated::schema(&options.workload), SimClock::new(options.clock_offset_ms, options.clock_drift_ms));
+    let application = generated::schema(&options.workload);
+    let clock = SimClock::new(options.clock_offset_ms, options.clock_drift_ms);
     shared.wait_for(Phase::Chaos).await;
     let mut moments = Vec::new();
     while shared.phase() == Phase::Chaos {

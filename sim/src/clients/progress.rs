@@ -117,7 +117,8 @@ pub async fn check(client: &mut Client, machines: &[Machine], options: &Options,
 /// Checks that a node flushes its queued writes before it stops.
 async fn check_stop(client: &mut Client, machine: &Machine, shared: &Shared) {
     let leaders = || shared.history().reached.count("terms with a leader");
-    let (before, leads) = (leaders(), shared.history().leader() == Some(machine.name()));
+    let before = leaders();
+    let leads = shared.history().leader() == Some(machine.name());
     client.switch_to_machine(machine.name());
     let mut ids: Vec<OpId> = Vec::new();
     for _ in 0..QUEUED {

@@ -99,7 +99,8 @@ pub async fn read_at(client: &mut Client, level: &str, timeout: Duration, shared
 
 /// Reads a table of the generated schema, or runs a search on it. Returns whether there was an answer.
 pub async fn query(client: &mut Client, application: &Schema, random: &mut Random, shared: &Shared) -> bool {
-    let (level, query) = (random.one_of(LEVELS), generated::query(application, random));
+    let level = random.one_of(LEVELS);
+    let query = generated::query(application, random);
     let first = if level == "none" { 0 } else { shared.history().baseline() };
     let Some(result) = rows(client, &format!("level={level}"), &query).await else { return false };
     let mut history = shared.history();
@@ -119,7 +120,8 @@ pub async fn rows(client: &mut Client, parameters: &str, query: &Statement) -> O
 
 /// Reads a node's local data with a `freshness` limit, and checks that the node keeps to the limit.
 async fn read_fresh(client: &mut Client, random: &mut Random, shared: &Shared) -> bool {
-    let (node, began) = (client.server().to_string(), clock::elapsed());
+    let node = client.server().to_string();
+    let began = clock::elapsed();
     let silent = shared.network.heard(&node).map_or(0, |heard| began.saturating_sub(heard).as_millis() as u64);
     let body_delay = if random.chance(1, 4) { random.between(50, 2_000) } else { 0 };
     let freshness = if random.chance(1, 2) {
@@ -168,7 +170,8 @@ async fn read_fresh(client: &mut Client, random: &mut Random, shared: &Shared) -
 
 /// Waits until a node says that it is in sync with its leader, then reads the node's own data.
 pub async fn read_in_sync(client: &mut Client, shared: &Shared) -> bool {
-    let (node, baseline) = (client.server().to_string(), shared.history().baseline());
+    let node = client.server().to_string();
+    let baseline = shared.history().baseline();
     let result = client.get("/readyz?sync&timeout=4s", Duration::from_secs(5)).await;
     if !result.is_ok_and(|answer| answer.status == 200) {
         return false;

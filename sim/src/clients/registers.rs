@@ -22,7 +22,8 @@ const LEVELS: [&str; 3] = ["weak", "strong", "linearizable"];
 
 /// Reads or changes one register. Returns whether there was an answer.
 pub async fn call(client: &mut Client, random: &mut Random, shared: &Shared) -> bool {
-    let (id, op) = (random.below(COUNT), shared.history().next_id());
+    let id = random.below(COUNT);
+    let op = shared.history().next_id();
     let old = shared.history().registers.get(&id).copied();
     let change = match (random.below(4), old) {
         (0 | 1, _) => return read(id, random.one_of(LEVELS), client, shared).await.is_some(),
@@ -44,7 +45,8 @@ pub async fn call(client: &mut Client, random: &mut Random, shared: &Shared) -> 
 }
 
 async fn read(id: u64, level: &str, client: &mut Client, shared: &Shared) -> Option<()> {
-    let (sql, first) = ("SELECT v FROM register WHERE id = ?", shared.history().baseline());
+    let sql = "SELECT v FROM register WHERE id = ?";
+    let first = shared.history().baseline();
     let answer = client.post(&format!("/db/query?level={level}"), json!([[sql, id]]).to_string(), TIMEOUT).await;
     let parsed = answer.ok().filter(|answer| answer.status == 200)?.json()?;
     // A result without columns is an error.

@@ -69,7 +69,8 @@ impl<'a> Stream<'a> {
 
     async fn send(&mut self, request: Value) -> Option<Ran> {
         let body = json!({"baton": self.baton, "requests": [request]}).to_string();
-        let (server, began) = (self.client.server().to_string(), Instant::now());
+        let server = self.client.server().to_string();
+        let began = Instant::now();
         let answer = self.client.post("/v3/pipeline", body, CALL_TIMEOUT).await.ok()?;
         let is_early = answer.status == 503 && began.elapsed().as_millis() < BUSY_TIMEOUT_MS;
         let had_leader =
@@ -104,7 +105,8 @@ fn encode(statement: &Statement) -> Value {
         real if real.is_f64() => json!({"type": "float", "value": real}),
         number => json!({"type": "integer", "value": number.to_string()}),
     };
-    let (sql, arguments) = (&statement.sql, statement.parameters.iter().map(argument));
+    let sql = &statement.sql;
+    let arguments = statement.parameters.iter().map(argument);
     // Vary how the statement is written, as different applications do: with a trailing comment, or with a named
     // parameter.
     match fold(HASH_START, json!([sql, statement.parameters]).to_string().as_bytes()) % 8 {

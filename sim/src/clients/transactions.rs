@@ -105,12 +105,14 @@ impl Caller<'_> {
     async fn report(&mut self) -> Option<()> {
         let begin = self.random.one_of(["BEGIN", "BEGIN TRANSACTION READONLY"]);
         self.run(begin).await?.ok()?;
-        let (baseline, mut marks) = (self.shared.history().baseline(), Vec::new());
+        let baseline = self.shared.history().baseline();
+        let mut marks = Vec::new();
         for _ in 0..3 {
             let row = self.run(MARK).await?.ok()?["values"][0].take();
             marks.push(mark_in(&row));
             {
-                let (mut history, first) = (self.shared.history(), marks[0].unwrap_or_default());
+                let mut history = self.shared.history();
+                let first = marks[0].unwrap_or_default();
                 history.record_check(reads::check_rows(marks.iter().copied(), first));
                 history.record_check(reads::check_total(row[3].as_i64()));
                 history.read("weak", baseline, first);
@@ -126,7 +128,8 @@ impl Caller<'_> {
         // This statement fails while the cluster has nodes with an older version. In such a cluster, a resent request
         // may be applied twice, so the client doesn't resend.
         let is_upgraded = matches!(self.run("SELECT last_insert_rowid()").await, Some(Ok(_)));
-        let (baton, tries) = (self.stream.baton.clone(), if is_upgraded { TRIES } else { 1 });
+        let baton = self.stream.baton.clone();
+        let tries = if is_upgraded { TRIES } else { 1 };
         for earlier in 0..tries {
             self.stream.baton.clone_from(&baton);
             match self.stream.batch(statements).await {
@@ -148,12 +151,14 @@ impl Caller<'_> {
 
     async fn step_by_step(&mut self, op: OpId, statements: &[Statement]) -> bool {
         let (begin, commit) = self.random.one_of(FORMS);
-        let (first, mut results) = (self.shared.history().baseline(), Vec::new());
+        let first = self.shared.history().baseline();
+        let mut results = Vec::new();
         let is_ready = self.steps(begin, op, statements, &mut results).await.is_some();
         // Check the results even if the transaction is never committed, because a client may act on what it has read.
         if !results.is_empty() {
             let mut history = self.shared.history();
-            let (statements, foreign_keys) = (statements[..results.len()].to_vec(), self.foreign_keys);
+            let statements = statements[..results.len()].to_vec();
+            let foreign_keys = self.foreign_keys;
             let seen = Seen::Results { statements, foreign_keys, results: results.clone() };
             let indexes = first..=history.operations().applied();
             history.claim(Claim {

@@ -189,7 +189,8 @@ async fn request(
 ) -> bool {
     let mut with_read = statements.clone();
     with_read.push(statement(ops::MARK, vec![]));
-    let (body, count) = (body(&with_read), with_read.len());
+    let body = body(&with_read);
+    let count = with_read.len();
     let id = shared.history().call(Work::Execute { statements, transaction });
     let baseline = shared.history().baseline();
     let result = client.post(&path("/db/request", transaction), body, timeout).await;
@@ -238,7 +239,8 @@ async fn execute_with(
     timeout: Duration,
     shared: &Shared,
 ) -> Option<Vec<Value>> {
-    let (body, is_limited) = (body(&statements), statements.iter().any(|statement| statement.sql == schema::LONG));
+    let body = body(&statements);
+    let is_limited = statements.iter().any(|statement| statement.sql == schema::LONG);
     let id = shared.history().call(Work::Execute { statements, transaction });
     let mut path = path("/db/execute", transaction) + more;
     if is_limited {
@@ -248,7 +250,8 @@ async fn execute_with(
     if wants_redirect {
         path += "&redirect";
     }
-    let (mut node, term) = (client.server().to_string(), shared.history().term(client.server()));
+    let mut node = client.server().to_string();
+    let term = shared.history().term(client.server());
     // Some clients send the body later than the headers, or send slowly.
     let call_options = match id % 16 {
         3 => CallOptions::new(timeout).delaying_body(Duration::from_millis(id % 900)),
@@ -256,7 +259,8 @@ async fn execute_with(
         _ => CallOptions::new(timeout),
     };
     let events = || ["terms with a leader", GIVEN_UP].map(|what| shared.history().reached.count(what));
-    let (began, before) = (Instant::now(), events());
+    let began = Instant::now();
+    let before = events();
     let mut result = client.post(&path, body.clone(), call_options).await;
     let is_early = began.elapsed() < PATIENCE_MIN && events()[0] == before[0] && events()[1] > before[1];
     if is_early && result.as_ref().is_ok_and(|answer| answer.text().contains("leadership lost")) {

@@ -226,7 +226,8 @@ async fn has_expired(world: &World, point: &RecoveryPoint, shared: &Shared) -> b
 /// Counts the entries before and after an upgrade of SQLite that can't be restored.
 fn note_gaps(found: &[Range], shared: &Shared) {
     for range in found {
-        let (previous, changed) = (&range.base.previous.0, range.base.fingerprint_since);
+        let previous = &range.base.previous.0;
+        let changed = range.base.fingerprint_since;
         let before = found.iter().find(|before| before.timeline.name == *previous && before.first.0 < changed);
         if let Some(before) = before {
             shared.trace.line(format_args!("archive {} {changed} {}", before.last.0, range.first.0));

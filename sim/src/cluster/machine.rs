@@ -166,7 +166,8 @@ impl Machine {
         let process = {
             let mut state = self.state();
             state.process += 1;
-            (state.is_upgraded, state.recomputes_until) = (state.is_to_be_upgraded, 0);
+            state.is_upgraded = state.is_to_be_upgraded;
+            state.recomputes_until = 0;
             state.process
         };
         self.shared.history().begin(&self.name);
@@ -183,7 +184,8 @@ impl Machine {
             tokio::time::sleep(self.options.cluster.begins(&self.name)).await;
         }
         self.shared.hold_address(&self.name).await;
-        let (world, config) = (self.world(&seed), self.config());
+        let world = self.world(&seed);
+        let config = self.config();
         let (stop, stopped) = watch::channel(false);
         self.state().stop = Some(stop);
         self.state().hosts = self.hosts();
@@ -419,7 +421,10 @@ impl Machine {
             self.disk.undisturbed(|| self.prepare_disk());
             state.inherited.clear();
         }
-        (state.has_ended, state.lease, state.given_up, state.log) = (false, None, 0, Default::default());
+        state.has_ended = false;
+        state.lease = None;
+        state.given_up = 0;
+        state.log = Default::default();
         state.is_disturbed = self.disk.is_armed() || self.disk.is_limited();
         if self.disk.is_limited() {
             self.shared.history().reached.note("restarts: on a full disk");
@@ -456,7 +461,8 @@ impl Machine {
         self.disk.set_size(None);
         let observer =
             Box::new(archive::RestoreObserver { disk: self.disk.clone(), shared: self.shared.clone(), is_upgraded });
-        let (rates, trace) = (Random::new(self.options.seed).fork("chaos"), self.shared.trace.clone());
+        let rates = Random::new(self.options.seed).fork("chaos");
+        let trace = self.shared.trace.clone();
         let chaos = Arc::new(SimChaos::new("archive", rates, seed.fork("chaos"), trace, observer));
         World { chaos, ..self.world(seed) }
     }

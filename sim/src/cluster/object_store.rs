@@ -140,7 +140,8 @@ struct StoreFaults {
 impl Faults for StoreFaults {
     fn fate(&self, what: &'static str, key: &str) -> Outcome {
         let Storage { refused, lost, stale, cut, unanswered, .. } = self.storage;
-        let (mut random, shared) = (self.random.lock(), self.main.lock().clone());
+        let mut random = self.random.lock();
+        let shared = self.main.lock().clone();
         let awaits_data = shared.history().awaits_data();
         // No stale answers while a cluster waits for its restore. Otherwise the state that it restores would be a
         // matter of luck, and couldn't be checked.
@@ -199,7 +200,8 @@ impl Faults for StoreFaults {
 impl Store {
     pub fn new(storage: Storage, random: Random, shared: &Shared) -> Self {
         let outage = if storage.has_outages { random.fork("outage").outage(Duration::ZERO) } else { Range::default() };
-        let (random, waiting_until) = (Mutex::new(random), Mutex::default());
+        let random = Mutex::new(random);
+        let waiting_until = Mutex::default();
         let faults = Arc::new(StoreFaults {
             storage,
             random,
@@ -234,10 +236,12 @@ impl Store {
     /// index that the successor's restore must reach.
     pub fn hand_over(&self, lost: &Shared, successor: &mut Options) -> Index {
         self.objects.remove(BUCKET, &format!("{NAME}.owner/sign"));
-        let (storage, promised) = (successor.storage.as_mut().expect("it has this store"), &lost.history().promised);
+        let storage = successor.storage.as_mut().expect("it has this store");
+        let promised = &lost.history().promised;
         match (storage.at, &promised.archived) {
             ("point", Some((timeline, index))) if storage.keep_ms.is_none() => {
-                (storage.at, storage.adopts) = (format!("{timeline}/{index}").leak(), true);
+                storage.at = format!("{timeline}/{index}").leak();
+                storage.adopts = true;
                 *index
             }
             ("backup", _) => promised.full,
@@ -274,7 +278,8 @@ impl Store {
             let mut history = shared.history();
             history.reached.note("uploads: reported");
             history.record_check(uploads::check_reported(&leader, index, &stored));
-            (history.promised.full, history.keeps_data) = (index, false);
+            history.promised.full = index;
+            history.keeps_data = false;
         }
     }
 
@@ -284,8 +289,8 @@ impl Store {
         shared.wait_for(Phase::Chaos).await;
         for _ in 0..self.storage.losses {
             tokio::time::sleep(Duration::from_millis(random.between(1_000, 10_000))).await;
-            let (names, kind) =
-                (self.objects.names().into_iter().map(|(_, name)| name), random.one_of(["/pages/", "/log/"]));
+            let names = self.objects.names().into_iter().map(|(_, name)| name);
+            let kind = random.one_of(["/pages/", "/log/"]);
             let names: Vec<String> =
                 names.filter(|name| name.contains(kind) && !self.lost.lock().contains(name)).collect();
             if names.is_empty() || shared.phase() != Phase::Chaos {

@@ -131,7 +131,8 @@ pub async fn work(mut random: Random, machines: Vec<Machine>, gap_ms: (u64, u64)
 pub fn give_peers<'a>(machines: impl Iterator<Item = &'a Machine>, shared: &Shared) {
     let survivors: Vec<&Machine> = machines.filter(|machine| machine.has_data()).collect();
     let peer = |machine: &&Machine| {
-        let (id, is_voter) = (machine.name(), machine.name().starts_with('n'));
+        let id = machine.name();
+        let is_voter = machine.name().starts_with('n');
         json!({"id": id, "address": machine.raft_addr(), "non_voter": !is_voter})
     };
     let peers: Value = survivors.iter().map(peer).collect();

@@ -142,7 +142,8 @@ impl Shared {
     /// Gives the next process on each of two machines the address of the other.
     pub fn swap_addresses(&self, a: &str, b: &str) {
         let mut addresses = self.addresses();
-        let (of_a, of_b) = (addresses.of(a), addresses.of(b));
+        let of_a = addresses.of(a);
+        let of_b = addresses.of(b);
         addresses.given.insert(a.into(), of_b);
         addresses.given.insert(b.into(), of_a);
     }

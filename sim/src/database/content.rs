@@ -71,7 +71,8 @@ impl Rows {
 
     /// Reads the rows after the last one that was read, and adds them to the hashes.
     pub fn read_on(mut self, connection: &Connection, table: &str) -> Result<Self> {
-        let (rowid, table) = (self.rowid(connection, table)?, quoted(table));
+        let rowid = self.rowid(connection, table)?;
+        let table = quoted(table);
         let sql = format!("SELECT {rowid}, * FROM {table} WHERE {rowid} > ? ORDER BY {rowid}");
         let (mut statement, first) = match connection.prepare_cached(&sql) {
             Ok(statement) => (statement, 1),
@@ -103,7 +104,8 @@ pub(super) fn schema(connection: &Connection) -> Result<(u64, Vec<String>)> {
     // Cache the statements of this module. They run on each node after each entry, and SQLite takes longer to prepare
     // them than to run them.
     connection.set_prepared_statement_cache_capacity(160);
-    let (mut hash, mut tables) = (HASH_START, Vec::new());
+    let mut hash = HASH_START;
+    let mut tables = Vec::new();
     let mut statement = connection
         .prepare_cached("SELECT type, name, tbl_name, sql FROM sqlite_schema ORDER BY type, name, tbl_name")?;
     let mut schema = statement.query([])?;

@@ -63,7 +63,8 @@ pub fn of(connection: &Connection) -> Result<Lines> {
     reader.add("pragma|", "SELECT *, 0 FROM pragma_user_version, pragma_application_id");
     reader.add("counter", "SELECT *, 0 FROM sqlite_sequence");
     for table in tables(connection)? {
-        let (Table { name, sql, .. }, quoted) = (&table, identifier(&table.name));
+        let Table { name, sql, .. } = &table;
+        let quoted = identifier(&table.name);
         if !table.is_virtual {
             reader.add_marked(&format!("row|{name}"), &table.query(), &table.are_generated);
         } else if !sql.contains("content=") && !sql.contains("content =") {

@@ -130,7 +130,9 @@ fn risky(op: OpId, random: &mut Random) -> Vec<Statement> {
     let parent = json!(random.below(8));
     match random.below(8) {
         0..3 => {
-            let (from, to, amount) = (random.below(4), random.below(4), json!(random.between(1, 80)));
+            let from = random.below(4);
+            let to = random.below(4);
+            let amount = json!(random.between(1, 80));
             vec![
                 statement("UPDATE account SET balance = balance + ? WHERE id = ?", vec![amount.clone(), json!(to)]),
                 statement("UPDATE account SET balance = balance - ? WHERE id = ?", vec![amount, json!(from)]),

@@ -35,7 +35,8 @@ impl LastingFault {
     pub fn draw(random: &mut Random) -> Self {
         let round_trip = Duration::from_millis(random.one_of([250, 400, 600, 900, 1_200, 3_000]));
         let sync_time = Duration::from_millis(random.one_of([300, 700, 1_500, 4_000]));
-        let (links, disk) = (Self::SlowLinks(round_trip), Self::SlowDisk(sync_time));
+        let links = Self::SlowLinks(round_trip);
+        let disk = Self::SlowDisk(sync_time);
         random.one_of([
             Self::Down,
             Self::Frozen,

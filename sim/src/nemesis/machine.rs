@@ -240,7 +240,8 @@ impl MachineNemesis {
                 }
             }
             Fault::Freeze => {
-                let (steps, longest) = (self.random.below(3_000), if self.random.chance(1, 2) { 1_500 } else { 8_000 });
+                let steps = self.random.below(3_000);
+                let longest = if self.random.chance(1, 2) { 1_500 } else { 8_000 };
                 self.machine.gate.close_after(steps);
                 window = Duration::from_millis(self.random.between(100, longest));
             }

@@ -65,7 +65,9 @@ impl Cluster {
         }
         let gap = random.between(500, 4_000);
         let operator_gap = random.between(1_000, 8_000);
-        let (late, non_voters, late_ms) = (random.below(2), random.below(4) / 2, random.between(1_000, 30_000));
+        let late = random.below(2);
+        let non_voters = random.below(4) / 2;
+        let late_ms = random.between(1_000, 30_000);
         let mut mistakes = random.fork("mistakes");
         Self {
             voters,

@@ -158,7 +158,11 @@ impl Options {
         let gap = random.between(200, 2_000);
         let latency = random.between(1, 4);
         let mut rarely = |weight: u64| if random.chance(2, 3) { random.between(1, weight + 1) } else { 0 };
-        let (reads, backups, loads, bad_loads, texts) = (rarely(60), rarely(8), rarely(4), rarely(4), rarely(4));
+        let reads = rarely(60);
+        let backups = rarely(8);
+        let loads = rarely(4);
+        let bad_loads = rarely(4);
+        let texts = rarely(4);
         Self {
             seed,
             fault_seed: seed,
@@ -233,7 +237,8 @@ impl Options {
             // With these timeouts the lease has its maximum length, so a new leader can be elected soon after it
             // expires. If the old leader still answers reads then, it does so only briefly. Add probes, which read all
             // the time, to catch that.
-            (self.workload.probes, self.workload.probe_levels) = (2, &["weak", FRESH]);
+            self.workload.probes = 2;
+            self.workload.probe_levels = &["weak", FRESH];
             self.clients += 2;
         }
         self.node.flags = match kind {
@@ -271,7 +276,8 @@ impl Options {
 
     fn with_workloads(mut self, mut random: Random) -> Self {
         let workload = &mut self.workload;
-        (workload.schema_seed, workload.generated) = (random.next(), random.one_of([0, 15, 40, 80]));
+        workload.schema_seed = random.next();
+        workload.generated = random.one_of([0, 15, 40, 80]);
         workload.undoes = workload.generated > 0 && random.chance(2, 3);
         workload.travels = random.chance(1, 2);
         if workload.probe_levels == PROBED && random.fork("probes").chance(1, 3) {
@@ -304,16 +310,27 @@ impl Options {
         if self.cluster.voters < 3 || !random.chance(1, 3) {
             return self;
         }
-        let (cluster, workload) = (&mut self.cluster, &mut self.workload);
+        let cluster = &mut self.cluster;
+        let workload = &mut self.workload;
         cluster.faults = vec![(Depose, 4), (Delay, 3), (Hold, 1), (OneWay, 1), (Partition, 1)];
-        (cluster.fault_gap_ms, cluster.operator_gap_ms, cluster.mistake) = ((800, 3_500), (300, 2_000), None);
+        cluster.fault_gap_ms = (800, 3_500);
+        cluster.operator_gap_ms = (300, 2_000);
+        cluster.mistake = None;
         self.faults = vec![(Fault::SlowDisk, 8), (Fault::Freeze, 3), (Fault::Kill, 4), (Fault::ReadError, 1)];
         self.fault_gap_ms = (300, 1_500);
         workload.probe_levels = &["weak", "linearizable", "none", IN_SYNC, FRESH];
-        (workload.writes, workload.transactions, workload.backups) = (40, 40, 12);
-        (workload.loads, workload.texts, workload.value_bytes) = (random.one_of([0, 6]), 6, 2_000);
-        (workload.are_queued, workload.has_stream, workload.lull_ms) = (random.chance(1, 2), true, None);
-        (workload.probes, workload.follows_elections, self.clients) = (2, true, 10);
+        workload.writes = 40;
+        workload.transactions = 40;
+        workload.backups = 12;
+        workload.loads = random.one_of([0, 6]);
+        workload.texts = 6;
+        workload.value_bytes = 2_000;
+        workload.are_queued = random.chance(1, 2);
+        workload.has_stream = true;
+        workload.lull_ms = None;
+        workload.probes = 2;
+        workload.follows_elections = true;
+        self.clients = 10;
         self.slow_lanes = &["writer"];
         self
     }

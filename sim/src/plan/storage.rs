@@ -53,7 +53,11 @@ impl Storage {
     pub fn draw(mut random: Random) -> Option<Self> {
         let mut archive = random.fork("history");
         let mut rarely = |most: u64| if random.chance(1, 2) { random.between(1, most) } else { 0 };
-        let (refused, lost, stale, cut, unanswered) = (rarely(200), rarely(100), rarely(100), rarely(100), rarely(20));
+        let refused = rarely(200);
+        let lost = rarely(100);
+        let stale = rarely(100);
+        let cut = rarely(100);
+        let unanswered = rarely(20);
         let mut more = archive.fork("settings");
         let mut traits = archive.fork("traits");
         let drawn = random.chance(9, 10).then(|| Self {

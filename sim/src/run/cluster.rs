@@ -66,7 +66,8 @@ pub struct Cluster {
 
 impl Clusters {
     pub fn new(options: &Options, is_seeded: bool, trace: Trace, log: NodeLogs) -> Self {
-        let (outsider, weather) = (Shared::new(trace, 0), Random::new(options.seed).fork("weather"));
+        let outsider = Shared::new(trace, 0);
+        let weather = Random::new(options.seed).fork("weather");
         let store = options.storage.map(|storage| Store::new(storage, weather, &outsider));
         Self { all: Rc::default(), outsider, store, is_seeded, log }
     }
@@ -100,7 +101,9 @@ impl Clusters {
         }
         let machines: Vec<Machine> = options.cluster.names().iter().map(|name| machine(name)).collect();
         let nemesis = Rc::new(RefCell::new(Nemesis::new(options, &machines, spare.clone(), &shared)));
-        let (options, store, log) = (options.clone(), self.store.clone(), self.log.clone());
+        let options = options.clone();
+        let store = self.store.clone();
+        let log = self.log.clone();
         let cluster = Cluster { shared, machines, options, spare, nemesis, store, heritage, main: None, log };
         self.all.borrow_mut().push(cluster.clone());
         cluster
@@ -139,7 +142,9 @@ impl Clusters {
 
     /// Returns the counts of events, the names of all faults, and the number of changes to the first node's disk.
     pub fn totals(&self) -> (Reached, Vec<String>, u64) {
-        let (mut reached, mut faults, all) = (Reached::default(), Vec::new(), self.all.borrow());
+        let mut reached = Reached::default();
+        let mut faults = Vec::new();
+        let all = self.all.borrow();
         for Cluster { shared, machines, options, nemesis, .. } in all.iter() {
             reached.merge(&shared.history().reached);
             faults.extend(nemesis.borrow().names().cloned());
@@ -208,7 +213,8 @@ impl Cluster {
         let mut callers = Vec::new();
         let mut add = |name: &str, caller| callers.push(scope(random(name).fork("tasks").next(), caller).boxed_local());
         for number in 0..options.clients {
-            let (name, creates) = (format!("c{number}"), number == 0 && options.origin == Origin::Empty);
+            let name = format!("c{number}");
+            let creates = number == 0 && options.origin == Origin::Empty;
             let connections = [client(&name), client(&name)];
             let calls = clients::run(number, creates, connections, random(&name), options.workload, shared.clone());
             add(&name, calls.boxed_local());
@@ -238,7 +244,9 @@ impl Cluster {
             add("upgrades", upgrades::work(random("upgrades"), machines.clone(), shared.clone()).boxed_local());
         }
         if options.cluster.is_cluster() {
-            let (machines, shared, gap_ms) = (machines.clone(), shared.clone(), options.cluster.operator_gap_ms);
+            let machines = machines.clone();
+            let shared = shared.clone();
+            let gap_ms = options.cluster.operator_gap_ms;
             let work = match options.scenario {
                 Some(_) => operator::run_orders(machines, shared).boxed_local(),
                 None => operator::work(random("operator"), machines, gap_ms, shared).boxed_local(),

@@ -192,7 +192,8 @@ async fn check_nothing_hangs(client: &mut Client, names: &[String], shared: &Sha
 
 /// Checks that the log archive gets the last change without any restart.
 async fn check_archive_catches_up(client: &mut Client, store: &Store, shared: &Shared) {
-    let (mut archive, mut tries) = (Value::Null, 0..TRIES);
+    let mut archive = Value::Null;
+    let mut tries = 0..TRIES;
     while store.blocks_a_node() || tries.next().is_some() {
         if let Some(leader) = shared.history().leader() {
             client.switch_to_machine(leader);

@@ -58,8 +58,12 @@ impl Phases {
     }
 
     fn advance(&mut self, sim: &mut turmoil::Sim<'_>, nemesis: &mut Nemesis) -> Result<(), String> {
-        let (options, shared, now) = (&self.options, &self.shared, sim.elapsed());
-        let (chaos, since, age) = (Duration::from_secs(options.seconds), now - self.began, now - self.started);
+        let options = &self.options;
+        let shared = &self.shared;
+        let now = sim.elapsed();
+        let chaos = Duration::from_secs(options.seconds);
+        let since = now - self.began;
+        let age = now - self.started;
         if since > chaos.max(CHAOS_MAX) + Duration::from_secs(400) * options.conditions.slowdown() {
             return Err("the run doesn't end".into());
         }
@@ -128,7 +132,9 @@ impl Phases {
 /// Returns an error message if the run has had too few calls, writes or faults to prove anything.
 fn too_little(shared: &Shared, options: &Options) -> Option<String> {
     let reached = &shared.history().reached;
-    let (calls, acknowledged, faults) = (reached.count("calls"), reached.count("writes"), reached.faults().len());
+    let calls = reached.count("calls");
+    let acknowledged = reached.count("writes");
+    let faults = reached.faults().len();
     let writes_min = options.writes_min;
     let calls_min = 2 * writes_min;
     match () {

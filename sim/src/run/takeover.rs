@@ -31,8 +31,10 @@ pub struct Rqlite {
 impl Rqlite {
     /// Draws the writes, and records them in the history of `shared`.
     pub fn new(options: &Options, shared: Shared) -> Self {
-        let (mut random, workload) = (Random::new(options.seed).fork("rqlite"), &options.workload);
-        let (acknowledged, open) = (random.between(2, 40), random.below(3));
+        let mut random = Random::new(options.seed).fork("rqlite");
+        let workload = &options.workload;
+        let acknowledged = random.between(2, 40);
+        let open = random.below(3);
         let application = generated::schema(workload);
         shared.history().prepare(0, false, options.has_flag("-fk"));
         let write = |op| {
@@ -85,7 +87,8 @@ impl Rqlite {
             let files: Files = if covered < 2 {
                 vec![theirs::log_with_vote(1, &entries, vote), ("db.sqlite".into(), b"stale".into())]
             } else {
-                let (term, purged) = (entries[covered as usize - 1].0, random.below(covered + 1));
+                let term = entries[covered as usize - 1].0;
+                let purged = random.below(covered + 1);
                 let database = self.database(covered);
                 let mut files = theirs::snapshot(term, covered, &members, database.clone(), is_v10);
                 files.push(theirs::log_with_vote(purged + 1, &entries[purged as usize..], vote));

@@ -139,7 +139,8 @@ impl SimDisk {
             random: Random::new(seed).fork("disk"),
             ..DiskState::default()
         };
-        let (state, watcher) = (Mutex::new(state), OnceLock::new());
+        let state = Mutex::new(state);
+        let watcher = OnceLock::new();
         Self { shared: Arc::new(Shared { name: name.into(), clock, trace, state, watcher }) }
     }
 
@@ -197,7 +198,8 @@ impl SimDisk {
     pub fn set_size(&self, bytes: Option<u64>) {
         let bytes = bytes.unwrap_or(CAPACITY);
         let mut state = self.state();
-        (state.size, state.capacity) = (bytes, bytes);
+        state.size = bytes;
+        state.capacity = bytes;
     }
 
     /// Leaves this many bytes of the disk usable, as if other programs took up the rest. `None`: all.
@@ -243,7 +245,8 @@ impl SimDisk {
     /// Ends [`SimDisk::set_slowness`] and [`SimDisk::slow_down`].
     pub fn speed_up(&self) {
         let mut state = self.state();
-        (state.slowness, state.slowed_down) = (Duration::ZERO, None);
+        state.slowness = Duration::ZERO;
+        state.slowed_down = None;
     }
 
     /// Returns how long the next job of the lane called `lane` takes, if [`SimDisk::hold_up`] or [`SimDisk::slow_down`] was called for it.

@@ -48,7 +48,9 @@ impl Lanes for SimLanes {
     fn start(&self, name: &str) -> Arc<dyn Jobs> {
         let (sender, mut receiver) = mpsc::unbounded_channel::<Job>();
         let mut random = Random::new(self.random.lock().next()).fork(name);
-        let (disk, longest_ms, name) = (self.disk.clone(), self.longest_ms, name.to_string());
+        let disk = self.disk.clone();
+        let longest_ms = self.longest_ms;
+        let name = name.to_string();
         let may_wait = self.may_wait;
         rqlite::world::spawn(async move {
             let mut worker = None;

@@ -117,7 +117,8 @@ impl Window {
             if left > length {
                 self.arrivals.push_front((arrives, left - length));
             }
-            (last, length) = (last.max(arrives), length.saturating_sub(left));
+            last = last.max(arrives);
+            length = length.saturating_sub(left);
         }
         last
     }
@@ -169,7 +170,8 @@ impl SimNet {
     }
 
     fn stream(&self, what: &str, stream: TcpStream) -> io::Result<Box<dyn Stream>> {
-        let (ours, theirs) = (stream.local_addr()?, stream.peer_addr()?);
+        let ours = stream.local_addr()?;
+        let theirs = stream.peer_addr()?;
         self.trace.line(format_args!("{} net {what} {}-{}", self.name, ours.port(), theirs.port()));
         self.state.open((ours, theirs));
         let other = || turmoil::reverse_lookup(theirs.ip()).unwrap_or_default();
@@ -340,7 +342,8 @@ impl Traced {
         if self.net.trace.is_silent() {
             return;
         }
-        let (ours, theirs) = (self.ours.port(), self.theirs.port());
+        let ours = self.ours.port();
+        let theirs = self.theirs.port();
         let hash = trace::fold(trace::HASH_START, bytes);
         self.net.trace.line(format_args!("{} net {what} {ours}-{theirs} {} {hash:016x}", self.net.name, bytes.len()));
     }

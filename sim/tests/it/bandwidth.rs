@@ -35,7 +35,8 @@ fn a_base_backup_keeps_to_the_limit_and_delays_no_segment() {
         let before = base(&mut node).await;
         node.wait_for_archive().await;
         scene.objects.take_traffic();
-        let (began, mut longest_lag) = (Instant::now(), Duration::ZERO);
+        let began = Instant::now();
+        let mut longest_lag = Duration::ZERO;
         while base(&mut node).await == before {
             node.write().await;
             let written = Instant::now();

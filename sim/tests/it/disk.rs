@@ -192,11 +192,13 @@ fn contents_are_those_of_a_vector() {
     for seed in 0..30 {
         let disk = disk(seed);
         let open = file(&disk, b"");
-        let (mut model, mut durable) = (Vec::new(), Vec::new());
+        let mut model = Vec::new();
+        let mut durable = Vec::new();
         for _ in 0..200 {
             match random.below(10) {
                 0..=5 => {
-                    let (offset, length) = (random.below(20_000) as usize, random.below(6_000) as usize + 1);
+                    let offset = random.below(20_000) as usize;
+                    let length = random.below(6_000) as usize + 1;
                     let bytes = vec![random.next() as u8; length];
                     model.resize(model.len().max(offset + length), 0);
                     model[offset..offset + length].copy_from_slice(&bytes);

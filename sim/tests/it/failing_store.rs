@@ -128,7 +128,8 @@ fn an_account_may_still_read_after_its_backup_was_removed() {
 /// Removes the object `name` once, right before the request `operation` reaches it. The account may not list objects,
 /// so the object store answers 403 instead of 404 for the missing object.
 fn remove_before(scene: &Scene, name: String, operation: &'static str) {
-    let (objects, mut is_due) = (scene.objects.clone(), true);
+    let objects = scene.objects.clone();
+    let mut is_due = true;
     scene.decide(move |what, key| {
         if key == name && what == operation && objects.get(BUCKET, key).is_some() && std::mem::take(&mut is_due) {
             objects.remove(BUCKET, key);
@@ -202,7 +203,8 @@ fn a_restore_waits_for_the_newest_segment() {
         // After a 503, the request is retried until the object store is back. After a 403, the request fails, and the
         // whole restore starts over.
         let status = [403, 503][scene.seed as usize % 2];
-        let (newest, until) = (segments(&scene.objects).pop().unwrap(), clock::elapsed() + Duration::from_secs(60));
+        let newest = segments(&scene.objects).pop().unwrap();
+        let until = clock::elapsed() + Duration::from_secs(60);
         scene.decide(move |_, key| {
             Some(if key == newest && clock::elapsed() < until { Outcome::Refused(status) } else { Outcome::Done })
         });
@@ -248,7 +250,8 @@ async fn delay_a_pack(scene: Scene) {
     cluster.write().await;
     cluster.wait_for_archive().await;
 
-    let (objects, before) = (scene.objects.clone(), segments(&scene.objects).len());
+    let objects = scene.objects.clone();
+    let before = segments(&scene.objects).len();
     scene.decide(move |what, key| {
         if segments(&objects).len() > before {
             return Some(Outcome::Refused(503));

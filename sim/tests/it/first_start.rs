@@ -18,7 +18,8 @@ use crate::script::{self};
 
 /// Does what a first start does before Raft runs, in the same order.
 fn start(host: &Host) -> Result<(), String> {
-    let (world, data) = (World { disk: Arc::new(host.disk.clone()), ..os::world() }, Path::new(DATA));
+    let world = World { disk: Arc::new(host.disk.clone()), ..os::world() };
+    let data = Path::new(DATA);
     let mut directory = DataDir::open(&world, data, "1").map_err(|error| error.to_string())?;
     Log::open(&world, &data.join("raft"), Default::default(), |_| {}).map_err(|error| error.to_string())?;
     Database::open(&world, &Paths::new(data)).map_err(|error| error.to_string())?;

@@ -101,7 +101,8 @@ async fn a_replacement_that_fails_leaves_an_object_with_its_own_labels() {
 #[tokio::test]
 async fn an_object_that_is_replaced_is_read_with_its_own_labels() {
     let disk = SimDisk::new(1);
-    let (writer, reader) = (open(&disk), open(&disk));
+    let writer = open(&disk);
+    let reader = open(&disk);
     assert!(write(&writer, "0".into()).await);
     let writes = async {
         for number in 1..=2_000 {

@@ -12,7 +12,8 @@ use crate::script::{
 fn a_leader_with_a_full_disk_shows_nothing_old() {
     script::cluster(1, &NODES, &[], async |mut nodes, mut disks| {
         let [leader, ..] = begin_with_table(&mut nodes, &mut disks).await;
-        let ([mut old, mut other, _], [disk, ..]) = (nodes, disks);
+        let [mut old, mut other, _] = nodes;
+        let [disk, ..] = disks;
         // The disk gets full after the leader has accepted a write, and before the write is in its log.
         disk.hold_up("raft-log", Duration::from_millis(200));
         let _ = old.post("/db/execute", INSERT, Duration::from_millis(100)).await;

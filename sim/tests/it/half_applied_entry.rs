@@ -18,7 +18,8 @@ fn no_read_shows_half_a_request() {
         let statements = statements.map(|sql| Statement { sql: sql.into(), parameters: Vec::new() }).into();
         // The first INSERT writes one frame to the WAL, which takes two disk writes. The third disk write, which fails,
         // belongs to the second INSERT.
-        let (path, error) = (".sqlite-wal".into(), Error::Io);
+        let path = ".sqlite-wal".into();
+        let error = Error::Io;
         served.disk.arm(Failure { counted: Counted::Writes, path, after: 2, error });
         let failed = served.store.execute(Execute { statements, transaction: false }, None).await;
         assert!(failed.is_err(), "{failed:?}");

@@ -60,7 +60,8 @@ fn a_load_that_may_still_happen_is_not_called_refused() {
                 turmoil::release("n1", VOTER);
             });
             let answer = answer.expect("the node answers");
-            let (text, count) = (answer.text(), rows(&mut leader).await);
+            let text = answer.text();
+            let count = rows(&mut leader).await;
             if text.contains("load outcome unknown") {
                 was_unknown = true;
                 continue;

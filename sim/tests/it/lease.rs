@@ -19,7 +19,8 @@ const FLAGS: &[&str] = &["-raft-heartbeat-timeout=2s", "-raft-election-timeout=2
 fn a_leader_that_is_cut_off_shows_nothing_old() {
     script::with_store(SEEDS, async |scene| {
         let mut nodes = scene.start_three(&json!({}), FLAGS).await;
-        let (mut random, mut rows) = (Random::new(scene.seed).fork("pauses"), Vec::new());
+        let mut random = Random::new(scene.seed).fork("pauses");
+        let mut rows = Vec::new();
         for _ in 0..4 {
             nodes[0].wait_for_leader(0).await;
             write(&mut nodes[0], &mut rows).await;
@@ -54,7 +55,8 @@ fn a_lease_gets_shorter_with_the_timeouts_of_the_followers() {
     script::with_store(SEEDS, async |scene| {
         const LONG: &[&str] =
             &["-raft-heartbeat-timeout=8s", "-raft-election-timeout=8s", "-raft-leader-lease-timeout=8s"];
-        let (mut nodes, mut rows) = (scene.start_three(&json!({}), LONG).await, Vec::new());
+        let mut nodes = scene.start_three(&json!({}), LONG).await;
+        let mut rows = Vec::new();
         write(&mut nodes[0], &mut rows).await;
         let first = nodes.iter().position(Node::leads).expect("somebody leads");
         nodes.rotate_left(first);

@@ -49,7 +49,8 @@ impl Story {
     /// refused.
     fn new(seed: u64) -> Self {
         let mut random = Random::new(seed).fork("story");
-        let (staged, received) = (file(&mut random), file(&mut random));
+        let staged = file(&mut random);
+        let received = file(&mut random);
         let mut story = Self { entries: workload::entries(seed, 4), ..Self::default() };
         story.checkpoints.push(story.index());
         story.writes(seed, 2);
@@ -127,7 +128,8 @@ impl Story {
 
 impl Script for Story {
     fn play(&self, node: &mut Node, Trial { host, model, bounds, .. }: &mut Trial<'_>) -> Result<(), Fault> {
-        let (mut pins, mut background) = (Vec::new(), None);
+        let mut pins = Vec::new();
+        let mut background = None;
         while node.index() < model.last() {
             let index = node.index();
             if let Some((_, bytes)) = self.spools.iter().find(|(at, _)| *at == index) {

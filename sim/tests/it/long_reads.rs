@@ -48,7 +48,8 @@ fn s07_overlapping_short_reads_cannot_starve_a_checkpoint() {
         let readers: Vec<_> =
             (0..8).map(|_| spawn(read_without_a_gap(served.clone(), is_over.clone(), reads.clone()))).collect();
         let writer = {
-            let (served, is_over) = (served.clone(), is_over.clone());
+            let served = served.clone();
+            let is_over = is_over.clone();
             spawn(async move {
                 let mut longest = Duration::ZERO;
                 while !is_over.load(Ordering::Relaxed) {
@@ -165,8 +166,9 @@ fn slow_clients_share_their_old_pages_up_to_a_limit() {
     // for two.
     serve(4 << 20, |served| async move {
         served.insert(MANY).await;
-        let (oldest, shared, shared_too) =
-            (stalled_query(&served).await, stalled_query(&served).await, stalled_query(&served).await);
+        let oldest = stalled_query(&served).await;
+        let shared = stalled_query(&served).await;
+        let shared_too = stalled_query(&served).await;
         overwrite(&served).await;
         for (reading, taken) in [shared, shared_too] {
             assert_eq!(rest(reading, taken).await.rows as u64, MANY);
@@ -287,7 +289,8 @@ fn a_backup_that_cant_be_kept_is_lost_alone() {
         let (unlucky, _) = stalled_backup(&served, Format::Binary).await;
         let (lucky, mut bytes) = stalled_backup(&served, Format::Binary).await;
         let written = served.insert(50).await;
-        let (path, error) = ("tmp/lease-0".into(), Error::NoSpace);
+        let path = "tmp/lease-0".into();
+        let error = Error::NoSpace;
         served.disk.arm(Failure { counted: Counted::Writes, path, after: 0, error });
         assert!(served.checkpoint().await >= written);
         assert!(all(unlucky).await.is_err(), "a backup that lost its file was complete");
@@ -309,7 +312,8 @@ fn a_copy_that_the_disk_fails_is_no_backup() {
         // too.
         let counted = [Counted::Writes, Counted::Syncs, Counted::Reads].map(|counted| (counted, "tmp/"));
         for (counted, path) in counted.into_iter().chain([(Counted::Changes, "-journal")]) {
-            let (mut broken, mut whole) = (0, 0);
+            let mut broken = 0;
+            let mut whole = 0;
             for after in 0.. {
                 served.disk.arm(Failure { counted, path: path.into(), after, error: Error::Io });
                 let bytes = match served.try_backup(Format::Vacuumed).await {

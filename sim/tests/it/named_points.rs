@@ -42,7 +42,8 @@ fn a_named_point_outlasts_retention_failovers_and_a_recovery() {
         let more = json!({"history": {"every": "1s", "base_every": "6s", "keep": "10s"}, "if_exists": true});
         let settings = scene.settings(true, NAME, &more);
         let mut nodes = scene.start_three(&settings, &["-auto-backup=/backup.json"]).await;
-        let (mut rows, mut named) = (Vec::new(), Vec::new());
+        let mut rows = Vec::new();
+        let mut named = Vec::new();
         for point in ["first", "second"] {
             nodes[0].wait_for("a leader", async |client| page(client, "/leader").await).await;
             let leader = nodes.iter().position(Node::leads).unwrap();

@@ -83,7 +83,8 @@ async fn work_during(node: &Node, works: &[Work], event: impl Future<Output = ()
     let mut checker = node.another_client();
     let reset = r#"["CREATE TABLE IF NOT EXISTS counter(n)", "DELETE FROM counter", "INSERT INTO counter VALUES(0)"]"#;
     expect_success(&mut checker, "/db/execute", reset).await;
-    let (is_over, count) = (Cell::new(false), Cell::new(0));
+    let is_over = Cell::new(false);
+    let count = Cell::new(0);
     let work = async |work: &Work| {
         let mut client = node.another_client().patient(6);
         while !is_over.get() {

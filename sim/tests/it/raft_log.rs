@@ -147,7 +147,8 @@ fn a_flipped_bit_before_the_last_batch_is_damage() {
     // With this size, records have no padding: their checksums cover every byte.
     let batch = [Step::Append { count: 3, bytes: 24, new_term: false }, Step::Lane];
     let segment = Path::new("/raft/log/00000000000000000000.seg");
-    let (disk, sizes) = (SimDisk::new(1), sizes(1 << 63));
+    let disk = SimDisk::new(1);
+    let sizes = sizes(1 << 63);
     let mut model = Model::default();
     let mut run = Run::new(&disk, &sizes);
     run.play(&batch, &mut model);

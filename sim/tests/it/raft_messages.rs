@@ -192,7 +192,8 @@ fn a_snapshot_is_unwanted_only_if_its_entries_are_durable() {
     let disk = follower();
     process(async {
         let callee = Callee::start(disk.clone()).await;
-        let (mut appends, mut snapshots) = (callee.call("2").await, callee.call("2").await);
+        let mut appends = callee.call("2").await;
+        let mut snapshots = callee.call("2").await;
         disk.set_slowness(Duration::from_secs(1));
         let appending = spawn(async move { appends.ask(entries(2, 5)).await });
         callee.served.wait_for("the entries", || callee.served.store.consistency().commit_index() == 5).await;

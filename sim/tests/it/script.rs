@@ -82,7 +82,8 @@ pub fn cluster<const N: usize, F: Future<Output = ()> + 'static>(
     flags: &'static [&'static str],
     script: impl FnOnce([Client; N], [SimDisk; N]) -> F + 'static,
 ) {
-    let (names, non_voters) = (*nodes, nodes.iter().filter(|name| **name == NON_VOTER).count() as u64);
+    let names = *nodes;
+    let non_voters = nodes.iter().filter(|name| **name == NON_VOTER).count() as u64;
     let cluster = Cluster { voters: N as u64 - non_voters, non_voters, late_ms: 100, ..Cluster::default() };
     let start = async move |stage: Stage| {
         let shared = stage.history();
@@ -113,7 +114,8 @@ pub fn machines<const N: usize, F: Future<Output = ()> + 'static>(
     script: impl FnOnce([Node; N]) -> F + 'static,
 ) {
     let prepare = async move |stage: Stage| {
-        let (shared, options) = (stage.history(), stage.options(Cluster::default()));
+        let shared = stage.history();
+        let options = stage.options(Cluster::default());
         let options = Options { node: sim::plan::cluster::Node::DEFAULT, ..options };
         let nodes = names.map(|name| Node::new(name, options.clone(), &[], &stage, &shared));
         futures::future::join_all(nodes.iter().map(Node::kill)).await;

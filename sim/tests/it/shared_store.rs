@@ -59,7 +59,8 @@ fn a_node_that_joins_has_no_vote_until_the_backup_is_loaded() {
 
 async fn share_a_store(scene: Scene) {
     let seed = scene.seed;
-    let (may_read, wrong_ms) = ((seed / 2).is_multiple_of(2), if seed % 3 == 2 { -YEAR_MS } else { YEAR_MS });
+    let may_read = (seed / 2).is_multiple_of(2);
+    let wrong_ms = if seed % 3 == 2 { -YEAR_MS } else { YEAR_MS };
     // With a timestamp in its name, each backup is an object of its own.
     let settings = match seed % 2 {
         0 => json!({}),
@@ -117,7 +118,8 @@ async fn share_a_store(scene: Scene) {
     let mut successor = begin_from("successor", &first, -wrong_ms).await;
     check(&mut successor, NAME).await;
     // The last backup of the lost cluster still exists: either as a copy, or among the timestamped backups.
-    let (mut wanted, mut prefix) = (settings.clone(), &*first_prefix);
+    let mut wanted = settings.clone();
+    let mut prefix = &*first_prefix;
     if seed % 2 == 1 {
         wanted["cluster"] = json!(first_prefix.rsplit('.').next());
         prefix = NAME;
@@ -143,7 +145,8 @@ fn the_backup_of_a_lost_cluster_stays_until_it_is_copied() {
 #[test]
 fn the_backup_of_a_lost_cluster_is_copied_after_a_passing_403() {
     copy_although(|scene, aside| {
-        let (aside, mut left) = (aside.to_string(), 0..2);
+        let aside = aside.to_string();
+        let mut left = 0..2;
         scene.decide(move |what, key| {
             (what == "PutObject" && key == aside && left.next().is_some()).then_some(Outcome::Refused(403))
         });

@@ -19,7 +19,8 @@ const FLAGS: &[&str] = &["-raft-snap-int=1h", "-raft-snap=100000", "-raft-snap-w
 fn a_snapshot_that_stalls_makes_way_for_the_next_one() {
     script::cluster(1, &NODES, FLAGS, async |mut nodes, mut disks| {
         let [first, second, behind] = begin_with_table(&mut nodes, &mut disks).await;
-        let ([mut next, mut sender, mut receiver], [.., disk]) = (nodes, disks);
+        let [mut next, mut sender, mut receiver] = nodes;
+        let [.., disk] = disks;
         turmoil::partition(behind, first);
         turmoil::partition(behind, second);
         execute(&mut next, r#"["INSERT INTO t VALUES(zeroblob(500000))"]"#).await;

@@ -75,7 +75,8 @@ fn a_transfer_goes_on_after_each_outage() {
             sleep(OUTAGE).await;
             wait_until_shown(&mut node).await;
             let mut requests = requests.lock();
-            (requests.trigger, requests.is_down) = (next, false);
+            requests.trigger = next;
+            requests.is_down = false;
         }
         let checked = node.wait_for("a backup that was read back", async |client| {
             page(client, "/status?key=auto_backups").await.filter(|backups| backups["last_verified_age"] != "never")
@@ -143,7 +144,8 @@ async fn lose_answers_beside_a_base(scene: Scene) {
     scene.decide(|what, key| {
         Some(if what == "PutObject" && key.contains("/log/") { Outcome::ReplyLost } else { Outcome::Done })
     });
-    let (bases, began) = (scene.bases().len(), Instant::now());
+    let bases = scene.bases().len();
+    let began = Instant::now();
     while scene.bases().len() == bases {
         assert!(began.elapsed() < Duration::from_secs(60), "no base backup is completed");
         node.write().await;

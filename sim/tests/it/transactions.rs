@@ -44,7 +44,8 @@ fn requests_whose_clients_have_hung_up_keep_nobody_waiting() {
         holder.sequence("BEGIN IMMEDIATE").await.unwrap().unwrap();
 
         // Test both nodes, because the client's disconnect has to reach the leader through a follower too.
-        let (baton, mut abandoned) = (holder.baton, Vec::new());
+        let baton = holder.baton;
+        let mut abandoned = Vec::new();
         for client in [&mut leader, &mut follower] {
             let mut stream = Stream::new(client);
             stream.sequence("BEGIN").await.unwrap().unwrap();

@@ -288,8 +288,11 @@ impl Archiver {
         if status.gaps.open_gap.take_if(|(base, _)| *base < at.base.0).is_some() {
             status.gaps.unbroken_from = Some(at.time);
         }
-        (status.timeline, status.directory) = (at.timeline.clone(), at.directory.clone());
-        (status.index, status.base_index, status.last) = (at.next - 1, at.base.0, Some(at.time));
+        status.timeline = at.timeline.clone();
+        status.directory = at.directory.clone();
+        status.index = at.next - 1;
+        status.base_index = at.base.0;
+        status.last = Some(at.time);
         status.base_name.clone_from(&at.base_name);
         let base = at.base_name.clone();
         let segment = at.segment;
@@ -316,7 +319,8 @@ impl Archiver {
                     self.world.chaos.reached("history: end of the timeline found");
                 }
                 if let Some(known) = known.filter(|at| at.timeline == found.timeline) {
-                    (found.work, found.latest) = (known.work, found.latest.max(known.latest));
+                    found.work = known.work;
+                    found.latest = found.latest.max(known.latest);
                 }
                 found
             }
@@ -372,7 +376,8 @@ impl Archiver {
         // The clock may have jumped in either direction. An extra base backup does no harm then.
         let age = self.world.clock.unix_now().abs_diff(at.base.1);
         let work = self.work();
-        let (seconds, bytes) = (work.seconds - at.work.seconds, work.command_bytes - at.work.command_bytes);
+        let seconds = work.seconds - at.work.seconds;
+        let bytes = work.command_bytes - at.work.command_bytes;
         let is_due = if self.store.archive().has_paged_bases() {
             age >= self.job.settings.base_every || seconds >= APPLYING_MAX || bytes >= COMMAND_BYTES_MAX
         } else {
@@ -444,7 +449,8 @@ impl Job for Archiver {
             self.archive(&progress, now, memory).await?;
         }
         let mut health = self.health();
-        (health.complete_at, health.error) = (Some(now), None);
+        health.complete_at = Some(now);
+        health.error = None;
         Ok(())
     }
 

@@ -98,7 +98,8 @@ impl Archiver {
             let others = root.objects().filter(|other| *other.directory != *timelines::directory_of(object));
             shares.extend(others.map(|other| timelines::split_directory(&other.directory).1.to_string()));
         }
-        let (name, previous) = (timeline.into(), base.previous.clone());
+        let name = timeline.into();
+        let previous = base.previous.clone();
         self.keeper.note_timeline(OwnTimeline {
             name,
             from: 0,
@@ -212,8 +213,11 @@ impl Archiver {
         // has continued the timeline, this upload fails, because the segment's name is taken.
         let behind = self.store.archive().set_archived(None, at.next - 1).await?;
         self.upload_log(bucket, at, behind).await?;
-        (base.previous, base.latest) = (at.previous.clone(), base.latest.max(mem::take(&mut at.latest)));
-        let (began, work, segment) = (self.world.clock.unix_now(), self.work(), at.segment);
+        base.previous = at.previous.clone();
+        base.latest = base.latest.max(mem::take(&mut at.latest));
+        let began = self.world.clock.unix_now();
+        let work = self.work();
+        let segment = at.segment;
         at.base_name =
             self.upload_base(bucket, &at.directory.clone(), &base, backup, Purpose::Later(at), memory).await?;
         self.keeper.note_base(own_base(&at.base_name, &base, segment));
@@ -223,7 +227,8 @@ impl Archiver {
         // If the upload took more than half of the interval, the next interval counts from its end, so that uploads
         // don't follow each other without a pause.
         let made = if now.abs_diff(began) > self.job.settings.base_every / 2 { now } else { began };
-        (at.base, at.work) = ((base.index, made), work);
+        at.base = (base.index, made);
+        at.work = work;
         Ok(true)
     }
 
@@ -293,7 +298,8 @@ impl Archiver {
             Purpose::First(_) => self.inherited(base).await?,
             Purpose::Later(at) => Some(at.base_name.clone()).filter(|name| timelines::is_paged(name)),
         };
-        let (page_size, page_count) = (image.page_size() as u32, image.page_count());
+        let page_size = image.page_size() as u32;
+        let page_count = image.page_count();
         // The image is cheaper, but becomes invalid if very much is written while it is open. The pin stays valid, so
         // it is used for long uploads and after a failure.
         let read_page: ReadPage = if matches!(purpose, Purpose::First(_)) || before.is_none() || memory.has_failed {
@@ -316,7 +322,8 @@ impl Archiver {
                 let pages = changes.pages.filter(|_| last.changes == changes.since);
                 source.changed = pages.map(|pages| pages.iter().map(|page| page - 1).collect::<PageSet>());
                 if source.changed.is_some() && last.hashed_at.elapsed() < FULL_HASH_INTERVAL {
-                    (source.reads_all, hashed_at) = (false, last.hashed_at);
+                    source.reads_all = false;
+                    hashed_at = last.hashed_at;
                 }
                 Some(last.base)
             }

@@ -167,7 +167,8 @@ impl Archiver {
         watch: &mut GapWatch,
     ) -> Result<Option<u64>, Error> {
         let mut spans = Spans::new(&**bucket, timeline, &timeline.bases[from..]);
-        let (mut listed, mut next) = (0, None);
+        let mut listed = 0;
+        let mut next = None;
         while listed < SEGMENTS_LISTED_MAX
             && let Some(span) = spans.next().await?
         {
@@ -177,7 +178,8 @@ impl Archiver {
             let fault = watch.faults.get(&span.base.0).cloned();
             // Many base backups may share one lost object, which is reported only once.
             let is_known = |fault: &Error| watch.spans.values().any(|other| other.has_gap(fault));
-            let (is_faulty, is_reported) = (fault.is_some(), fault.as_ref().is_some_and(is_known));
+            let is_faulty = fault.is_some();
+            let is_reported = fault.as_ref().is_some_and(is_known);
             let mut extent = match fault {
                 None => self.check_span(bucket, &span, before.filter(|before| before.is_settled())).await?,
                 gap => Extent { last: None, gap },

@@ -436,7 +436,8 @@ impl Collector {
         first_offered: u64,
         pass: &Pass,
     ) -> Result<(), Error> {
-        let (bucket, timeline) = (&**scope.bucket, &surveyed.timeline);
+        let bucket = &**scope.bucket;
+        let timeline = &surveyed.timeline;
         // Base backups expire in order. If one has had its grace period, so have all older ones, so only the newest
         // such base backup matters.
         let kept = timeline.kept.iter().filter(|(_, root)| self.has_had_grace(scope, root, pass));
@@ -547,7 +548,9 @@ fn is_retired(root: &str) -> bool {
 
 /// Returns the [identities](identity_of) of those of the `roots` that the `tiers` keep. `now` is this machine's clock.
 pub(super) fn chosen<'a>(tiers: Tiers, now: Duration, roots: impl Iterator<Item = &'a Indexed>) -> BTreeSet<String> {
-    let (mut chosen, mut identities, mut dates) = (BTreeSet::new(), Vec::new(), Vec::new());
+    let mut chosen = BTreeSet::new();
+    let mut identities = Vec::new();
+    let mut dates = Vec::new();
     for (_, root) in roots {
         let Some((time, _)) = timelines::times(&root.name) else { continue };
         if root.written.is_zero() {

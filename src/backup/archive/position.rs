@@ -142,7 +142,8 @@ impl Archiver {
             }
         }
         let Some(last) = last else { return Ok(false) };
-        (at.next, at.time) = (last.index + 1, last.time().unwrap_or(at.time));
+        at.next = last.index + 1;
+        at.time = last.time().unwrap_or(at.time);
         let ours = self.store.archive().archived(last.index, last.index).await.next().await;
         Ok(ours.is_some_and(|ours| ours.is_ok_and(|ours| ours == last)))
     }

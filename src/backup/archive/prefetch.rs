@@ -57,7 +57,8 @@ impl Prefetch {
             let free = BYTES_MAX - self.bytes;
             let fits = |next: &Result<Indexed, _>| next.as_ref().is_ok_and(|(_, object)| object.size <= free);
             let Some(Ok(segment)) = Pin::new(&mut self.listing).next_if(fits).await else { return };
-            let (bucket, name) = (self.bucket.clone(), segment.1.name.clone());
+            let bucket = self.bucket.clone();
+            let name = segment.1.name.clone();
             self.bytes += segment.1.size;
             // A spawned task keeps running while the reader is busy. A plain future wouldn't be polled meanwhile, and
             // its request would time out.

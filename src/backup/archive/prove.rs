@@ -103,7 +103,8 @@ async fn open_newest(
     }
     let replayed = world.disk.open(replayed, Open::Read)?;
     let local: LocalPages = Arc::new(move |page, offset| replayed.read_at(page, offset).is_ok());
-    let (disk, spill) = (world.disk.clone(), path.with_extension("pages"));
+    let disk = world.disk.clone();
+    let spill = path.with_extension("pages");
     let image = StoredImage::open(newest, Place { lanes, local: Some(local), disk, spill });
     Ok(DatabaseFile::over(Arc::new(image), &*world.disk, path.into())?)
 }

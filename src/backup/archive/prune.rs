@@ -42,7 +42,8 @@ pub fn prune<'a>(
         else {
             return Err(RestoreError::NotFound("-prune needs \"keep\" in \"history\", which says what stays".into()));
         };
-        let (location, http) = (&settings.location, Http::new(world)?);
+        let location = &settings.location;
+        let http = Http::new(world)?;
         let bucket: Arc<dyn Bucket> = location.open(&http)?.into();
         let archive = timelines::root(location);
         let manifest = match manifest::read(&*bucket, location.name()).await? {
@@ -106,7 +107,8 @@ pub fn prune<'a>(
         });
         needed.update(&bucket, &staying.collect::<Vec<_>>()).await?;
         let verb = if is_dry_run { "would remove" } else { "removed" };
-        let (mut total, mut pruned) = (0, Vec::new());
+        let mut total = 0;
+        let mut pruned = Vec::new();
         for (timeline, _) in all.iter().filter(|(_, goes)| *goes) {
             let Removed { objects, bytes, left } = remove(&*bucket, timeline, &needed, is_dry_run).await?;
             let rest = if left == 0 {

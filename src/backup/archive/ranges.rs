@@ -208,7 +208,8 @@ mod tests {
     fn a_timeline_begins_at_the_latest_time_in_its_oldest_base_backup() {
         for (latest, want) in [(0, 50), (50, 50), (51, 51), (100, 100), (1_000, 50)] {
             let mut base = BaseBackup::default();
-            (base.time, base.latest) = (Duration::from_secs(50), Duration::from_secs(latest));
+            base.time = Duration::from_secs(50);
+            base.latest = Duration::from_secs(latest);
             assert_eq!(first_time(&base, Duration::from_secs(100)).as_secs(), want, "{latest}");
         }
     }

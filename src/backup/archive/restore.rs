@@ -311,7 +311,8 @@ impl Replaying<'_> {
         let base = paged.description.clone();
         self.announce(name, &base)?;
         if let (Access::OnDemand { local, .. }, Some(lanes)) = (self.access, self.world.lanes.waiting()) {
-            let (disk, spill) = (self.world.disk.clone(), path.with_extension("pages"));
+            let disk = self.world.disk.clone();
+            let spill = path.with_extension("pages");
             let place = Place { lanes, local: local.clone(), disk, spill };
             let image = Arc::new(StoredImage::open(paged.clone(), place));
             let file = DatabaseFile::over(image.clone(), &*self.world.disk, path.into())?;

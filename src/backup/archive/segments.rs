@@ -37,7 +37,9 @@ impl Archiver {
             let (last, latest) = self.upload_segment(bucket, at, upto).await?;
             at.segment = Some(at.next);
             at.number = at.number.wrapping_add(1);
-            (at.next, at.time, at.latest) = (last.index + 1, last.time().unwrap_or(at.time), at.latest.max(latest));
+            at.next = last.index + 1;
+            at.time = last.time().unwrap_or(at.time);
+            at.latest = at.latest.max(latest);
             segments += 1;
             if segments % SEGMENTS_PER_REPORT == 0 || at.next > upto {
                 self.store.archive().set_archived(None, at.next - 1).await?;

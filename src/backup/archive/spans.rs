@@ -123,7 +123,10 @@ impl Span<'_> {
                 return Ok(Extent { last: reached, gap: unless_there(next).await? });
             }
             match async { segment?.last(last).await }.await {
-                Ok(end) => (last, next) = (Some(end), end.index + 1),
+                Ok(end) => {
+                    last = Some(end);
+                    next = end.index + 1;
+                }
                 Err(error) if error.affects_one_object() => return Ok(Extent { last: reached, gap: Some(error) }),
                 Err(error) => return Err(error),
             }

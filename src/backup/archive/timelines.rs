@@ -235,7 +235,8 @@ impl Timeline {
         let unlisted = |roots: Vec<Indexed>| -> Vec<String> {
             roots.into_iter().filter(|(index, _)| !is_listed(index)).map(|(_, root)| root.name).collect()
         };
-        let (bases, kept) = (unlisted(recorded.bases), unlisted(recorded.kept));
+        let bases = unlisted(recorded.bases);
+        let kept = unlisted(recorded.kept);
         for (name, found) in bases.iter().zip(bucket.head_all(&bases).await?) {
             if let Some(found) = found {
                 self.add(ListedObject { name: name.clone(), size: found.size, ..ListedObject::default() });
@@ -458,7 +459,8 @@ mod tests {
     /// A timeline may have a million segments, and only those that are needed are listed.
     #[tokio::test]
     async fn segments_are_found_from_the_base_backup_before() {
-        let (root, world) = (tempfile::tempdir().unwrap(), os::world());
+        let root = tempfile::tempdir().unwrap();
+        let world = os::world();
         let create = |name: String| {
             let path = root.path().join(name);
             world.disk.create_dir(path.parent().unwrap()).unwrap();
@@ -495,7 +497,9 @@ mod tests {
         assert_eq!(parse(&segment_name(directory, 18)), Some((directory, "log", 18)));
         assert_eq!(parse(&proof_name(directory, 17)), Some((directory, "proof", 17)));
         let mut base = BaseBackup::default();
-        (base.index, base.time, base.latest) = (17, Duration::from_millis(1500), Duration::from_millis(2001));
+        base.index = 17;
+        base.time = Duration::from_millis(1500);
+        base.latest = Duration::from_millis(2001);
         let root = root_name(directory, &base);
         assert_eq!(root, "a/db.gz.history/c1/l1/base/00000000000000000017.1500.2001.root.gz");
         assert_eq!((parse(&root), times(&root)), (Some((directory, "base", 17)), Some((base.time, base.latest))));

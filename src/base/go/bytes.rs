@@ -9,7 +9,8 @@ pub fn friendly(bytes: u64) -> String {
     let mut unit = units.next().unwrap_or_default();
     while size >= 1000.0 {
         let Some(next) = units.next() else { break };
-        (size, unit) = (size / 1000.0, next);
+        size /= 1000.0;
+        unit = next;
     }
     let size = (size * 10.0 + 0.5).floor() / 10.0;
     if bytes >= 10 && size < 10.0 { format!("{size:.1} {unit}") } else { format!("{size:.0} {unit}") }

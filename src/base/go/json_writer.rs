@@ -261,7 +261,8 @@ fn escape_bytes(buffer: &mut Vec<u8>, text: &[u8]) {
 
 fn escape(buffer: &mut Vec<u8>, text: &str) {
     let bytes = text.as_bytes();
-    let (mut start, mut next) = (0, 0);
+    let mut start = 0;
+    let mut next = 0;
     while let Some(plain) = bytes[next..].iter().position(|byte| CLASSES[usize::from(*byte)] == Class::Special) {
         let at = next + plain;
         next = at + 1;

@@ -32,7 +32,9 @@ pub fn bytes_to_prepare(text: &str) -> usize {
 }
 
 fn bytes_for_statement(sql: &str) -> usize {
-    let (mut bytes, mut depth, mut is_in_constant_rows) = (0, 0_usize, false);
+    let mut bytes = 0;
+    let mut depth = 0_usize;
+    let mut is_in_constant_rows = false;
     // SQLite keeps all rows of a statement with a WITH clause.
     let is_insert = words(sql).next().is_some_and(|first| first.is("INSERT") || first.is("REPLACE"));
     for token in words(sql) {

@@ -144,7 +144,8 @@ pub fn remove_all(disk: &dyn Disk, path: &Path) -> io::Result<()> {
 
 /// Does what [`Disk::link`] does, without a hard link.
 pub fn link_by_copy(disk: &(impl Disk + ?Sized), from: &Path, to: &Path) -> io::Result<()> {
-    let (source, target) = (disk.open(from, Open::Read)?, disk.open(to, Open::CreateNew)?);
+    let source = disk.open(from, Open::Read)?;
+    let target = disk.open(to, Open::CreateNew)?;
     let mut piece = vec![0; 1 << 20];
     let mut offset = 0;
     loop {

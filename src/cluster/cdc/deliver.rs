@@ -267,7 +267,8 @@ impl Delivery {
 
     fn report_success(&self, last_entry: u64) {
         let mut progress = self.progress.lock();
-        (progress.index, progress.error) = (last_entry, None);
+        progress.index = last_entry;
+        progress.error = None;
         if progress.log_limiter.reset() {
             tracing::info!("changes are delivered to {} again", self.settings.sink.shown());
         }

@@ -102,8 +102,12 @@ impl Envelopes {
     /// Starts a new envelope with at most `transactions_max` transactions, and returns its sequence number.
     pub(crate) fn begin(&mut self, start: Position, transactions_max: usize) -> u64 {
         self.current += 1;
-        (self.position, self.transaction, self.has_ended) = (start, None, false);
-        (self.transactions, self.changes, self.transactions_max) = (0, 0, transactions_max);
+        self.position = start;
+        self.transaction = None;
+        self.has_ended = false;
+        self.transactions = 0;
+        self.changes = 0;
+        self.transactions_max = transactions_max;
         self.json = Json::new(false);
         self.json.open(b'{');
         if !self.settings.service_id.is_empty() {

@@ -163,10 +163,12 @@ impl Tls {
         let path = |name: &str| env(name).map(PathBuf::from);
         self.address = self.address.or_else(|| env("CONSUL_TLS_SERVER_NAME"));
         if self.ca_pem.is_empty() && self.ca_file.is_none() && self.ca_path.is_none() {
-            (self.ca_file, self.ca_path) = (path("CONSUL_CACERT"), path("CONSUL_CAPATH"));
+            self.ca_file = path("CONSUL_CACERT");
+            self.ca_path = path("CONSUL_CAPATH");
         }
         if self.cert_pem.is_empty() && self.cert_file.is_none() {
-            (self.cert_file, self.key_file) = (path("CONSUL_CLIENT_CERT"), path("CONSUL_CLIENT_KEY"));
+            self.cert_file = path("CONSUL_CLIENT_CERT");
+            self.key_file = path("CONSUL_CLIENT_KEY");
         }
         self.insecure_skip_verify |= env_bool(env, "CONSUL_HTTP_SSL_VERIFY") == Some(false);
         self
@@ -311,7 +313,8 @@ mod tests {
             replace_small(&*os::world().disk, &path, content.as_bytes()).unwrap();
             path.display().to_string()
         };
-        let (from_env, from_config) = (file("a", "from-file\n"), file("b", "from-config-file"));
+        let from_env = file("a", "from-file\n");
+        let from_config = file("b", "from-config-file");
         let token = |env, config: String| read(env, &config).unwrap().token.reveal().clone();
         let text = [("CONSUL_HTTP_TOKEN", "from-env")];
         let both = [text[0], ("CONSUL_HTTP_TOKEN_FILE", from_env.as_str())];

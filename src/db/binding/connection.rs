@@ -359,7 +359,8 @@ impl Connection {
 
     /// Whether the open transaction can't be committed now because it violates deferred foreign keys.
     pub(crate) fn has_deferred_violations(&self) -> bool {
-        let (mut current, mut highest) = (0, 0);
+        let mut current = 0;
+        let mut highest = 0;
         // SAFETY: the connection is open, and both numbers outlive the call.
         let code = unsafe {
             ffi::sqlite3_db_status(self.handle(), ffi::SQLITE_DBSTATUS_DEFERRED_FKS, &mut current, &mut highest, 0)

@@ -219,7 +219,8 @@ impl Queue {
 
     /// Removes all changes.
     pub fn clear(&mut self) -> io::Result<()> {
-        (self.current, self.unsynced) = (None, Vec::new());
+        self.current = None;
+        self.unsynced = Vec::new();
         while !self.files.list().is_empty() {
             self.remove_first()?;
         }

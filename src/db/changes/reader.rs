@@ -72,7 +72,8 @@ impl Reader {
             if let Some((change, end)) = file::read(self.file(first)?, position.offset, length)?
                 && after.is_none_or(|after| change.number < after.first)
             {
-                (position.number, position.offset) = (change.number + 1, end);
+                position.number = change.number + 1;
+                position.offset = end;
                 return Ok(Some(change));
             }
             match after {

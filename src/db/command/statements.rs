@@ -269,7 +269,8 @@ mod tests {
                 let decoded = Execute::decode(Bytes::from(plain.encode_to_vec())).unwrap();
                 assert_eq!(decoded, ours);
                 assert_eq!(decoded.statements.len(), count);
-                let (mut at, mut again) = (0, Vec::new());
+                let mut at = 0;
+                let mut again = Vec::new();
                 while let Some(statement) = decoded.statements.next_at(&mut at) {
                     again.push(statement.unwrap());
                 }

@@ -63,7 +63,8 @@ impl Writes {
     }
 
     pub fn covers(&self, other: &Self) -> bool {
-        let ([first, last], [other_first, other_last]) = (self.bounds(), other.bounds());
+        let [first, last] = self.bounds();
+        let [other_first, other_last] = other.bounds();
         self.timeline == other.timeline && first <= other_first && other_last <= last
     }
 }

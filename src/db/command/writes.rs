@@ -227,7 +227,8 @@ mod tests {
     };
 
     fn command(kind: Kind) -> Vec<u8> {
-        let (limits, author) = (Some(Default::default()), Some(Author::new(Some("ada"), None)));
+        let limits = Some(Default::default());
+        let author = Some(Author::new(Some("ada"), None));
         Command { time_ms: 1500, seed: vec![7; 16].into(), limits, author, stream: None, kind: Some(kind) }
             .encode_to_vec()
     }

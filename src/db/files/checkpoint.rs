@@ -152,7 +152,8 @@ impl Database {
         let copier = open(Role::Internal)?;
         let wal = self.open_wal()?;
         self.copy_failed = Arc::default();
-        let (past, failed) = (self.past.clone(), self.copy_failed.clone());
+        let past = self.past.clone();
+        let failed = self.copy_failed.clone();
         let checksums = self.checksums.clone();
         Ok(Some(Background { _reader: reader, copier, wal, frames: frames.log, failed, past, overwrite, checksums }))
     }

@@ -30,7 +30,8 @@ pub(crate) fn checkpoint(connection: &Connection, mode: i32) -> Result<Frames, F
     if mode != NOOP {
         connection.pragma("synchronous=FULL").map_err(Fault::of)?;
     }
-    let (mut log, mut checkpointed) = (0, 0);
+    let mut log = 0;
+    let mut checkpointed = 0;
     // SAFETY: the connection is open, and the outputs are our own variables.
     let code = unsafe {
         ffi::sqlite3_wal_checkpoint_v2(connection.handle(), c"main".as_ptr(), mode, &mut log, &mut checkpointed)

@@ -74,7 +74,8 @@ mod tests {
     proptest! {
         #[test]
         fn it_is_a_set(changes in prop::collection::vec((any::<bool>(), 0..300_u32), 0..200)) {
-            let (mut set, mut model) = (PageSet::default(), BTreeSet::new());
+            let mut set = PageSet::default();
+            let mut model = BTreeSet::new();
             for (inserts, page) in changes {
                 if inserts {
                     prop_assert_eq!(set.insert(page), model.insert(page));

@@ -330,7 +330,8 @@ impl FilePin {
     /// Restarts at the beginning for the second and last pass. The parts that this pass has read aren't kept.
     pub(crate) fn rewind(&self) {
         let mut state = self.state.lock();
-        (state.offset, state.keeps_all) = (0, false);
+        state.offset = 0;
+        state.keeps_all = false;
         self.assert_consistent(&state);
     }
 

@@ -65,7 +65,8 @@ pub fn copy_commit(wal: &dyn File, mut frames: u64, main: &dyn File) -> io::Resu
     loop {
         read_exact(wal, &mut frame, HEADER + frames * (FRAME_HEADER + page_size))?;
         frames += 1;
-        let (page, pages) = (u64::from(be(&frame)), u64::from(be(&frame[4..])));
+        let page = u64::from(be(&frame));
+        let pages = u64::from(be(&frame[4..]));
         main.write_at(&frame[FRAME_HEADER as usize..], page.saturating_sub(1) * page_size)?;
         if pages > 0 {
             return main.set_len(pages * page_size).map(|()| frames);

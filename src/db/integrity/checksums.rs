@@ -169,14 +169,16 @@ impl Checksums {
     // and returns an SQLite result code.
 
     fn read_main(&self, out: &mut [u8], offset: u64, read: impl Fn(&mut [u8], u64) -> c_int) -> c_int {
-        let (page_size, end) = (self.page_size as u64, offset + out.len() as u64);
+        let page_size = self.page_size as u64;
+        let end = offset + out.len() as u64;
         if end <= HEADER_BYTES {
             // This read isn't verified. SQLite reads the header to guess the page size before it opens the WAL, and at
             // that time the first page may still be half written by a checkpoint that has crashed. SQLite reads the
             // whole page before it uses anything else from the header.
             return read(out, offset);
         }
-        let (before, first) = ((offset % page_size) as usize, (offset / page_size) as u32 + 1);
+        let before = (offset % page_size) as usize;
+        let first = (offset / page_size) as u32 + 1;
         if before == 0 && end.is_multiple_of(page_size) {
             return self.read_pages(out, first, &read);
         }

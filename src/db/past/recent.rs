@@ -193,7 +193,8 @@ impl RecentPast {
         let mut state = self.state.lock();
         let connection = opened.unwrap_or_else(|| state.main.take().map(|main| main.connection));
         state.main = connection.and_then(|connection| Main::measure(generation, connection).ok());
-        (state.applied, state.saved) = (Some(applied), PageSet::default());
+        state.applied = Some(applied);
+        state.saved = PageSet::default();
         fault::clear();
     }
 

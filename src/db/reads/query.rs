@@ -45,7 +45,8 @@ impl QueryOptions {
     /// Returns the options for a request. [`QueryOptions::default`] is for tests: it creates all metrics of a node, which takes
     /// longer than a short read.
     pub fn new(transaction: bool, deadline: Option<Instant>, metrics: Arc<Metrics>) -> Self {
-        let (foreign_keys, keeps_state) = (false, false);
+        let foreign_keys = false;
+        let keeps_state = false;
         Self { transaction, deadline, foreign_keys, stream: None, metrics, memory: None, keeps_state }
     }
 }

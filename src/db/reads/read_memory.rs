@@ -250,7 +250,8 @@ impl Held {
     }
 
     pub(crate) fn grow(&mut self, bytes: usize) -> Result<(), Refusal> {
-        let (own, together) = (self.share.held.load(Ordering::Relaxed), self.share.node_limit());
+        let own = self.share.held.load(Ordering::Relaxed);
+        let together = self.share.node_limit();
         // The higher limit for a read that is alone is out of reach here, because some other stream nearly always holds
         // memory. A retry wouldn't help, so exceeding the shared limit is reported as too large, and not as busy.
         let explain = |refusal| match refusal {
@@ -391,7 +392,8 @@ mod tests {
     #[test]
     fn reads_share_the_memory() {
         let memory = memory();
-        let (one, other) = (memory.share(), memory.share());
+        let one = memory.share();
+        let other = memory.share();
         let first = one.take(6 * MIB).unwrap();
         assert_eq!(other.take(5 * MIB).err(), Some(Refusal::Busy));
         let second = other.take(4 * MIB).unwrap();
@@ -445,7 +447,8 @@ mod tests {
     #[test]
     fn a_read_waits_until_another_one_is_done() {
         let memory = memory();
-        let (one, other) = (memory.share(), memory.share());
+        let one = memory.share();
+        let other = memory.share();
         let held = one.take(8 * MIB).unwrap();
         std::thread::scope(|scope| {
             let waiting = scope.spawn(|| other.take_or_wait(8 * MIB).map(drop));

@@ -240,7 +240,9 @@ impl Readers {
     fn take_idle(&self) -> Lane<Reader> {
         let idle = self.idle.lock().pop();
         idle.unwrap_or_else(|| {
-            let (world, paths, current) = (self.world.clone(), self.paths.clone(), self.current.clone());
+            let world = self.world.clone();
+            let paths = self.paths.clone();
+            let current = self.current.clone();
             let reader = Reader {
                 world,
                 paths,
@@ -347,7 +349,8 @@ impl Reader {
     }
 
     fn open(&mut self, generation: u64) -> Result<Connection, SqlError> {
-        let (path, base) = (self.paths.main(generation), self.world.disk.sqlite_vfs());
+        let path = self.paths.main(generation);
+        let base = self.world.disk.sqlite_vfs();
         let file = Arc::new(Mutex::new(PrivateFile::following(self.current.snapshots().open(&path, base)?)));
         self.file = Arc::downgrade(&file);
         vfs::open_private(file, &path, base, Role::Reader)

@@ -293,7 +293,8 @@ impl Authorizer {
     /// Decides about a pragma that isn't on the allow lists, but that the client has sent as a statement of its own.
     /// Its value can't get into the data that way, so some such pragmas are allowed or ignored instead of refused.
     fn decide_pragma(&self, name: &str, value: Option<&str>) -> Verdict {
-        let (is_reader, has_value) = (self.role == Role::Reader, value.is_some());
+        let is_reader = self.role == Role::Reader;
+        let has_value = value.is_some();
         let allows_harmless = self.rules().allows_harmless_pragmas;
         if !is_pragma(name) {
             return Verdict::Ignore;

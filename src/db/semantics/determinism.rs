@@ -38,7 +38,9 @@ pub(crate) fn install(connection: &Connection, total_before: &Arc<AtomicI64>) ->
     })?;
     // SAFETY: the connection is open, and the function has no state.
     let code = unsafe {
-        let (db, name, state) = (connection.handle(), c"randomblob".as_ptr(), std::ptr::null_mut());
+        let db = connection.handle();
+        let name = c"randomblob".as_ptr();
+        let state = std::ptr::null_mut();
         ffi::sqlite3_create_function_v2(db, name, 1, FLAGS.bits(), state, Some(randomblob), None, None, None)
     };
     if code != ffi::SQLITE_OK {

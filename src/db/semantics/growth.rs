@@ -88,8 +88,12 @@ pub(crate) fn max_bytes(limits: &Limits) -> u64 {
 pub(crate) fn begin(max: u64, pages: u32, count: Count) {
     let limit = if count == Count::Exact { max } else { max.saturating_sub(ERROR_MAX) };
     with(|growth| {
-        (growth.limit, growth.used, growth.is_over) = (limit, 0, false);
-        (growth.pages, growth.committed, growth.wal_end) = (pages, None, 0);
+        growth.limit = limit;
+        growth.used = 0;
+        growth.is_over = false;
+        growth.pages = pages;
+        growth.committed = None;
+        growth.wal_end = 0;
     });
 }
 
@@ -132,7 +136,8 @@ pub(crate) fn committed_pages() -> Option<u32> {
 /// Removes the limit, and returns the number of bytes written to the WAL since the last call.
 pub fn end() -> u64 {
     with(|growth| {
-        (growth.limit, growth.is_over) = (u64::MAX, false);
+        growth.limit = u64::MAX;
+        growth.is_over = false;
         std::mem::take(&mut growth.written)
     })
 }

@@ -163,7 +163,8 @@ unsafe extern "C" fn replace(
         if out.is_null() {
             return ffi::sqlite3_result_error_nomem(context);
         }
-        let (mut written, mut taken) = (0, 0);
+        let mut written = 0;
+        let mut taken = 0;
         let mut put = |bytes: &[u8]| {
             std::ptr::copy_nonoverlapping(bytes.as_ptr(), out.add(written), bytes.len());
             written += bytes.len();
@@ -233,10 +234,12 @@ impl<'a> Characters<'a> {
             places.sort_unstable_by_key(|&place| (character_at(text, place), place));
             places.dedup_by_key(|place| character_at(text, *place));
         };
-        let (mut places, mut lengths) = (Vec::new(), BTreeSet::new());
+        let mut places = Vec::new();
+        let mut lengths = BTreeSet::new();
         // The first `sorted` items of `places` are sorted and distinct. A character that is found among them isn't
         // added again.
-        let (mut start, mut sorted) = (0, 0);
+        let mut start = 0;
+        let mut sorted = 0;
         while start < text.len() {
             let end = start + length_of_first(&text[start..]);
             if places[..sorted].binary_search_by_key(&&text[start..end], |&place| character_at(text, place)).is_err() {

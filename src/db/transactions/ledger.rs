@@ -64,7 +64,8 @@ mod tests {
     #[test]
     fn small_pieces_add_up() {
         let memory = ReadMemory::new(Limits { together: 1 << 20, alone: 1 << 20 }, &rqlite_os::world().host);
-        let (mut one, mut other) = (Ledger::new(&memory.share()), Ledger::new(&memory.share()));
+        let mut one = Ledger::new(&memory.share());
+        let mut other = Ledger::new(&memory.share());
         let pieces = std::iter::repeat_with(|| one.add(100)).take_while(Result::is_ok).count();
         assert_eq!(pieces, ((1 << 20) + FREE) / 100);
         assert_eq!((other.add(FREE), other.add(1)), (Ok(()), Err(Refusal::Busy)));

@@ -183,7 +183,8 @@ mod tests {
     #[test]
     fn another_version_of_sqlite_may_differ_in_the_last_digits() {
         let sum = |real| rows(&["sum"], vec![vec![Value::Real(real)]]);
-        let (one, other) = (sum(0.1 + 0.2), sum(0.3));
+        let one = sum(0.1 + 0.2);
+        let other = sum(0.3);
         assert!(one.is(other.as_bytes(), "", Precision::Rough) && !one.is(other.as_bytes(), "", Precision::Exact));
         assert!(!one.is(sum(0.3001).as_bytes(), "", Precision::Rough));
     }

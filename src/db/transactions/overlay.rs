@@ -144,7 +144,8 @@ impl Overlay {
     /// randomness. Also returns the memory reservation for the step's rows.
     pub fn run(&mut self, number: usize, step: &Step, limits: &Limits) -> Result<(StepResult, Option<Held>), Stop> {
         let raw = &self.writer.connection.raw;
-        let (changes, total) = (raw.changes() as i64, raw.total_changes() as i64);
+        let changes = raw.changes() as i64;
+        let total = raw.total_changes() as i64;
         let ran = self.charged(|writer| {
             let ran = step::run(writer, number, step, limits)?.expect("an overlay shares no transaction");
             Ok(exceeded_limit(&ran).map_or(Ok(ran), Err))

@@ -62,7 +62,8 @@ impl Overlays {
     pub(crate) fn open(&self, start: Start, memory: &Arc<Share>) -> Result<Opened, SqlError> {
         let snapshots = self.current.snapshots();
         loop {
-            let (generation, schema_changes) = (self.current.generation(), self.current.schema_changes().all);
+            let generation = self.current.generation();
+            let schema_changes = self.current.schema_changes().all;
             let spare = self.idle.lock().spare.pop();
             let opened = match spare {
                 Some(spare) if (spare.generation, spare.schema_changes) != (generation, schema_changes) => continue,
@@ -131,7 +132,8 @@ mod tests {
 
     #[test]
     fn as_many_are_kept_as_have_overlapped_up_to_the_limit() {
-        let (directory, world) = (tempfile::tempdir().unwrap(), rqlite_os::world());
+        let directory = tempfile::tempdir().unwrap();
+        let world = rqlite_os::world();
         testing::initialize();
         let paths = Paths::new(directory.path());
         world.disk.create_dir(&paths.directory()).unwrap();

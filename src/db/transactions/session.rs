@@ -282,7 +282,8 @@ impl SessionState {
             Ok(true) => {
                 // The overlay may already show changes after `last_change`. That is safe: the commit then finds that
                 // the database has changed since `unchanged_since`, and runs all steps again.
-                (self.unchanged_since, self.cost_ms) = (last_change, opened.overlay.cost_ms());
+                self.unchanged_since = last_change;
+                self.cost_ms = opened.overlay.cost_ms();
                 Ok(Some(opened))
             }
             Ok(false) | Err(Stop::WantsToWrite) => Ok(None),
@@ -310,7 +311,8 @@ impl SessionState {
         if self.current.is_faulty() {
             return Err(AbortReason::Other("the node is stopping".into()));
         }
-        let (SessionOptions { time_ms, seed, limits, .. }, number) = (&self.options, self.steps.len());
+        let SessionOptions { time_ms, seed, limits, .. } = &self.options;
+        let number = self.steps.len();
         let overlay = &mut opened.overlay;
         let reserver = self.reserver.upgrade();
         let mut rowids = reserver.as_deref().map(Reserver::for_step);
@@ -324,7 +326,8 @@ impl SessionState {
             }
             Err(stop) => return Err(stop.into()),
         };
-        let (is_rolled_back, (has_read, has_written)) = (overlay.is_rolled_back(), overlay.access());
+        let is_rolled_back = overlay.is_rolled_back();
+        let (has_read, has_written) = overlay.access();
         self.cost_ms = overlay.cost_ms();
         self.obstacle = overlay.obstacle_to_commit()?;
         self.has_read |= has_read;
@@ -338,10 +341,12 @@ impl SessionState {
         ran.is_write &= effect == Effect::Acts;
         if effect != Effect::Nothing {
             self.ledger.add(STEP_COPIES * bytes(&step))?;
-            (step.is_read, step.outcome) = (effect == Effect::Reads, ran.outcome.as_bytes().to_vec().into());
+            step.is_read = effect == Effect::Reads;
+            step.outcome = ran.outcome.as_bytes().to_vec().into();
             self.steps.push(step);
         }
-        let (has_read, has_written) = (self.has_read, self.has_written);
+        let has_read = self.has_read;
+        let has_written = self.has_written;
         Ok(Stepped::Ran(StepResponse { ran, is_rolled_back, has_read, has_written, held }))
     }
 

@@ -50,7 +50,8 @@ pub(super) fn try_out(connection: &Connection, file: &str) -> Result<Vec<u64>, S
     connection.raw.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false)?;
     connection.run("BEGIN")?;
     let note_digest = format!("UPDATE {file}.steps SET digest=? WHERE rowid=? AND digest NOT NULL");
-    let (mut number, mut changes) = (1, Vec::new());
+    let mut number = 1;
+    let mut changes = Vec::new();
     while let Some((sql, _)) = read_step(connection, file, number)? {
         let digest = run_step(connection, &sql)?;
         changes.push(connection.raw.changes());
@@ -81,7 +82,9 @@ fn run_step(connection: &Connection, sql: &str) -> Result<Vec<u8>, SqlError> {
         let version = connection.pragma("main.schema_version")?.unwrap_or_default() as i32;
         connection.run(&format!("PRAGMA main.schema_version={}", version.wrapping_add(1)))?;
     }
-    let (mut common, mut reals, mut rough) = (Sha256::new(), Sha256::new(), Sha256::new());
+    let mut common = Sha256::new();
+    let mut reals = Sha256::new();
+    let mut rough = Sha256::new();
     connection.inspect(|raw| {
         let mut statement = raw.prepare(sql)?;
         let columns = statement.column_count();
@@ -123,7 +126,8 @@ impl Writer {
     ) -> Result<Option<Executed>, Fault> {
         self.disable_sharing();
         self.begin(limits, Count::Exact)?;
-        let (foreign_keys, is_defensive) = (self.foreign_keys(), self.set_defensive(false)?);
+        let foreign_keys = self.foreign_keys();
+        let is_defensive = self.set_defensive(false)?;
         self.set_foreign_keys(false);
         self.set_triggers(false)?;
         let ran = self.with_attached(plan, PLAN, |writer| match settlement {
@@ -175,7 +179,8 @@ impl Writer {
         };
         self.connection.run(&format!("ATTACH ':memory:' AS {name}"))?;
         let schema = CString::new(name).expect("it is one of our own names");
-        let (db, length) = (self.connection.handle(), bytes.len() as i64);
+        let db = self.connection.handle();
+        let length = bytes.len() as i64;
         // SAFETY: the connection is open. SQLite only reads the bytes, and only while the plan is attached.
         let code = self.connection.authorizer.internally(|| unsafe {
             let flags = ffi::SQLITE_DESERIALIZE_READONLY;

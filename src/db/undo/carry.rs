@@ -45,13 +45,15 @@ impl Planner<'_> {
             let columns = pair.new_columns.join(", ");
             return Err(Error::Refused(format!("later writes to {} have used its new columns: {columns}", now.name)));
         }
-        let (names, values) =
-            (Vec::from_iter(carried.columns.iter().map(|name| identifier(name))), carried.values("n"));
+        let names = Vec::from_iter(carried.columns.iter().map(|name| identifier(name)));
+        let values = carried.values("n");
         let id = fingerprint::of(now.place.iter().map(|part| part.of("n")).chain(values.clone()));
         let mut insert = |kind: &str, names: &[String], values: &[String], condition: &str| {
             let query = format!("SELECT {id},{} FROM {rows} AND {condition}", list(values.to_vec()));
             let Some(source) = plan.table(&pair.name(kind), values.len(), &query)? else { return Ok(()) };
-            let (table, names, values) = (before.on_node(), list(names.to_vec()), numbered("c", values.len()));
+            let table = before.on_node();
+            let names = list(names.to_vec());
+            let values = numbered("c", values.len());
             plan.write(&format!("INSERT OR IGNORE INTO {table}({names}) SELECT {values} FROM {source}"))
         };
         let rowid = &before.place[0];
@@ -62,7 +64,8 @@ impl Planner<'_> {
         let is_taken =
             format!("EXISTS(SELECT 1 FROM main.change w WHERE {} AND w.b0=+{})", pair.going(), rowid.of("n"));
         let with_rowid = |first: String, rest: &[String]| [&[first], rest].concat();
-        let (all_names, all_values) = (with_rowid(identifier(&rowid.name), &names), with_rowid(rowid.of("n"), &values));
+        let all_names = with_rowid(identifier(&rowid.name), &names);
+        let all_values = with_rowid(rowid.of("n"), &values);
         insert("carried", &all_names, &all_values, &format!("NOT {is_taken}"))?;
         insert("carried_elsewhere", &names, &values, &is_taken)
     }
@@ -71,11 +74,11 @@ impl Planner<'_> {
     /// rows.
     pub(super) fn check_carried(&self, pair: &Pair) -> Result<i64> {
         let (states, Some(carried)) = (self.states, Carried::of(pair)) else { return Ok(0) };
-        let (result, [wanted, found]) =
-            (column(RESULT, &carried.before.name), ["n", "r"].map(|alias| fingerprint::of(carried.values(alias))));
+        let result = column(RESULT, &carried.before.name);
+        let [wanted, found] = ["n", "r"].map(|alias| fingerprint::of(carried.values(alias)));
         let count = |rows: &str| states.value::<i64>(&format!("SELECT count(*) FROM {rows}"));
-        let (rows, old_rows) =
-            (count(&carried.rows)?, count(&format!("main.change w WHERE {} AND old NOT NULL", pair.going()))?);
+        let rows = count(&carried.rows)?;
+        let old_rows = count(&format!("main.change w WHERE {} AND old NOT NULL", pair.going()))?;
         let altered = format!("(SELECT {wanted} FROM {} EXCEPT SELECT {found} FROM {result} r)", carried.rows);
         if count(&result)? != rows + old_rows || rows > 0 && states.exists(&altered)? {
             return Err(Error::Refused(format!("later rows of {} don't fit its old definition", carried.now.name)));

@@ -85,7 +85,8 @@ impl Planner<'_> {
     pub(super) fn merge(&self, pair: &Pair, now: &Table, scope: Scope) -> Result<()> {
         use Fate::{Changed, GoesBack, IsBack};
         let (Some(before), Some(after)) = (&pair.before, &pair.after) else { return Ok(()) };
-        let (states, own) = (self.states, format!("{} AND w.old NOT NULL AND w.n0 NOT NULL", scope.rows(pair)));
+        let states = self.states;
+        let own = format!("{} AND w.old NOT NULL AND w.n0 NOT NULL", scope.rows(pair));
         let about_row = |value: &str| {
             let sides = [(before, "b"), (after, "a"), (now, "n")];
             let tables = list(sides.map(|(table, alias)| format!("{} {alias}", table.path())));

@@ -34,7 +34,8 @@ impl States {
 
 impl Planner<'_> {
     pub(super) fn counters(&self) -> Result<Vec<Counter>> {
-        let (states, migration) = (self.states, &self.migration);
+        let states = self.states;
+        let migration = &self.migration;
         let is_complete = !states.exists(&format!("main.change WHERE {CONFLICTS}"))?;
         let mut counters = Vec::new();
         let tables =
@@ -43,7 +44,8 @@ impl Planner<'_> {
             tables.filter(|table| words(&table.sql).any(|word| word.is("AUTOINCREMENT")) && migration.target.has(table))
         {
             let successor = migration.linked.iter().find(|(old, _)| *old == table).map(|(_, new)| *new);
-            let (before, after) = (states.counter(BEFORE, Some(table))?, states.counter(states.after, successor)?);
+            let before = states.counter(BEFORE, Some(table))?;
+            let after = states.counter(states.after, successor)?;
             let is_created = migration.created.contains(&table);
             let name_now = successor.filter(|new| migration.is_pending(new)).or(Some(table));
             let now = if is_created { None } else { states.counter(NOW, name_now)? };

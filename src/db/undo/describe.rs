@@ -57,7 +57,8 @@ impl States {
         let indexes = self.rows(&format!("PRAGMA {state}.index_list({})", identifier(name)), |row| {
             Ok((row.get::<_, String>(1)?, row.get::<_, String>(3)?))
         })?;
-        let (mut key, mut has_rowid) = (Vec::new(), true);
+        let mut key = Vec::new();
+        let mut has_rowid = true;
         if let Some((index, _)) = indexes.iter().find(|(_, origin)| origin == "pk") {
             let parts = self.rows(&format!("PRAGMA {state}.index_xinfo({})", identifier(index)), |row| {
                 Ok((row.get::<_, Option<String>>(2)?, row.get(4)?, row.get::<_, bool>(5)?))

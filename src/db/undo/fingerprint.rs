@@ -28,10 +28,12 @@ pub(super) fn of(values: impl IntoIterator<Item = String>) -> String {
 /// Registers the function on `connection`. This uses SQLite's C interface, because rusqlite would convert the strings
 /// of a UTF-16 database to UTF-8.
 pub(super) fn install(connection: &Connection) -> Result<(), SqlError> {
-    let (db, flags) = (connection.handle(), ffi::SQLITE_UTF8 | ffi::SQLITE_DETERMINISTIC);
+    let db = connection.handle();
+    let flags = ffi::SQLITE_UTF8 | ffi::SQLITE_DETERMINISTIC;
     // SAFETY: the connection is open, and the function has no state.
     unsafe {
-        let (name, state) = (c"fingerprint".as_ptr(), std::ptr::null_mut());
+        let name = c"fingerprint".as_ptr();
+        let state = std::ptr::null_mut();
         match ffi::sqlite3_create_function_v2(db, name, -1, flags, state, Some(call), None, None, None) {
             ffi::SQLITE_OK => Ok(()),
             code => Err(SqlError::of(db, code)),

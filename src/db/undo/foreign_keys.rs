@@ -184,7 +184,8 @@ impl Planner<'_> {
                     true => states.is_replaced(key, [BEFORE, states.after], ["b", "p"])?,
                     false => "FALSE".into(),
                 };
-                let (has_key, keeps_key) = (key.finds("b", key.to("p")), pair.keeps("w", names()));
+                let has_key = key.finds("b", key.to("p"));
+                let keeps_key = pair.keeps("w", names());
                 match pair.way {
                     Way::Rebuild => format!(
                         "({keeps_key} OR EXISTS(SELECT 1 FROM {} b WHERE {has_key} AND NOT {is_replaced}))",
@@ -252,7 +253,8 @@ impl Planner<'_> {
         }
         let mut restored = "NULL";
         if let Some((parents, parent)) = self.pair_of(&key.parent, |pair| &pair.before) {
-            let (place, has_lost_key) = (parent.is_noted("p", "o.b"), self.has_lost_key(parents, key)?);
+            let place = parent.is_noted("p", "o.b");
+            let has_lost_key = self.has_lost_key(parents, key)?;
             rows += &format!(" LEFT JOIN main.change o ON o.pair={} AND {place} AND {has_lost_key}", parents.number);
             restored = "o.id";
         }
@@ -308,7 +310,8 @@ impl Planner<'_> {
             true => states.is_replaced(key, [BEFORE, states.after], ["p", "a"])?,
             false => "FALSE".into(),
         };
-        let (place, has_key) = (after.is_at("a", "o.a"), key.finds("a", key.to("p")));
+        let place = after.is_at("a", "o.a");
+        let has_key = key.finds("a", key.to("p"));
         Ok(format!("NOT EXISTS(SELECT 1 FROM {} a WHERE {place} AND {has_key} AND NOT {is_replaced})", after.path()))
     }
 

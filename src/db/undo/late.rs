@@ -88,7 +88,8 @@ impl Planner<'_> {
     /// Marks the rows that the plan reverts, and that were written to after the plan was made. Also marks a deleted row
     /// that the plan restores, if another row has got its key in the meantime.
     fn mark_touched(&self, pair: &Pair, now: &Table) -> Result<()> {
-        let (states, planned) = (self.states, Table { state: PLANNED, ..now.clone() });
+        let states = self.states;
+        let planned = Table { state: PLANNED, ..now.clone() };
         let mark = |rows: String| {
             let rows = format!("SELECT w.id FROM {rows} WHERE {}", pair.going());
             states.run(&format!("UPDATE main.change AS w SET planned={} WHERE id IN ({rows})", pair.part_in_plan()))
@@ -100,7 +101,8 @@ impl Planner<'_> {
             is_redefined: false,
             ..table.clone()
         };
-        let (then, present) = (with_all_columns(&planned), with_all_columns(now));
+        let then = with_all_columns(&planned);
+        let present = with_all_columns(now);
         if let Some(left) = states.differing(&then, Some(&present))? {
             let place = all((0..now.place.len()).map(|at| format!("w.n{at}=l.p{at}")));
             mark(format!("{left} l CROSS JOIN main.change w ON {place}"))?;
@@ -118,7 +120,8 @@ impl Planner<'_> {
         if now.hides_rowid && pair.way != Way::Rebuild {
             // Rows without a key are identified by their values. For each equal row that was inserted in the meantime,
             // one deleted row isn't restored.
-            let (print, is_anonymous) = (now.print("n"), now.is_anonymous("n"));
+            let print = now.print("n");
+            let is_anonymous = now.is_anonymous("n");
             let twins =
                 format!("SELECT {print} AS old, count(*) AS count FROM {arrived} WHERE {is_anonymous} GROUP BY 1");
             let ranked = format!(

@@ -68,7 +68,9 @@ impl Planner<'_> {
     /// Finds the rows in `now`, and sets their fates.
     pub(super) fn locate(&self, pair: &Pair, now: &Table, scope: Scope) -> Result<()> {
         use Fate::{Changed, Deleted, GoesBack, IsBack, KeyTaken};
-        let (states, number, places) = (self.states, pair.number, numbered("n", now.place.len()));
+        let states = self.states;
+        let number = pair.number;
+        let places = numbered("n", now.place.len());
         let update = |other: &Table, prefix: &str, fate: String, place: String, condition: &str| {
             states.run(&format!(
                 "UPDATE main.change AS w SET cells=NULL, merged=NULL, \
@@ -80,7 +82,8 @@ impl Planner<'_> {
                 scope.rows(pair)
             ))
         };
-        let (is_found, print) = (now.is_found("n"), now.print("n"));
+        let is_found = now.is_found("n");
+        let print = now.print("n");
         if let Some(after) = &pair.after {
             // A table that is rebuilt needs all its rows inserted, including those that already have their old values
             // again. `IsBack` must not match them.
@@ -144,8 +147,8 @@ impl Planner<'_> {
             return Ok(());
         }
         let Some(arrived) = states.differing(now, Some(after))? else { return Ok(()) };
-        let (own, is_old) =
-            (pair.number, format!("SELECT 1 FROM {} a WHERE {}", after.path(), after.is_same("a", now, "n")));
+        let own = pair.number;
+        let is_old = format!("SELECT 1 FROM {} a WHERE {}", after.path(), after.is_same("a", now, "n"));
         let arrived = format!(
             "SELECT {} FROM {arrived} r CROSS JOIN {} n ON {} WHERE NOT EXISTS({is_old}) \
              AND r.print NOT IN (SELECT old FROM main.change WHERE pair={own} AND old NOT NULL)",
@@ -173,7 +176,8 @@ impl Planner<'_> {
     /// Looks for rows without a key by their values, because a VACUUM or an earlier undo may have given them other rowids.
     fn locate_anonymous(&self, pair: &Pair, now: &Table) -> Result<()> {
         use Fate::{GoesBack, HasTwin, IsBack};
-        let (states, own) = (self.states, format!("w.pair={}", pair.number));
+        let states = self.states;
+        let own = format!("w.pair={}", pair.number);
         let anonymous = |table: &Table, prefix: &str| {
             format!(
                 "EXISTS(SELECT 1 FROM {} o WHERE {} AND {})",

@@ -86,7 +86,8 @@ impl<'a> Migration<'a> {
 
     fn link(&mut self) -> Result<()> {
         let states = self.states;
-        let (old, new) = (self.objects(BEFORE), self.objects(states.after));
+        let old = self.objects(BEFORE);
+        let new = self.objects(states.after);
         let [before, after] = [BEFORE, states.after].map(|state| states.schema(state));
         let by_root: BTreeMap<u32, &Object> = new.iter().map(|object| (object.root, *object)).collect();
         let successor = |object: &Object| by_root.get(&object.root).copied().filter(|next| next.kind == object.kind);
@@ -148,7 +149,8 @@ impl<'a> Migration<'a> {
             let objects = objects.iter().filter(|object| self.is_pending(object));
             objects.map(|object| object.key()).filter(|key| !linked.contains(key)).collect::<BTreeSet<Key>>()
         };
-        let (mut created, mut dropped) = (pending(&self.old, &old_keys), pending(&self.new, &new_keys));
+        let mut created = pending(&self.old, &old_keys);
+        let mut dropped = pending(&self.new, &new_keys);
         // Indexes and triggers are dropped and created together with their table. The order of a table's triggers
         // decides the order in which they fire, so if one is restored, all of them are created again.
         let renamed = self.labels.iter().filter(|(old, new)| old.name != new.name).map(|(_, new)| new.key());
@@ -267,7 +269,9 @@ impl<'a> Migration<'a> {
         let mut found = Vec::new();
         for name in PRAGMAS.into_iter().filter(|_| self.wanted.is_empty()) {
             let value = |state: State| self.states.value::<i64>(&format!("PRAGMA {state}.{name}"));
-            let (before, after, now) = (value(BEFORE)?, value(self.states.after)?, value(NOW)?);
+            let before = value(BEFORE)?;
+            let after = value(self.states.after)?;
+            let now = value(NOW)?;
             if before != after && now != before {
                 found.push(ChangedPragma { name, before, is_changed_since: now != after });
             }

@@ -75,9 +75,11 @@ impl<'a> Pages<'a> {
     /// Calls `each` for every page of a b-tree. It passes the page's number, whether it is a leaf, and for a table the
     /// range of rowids that the page can hold. Only the interior pages are read, and one leaf to find the height.
     fn walk(&self, root: u32, each: &mut Visit<'_>) -> Result<(), Unknown> {
-        let (mut node, mut height) = (self.node(root)?, 0);
+        let mut node = self.node(root)?;
+        let mut height = 0;
         while !node.kind.is_leaf && height < DEPTH_MAX {
-            (node, height) = (self.node(node.child(0)?)?, height + 1);
+            node = self.node(node.child(0)?)?;
+            height += 1;
         }
         self.descend(root, height, i64::MIN..=i64::MAX, each)
     }
@@ -153,7 +155,8 @@ impl<'a> Pages<'a> {
 
     /// Calls `each` for the pages of the free list.
     fn free_pages(&self, mut each: impl FnMut(u32)) -> Result<(), Unknown> {
-        let (mut trunk, mut left) = (number(&self.read(1)?, FIRST_TRUNK)?, self.count);
+        let mut trunk = number(&self.read(1)?, FIRST_TRUNK)?;
+        let mut left = self.count;
         while trunk != 0 {
             each(trunk);
             let bytes = self.read(trunk)?;
@@ -175,7 +178,8 @@ impl ChangedPages {
         if (one.size, one.usable) != (other.size, other.usable) {
             return Err(Unknown);
         }
-        let (common, most) = (one.count.min(other.count), one.count.max(other.count));
+        let common = one.count.min(other.count);
+        let most = one.count.max(other.count);
         let mut candidates = PageSet::default();
         for file in files {
             let pages = if files[0].shares_image(files[1]) { file.own_pages() } else { file.changed_since() };
@@ -242,7 +246,8 @@ impl ChangedPages {
         width: usize,
         each: &mut dyn FnMut(&[Value]) -> Result<(), Unknown>,
     ) -> Result<(), Unknown> {
-        let (mut shared, has_rowids) = (PageSet::default(), state.node(root)?.kind.is_table);
+        let mut shared = PageSet::default();
+        let has_rowids = state.node(root)?.kind.is_table;
         other.0.walk(other.1, &mut |page, _, _| Ok(_ = shared.insert(page)))?;
         state.walk(root, &mut |page, is_leaf, rowids| {
             if has_rowids && !is_leaf || shared.contains(page) && !self.has_changed(state, page)? {

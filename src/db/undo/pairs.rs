@@ -102,7 +102,8 @@ impl<'a> Planner<'a> {
 
     /// Returns the tables whose rows may differ, in the order of their creation.
     fn candidates(&self) -> Vec<Candidate<'a>> {
-        let (states, migration) = (self.states, &self.migration);
+        let states = self.states;
+        let migration = &self.migration;
         let [before, after] = [BEFORE, states.after].map(|state| states.schema(state));
         let mut tables = Vec::new();
         for (old, new) in migration.linked.iter().copied().filter(|(old, _)| old.is_table()) {
@@ -154,7 +155,9 @@ impl<'a> Planner<'a> {
     /// Builds the pair for a candidate. Returns `None` if the write has dropped or altered the table, that change isn't
     /// reverted, and the old rows don't fit into the present schema.
     fn pair(&self, (old, new, way): Candidate<'_>, is_indexed: bool) -> Result<Option<Pair>> {
-        let (states, migration, present) = (self.states, &self.migration, self.states.schema(NOW));
+        let states = self.states;
+        let migration = &self.migration;
+        let present = self.states.schema(NOW);
         let describe = |state: State, object: Option<&Object>| {
             let table = object.map(|object| states.table(state, &object.name)).transpose()?;
             // A full-text index refers to these rows by their rowids, so the rowids must be restored exactly.

@@ -95,13 +95,15 @@ impl<'a> Plan<'a> {
         if !states.exists(&format!("({query})"))? {
             return Ok(None);
         }
-        let (own, columns) = (format!("{}.{name}", self.name()), format!("id,{}", numbered("c", width)));
+        let own = format!("{}.{name}", self.name());
+        let columns = format!("id,{}", numbered("c", width));
         states.run(&format!("CREATE TABLE {own}({columns})"))?;
         if self.base.is_none() || !states.exists(&format!("{PLAN}.sqlite_schema WHERE name={}", literal(name)))? {
             states.run(&format!("INSERT INTO {own} {query}"))?;
             return Ok(Some(own));
         }
-        let (base, withdrawn) = (format!("{PLAN}.{name}"), format!("{own}_withdrawn"));
+        let base = format!("{PLAN}.{name}");
+        let withdrawn = format!("{own}_withdrawn");
         let wanted = format!("WITH wanted({columns}) AS ({query})");
         states.run(&format!("CREATE TABLE {withdrawn}(id PRIMARY KEY) WITHOUT ROWID"))?;
         states.run(&format!(
@@ -160,7 +162,8 @@ impl<'a> Plan<'a> {
     /// Runs the plan on a layer over `now`, and stores the digest of each step in the plan. The layer becomes the state
     /// `result`.
     pub(super) fn try_out(self) -> Result<Tried> {
-        let (states, files) = (self.states, &self.states.files);
+        let states = self.states;
+        let files = &self.states.files;
         states.run(&format!("DETACH {}", self.name()))?;
         let result = files.now.fork(&*files.disk, files.directory.join(format!("{}.sqlite", states.new_name())))?;
         let trial = Connection::open(&result.path, &files.vfs, Role::Internal)?;

@@ -60,7 +60,8 @@ impl Planner<'_> {
     ///
     /// Rows outside `scope` have passed an earlier trial, so they are only examined if SQLite `has_skipped` any row.
     pub(super) fn keep_rejected(&mut self, scope: Scope, has_skipped: bool, is_last: bool) -> Result<bool> {
-        let (mut is_repeated, mut replaced) = (false, Vec::new());
+        let mut is_repeated = false;
+        let mut replaced = Vec::new();
         for (pair, result) in self.written()? {
             let missing = self.missing(pair, &result, if has_skipped { Scope::All } else { scope })?;
             if !self.states.exists(&format!("({missing})"))? {
@@ -106,7 +107,8 @@ impl Planner<'_> {
     /// Refuses the undo unless the schema is the planned one, and only the reverted rows have changed. `carried` has
     /// the number of carried rows for each pair.
     fn check_other_rows(&self, carried: &[i64]) -> Result<()> {
-        let (states, target) = (self.states, &self.migration.target);
+        let states = self.states;
+        let target = &self.migration.target;
         let unproved =
             |what: &str| Err(Error::Refused(format!("{what} wouldn't be as it should, according to a trial")));
         let schema = states.result_schema();
@@ -121,7 +123,8 @@ impl Planner<'_> {
                 rows.map_or(Ok(0), |rows| states.value::<i64>(&format!("SELECT count(*) FROM {rows}")))
             };
             let going = |condition: &str| count(Some(format!("main.change w WHERE {} AND {condition}", pair.going())));
-            let (mut lost, mut removed) = (None, 0);
+            let mut lost = None;
+            let mut removed = 0;
             if let Some(now) = now {
                 (lost, removed) = (states.differing(now, Some(result))?, going("w.n0 NOT NULL")?);
                 let place = super::all((0..now.place.len()).map(|at| format!("w.n{at}=l.p{at}")));
@@ -156,7 +159,8 @@ impl Planner<'_> {
     /// Refuses the undo if the resulting schema makes a table or a view unusable, for example because a later trigger
     /// or foreign key needs something that the undo removes.
     fn check_statements(&self) -> Result<()> {
-        let (states, migration) = (self.states, &self.migration);
+        let states = self.states;
+        let migration = &self.migration;
         if migration.dropped.is_empty() && migration.created.is_empty() && migration.labels.is_empty() {
             return Ok(());
         }
@@ -187,7 +191,8 @@ impl Planner<'_> {
     fn statement_errors(&self, state: State, object: &Object) -> Result<[Option<SqlError>; 4]> {
         let columns = self.states.columns(state, &object.name).unwrap_or_default();
         let set = columns.iter().filter(|it| it.hidden == 0).map(|it| format!("{}=NULL", identifier(&it.name)));
-        let (name, set) = (column(state, &object.name), list(set));
+        let name = column(state, &object.name);
+        let set = list(set);
         let statements = [
             format!("SELECT * FROM {name}"),
             format!("INSERT INTO {name} DEFAULT VALUES"),

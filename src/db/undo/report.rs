@@ -97,7 +97,8 @@ impl Planner<'_> {
         let changes = self.migration.kept()?;
         let kept_schema = self.obstacle.clone().map(|reason| KeptSchema { changes, reason });
         let mut report = Report { schema: self.migration.shown()?, kept_schema, ..Report::default() };
-        let (mut rows_left, mut bytes_left) = (KEPT_ROWS_MAX, KEPT_BYTES_MAX);
+        let mut rows_left = KEPT_ROWS_MAX;
+        let mut bytes_left = KEPT_BYTES_MAX;
         let is_shown = |pair: &&Pair| {
             pair.owner.is_none()
                 || pair.table().name.ends_with("_config") && pair.before.is_some() && pair.after.is_some()
@@ -119,7 +120,8 @@ impl Planner<'_> {
             if counts == Counts::default() {
                 continue;
             }
-            let (name, columns) = (pair.table().name.clone(), pair.table().columns.clone());
+            let name = pair.table().name.clone();
+            let columns = pair.table().columns.clone();
             let mut table = TableReport { name, columns, counts, ..TableReport::default() };
             for rows in &going {
                 self.each_row(pair, rows, SAMPLES, |row| {
@@ -133,7 +135,8 @@ impl Planner<'_> {
                 let reason = Fate::REASONS[row.fate];
                 let sample = if row.fate == Fate::GoesBack as usize { row.showing(b"x") } else { row.showing(b"bx") };
                 let bytes = sample.row.iter().chain(sample.now.iter().flatten()).map(size).sum();
-                (rows_left, bytes_left) = (rows_left - 1, bytes_left.saturating_sub(bytes));
+                rows_left -= 1;
+                bytes_left = bytes_left.saturating_sub(bytes);
                 table.kept.push(KeptRow { sample, reason, columns });
                 bytes_left > 0
             })?;
@@ -180,7 +183,8 @@ impl Planner<'_> {
         let shown = pair.table();
         // A table that is rebuilt has other columns.
         let is_alike = |table: &Table| pair.way != Way::Rebuild && table.columns.len() == shown.columns.len();
-        let (mut values, mut joins) = (Vec::new(), String::new());
+        let mut values = Vec::new();
+        let mut joins = String::new();
         for (table, alias) in [(&pair.before, "b"), (&pair.after, "a"), (&pair.now, "n")] {
             let value = |(at, name): (usize, &String)| match table {
                 Some(table) if is_alike(table) => table.value(alias, at),

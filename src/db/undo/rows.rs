@@ -32,7 +32,8 @@ impl Planner<'_> {
     }
 
     fn note_rows(&self, pair: &Pair) -> Result<()> {
-        let (states, Pair { number, before, after, way, .. }) = (self.states, pair);
+        let states = self.states;
+        let Pair { number, before, after, way, .. } = pair;
         let is_alike = matches!(way, Way::Update | Way::Replace);
         // If the table's definition has changed and its rows aren't carried, the old and the new rows are matched only
         // for the report. Matching by place is enough for that.
@@ -46,7 +47,8 @@ impl Planner<'_> {
         if let Some(old) = before
             && let Some(rows) = states.differing(old, after.as_ref().filter(|_| is_alike))?
         {
-            let (mut columns, mut values) = (numbered("b", old.place.len()), numbered("r.p", old.place.len()));
+            let mut columns = numbered("b", old.place.len());
+            let mut values = numbered("r.p", old.place.len());
             let mut join = String::new();
             if let Some(new) = after {
                 columns += &format!(",new,{}", numbered("a", new.place.len()));

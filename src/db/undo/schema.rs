@@ -268,7 +268,8 @@ impl Table {
         let parts = self.key.iter().zip(&other.key);
         let same_key = all(parts.map(|(own, other)| format!("{}={}", own.collated("keyed"), other.of(other_alias))));
         let by_key = format!("(SELECT {} FROM {} keyed WHERE {same_key})", self.place("keyed"), self.path());
-        let (is_anonymous, rowid) = (other.is_anonymous(other_alias), other.place(other_alias));
+        let is_anonymous = other.is_anonymous(other_alias);
+        let rowid = other.place(other_alias);
         format!(
             "({}=iif({is_anonymous},{rowid},{by_key}) AND {}={is_anonymous})",
             self.place(alias),

@@ -73,7 +73,8 @@ impl States {
         let raw = &self.connection.raw;
         let words = [self.words(states[0], &search.name)?, self.words(states[1], &search.name)?];
         let [one, other] = words.map(|words| raw.prepare(&format!("SELECT term, doc, col, offset FROM {words}")));
-        let (mut one, mut other) = (one?, other?);
+        let mut one = one?;
+        let mut other = other?;
         let mut insert = raw.prepare(&format!("INSERT OR IGNORE INTO {name} VALUES(?)"))?;
         let mut lists = [Postings::new(one.raw_query())?, Postings::new(other.raw_query())?];
         let mut heads = [lists[0].next()?, lists[1].next()?];
@@ -117,7 +118,8 @@ impl<'a> Postings<'a> {
 
     fn next(&mut self) -> Result<Option<Posting>> {
         while let Some(row) = self.rows.next()? {
-            let (term, doc) = (row.get_ref(0)?.as_bytes().unwrap_or_default(), row.get(1)?);
+            let term = row.get_ref(0)?.as_bytes().unwrap_or_default();
+            let doc = row.get(1)?;
             let mut hasher = DefaultHasher::new();
             (row.get_ref(2)?.as_bytes().ok(), row.get::<_, Option<i64>>(3)?).hash(&mut hasher);
             match &mut self.ahead {
@@ -134,7 +136,8 @@ impl<'a> Postings<'a> {
 impl Planner<'_> {
     pub(super) fn find_searches(&mut self) -> Result<()> {
         let states = self.states;
-        let (before, after) = (states.schema(BEFORE), states.schema(states.after));
+        let before = states.schema(BEFORE);
+        let after = states.schema(states.after);
         for (number, index) in before.objects.iter().enumerate() {
             let Some(content) = index.content() else { continue };
             let feeders: Vec<String> =
@@ -155,7 +158,8 @@ impl Planner<'_> {
                 is_unwritten = is_unwritten && states.is_unwritten_since(states.after, &shadow.name)?;
             }
             let is_fts5 = VirtualTable::of(&index.sql).is_some_and(|table| table.module == "fts5");
-            let (name, is_contentless) = (index.name.clone(), content.is_empty());
+            let name = index.name.clone();
+            let is_contentless = content.is_empty();
             self.searches.push(Search {
                 name,
                 number,
@@ -221,12 +225,14 @@ impl Planner<'_> {
             return Ok(false);
         }
         for [one, other] in [[BEFORE, states.after], [states.after, BEFORE]] {
-            let (own, others) = (states.table(one, &index.name)?, states.table(other, &index.name)?);
+            let own = states.table(one, &index.name)?;
+            let others = states.table(other, &index.name)?;
             // If the documents have the rowids of the content table, only the rows that differ in that table need to be
             // compared.
             let mut source = format!("{} f", own.path());
             if let Some(table) = before.table(content).filter(|table| table.is_stored()) {
-                let (from, to) = (states.table(one, &table.name)?, states.table(other, &table.name)?);
+                let from = states.table(one, &table.name)?;
+                let to = states.table(other, &table.name)?;
                 let definition = VirtualTable::of(&index.sql).expect("it has a content");
                 let is_key = |name: &str| name.eq_ignore_ascii_case(definition.content_rowid());
                 let is_column = states.columns(one, &table.name)?.iter().any(|column| is_key(&column.name));
@@ -328,7 +334,8 @@ impl Planner<'_> {
     /// Refuses the undo if an index would no longer match its table because only one of the two is dropped or created.
     /// Otherwise adds checks to the plan that the indexes are unchanged since the trial.
     pub(super) fn guard_searches(&self, plan: &mut Plan<'_>) -> Result<()> {
-        let (states, target) = (self.states, &self.migration.target);
+        let states = self.states;
+        let target = &self.migration.target;
         for index in target.objects.iter().filter(|index| index.content().is_some()) {
             let refuse = |why: &str| {
                 Err(Error::Refused(format!("the full-text index {} can't be kept in step: {why}", index.name)))
@@ -382,9 +389,12 @@ impl Planner<'_> {
             if search.is_contentless && self.holds_rows(search)? {
                 return Err(search.refusal("some rows stay, and it doesn't tell which of its documents they are"));
             }
-            let (documents, table) = (self.going_documents(search)?, self.states.table(NOW, &search.name)?);
-            let (index, name) = (table.on_node(), identifier(&search.name));
-            let (width, columns) = (1 + table.columns.len(), list(table.columns.iter().map(|name| identifier(name))));
+            let documents = self.going_documents(search)?;
+            let table = self.states.table(NOW, &search.name)?;
+            let index = table.on_node();
+            let name = identifier(&search.name);
+            let width = 1 + table.columns.len();
+            let columns = list(table.columns.iter().map(|name| identifier(name)));
             let values = numbered("c", width);
             if let Some(texts) =
                 plan.table(&search.name_in_plan("present"), width, &self.texts(search, &table, NOW, &documents)?)?
@@ -415,7 +425,8 @@ impl Planner<'_> {
             if self.is_whole(search)? {
                 continue;
             }
-            let (going, table) = (self.going_documents(search)?, states.table(NOW, &search.name)?);
+            let going = self.going_documents(search)?;
+            let table = states.table(NOW, &search.name)?;
             let [written, later] = self.documents(search)?;
             let moved = states.differing_documents(search, [NOW, result])?;
             let left = states.differing_documents(search, [BEFORE, result])?;

@@ -253,7 +253,8 @@ impl States {
     /// `p0` and so on hold a row's place, and `print` its fingerprint. Returns the table's name, or `None` if there are
     /// no such rows.
     pub(super) fn differing(&self, from: &Table, to: Option<&Table>) -> Result<Option<String>> {
-        let (mut source, mut condition) = (format!("{} f", from.path()), String::new());
+        let mut source = format!("{} f", from.path());
+        let mut condition = String::new();
         if let Some(to) = to {
             // Comparing pages only works under the same definition. Under two definitions, the same page can stand for
             // different rows.
@@ -263,7 +264,8 @@ impl States {
                 }
                 source = self.candidates(from, to)?.unwrap_or(source);
             }
-            let (place, print) = (to.is_beside("t", from, "f"), to.print("t"));
+            let place = to.is_beside("t", from, "f");
+            let print = to.print("t");
             condition = format!(
                 "WHERE NOT EXISTS(SELECT 1 FROM {} t WHERE {place} AND {print}={})",
                 to.path(),
@@ -315,7 +317,8 @@ impl States {
     /// Whether the pages show that a table, which has these `names` in two states, has the same rows in both.
     pub(super) fn is_untouched(&self, one: State, other: State, names: [&str; 2]) -> bool {
         let is_unchanged = || {
-            let (roots, changed) = (self.roots(one, names[0])?, self.changed(one, other).ok_or(Unknown)?);
+            let roots = self.roots(one, names[0])?;
+            let changed = self.changed(one, other).ok_or(Unknown)?;
             let pages = self.pages(one)?;
             Ok::<_, Unknown>(
                 roots == self.roots(other, names[1])? && roots.iter().all(|root| changed.is_unchanged(&pages, *root)),
@@ -346,7 +349,8 @@ impl States {
         let (Some(changed), Ok(own), Ok(other)) = (self.changed(from.state, to.state), root(from), root(to)) else {
             return Ok(None);
         };
-        let (name, width) = (self.new_name(), if from.has_rowid { 2 } else { from.place.len() });
+        let name = self.new_name();
+        let width = if from.has_rowid { 2 } else { from.place.len() };
         self.run(&format!("CREATE TABLE main.{name}({})", numbered("p", width)))?;
         let mut insert =
             self.connection.raw.prepare(&format!("INSERT INTO main.{name} VALUES({})", vec!["?"; width].join(",")))?;
@@ -373,7 +377,8 @@ impl States {
                 PLANNED => self.planned.clone(),
                 _ => self.result.borrow().clone(),
             };
-            let (files, pages) = (file(one).zip(file(other))?, [self.pages(one).ok()?, self.pages(other).ok()?]);
+            let files = file(one).zip(file(other))?;
+            let pages = [self.pages(one).ok()?, self.pages(other).ok()?];
             let mut changed = ChangedPages::find([&files.0, &files.1], [&pages[0], &pages[1]]).ok()?;
             for (state, pages) in [one, other].into_iter().zip(&pages) {
                 let roots = self

@@ -60,7 +60,8 @@ impl Planner<'_> {
         if pair.way == Way::Rebuild {
             return Ok(PresentRows::default());
         }
-        let (id, width) = (pair.id_in_plan(), now.place.len());
+        let id = pair.id_in_plan();
+        let width = now.place.len();
         let deleted = format!(
             "SELECT {id},{} FROM main.change w WHERE {} AND n0 NOT NULL AND NOT {}",
             numbered("n", width),
@@ -115,7 +116,8 @@ impl Planner<'_> {
     /// Adds the steps that delete and update rows. `table` is the version in `before`, because earlier steps have
     /// already reverted the schema.
     fn write_present_rows(&self, pair: &Pair, table: &Table, rows: PresentRows, plan: &mut Plan<'_>) -> Result<()> {
-        let (name, width) = (table.on_node(), table.place.len());
+        let name = table.on_node();
+        let width = table.place.len();
         if let Some(places) = rows.deleted {
             let place = if table.has_rowid {
                 table.place("t")
@@ -150,18 +152,21 @@ impl Planner<'_> {
                 pair.is_updated()
             );
             let Some(rows) = plan.table(&pair.name(kind), values.len(), &query)? else { return Ok(()) };
-            let (columns, values) = (list(columns.iter().map(|name| identifier(name))), numbered("c", values.len()));
+            let columns = list(columns.iter().map(|name| identifier(name)));
+            let values = numbered("c", values.len());
             plan.write_each(
                 &format!("INSERT OR IGNORE INTO {}({columns}) SELECT {values} FROM {rows}", table.on_node()),
                 &rows,
             )
         };
-        let (rowid, values) = (&table.place[0].name, pair.targets("b"));
+        let rowid = &table.place[0].name;
+        let values = pair.targets("b");
         if !table.has_rowid || table.columns.contains(rowid) {
             return insert("inserted", &table.columns, &values, "TRUE");
         }
         let with_rowid = |first: String, rest: &[String]| [&[first], rest].concat();
-        let (all_columns, all_values) = (with_rowid(rowid.clone(), &table.columns), with_rowid(pair.rowid(), &values));
+        let all_columns = with_rowid(rowid.clone(), &table.columns);
+        let all_values = with_rowid(pair.rowid(), &values);
         insert("inserted", &all_columns, &all_values, &format!("NOT {}", pair.is_moved()))?;
         // These rows can't get their old rowids back. They are inserted without one, so SQLite appends them after the
         // row that is the last at that time.

@@ -91,9 +91,12 @@ impl Fixture {
     }
 
     fn open(&self) -> States {
-        let (world, (now, directory)) = (rqlite_os::world(), self.present());
-        let (before, after) = (self.path("before").into(), self.has_after.then(|| self.path("after").into()));
-        let (disk, vfs) = (world.disk.clone(), DatabaseFile::world(&world, [&now]).disk.sqlite_vfs().into());
+        let world = rqlite_os::world();
+        let (now, directory) = self.present();
+        let before = self.path("before").into();
+        let after = self.has_after.then(|| self.path("after").into());
+        let disk = world.disk.clone();
+        let vfs = DatabaseFile::world(&world, [&now]).disk.sqlite_vfs().into();
         let deletions = self.deletions;
         States::open(
             StateFiles { disk, vfs, before, after, now, directory, room: 1 << 30, deletions },
@@ -225,7 +228,8 @@ fn check(setup: &str, cases: &[[&str; 5]]) {
 
 #[test]
 fn an_added_row_is_not_gone_because_it_has_another_rowid() {
-    let (insert, count) = ("INSERT INTO t VALUES(2, 'b')", "SELECT count(*) FROM t");
+    let insert = "INSERT INTO t VALUES(2, 'b')";
+    let count = "SELECT count(*) FROM t";
     let stays = "t 0 0 0 1, it was changed since;";
     for key in ["", "UNIQUE"] {
         check(
@@ -376,7 +380,8 @@ fn changes_of_the_schema_go_back_exactly_or_not_at_all() {
         assert_eq!(fixture.value("SELECT group_concat(a) FROM log"), "01,02,03,new", "{write}");
     }
     let again = "CREATE TABLE t(id INTEGER PRIMARY KEY AUTOINCREMENT, a TEXT UNIQUE, b)";
-    let (rename, rows) = ("ALTER TABLE t RENAME TO u", "SELECT group_concat(a) FROM v");
+    let rename = "ALTER TABLE t RENAME TO u";
+    let rows = "SELECT group_concat(a) FROM v";
     check(
         setup,
         &[
@@ -407,8 +412,8 @@ fn full_text_indexes_stay_in_step() {
              CREATE TRIGGER come AFTER INSERT ON t WHEN new.public BEGIN INSERT INTO f(rowid, a) VALUES(new.id, new.a); END;
              INSERT INTO t(a, public) VALUES('some words', 1), ('secret words', 0), ('other words', 1)"
         );
-        let (found, insert) =
-            ("SELECT group_concat(rowid) FROM f('words')", "INSERT INTO t(a, public) VALUES('new words', 1)");
+        let found = "SELECT group_concat(rowid) FROM f('words')";
+        let insert = "INSERT INTO t(a, public) VALUES('new words', 1)";
         let lagging = "the full-text index f can't be kept in step: t has been written to since";
         check(
             &setup,
@@ -434,10 +439,11 @@ fn a_virtual_table_that_triggers_feed_stays_in_step() {
              CREATE TRIGGER change AFTER UPDATE OF a ON t BEGIN UPDATE f SET a=new.a WHERE a=old.a; END;"
         )
     };
-    let (table, rows) =
-        ("CREATE TABLE t(id INTEGER PRIMARY KEY, a, views);", "INSERT INTO t(id, a) VALUES(5, 'x'), (6, 'y')");
-    let (write, viewed, texts) =
-        ("UPDATE t SET a=a||a", "UPDATE t SET views=1 WHERE id=5", "SELECT group_concat(a) FROM f");
+    let table = "CREATE TABLE t(id INTEGER PRIMARY KEY, a, views);";
+    let rows = "INSERT INTO t(id, a) VALUES(5, 'x'), (6, 'y')";
+    let write = "UPDATE t SET a=a||a";
+    let viewed = "UPDATE t SET views=1 WHERE id=5";
+    let texts = "SELECT group_concat(a) FROM f";
     let (deleted, gone) = ("DELETE FROM t WHERE id=5", "it was deleted since");
     let follows = "triggers keep it in step with a row that can't go back";
     let setup = format!("{table}{}{rows}", feed("new.id"));
@@ -462,9 +468,10 @@ fn a_virtual_table_that_triggers_feed_stays_in_step() {
 fn what_the_rows_mean_is_kept() {
     let setup = "CREATE TABLE p(id INTEGER PRIMARY KEY, name, phone); CREATE TABLE c(p REFERENCES p);
         INSERT INTO p VALUES(1, 'Ada', NULL), (2, 'Ada L.', '555'); INSERT INTO c VALUES(1)";
-    let (merge, phones) =
-        ("UPDATE p SET phone='555' WHERE id=1; DELETE FROM p WHERE id=2", "SELECT group_concat(phone) FROM p");
-    let (replace, children) = ("DELETE FROM p; INSERT INTO p(name) VALUES('Eve')", "SELECT count(*) FROM c");
+    let merge = "UPDATE p SET phone='555' WHERE id=1; DELETE FROM p WHERE id=2";
+    let phones = "SELECT group_concat(phone) FROM p";
+    let replace = "DELETE FROM p; INSERT INTO p(name) VALUES('Eve')";
+    let children = "SELECT count(*) FROM c";
     let moved =
         "p 0 0 0 2, it may have the only copy of a value from a row that can't go back, another row has its key now;";
     let replaced = "c 0 0 0 1, the row that it refers to may be another one now, which has got the same number;";
@@ -512,7 +519,8 @@ fn no_table_becomes_unusable() {
 fn rows_stay_with_a_full_text_index_that_has_moved_on() {
     let setup = "CREATE TABLE t(a, views); CREATE VIRTUAL TABLE f USING fts5(a, content=t);
         INSERT INTO t(rowid, a) VALUES(5, 'some words'), (6, 'other words'); INSERT INTO f(f) VALUES('rebuild')";
-    let (rebuild, count) = ("INSERT INTO f(f) VALUES('rebuild')", "SELECT count(*) FROM t");
+    let rebuild = "INSERT INTO f(f) VALUES('rebuild')";
+    let count = "SELECT count(*) FROM t";
     let apart = "the full-text index f can't be kept in step: its texts would go back without their documents, or the other way round";
     let moved = "a full-text index knows the rows of t by their rowids, which a VACUUM may have changed since";
     check(
@@ -614,7 +622,8 @@ fn rows_in_equal_pages_are_left_out_and_no_others() {
             definition.replacen('t', "u", 1)
         );
         let mut change = || {
-            let (key, width) = (2 * draw(1500) as i64 - 1000, draw(300) as i64);
+            let key = 2 * draw(1500) as i64 - 1000;
+            let width = draw(300) as i64;
             match draw(7) {
                 0 => format!("DELETE FROM t WHERE k BETWEEN {key} AND {}", key + width),
                 1 => format!("REPLACE INTO t VALUES({}, zeroblob({}))", key + 1, width * 40),

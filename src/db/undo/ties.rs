@@ -52,7 +52,8 @@ impl Planner<'_> {
         for follower in target.objects.iter().filter(|object| has_own_rows(object) && !before.has(object)) {
             for pair in feeding(target.feeders(follower)) {
                 if states.exists(&format!("main.change w WHERE {}", pair.going()))? {
-                    let (name, feeder) = (&follower.name, &pair.table().name);
+                    let name = &follower.name;
+                    let feeder = &pair.table().name;
                     return Err(Error::Refused(format!(
                         "{name} can't be kept in step with {feeder}: it was created since"
                     )));
@@ -87,7 +88,9 @@ impl Planner<'_> {
     /// words that were never added, which corrupts the index. If the table hasn't been written to, adds a check to the
     /// plan that it stays unchanged.
     pub(super) fn guard_feeding_triggers(&self, plan: &mut Plan<'_>) -> Result<()> {
-        let (states, migration, now) = (self.states, &self.migration, self.states.schema(NOW));
+        let states = self.states;
+        let migration = &self.migration;
+        let now = self.states.schema(NOW);
         let followers = now.objects.iter().filter(|object| object.is_table() && !object.is_stored());
         for follower in followers.filter(|follower| migration.target.has(follower)) {
             for feeder in migration.target.feeders(follower) {

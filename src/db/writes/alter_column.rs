@@ -45,7 +45,8 @@ impl Writer {
         self.connection.statements.clear();
         let connection = &self.connection;
         let is_alone = connection.is_autocommit();
-        let (changes, total) = (connection.raw.changes() as i64, connection.raw.total_changes() as i64);
+        let changes = connection.raw.changes() as i64;
+        let total = connection.raw.total_changes() as i64;
         self.internal(&format!("SAVEPOINT {SAVEPOINT}"))?;
         let altered = Alteration::plan(self, statement, definition, limits)
             .and_then(|alteration| alteration.apply())
@@ -196,7 +197,8 @@ impl<'a> Alteration<'a> {
     /// changes, so triggers, foreign keys and change data capture are switched off meanwhile.
     fn complete_rows(&self) -> Result<(), SqlError> {
         let Writer { connection, capture, .. } = self.writer;
-        let (table, column) = (identifier(&self.table.name), identifier(&self.column.name));
+        let table = identifier(&self.table.name);
+        let column = identifier(&self.column.name);
         let update = || self.run_charged(&format!("UPDATE OR ABORT main.{table} SET {column} = {column}"), |_| ());
         // SAFETY: the connection is open.
         unsafe { ffi::sqlite3_preupdate_hook(connection.handle(), None, std::ptr::null_mut()) };
@@ -223,7 +225,8 @@ impl<'a> Alteration<'a> {
     /// statement.
     fn run_charged(&self, sql: &str, mut receive: impl FnMut(&Statement)) -> Result<(), SqlError> {
         let connection = &self.writer.connection;
-        let (steps, held) = (budget::statement_steps(self.limits), budget::statement_bytes(self.limits));
+        let steps = budget::statement_steps(self.limits);
+        let held = budget::statement_bytes(self.limits);
         connection.authorizer.internally(|| {
             let mut statement = connection.prepare(sql, 0)?.0.statement.expect("the text is a statement");
             let (ran, is_too_large) = connection.budget.charge_entry(steps, held, || -> Result<(), SqlError> {

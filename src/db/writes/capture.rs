@@ -62,7 +62,8 @@ impl Capture {
     /// Called before the entry at `index` is applied.
     pub fn begin_entry(&self, index: u64, time_ms: u64) {
         let mut state = self.state();
-        (state.entry, state.transaction) = ((index, time_ms), 0);
+        state.entry = (index, time_ms);
+        state.transaction = 0;
         if state.begins.0.next() == state.queue.next() {
             state.begins.1 = 0;
         }
@@ -268,6 +269,7 @@ unsafe extern "C" fn rolled_back(context: *mut c_void) {
     let mut state = unsafe { &*context.cast::<Mutex<Recorder>>() }.lock();
     let (begins, transaction) = state.begins;
     state.queue.cut(begins);
-    (state.counted, state.transaction) = (begins.next(), transaction);
+    state.counted = begins.next();
+    state.transaction = transaction;
     state.savepoints.clear();
 }

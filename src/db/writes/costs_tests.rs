@@ -115,7 +115,9 @@ fn a_duplicate_does_not_give_each_other_row_a_commit() {
 
 #[test]
 fn a_transaction_joins_the_shared_one_unless_that_could_show() {
-    let (read, parent, child) = ("SELECT ? FROM p", "INSERT INTO p VALUES (?)", "INSERT INTO c VALUES (?)");
+    let read = "SELECT ? FROM p";
+    let parent = "INSERT INTO p VALUES (?)";
+    let child = "INSERT INTO c VALUES (?)";
     for (request, want) in [
         (&[(read, 0), (child, 2), (parent, 2)][..], "joins"),
         (&[("INSERT INTO words VALUES (?)", 0)], "ends"),

@@ -457,7 +457,8 @@ impl<'a> Run<'a> {
         let steps = budget::statement_steps(self.options.limits);
         let held = budget::statement_bytes(self.options.limits);
         let wants_rows = self.options.wants_rows;
-        let (mut bytes, mut bytes_max) = (&mut self.executed.rows_bytes, rows_bytes_max(self.options.limits));
+        let mut bytes = &mut self.executed.rows_bytes;
+        let mut bytes_max = rows_bytes_max(self.options.limits);
         let is_local_question = cached.seen & seen::LOCAL_QUESTION != 0;
         let mut local_bytes = 0;
         if is_local_question {

@@ -116,13 +116,17 @@ impl Request {
     /// Returns an upper bound on the number of transactions that the request can have committed. The bound holds for
     /// any content of the database, and whichever statements have failed.
     pub fn commits_max(&self) -> u64 {
-        let (mut count, mut is_one) = (0, self.is_transaction);
+        let mut count = 0;
+        let mut is_one = self.is_transaction;
         for text in &self.texts {
             for statement in statements(&String::from_utf8_lossy(&text.sql)) {
                 match classify(statement) {
                     Class::Empty | Class::Select | Class::Explain => {}
                     Class::Write(..) => count += 1,
-                    _ => (count, is_one) = (count + 1, false),
+                    _ => {
+                        count = count + 1;
+                        is_one = false;
+                    }
                 }
             }
         }
@@ -194,7 +198,8 @@ impl Replay {
         }
         let has_refused_file = Arc::<AtomicBool>::default();
         let has_state = Arc::<AtomicBool>::default();
-        let (refused, left_state) = (has_refused_file.clone(), has_state.clone());
+        let refused = has_refused_file.clone();
+        let left_state = has_state.clone();
         connection.raw.authorizer(Some(move |context: AuthContext<'_>| {
             let verdict = authorize(context.action);
             refused.fetch_or(verdict == Authorization::Deny, Ordering::Relaxed);

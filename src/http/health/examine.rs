@@ -88,7 +88,8 @@ fn not_open(why: &str) -> String {
 
 /// Returns why the node can't serve requests, apart from damage.
 fn service(store: &Store, memory: &mut Memory, blocker: Option<String>, has_stepped_down: bool) -> Option<Problem> {
-    let (leader, members) = (store.leader(), store.members().list());
+    let leader = store.leader();
+    let members = store.members().list();
     let is_member = members.iter().any(|member| member.id == store.id());
     memory.was_member |= is_member;
     if let Some(why) = blocker {
@@ -226,7 +227,8 @@ fn repair(api: &Api, store: &Store, memory: &mut Memory) -> Option<Problem> {
 
 /// Reports a disk that is too slow for Raft's timeouts. In an election, a node needs two fsyncs within one heartbeat timeout.
 fn slow_disk(api: &Api, store: &Store) -> Option<Problem> {
-    let (disk, timeout) = (store.members().disk_speed(), api.config.raft.heartbeat_timeout);
+    let disk = store.members().disk_speed();
+    let timeout = api.config.raft.heartbeat_timeout;
     let sync_time = disk.syncs.within(SYNC_AGE_MAX).map_or(Duration::ZERO, |syncs| syncs.sustained());
     let state = if disk.busy_for > 2 * timeout.max(sync_time) {
         format!("hangs: a write to the log has been waiting for {} s", disk.busy_for.as_secs())
@@ -262,7 +264,8 @@ fn cluster(store: &Store, memory: &Memory) -> Vec<Problem> {
     }
     let voters = store.members().list().iter().filter(|member| member.is_voter).count();
     if memory.elections.len() > ELECTIONS_MAX.max(voters) {
-        let (count, minutes) = (memory.elections.len(), ELECTION_WINDOW.as_secs() / 60);
+        let count = memory.elections.len();
+        let minutes = ELECTION_WINDOW.as_secs() / 60;
         found
             .push(Problem::new(&kind::ELECTIONS, format!("the leader has changed {count} times in {minutes} minutes")));
     }

@@ -78,7 +78,8 @@ impl Runner<'_> {
         // Memory has already been reserved for the request's body. But the statements may be much larger than the body,
         // because they can use a stored SQL text many times.
         ledger.add(STEP_COPIES * request.statements.size().saturating_sub(self.body_bytes))?;
-        let (term, author) = (self.check_unwritten().await?, self.author());
+        let term = self.check_unwritten().await?;
+        let author = self.author();
         let busy_timeout = self.stream.baton.settings.busy_timeout();
         let sender = Sender {
             author: Some(&author),

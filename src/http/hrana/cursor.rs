@@ -192,7 +192,8 @@ impl Cursor {
     async fn read_rows(&mut self, state: Outcome<StreamState>, enough: usize) -> Outcome<Progress> {
         let mut basis = None;
         if self.reading.is_none() {
-            let (number, step) = (self.done.len(), &self.steps[self.done.len()]);
+            let number = self.done.len();
+            let step = &self.steps[self.done.len()];
             self.lines.as_mut().expect("no reader has the lines").begin_read(number, step.wanted);
             let reads = begin_read(&self.call, &self.store, state?, step, step.sql()?).await?;
             basis = Some(reads.basis);

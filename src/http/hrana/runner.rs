@@ -213,7 +213,8 @@ impl<'a> Runner<'a> {
     /// Runs the first of the `steps` that isn't `done`. If that step begins a transaction that can run as a whole, runs
     /// the whole transaction. Adds the results to `done`.
     pub(super) async fn next_steps(&mut self, steps: &[Step], done: &mut Done, later: &[Task]) {
-        let (first, step) = (done.len(), &steps[done.len()]);
+        let first = done.len();
+        let step = &steps[done.len()];
         if !step.is_due(&|at| succeeded(done, at), self.stream.is_autocommit()) {
             return done.push(None);
         }

@@ -75,7 +75,9 @@ impl Stream {
 
     /// Ends the transaction. Returns the previous state.
     pub(crate) fn end_transaction(&mut self, ending: Ending) -> TransactionState {
-        (self.baton.transaction, self.baton.savepoint, self.baton.ending) = (None, None, ending);
+        self.baton.transaction = None;
+        self.baton.savepoint = None;
+        self.baton.ending = ending;
         self.baton.settings.reset("defer_foreign_keys");
         std::mem::replace(&mut self.state, TransactionState::Autocommit)
     }
@@ -84,7 +86,8 @@ impl Stream {
     pub(crate) fn skip_transaction(&mut self, ending: Ending, error: Error) {
         let savepoint = self.baton.savepoint;
         self.end_transaction(ending);
-        (self.state, self.baton.savepoint) = (TransactionState::Skipping(error), savepoint);
+        self.state = TransactionState::Skipping(error);
+        self.baton.savepoint = savepoint;
     }
 
     /// Prepares the stream for the pause until its next request.

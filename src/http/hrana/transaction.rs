@@ -57,7 +57,8 @@ impl Runner<'_> {
     }
 
     pub(super) async fn new_transaction(&self, locking: Locking) -> Outcome<Transaction> {
-        let (stream, memory) = (self.logged_state(), self.stream.memory.clone());
+        let stream = self.logged_state();
+        let memory = self.stream.memory.clone();
         let busy_timeout = self.stream.baton.settings.busy_timeout();
         Ok(self
             .store
@@ -89,7 +90,9 @@ impl Runner<'_> {
         };
         let transaction = begun.inspect_err(|error| self.stream.skip_transaction(Ending::Failed, error.clone()))?;
         let baton = &mut self.stream.baton;
-        (baton.transaction, baton.savepoint, baton.ending) = (Some(transaction.name()), None, Ending::Usual);
+        baton.transaction = Some(transaction.name());
+        baton.savepoint = None;
+        baton.ending = Ending::Usual;
         let transaction = Box::new(transaction);
         let open = Open { transaction, is_readonly, savepoints: Vec::new() };
         self.stream.state = TransactionState::Open(open);
@@ -131,14 +134,15 @@ impl Runner<'_> {
         match open.transaction.commit(self.author(), self.mark, self.writes).await {
             Ok(counts) => {
                 self.may_have_written = true;
-                (self.stream.baton.counts, self.stream.baton.ending) = (counts.unwrap_or(before.counts), Ending::Usual);
+                self.stream.baton.counts = counts.unwrap_or(before.counts);
+                self.stream.baton.ending = Ending::Usual;
                 Ok(())
             }
             Err(failed) => {
                 let error = self.write_error(failed.error);
                 if let Some(transaction) = failed.open {
-                    (self.stream.baton, self.stream.state) =
-                        (before, TransactionState::Open(Open { transaction, ..open }));
+                    self.stream.baton = before;
+                    self.stream.state = TransactionState::Open(Open { transaction, ..open });
                 } else if error.is_unknown() {
                     self.stream.baton.ending = Ending::Unknown;
                 }
@@ -211,7 +215,8 @@ impl Runner<'_> {
         if !matches!(response.ran.result, StatementResult::Error(_)) {
             open.note_savepoint(&step.class);
         }
-        let (result, counts) = (response.ran.result, response.ran.counts);
+        let result = response.ran.result;
+        let counts = response.ran.counts;
         self.stream.baton.counts = counts;
         if response.is_rolled_back {
             self.stream.skip_transaction(Ending::Usual, Error::new("SQLITE_ABORT", ROLLED_BACK));

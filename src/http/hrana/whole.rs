@@ -62,7 +62,8 @@ fn plan(steps: &[Step], done: &Done) -> Option<Vec<bool>> {
     if begin.class != Class::Begin || !(is_plain(begin) || BeginMode::of(begin.sql().ok()?) == BeginMode::Concurrent) {
         return None;
     }
-    let (mut runs, mut writes) = (vec![true], false);
+    let mut runs = vec![true];
+    let mut writes = false;
     for step in rest {
         let succeeds = |at: usize| match at.checked_sub(done.len()) {
             None => succeeded(done, at),

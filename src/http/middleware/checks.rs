@@ -129,7 +129,8 @@ impl Checks {
             Ok(call) => call,
             Err(response) => return *response,
         };
-        let (api, route) = (&self.api, call.route);
+        let api = &self.api;
+        let route = call.route;
         let from = client.map(|client| client.address);
         if let Err(denied) = api.auth.check_from(from, call.credentials.as_ref(), route.permissions).await {
             return Box::pin(deny(&call, client, denied)).await;

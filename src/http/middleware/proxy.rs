@@ -131,7 +131,8 @@ pub(crate) fn count_received(metrics: &Metrics, endpoint: Endpoint) {
 /// Returns the counters for requests that are forwarded, that could not be forwarded, and that other nodes have forwarded.
 fn counters(metrics: &Metrics, endpoint: Endpoint) -> [Option<&Counter>; 3] {
     use Endpoint as E;
-    let (proxy, cluster) = (&metrics.proxy, &metrics.cluster);
+    let proxy = &metrics.proxy;
+    let cluster = &metrics.cluster;
     match endpoint {
         E::Execute => [&proxy.remote_executions, &proxy.remote_executions_failed, &cluster.num_execute_req].map(Some),
         E::Query => [&proxy.remote_queries, &proxy.remote_queries_failed, &cluster.num_query_req].map(Some),

@@ -118,7 +118,8 @@ impl hyper::body::Body for Replay {
             }
         };
         if let Some(chunk) = frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref()) {
-            (*chunks, *bytes) = (*chunks + 1, *bytes + chunk.len() as u64);
+            *chunks += 1;
+            *bytes += chunk.len() as u64;
         }
         Poll::Ready(frame)
     }

@@ -116,7 +116,8 @@ impl<'a> Wait<'a> {
     /// the request has waited for long enough.
     async fn for_leader(&mut self) -> bool {
         let leader = || self.store.leader().map(|leader| (leader.id, self.store.leadership().term()));
-        let (before, again) = (leader(), Instant::now() + self.pause);
+        let before = leader();
+        let again = Instant::now() + self.pause;
         self.pause = PAUSE_MAX.min(2 * self.pause);
         while Instant::now() < self.deadline && self.store.leadership().leaderless_for() < self.leaderless_max {
             sleep(POLL_INTERVAL).await;

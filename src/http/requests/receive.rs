@@ -101,7 +101,8 @@ pub(crate) async fn collect(call: &Call, body: Body) -> Result<(Bytes, Reservati
 
 async fn read_whole(call: &Call, mut body: Body) -> Result<(Bytes, Reservation), Failure> {
     // If the client sent a Content-Length, a body that is too large is refused before it is read.
-    let (memory, announced) = (&call.api.memory, usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX));
+    let memory = &call.api.memory;
+    let announced = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
     if announced > BODY_MAX || memory.is_too_large(announced) {
         return Err(Failure::TooLarge);
     }

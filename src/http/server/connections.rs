@@ -161,7 +161,8 @@ impl Connection {
     /// Wraps the connection's stream. The wrapper fails if incomplete request heads take too much memory, or if the
     /// client stops reading a response.
     pub(crate) fn watch(&self, stream: Box<dyn Stream>) -> MonitoredStream {
-        let (all, activity) = (self.all.clone(), self.activity.clone());
+        let all = self.all.clone();
+        let activity = self.activity.clone();
         MonitoredStream {
             stream,
             unread: BytesMut::new(),
@@ -334,7 +335,8 @@ impl AsyncRead for MonitoredStream {
         // If the phase has changed since the last read, the head that was being counted is complete, so its memory is
         // released.
         if std::mem::replace(&mut self.phase, phase) != phase && self.head > 0 {
-            (self.head, self.held) = (0, self.all.heads.reservation());
+            self.head = 0;
+            self.held = self.all.heads.reservation();
         }
         let before = buf.filled().len();
         ready!(Pin::new(&mut self.stream).poll_read(cx, buf))?;
@@ -394,7 +396,8 @@ mod tests {
         let mut tasks = Vec::new();
         for _ in 0..3 {
             let connection = all.admit().await;
-            let (activity, set_task) = (connection.activity.clone(), connection.set_task());
+            let activity = connection.activity.clone();
+            let set_task = connection.set_task();
             let task = spawn(async move {
                 let _connection = connection;
                 std::future::pending::<()>().await

@@ -190,10 +190,13 @@ async fn with_hyper<F: Future<Output = Response> + Send + 'static>(
         }
     }
     // The connection keeps its slot until this function returns.
-    let (connection, answer) = (Arc::new(connection), Arc::new(answer));
+    let connection = Arc::new(connection);
+    let answer = Arc::new(answer);
     let handshake = Arc::new(Mutex::new(None));
     let service = service_fn({
-        let (connection, answer, handshake) = (connection.clone(), answer.clone(), handshake.clone());
+        let connection = connection.clone();
+        let answer = answer.clone();
+        let handshake = handshake.clone();
         let response = Mutex::new(response);
         move |mut request: hyper::Request<Incoming>| {
             if let Some(response) = response.lock().take() {

@@ -249,7 +249,8 @@ impl Stats {
     fn decimal(&self, options: &Options, affinity: Affinity, open: u64, file: &File<'_>) -> Decision<Decimal> {
         use Decimal::{Comma, Point};
         let is_declared = affinity.is_for_numbers() || affinity == Affinity::Boolean;
-        let (numbers, text) = (self.count(Sign::Number), |sign, why| Ok((None, self.stays(sign, why))));
+        let numbers = self.count(Sign::Number);
+        let text = |sign, why| Ok((None, self.stays(sign, why)));
         let has_fractions = self.has(Sign::Fraction(Point)) || self.has(Sign::Fraction(Comma));
         let has_untyped = self.has(Sign::Filled(Form::Plain)) || self.has(Sign::Filled(Form::Quoted));
         if self.has(Sign::Filled(Form::Number)) && !has_untyped {

@@ -240,7 +240,8 @@ pub(crate) fn separator(start: &str) -> Option<u8> {
     for (separator, _) in SEPARATORS {
         let text = Utf8::new(start.as_bytes(), UTF_8);
         let mut rows = Rows::new(text, *separator, usize::MAX);
-        let (mut widths, mut separates) = (BTreeMap::new(), false);
+        let mut widths = BTreeMap::new();
+        let mut separates = false;
         // The last row may be cut, so an error there says nothing.
         let mut row = Row::default();
         while rows.next(&mut row).unwrap_or(false) {

@@ -68,7 +68,8 @@ pub(crate) fn for_each_row(
     let counted = Counted { text: BufReader::new(text), position: &position, object_max };
     let mut deserializer = serde_json::Deserializer::from_reader(counted);
     // The last result of `take`. Only an error can stop the parser, so `pass` makes one up.
-    let (mut taken, mut number) = (Ok(true), 0);
+    let mut taken = Ok(true);
+    let mut number = 0;
     let mut pass = |object| {
         position.since_object.set(0);
         let line = position.object_line.take().unwrap_or(position.lines.get() + 1);

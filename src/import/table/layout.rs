@@ -62,7 +62,8 @@ pub(crate) fn find(mut rows: Vec<Row>, options: &Options, separator: Option<u8>)
     layout.quoted_names =
         (0..names.cells.len()).filter(|at| separator.is_some() && is_marked(&names.cells[*at])).collect();
     layout.has_empty_rows |= layout.quoted_names.contains(&0);
-    let (line, names) = (names.line, names.cells[..names.width()].iter().map(|cell| cell.bare().into()).collect());
+    let line = names.line;
+    let names = names.cells[..names.width()].iter().map(|cell| cell.bare().into()).collect();
     Ok(Layout { line, has_names: true, names, ..layout })
 }
 
@@ -85,7 +86,8 @@ fn guess(rows: &[Row], options: &Options) -> Result<usize, Error> {
     let start = (1..=full).rfind(is_set_off).unwrap_or(0);
     let at = (start..full).find(|at| !rows[*at].is_title()).unwrap_or(full);
     let ambiguous = |at: usize| {
-        let (first, second) = (&rows[at], &rows[at + 1]);
+        let first = &rows[at];
+        let second = &rows[at + 1];
         Error::unusable(format!(
             "the names of the columns may be in line {} or {}; --skip {} takes the second, and --skip {} the first. For a single \
              column, use --separator tab",
@@ -115,7 +117,8 @@ fn guess(rows: &[Row], options: &Options) -> Result<usize, Error> {
 
 /// Whether the first row has names: those of the existing table, or words above a column of numbers.
 fn heads_numbers(rows: &[Row], options: &Options) -> bool {
-    let (names, below) = (&rows[0], &rows[1..]);
+    let names = &rows[0];
+    let below = &rows[1..];
     let are_known =
         options.knows_table() && names.cells.iter().all(|it| it.is_blank() || options.target(it.bare()).is_some());
     are_known

@@ -162,7 +162,8 @@ pub(crate) fn is_code(text: &str) -> bool {
 pub(crate) fn has_unit(text: &str) -> bool {
     let is_digit = |character: char| character.is_ascii_digit();
     let Some((start, end)) = text.find(is_digit).zip(text.rfind(is_digit)) else { return false };
-    let (before, after) = (text[..start].trim_matches([' ', '-', '\u{a0}']), text[end + 1..].trim());
+    let before = text[..start].trim_matches([' ', '-', '\u{a0}']);
+    let after = text[end + 1..].trim();
     let unit = if before.is_empty() { after } else { before };
     let is_id = before.ends_with(char::is_alphabetic) && !text[..start].ends_with(' ');
     let is_one = before.is_empty() != after.is_empty() && unit.chars().count() <= 4 && !unit.contains(['/', ':', '#']);

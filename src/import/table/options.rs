@@ -106,8 +106,14 @@ impl Options {
             };
             let unknown = |value: &str, known: &str| Error::unusable(format!("{name} {value} is unknown; use {known}"));
             match name.trim_start_matches('-') {
-                "csv" => (self.separator, self.is_exact) = (Some(b','), true),
-                "ascii" => (self.separator, self.is_exact) = (Some(UNIT), true),
+                "csv" => {
+                    self.separator = Some(b',');
+                    self.is_exact = true;
+                }
+                "ascii" => {
+                    self.separator = Some(UNIT);
+                    self.is_exact = true;
+                }
                 "schema" if value()? == "main" => {}
                 "schema" => return Err(Error::unusable("--schema can only be main, since a cluster has no other")),
                 "null" => self.nulls.push(value()?),

@@ -51,7 +51,8 @@ impl<R: Read + Seek> Source<R> {
         let found = options.encoding.map_or_else(|| encoding::detect(from_start(&mut file)?), Ok)?;
         let mut start = Vec::new();
         Utf8::new(from_start(&mut file)?, found).take(SAMPLE_BYTES).read_to_end(&mut start).map_err(Error::reading)?;
-        let (start, name) = (String::from_utf8_lossy(&start), found.encoding.name());
+        let start = String::from_utf8_lossy(&start);
+        let name = found.encoding.name();
         if !options.is_exact && options.escapes != Some(true) {
             refuse_non_tables(&start)?;
         }
@@ -119,7 +120,8 @@ impl<R: Read + Seek> Source<R> {
             Source::Sheet(sheet) => return sheet.doubt(),
             Source::Text { found, .. } => found,
         };
-        let (line, name) = (found.guessed_from?, found.encoding.name());
+        let line = found.guessed_from?;
+        let name = found.encoding.name();
         let reads = non_ascii.map_or(String::new(), |text| format!(", which reads '{text}'"));
         Some(format!("line {line} isn't UTF-8, so the encoding is a guess: {name}{reads}; --encoding names another"))
     }

@@ -65,9 +65,11 @@ impl<R: Read + Seek> Sheet<R> {
         };
         let mut filled = Vec::new();
         for (name, is_visible) in sheets {
-            let (mut values, mut columns) = (0_u64, (usize::MAX, 0));
+            let mut values = 0_u64;
+            let mut columns = (usize::MAX, 0);
             book.for_each_cell(&name, &mut |SheetCell { column, .. }| {
-                (values, columns) = (values + 1, (columns.0.min(column), columns.1.max(column)));
+                values += 1;
+                columns = (columns.0.min(column), columns.1.max(column));
                 Ok(true)
             })?;
             // Notes often have a single column.
@@ -94,20 +96,24 @@ impl<R: Read + Seek> Sheet<R> {
 
     /// Calls `take` with each row up to the last one with values, until it returns false. Returns the number of that row.
     pub(crate) fn for_each_row(&mut self, take: TakeRow<'_>) -> Result<u64, Error> {
-        let ((first, last), row_max) = (self.columns, self.row_max);
+        let (first, last) = self.columns;
+        let row_max = self.row_max;
         let new = |line| Row {
             line,
             number: line,
             cells: vec![Cell::new(Form::Null, ""); last - first + 1],
             has_total: false,
         };
-        let (mut row, mut bytes, mut continues) = (new(1), 0, true);
+        let mut row = new(1);
+        let mut bytes = 0;
+        let mut continues = true;
         self.book.for_each_cell(&self.name, &mut |SheetCell { line, column, cell, is_total }| {
             while row.line < line && continues {
                 // Two cells far apart make millions of rows, for which nothing is read from the file.
                 check_cancelled().map_err(Error::Read)?;
                 let next = new(row.line + 1);
-                (continues, bytes) = (take(&mut std::mem::replace(&mut row, next))?, 0);
+                continues = take(&mut std::mem::replace(&mut row, next))?;
+                bytes = 0;
             }
             let wrong = |why: &str| Error::unusable(format!("line {line}: {why}"));
             bytes += cell.text.len();

@@ -111,9 +111,14 @@ impl<R: Read + Seek> Xlsx<R> {
         let archive = ZipArchive::new(file).map_err(unreadable)?;
         let memory = memory.unwrap_or(u64::MAX);
         let mut parts = Parts { archive, memory, node_max: memory / NODE_FACTOR };
-        let (mut targets, mut codes, mut is_for_cells) = (BTreeMap::new(), BTreeMap::new(), false);
-        let (mut sheets, mut texts, mut formats, mut is_1904, mut text) =
-            (vec![], vec![], vec![], false, String::new());
+        let mut targets = BTreeMap::new();
+        let mut codes = BTreeMap::new();
+        let mut is_for_cells = false;
+        let mut sheets = vec![];
+        let mut texts = vec![];
+        let mut formats = vec![];
+        let mut is_1904 = false;
+        let mut text = String::new();
         let mut is_uncomputed = false;
         for part in ["xl/_rels/workbook.xml.rels", WORKBOOK, "xl/styles.xml", "xl/sharedStrings.xml"] {
             parts.walk(part, true, &mut |name, node| {
@@ -157,13 +162,17 @@ impl<R: Read + Seek> Xlsx<R> {
         let Xlsx { parts, sheets, merged, texts, formats, is_1904, is_uncomputed } = self;
         *merged = None;
         let (_, _, part) = sheets.iter().find(|(name, ..)| name == sheet).expect("the caller has the name from here");
-        let (mut line, mut next, mut kind, mut format) = (0, 0, String::new(), Format::General);
+        let mut line = 0;
+        let mut next = 0;
+        let mut kind = String::new();
+        let mut format = Format::General;
         let mut value = None::<String>;
         let mut formula = None::<String>;
         parts.walk(part, false, &mut |name, node| {
             match (name, node) {
                 (b"row", Node::Start(row)) => {
-                    (line, next) = (attribute(row, "r").and_then(|it| it.parse().ok()).unwrap_or(line + 1), 0)
+                    line = attribute(row, "r").and_then(|it| it.parse().ok()).unwrap_or(line + 1);
+                    next = 0;
                 }
                 (b"c", Node::Start(cell)) => {
                     let place = attribute(cell, "r").unwrap_or_default();
@@ -172,7 +181,8 @@ impl<R: Read + Seek> Xlsx<R> {
                     next = letters.reduce(|column, letter| column * 26 + letter).unwrap_or(next + 1);
                     let style =
                         attribute(cell, "s").and_then(|style| formats.get(style.parse::<usize>().ok()?).copied());
-                    (kind, format) = (attribute(cell, "t").unwrap_or_default(), style.unwrap_or(Format::General));
+                    kind = attribute(cell, "t").unwrap_or_default();
+                    format = style.unwrap_or(Format::General);
                     value = None;
                     formula = None;
                 }
@@ -222,10 +232,8 @@ impl<R: Read + Seek> Parts<R> {
             return if is_held { Ok(()) } else { Err(unreadable("a sheet is missing")) };
         };
         let part = self.archive.by_index(at).map_err(unreadable)?;
-        let (size, why) = (
-            part.size(),
-            "the workbook takes more memory than this node has for it; save the sheet as CSV, or use .import in the shell rqlite",
-        );
+        let size = part.size();
+        let why = "the workbook takes more memory than this node has for it; save the sheet as CSV, or use .import in the shell rqlite";
         let left = self
             .memory
             .checked_sub(size.saturating_mul(if is_held { MEMORY_FACTOR } else { 1 }))
@@ -233,9 +241,12 @@ impl<R: Read + Seek> Parts<R> {
         self.memory = if is_held { left } else { self.memory };
         let mut reader = quick_xml::Reader::from_reader(BufReader::new(part.take(size.saturating_add(1))).take(0));
         reader.config_mut().expand_empty_elements = true;
-        let (mut buffer, mut text, mut depth) = (Vec::new(), String::new(), 0);
+        let mut buffer = Vec::new();
+        let mut text = String::new();
+        let mut depth = 0;
         // A guide to the pronunciation of a text is no part of it.
-        let (mut continues, mut is_phonetic) = (true, false);
+        let mut continues = true;
+        let mut is_phonetic = false;
         // The depth of the cell or shared text that is being read. Its pieces add up, so they share one limit.
         let mut cell_depth = None;
         while continues {
@@ -316,7 +327,8 @@ impl Format {
     }
 
     fn of(code: &str) -> Format {
-        let (mut bare, mut signs) = (String::new(), code.chars().map(|sign| sign.to_ascii_lowercase()));
+        let mut bare = String::new();
+        let mut signs = code.chars().map(|sign| sign.to_ascii_lowercase());
         while let Some(sign) = signs.next() {
             let mut until = |end| signs.by_ref().take_while(|it| *it != end).collect::<String>();
             match sign {
@@ -356,7 +368,8 @@ impl Format {
         let date = (number.abs() < 3e6).then(|| epoch + TimeDelta::milliseconds(milliseconds));
         let text = match (self, date) {
             (Format::Duration | Format::Time, Some(_)) if self == Format::Duration || number.abs() < 60.0 => {
-                let (sign, all) = (if milliseconds < 0 { "-" } else { "" }, milliseconds.abs());
+                let sign = if milliseconds < 0 { "-" } else { "" };
+                let all = milliseconds.abs();
                 let clock = format!(
                     "{sign}{:02}:{:02}:{:02}.{:03}",
                     all / 3_600_000,

@@ -64,7 +64,8 @@ impl Listener for Port {
             let (stream, from) = self.port.accept().await?;
             let config = self.configs.get().server.clone();
             let answer = self.plain_answer.clone();
-            let (count, log_limiter) = (self.count.clone(), self.log_limiter.clone());
+            let count = self.count.clone();
+            let log_limiter = self.log_limiter.clone();
             // The handshake is deferred until the connection is first used, so that a slow handshake doesn't delay
             // accepting other connections.
             let pending = async move {

@@ -65,7 +65,8 @@ impl BlobUpload {
     async fn send_block(&mut self, length: usize) -> Result<(), Error> {
         self.wait_for_blocks(PARTS_IN_FLIGHT - 1).await?;
         let url = format!("{}?comp=block&blockid={}", self.url, self.block_id(self.blocks));
-        let (client, block) = (self.client.clone(), self.buffer.take(length));
+        let client = self.client.clone();
+        let block = self.buffer.take(length);
         self.blocks += 1;
         let sending = async move { client.request(Method::PUT, &url, &[], Some(block)).await.map(drop) };
         self.in_flight.push_back(InFlight::start(sending));

@@ -109,7 +109,9 @@ mod tests {
 
     #[tokio::test]
     async fn any_part_of_an_object_can_be_read() {
-        let (directory, world, identity) = (tempfile::tempdir().unwrap(), rqlite_os::world(), Identity::generate());
+        let directory = tempfile::tempdir().unwrap();
+        let world = rqlite_os::world();
+        let identity = Identity::generate();
         let decrypt_with = directory.path().join("key");
         std::fs::write(&decrypt_with, identity.to_string().expose_secret()).unwrap();
         let folder = Folder::open(&world, directory.path());
@@ -134,7 +136,9 @@ mod tests {
 
     #[tokio::test]
     async fn any_damage_of_the_header_is_reported_in_one_line() {
-        let (directory, world, identity) = (tempfile::tempdir().unwrap(), rqlite_os::world(), Identity::generate());
+        let directory = tempfile::tempdir().unwrap();
+        let world = rqlite_os::world();
+        let identity = Identity::generate();
         let decrypt_with = directory.path().join("key");
         std::fs::write(&decrypt_with, identity.to_string().expose_secret()).unwrap();
         let keys = Keys { encrypt_to: vec![identity.to_public().to_string()], decrypt_with };

@@ -100,7 +100,8 @@ impl Memory {
         let index = entry.log_id.index;
         if self.first == self.next && self.purged.is_none() {
             // An empty log may begin anywhere; openraft's test suite begins at 1.
-            (self.first, self.next) = (index, index);
+            self.first = index;
+            self.next = index;
         }
         assert_eq!(index, self.next, "an append would leave a hole in the log");
         self.terms.push(index, entry.log_id.leader_id.term);
@@ -152,7 +153,8 @@ impl Memory {
     /// Decides how to read the beginning of the range `from..to`. The read covers about `bytes_max` bytes, but at least
     /// one entry if the log has any in the range.
     pub(crate) fn plan(&self, from: u64, to: u64, bytes_max: usize) -> Plan {
-        let (from, to) = (from.max(self.first), to.min(self.next));
+        let from = from.max(self.first);
+        let to = to.min(self.next);
         if from >= to {
             return Plan::Nothing;
         }

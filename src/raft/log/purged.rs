@@ -47,7 +47,8 @@ impl Log {
             let fits = (from + 1..=upto.min(segment.next() - 1))
                 .take_while(|index| offset(index + 1) - offset(from) <= bytes_max);
             let count = 1 + fits.count();
-            let (start, to) = (offset(from), offset(from + count as u64));
+            let start = offset(from);
+            let to = offset(from + count as u64);
             read(
                 disk,
                 &DiskRange { segment: segment.without_offsets(), first: from, count, from: start, to, changes: 0 },
@@ -106,7 +107,8 @@ fn scan(disk: &dyn Disk, path: PathBuf) -> Result<Segment, Error> {
     let mut filled = 0..file.read_at(&mut buffer, 0).context("read", &path)? as u64;
     let damaged = || Error::Damaged { segment: path.clone(), offset: 0, reason: "its header is damaged".into() };
     let sealed = segment::decode(&buffer, &path)?.ok_or_else(damaged)?;
-    let (mut offsets, mut end) = (Vec::new(), HEADER as u64);
+    let mut offsets = Vec::new();
+    let mut end = HEADER as u64;
     loop {
         if end + HEAD as u64 > filled.end {
             filled = end..end + file.read_at(&mut buffer, end).context("read", &path)? as u64;

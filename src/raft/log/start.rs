@@ -169,7 +169,11 @@ fn scan(disk: &dyn Disk, paths: &Paths, file: &VoteFile, mut found: Vec<(u64, Pa
     if next <= after_purge {
         // The log ends before the last purged entry: a snapshot has replaced it.
         scan.obsolete.extend(scan.segments.drain(..).map(|segment| segment.path));
-        (scan.zero, scan.unproven, scan.terms, scan.last, scan.chain) = (None, None, Terms::default(), file.purged, 0);
+        scan.zero = None;
+        scan.unproven = None;
+        scan.terms = Terms::default();
+        scan.last = file.purged;
+        scan.chain = 0;
         scan.next = Some(after_purge);
     }
     let next = scan.next.unwrap_or(0);

@@ -97,7 +97,9 @@ impl Queue {
     }
 
     fn take(&mut self) -> VecDeque<Job> {
-        (self.bytes, self.is_scheduled, self.draining_since) = (0, false, Some(Instant::now()));
+        self.bytes = 0;
+        self.is_scheduled = false;
+        self.draining_since = Some(Instant::now());
         std::mem::take(&mut self.jobs)
     }
 }
@@ -497,7 +499,8 @@ impl Writer {
         assert_eq!(known.first, active.segment.first, "the offsets would be added to another segment");
         known.offsets.append(&mut active.offsets);
         assert_eq!(known.next(), self.next, "the segment doesn't have exactly one offset for each entry");
-        (known.end, known.bytes) = (active.segment.end, active.segment.bytes);
+        known.end = active.segment.end;
+        known.bytes = active.segment.bytes;
         memory.durable_next = self.durable_next;
         memory.evict();
         Ok(())
@@ -553,12 +556,14 @@ impl Writer {
         }
         match kept {
             None => {
-                (self.active, self.chain) = (None, 0);
+                self.active = None;
+                self.chain = 0;
                 self.committed_is_new = self.committed.is_some();
             }
             Some(mut segment) => self.zero_from(cut, &mut segment)?,
         }
-        (self.next, self.last) = (cut, last);
+        self.next = cut;
+        self.last = last;
         self.durable_next = self.durable_next.min(cut);
         self.shared.memory().durable_next = self.durable_next;
         self.file.cut = None;
@@ -609,8 +614,11 @@ impl Writer {
         assert!(removed.iter().all(|segment| segment.next() <= after), "a purge would remove entries after {upto}");
         self.file.purged = Some(upto);
         if empties_log {
-            (self.active, self.chain, self.last) = (None, 0, Some(upto));
-            (self.next, self.durable_next) = (after, after);
+            self.active = None;
+            self.chain = 0;
+            self.last = Some(upto);
+            self.next = after;
+            self.durable_next = after;
             self.shared.memory().durable_next = after;
             self.committed_is_new = self.committed > Some(upto);
         }
@@ -649,7 +657,8 @@ fn last_crc(file: &dyn File, segment: &Segment) -> Result<u32, Error> {
             let reason = "the record is damaged".into();
             return Err(Error::Damaged { segment: segment.path.clone(), offset, reason });
         };
-        (at, crc) = (at + found.size(), found.crc);
+        at += found.size();
+        crc = found.crc;
     }
     Ok(crc)
 }

@@ -192,8 +192,10 @@ impl Machine {
         batch.responses.truncate(responses);
         batch.marks.retain(|mark| last_applied.is_some_and(|last| mark.index <= last.index));
         batch.last_command = last_command;
-        (self.applied.last_applied, self.applied.last_change) = (last_applied, last_change);
-        (self.applied.time_ms, self.applied.digest) = (time_ms, digest);
+        self.applied.last_applied = last_applied;
+        self.applied.last_change = last_change;
+        self.applied.time_ms = time_ms;
+        self.applied.digest = digest;
         self.count_changes();
     }
 

@@ -57,11 +57,12 @@ mod tests {
             Applied { last_change: Some(log_id(1, 7)), ..Applied::default() },
             Applied { last_applied: Some(log_id(1, 7)), foreign_keys: true, ..Applied::default() },
         ] {
-            (machine.applied, machine.last_checkpoint) = (wrong.clone(), wrong);
+            machine.applied = wrong.clone();
+            machine.last_checkpoint = wrong;
             assert!(catch_unwind(AssertUnwindSafe(|| machine.check())).is_err());
         }
-        (machine.applied, machine.last_checkpoint) =
-            (Applied::default(), Applied { last_applied: Some(log_id(1, 7)), ..Applied::default() });
+        machine.applied = Applied::default();
+        machine.last_checkpoint = Applied { last_applied: Some(log_id(1, 7)), ..Applied::default() };
         assert!(catch_unwind(AssertUnwindSafe(|| machine.check())).is_err());
     }
 }

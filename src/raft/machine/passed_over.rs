@@ -71,7 +71,8 @@ impl PassedOver {
 impl Machine {
     /// If the first of `entries` must not be applied, skips all of them, and returns an answer for each.
     pub(super) fn pass_over(&mut self, entries: &[(Entry, bool)]) -> Option<Vec<Response>> {
-        let (first, last) = (&entries.first()?.0, entries.last()?.0.log_id);
+        let first = &entries.first()?.0;
+        let last = entries.last()?.0.log_id;
         let is_over = match &mut self.passed_over {
             Some(PassedOver { phase: Phase::Applying, .. }) | None => !self.may_apply(first),
             Some(passed_over) => {
@@ -133,7 +134,8 @@ impl Machine {
         let first = self.last_index().map_or(0, |index| index + 1);
         let passed_over = self.passed_over.as_mut().expect("entries are being passed over");
         passed_over.phase = if is_chosen { Phase::CatchingUp } else { Phase::Waiting };
-        (passed_over.required, passed_over.chosen) = (recompute.fingerprint, recompute.instance);
+        passed_over.required = recompute.fingerprint;
+        passed_over.chosen = recompute.instance;
         if is_chosen {
             self.recomputes_until = index;
             self.world.chaos.reached("engines: entries recomputed");
@@ -280,7 +282,8 @@ mod tests {
     #[test]
     fn a_replay_goes_on_after_a_choice() {
         let (mut machine, _directory) = machine();
-        let (fingerprint, instance) = (machine.fingerprint.clone(), "a node".into());
+        let fingerprint = machine.fingerprint.clone();
+        let instance = "a node".into();
         let recompute = Kind::Recompute(Recompute { fingerprint, instance, ..Recompute::default() });
         assert_eq!(machine.apply(entry(1, recompute), false).unwrap(), Response::Done);
         assert!(matches!(machine.apply(entry(2, execute("CREATE TABLE t(v)")), false), Ok(Response::Executed(_))));

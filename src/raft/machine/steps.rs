@@ -106,11 +106,14 @@ impl Machine {
                 return Ok(Step::Done(Checkpoint::Pinned));
             }
             if !progress.is_synced(left) {
-                (progress.syncs, progress.synced) = (progress.syncs + 1, left);
+                progress.syncs += 1;
+                progress.synced = left;
                 return Ok(Step::Sync(machine.database.unsynced_wal()?));
             }
             let Some(background) = machine.begin_background()? else { return Ok(Step::Done(Checkpoint::Running)) };
-            (progress.rounds, progress.syncs, progress.synced) = (progress.rounds + 1, 0, 0);
+            progress.rounds += 1;
+            progress.syncs = 0;
+            progress.synced = 0;
             progress.keeps = 0;
             Ok(Step::Copy(Box::new(background)))
         })

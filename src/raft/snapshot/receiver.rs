@@ -277,7 +277,8 @@ mod tests {
     #[allow(clippy::disallowed_methods)]
     fn s51_only_the_whole_file_with_its_checksum_is_taken() {
         let bytes = b"SQLite format 3 and so on".repeat(100);
-        let (size, crc32c) = (bytes.len() as u64, crc32c::crc32c(&bytes));
+        let size = bytes.len() as u64;
+        let crc32c = crc32c::crc32c(&bytes);
         check(&bytes, size, crc32c, "");
         check(&bytes, size + 1, crc32c, "the file is shorter than announced");
         check(&bytes, size - 1, crc32c, "the file is longer than announced");

@@ -149,7 +149,8 @@ mod tests {
 
     /// Returns how many seconds a drain waits. `ends` lists after how many seconds each piece of work ends.
     async fn seconds_of_a_drain(ends: &[u64]) -> u64 {
-        let (gate, began) = (Gate::default(), Instant::now());
+        let gate = Gate::default();
+        let began = Instant::now();
         let work = ends.iter().map(|seconds| {
             let pass = gate.try_enter();
             sleep(Duration::from_secs(*seconds)).map(move |()| drop(pass))

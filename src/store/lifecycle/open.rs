@@ -87,8 +87,10 @@ async fn read(
     let world = world.clone();
     let paths = Paths::new(&options.data_dir);
     let directory = options.data_dir.join("raft");
-    let (skipped, metrics) = (options.skipped_entries.clone(), options.metrics.clone());
-    let (changes_max, recent_past) = (options.changes_max, options.recent_past);
+    let skipped = options.skipped_entries.clone();
+    let metrics = options.metrics.clone();
+    let changes_max = options.changes_max;
+    let recent_past = options.recent_past;
     let instance = options.node.instance.clone();
     let options = options.clone();
     let reading = lane.call(move |()| {
@@ -162,7 +164,8 @@ async fn recover(
 ) -> Result<(Log, Machine), Error> {
     let directory = options.data_dir.join("raft");
     recovery::check_cluster_is_down(&*world.disk, &directory, client, machine.applied(), &log).await?;
-    let (disk, metrics) = (world.disk.clone(), options.metrics.clone());
+    let disk = world.disk.clone();
+    let metrics = options.metrics.clone();
     let node = (options.node_id.clone(), options.node.clone());
     let recovering = lane.call(move |()| {
         if recovery::run(&*disk, &directory, &mut machine, log.last(), &node)? {

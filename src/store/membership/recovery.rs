@@ -345,7 +345,8 @@ mod tests {
 
     #[test]
     fn all_find_the_same_incarnation_and_no_other_recovery_does() {
-        let (a, b) = (peer("a", "h:1"), peer("b", "h:2"));
+        let a = peer("a", "h:1");
+        let b = peer("b", "h:2");
         let name = digest("", &[a.clone(), b.clone()]);
         assert_eq!(name, digest("", &[b.clone(), a.clone()]));
         assert_ne!(name, digest("1", &[a.clone(), b.clone()]));

@@ -19,7 +19,8 @@ pub async fn watch(store: Store) {
     let mut was_member = false;
     let mut removes_itself = false;
     loop {
-        let ([is_member, is_surely_member], leads) = (changes.is_member(), changes.led_term().is_some());
+        let [is_member, is_surely_member] = changes.is_member();
+        let leads = changes.led_term().is_some();
         // A leader has to commit its own removal before another node takes over. If it loses leadership earlier, the
         // entry may be lost, and the node then stays a member.
         removes_itself = !is_member && (removes_itself || leads);

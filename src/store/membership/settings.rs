@@ -150,7 +150,8 @@ impl ClusterSettings {
 
     /// Finds out whether the schema has foreign keys, if that matters and the schema has changed.
     async fn look_for_foreign_keys(&self) {
-        let (generation, changes) = (self.readers.generation(), self.readers.current().schema_changes());
+        let generation = self.readers.generation();
+        let changes = self.readers.current().schema_changes();
         let is_known = self.schema.lock().is_some_and(|seen| (seen.generation, seen.changes) == (generation, changes));
         if !is_known
             && self.do_streams_ignore_foreign_keys_unasked()
@@ -263,7 +264,8 @@ mod tests {
 
     #[test]
     fn only_a_flag_changes_whether_streams_enforce_foreign_keys() {
-        let (on, off) = (Some(true), Some(false));
+        let on = Some(true);
+        let off = Some(false);
         // A new cluster.
         assert!(decide_for_streams(None, None, &[None, None, None]));
         assert!(!decide_for_streams(None, off, &[off, None, None]));
@@ -279,7 +281,8 @@ mod tests {
 
     #[test]
     fn most_voters_decide_whether_foreign_keys_are_enforced() {
-        let (on, off) = (Some(true), Some(false));
+        let on = Some(true);
+        let off = Some(false);
         // A node that is alone in its cluster decides by itself.
         check(None, true, &[], true);
         check(on, false, &[], false);

@@ -171,8 +171,9 @@ impl SqliteUpgrade {
     /// Whether this node leads, but lacks the current database, or has a different SQLite than the cluster requires or
     /// is about to require.
     pub fn is_outvoted(&self) -> bool {
-        let (ours, (agreed, is_waiting), (voters, replicas)) =
-            (self.members.identity().fingerprint(), self.agreed(), self.others());
+        let ours = self.members.identity().fingerprint();
+        let (agreed, is_waiting) = self.agreed();
+        let (voters, replicas) = self.others();
         let stuck = is_waiting.then_some(Duration::ZERO);
         let required = match decide(ours, &agreed, stuck, &voters, &replicas) {
             Some(Action::Require(fingerprint)) => fingerprint,

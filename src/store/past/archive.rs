@@ -268,7 +268,8 @@ impl Archive {
     /// Makes the archiver upload now, and waits until the archive has everything that was written before the call.
     /// Returns at once if there is no archive. The error describes what the archive still lacks after the timeout.
     pub async fn flush(&self, timeout: Duration) -> Result<(), String> {
-        let (wanted, began) = (self.last_change(), Instant::now());
+        let wanted = self.last_change();
+        let began = Instant::now();
         while let Some(lacking) = self.lacking_up_to(wanted) {
             if began.elapsed() >= timeout {
                 return Err(lacking);

@@ -125,7 +125,8 @@ impl Replay {
         if let Some(part) = self.part.filter(|part| part.index == entry.index)
             && let Some(command) = entry.command.clone().and_then(|command| first_requests(command, part.requests))
         {
-            (entry.command, self.part) = (Some(command), None);
+            entry.command = Some(command);
+            self.part = None;
         }
         self.waiting_bytes += entry.command.as_ref().map_or(0, |command| command.len());
         self.waiting.push((entry.into_entry(), false));

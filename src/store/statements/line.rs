@@ -155,7 +155,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn patient_clients_are_served_in_the_order_of_their_arrival() {
-        let (line, order) = (Line::default(), Mutex::new(Vec::new()));
+        let line = Line::default();
+        let order = Mutex::new(Vec::new());
         let client = async |number: u64| {
             sleep(Duration::from_millis(number)).await;
             serve(&line).await;
@@ -170,7 +171,9 @@ mod tests {
     /// time.
     #[tokio::test(start_paused = true)]
     async fn clients_that_give_up_and_retry_leave_most_of_the_capacity() {
-        let (line, served, began) = (Line::default(), Cell::new(0), Instant::now());
+        let line = Line::default();
+        let served = Cell::new(0);
+        let began = Instant::now();
         let impatient = async |number: u64| {
             sleep(Duration::from_millis(19 * number)).await;
             while began.elapsed() < Duration::from_secs(70) {

@@ -232,7 +232,8 @@ impl Proposer {
         if size > LARGE_REQUEST_BYTES {
             self.free_space.ensure_free(size as u64).map_err(|_| Error::DiskLow)?;
         }
-        let (statement_steps, statement_bytes) = (STATEMENT_STEPS, self.statement_bytes());
+        let statement_steps = STATEMENT_STEPS;
+        let statement_bytes = self.statement_bytes();
         Ok(Limits { request_steps, statement_steps, max_bytes, growth_bytes, statement_bytes, rows_bytes: 0 })
     }
 

@@ -79,9 +79,12 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_answer_is_of_work_that_began_after_the_question() {
-        let (answer, begun, go) = (SharedAnswer::default(), Arc::new(AtomicU64::new(0)), Arc::new(Semaphore::new(0)));
+        let answer = SharedAnswer::default();
+        let begun = Arc::new(AtomicU64::new(0));
+        let go = Arc::new(Semaphore::new(0));
         let wait = || {
-            let (begun, go) = (begun.clone(), go.clone());
+            let begun = begun.clone();
+            let go = go.clone();
             let work = move || async move {
                 let number = begun.fetch_add(1, Ordering::Relaxed);
                 go.acquire().await.unwrap().forget();
@@ -93,7 +96,8 @@ mod tests {
         let mut first = wait();
         assert!(poll!(&mut first).is_pending());
         // The first round has begun, so these two callers need another one. They share it.
-        let (mut second, mut third) = (wait(), wait());
+        let mut second = wait();
+        let mut third = wait();
         assert!(poll!(&mut second).is_pending());
         assert!(poll!(&mut third).is_pending());
         go.add_permits(1);

@@ -319,7 +319,8 @@ impl Transaction {
         self.hold.iter().for_each(Hold::resume);
         if self.stream.is_none() {
             // Older versions would ignore these two fields.
-            (step.hides_rows, step.hides_counts) = (false, false);
+            step.hides_rows = false;
+            step.hides_counts = false;
         }
         // Allow writing at once if possible. Otherwise SQLite stops the first write when it asks for its lock, and the
         // statement has to run a second time.
@@ -330,7 +331,8 @@ impl Transaction {
                 self.reading(async |session, last_change| session.run(step, may_write, last_change).await).await?;
             step = match stepped {
                 Stepped::Ran(response) => {
-                    (self.has_read, self.has_written) = (response.has_read, response.has_written);
+                    self.has_read = response.has_read;
+                    self.has_written = response.has_written;
                     return match refusal {
                         // An earlier statement was allowed to write, so SQLite already had its lock, and didn't stop
                         // this statement.

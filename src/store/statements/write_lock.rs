@@ -345,7 +345,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn writes_go_ahead_in_the_order_of_their_arrival() {
-        let (lock, order) = (lock(), Mutex::new(Vec::new()));
+        let lock = lock();
+        let order = Mutex::new(Vec::new());
         let write = async |number: u64| {
             sleep(Duration::from_millis(number)).await;
             let _held =

@@ -246,7 +246,8 @@ impl Backups {
     /// If the last checkpoint didn't finish (`is_clean` is false), also removes the file that names the entries being
     /// applied. Otherwise the next start would suspect those entries of having crashed the process.
     pub(crate) async fn remove_copies(&self, is_clean: bool) {
-        let (disk, paths) = (self.world.disk.clone(), self.paths.clone());
+        let disk = self.world.disk.clone();
+        let paths = self.paths.clone();
         let remove = move |(): &mut ()| {
             let directory = paths.temporary();
             for name in disk.list(&directory).unwrap_or_default() {

@@ -273,7 +273,8 @@ impl Loads {
         commit: LoadCommit,
         hold: Option<Hold>,
     ) -> Result<(Option<Executed>, u64), Error> {
-        let (load_id, limits) = (commit.load_id, self.proposer.load_limits());
+        let load_id = commit.load_id;
+        let limits = self.proposer.load_limits();
         self.world.chaos.reached("loads: commit proposed");
         let committed = async move {
             let _turn = if hold.is_some() { None } else { self.proposer.write_lock.share().await };

@@ -197,13 +197,15 @@ impl Attester {
         if !self.format_version.is_at_least(FORMAT_VERSION_MIN).await? {
             return Err(Error::AttestationNotReady(format_version::release(FORMAT_VERSION_MIN)));
         }
-        let (mut next, mut last) = (Some(1), 0);
+        let mut next = Some(1);
+        let mut last = 0;
         while let Some(first) = next {
             let began = Instant::now();
             let inspect = Kind::Inspect(Inspect { first, bytes: INSPECT_BYTES });
             let Proposed { index, response } = self.proposer.propose(inspect).await?;
             let Response::Inspected(then) = response else { return Err(Error::LeadershipLost) };
-            (next, last) = (then, index);
+            next = then;
+            last = index;
             sleep(began.elapsed() * PAUSE_FACTOR).await;
         }
         Ok(last)
@@ -253,7 +255,8 @@ impl Attester {
             findings.undecided_since =
                 if is_decided { 0 } else { Some(undecided_since).filter(|at| *at > 0).unwrap_or(wanted) };
             if different.is_empty() {
-                (findings.equal_index, findings.equal_ms) = (wanted, now);
+                findings.equal_index = wanted;
+                findings.equal_ms = now;
             }
         });
         if is_decided && !different.is_empty() {

@@ -212,7 +212,8 @@ impl Checkpointer {
                 (step, progress, began.elapsed())
             });
             let (step, after, took) = step.await;
-            (progress, pause) = (after, pause.max(took));
+            progress = after;
+            pause = pause.max(took);
             match step? {
                 Step::Done(outcome) => break outcome,
                 Step::Sync(wal) => {

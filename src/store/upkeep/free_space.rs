@@ -175,7 +175,8 @@ impl FreeSpace {
     fn files(&self) -> std::io::Result<(u64, u64)> {
         let disk = &self.world.disk;
         let directory = self.paths.directory();
-        let (mut wal, mut used) = (0, 0);
+        let mut wal = 0;
+        let mut used = 0;
         for name in disk.list(&directory)? {
             // A file may have been removed since it was listed, if a load has just replaced it.
             let size = disk.stat(&directory.join(&name)).map_or(0, |stat| stat.size);

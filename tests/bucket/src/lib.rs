@@ -175,7 +175,8 @@ impl Objects {
 
     /// Removes an object, as another program would.
     pub fn remove(&self, bucket: &str, key: &str) {
-        let (mut state, name) = (self.state(), (bucket.into(), key.into()));
+        let mut state = self.state();
+        let name = (bucket.into(), key.into());
         if let Some(versions) = state.versions.get_mut(&name).filter(|versions| is_there(versions)) {
             versions.push(None);
             state.removed_at.insert(name, SystemTime::now());

@@ -70,7 +70,8 @@ impl S3 {
         let scheme = if tls.is_some() { "https" } else { "http" };
         runtime.spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let (service, tls) = (service.clone(), tls.clone());
+                let service = service.clone();
+                let tls = tls.clone();
                 tokio::spawn(async move {
                     match tls {
                         None => serve(service, stream).await,

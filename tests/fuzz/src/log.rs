@@ -64,12 +64,16 @@ fn open(world: &World, directory: &Path) -> Result<Log, String> {
 
 fn encode(content: &Content, first: u64) -> Vec<u8> {
     let (header, sealed) = Header { first, before: None, chain: 0, salt: 1 }.encode();
-    let (mut bytes, mut prev, mut next) = (header.to_vec(), sealed.crc, first);
+    let mut bytes = header.to_vec();
+    let mut prev = sealed.crc;
+    let mut next = first;
     for Record { kind, skips, term, floor, breaks_chain, payload } in &content.records {
         let kind = [Kind::Blank, Kind::Normal, Kind::Membership, Kind::Committed][usize::from(kind % 4)];
         let index = next.wrapping_add_signed((*skips).into());
         let prev_of_this = if *breaks_chain { 0 } else { prev };
-        let (term, floor_next, length) = (u64::from(*term), u64::from(*floor), payload.len() as u32);
+        let term = u64::from(*term);
+        let floor_next = u64::from(*floor);
+        let length = payload.len() as u32;
         let head = Head { kind, index, term, durable_next: floor_next, prev: prev_of_this, length };
         let (encoded, crc) = record::encode(&head, payload, sealed.seed, bytes.len() as u64);
         bytes.extend_from_slice(&encoded);

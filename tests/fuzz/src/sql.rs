@@ -12,7 +12,8 @@ pub fn run(bytes: &[u8]) {
 }
 
 fn statements(text: &[u8], size: usize) -> Vec<Vec<u8>> {
-    let (mut splitter, mut found) = (Splitter::default(), Vec::new());
+    let mut splitter = Splitter::default();
+    let mut found = Vec::new();
     for piece in text.chunks(size) {
         splitter.push(piece);
         while let Some(statement) = splitter.next_statement() {

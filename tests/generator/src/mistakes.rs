@@ -10,7 +10,8 @@ impl Generator {
         let is_writable =
             |table: &&Table| matches!(table.kind, Kind::Ordinary { .. } | Kind::Search(Search::Own) | Kind::RTree);
         let table = self.random.one(&schema.tables.iter().filter(is_writable).collect::<Vec<_>>());
-        let (name, key) = (identifier(&table.name), table.column(0));
+        let name = identifier(&table.name);
+        let key = table.column(0);
         let condition = self
             .random
             .one(&["", "", " WHERE unicode(#) % 2", " WHERE length(#) > 12"])
@@ -45,7 +46,8 @@ impl Generator {
 
     fn change_schema(&mut self, schema: &Schema, step: usize) -> Vec<String> {
         let table = &schema.tables[self.random.below(schema.tables.len())];
-        let (name, new) = (identifier(&table.name), format!("migrated{step}"));
+        let name = identifier(&table.name);
+        let new = format!("migrated{step}");
         let column = table.column(self.random.below(table.columns.len()));
         let choice = self.random.below(11);
         let sql = match (table.kind, choice) {

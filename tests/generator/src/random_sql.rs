@@ -68,7 +68,8 @@ impl Random {
             "",
         ]);
         let end = if start.ends_with("BEGIN;") { "COMMIT;" } else { "" };
-        let (parent, fails) = (1_000 + n, self.one(&["", "", "INSERT INTO nowhere VALUES (1);"]));
+        let parent = 1_000 + n;
+        let fails = self.one(&["", "", "INSERT INTO nowhere VALUES (1);"]);
         format!(
             "{start} CREATE TABLE l{n}(x REFERENCES p(id)); INSERT INTO l{n} VALUES ({parent}); \
              INSERT INTO p VALUES ({parent}); {fails} PRAGMA optimize; DROP TABLE l{n}; {end}"
@@ -76,7 +77,9 @@ impl Random {
     }
 
     pub fn statement(&mut self) -> String {
-        let (a, b, small) = (self.expression(3), self.expression(2), self.below(9) + 1);
+        let a = self.expression(3);
+        let b = self.expression(2);
+        let small = self.below(9) + 1;
         match self.below(38) {
             0..=5 => format!("INSERT INTO n(x, y) SELECT {a}, {b} FROM n ORDER BY i LIMIT {small}"),
             6..=8 => format!("UPDATE n SET x = {a} WHERE i % 9 = {small}"),
@@ -93,7 +96,8 @@ impl Random {
             19 => format!("DELETE FROM f WHERE rowid % 5 = {small}"),
             20..=23 => {
                 let more = self.one(&["+1", "||'x'"]).repeat(self.below(950) as usize);
-                let (view, filter) = (self.below(15), self.one(&["", "WHERE x > 3", "ORDER BY x DESC"]));
+                let view = self.below(15);
+                let filter = self.one(&["", "WHERE x > 3", "ORDER BY x DESC"]);
                 format!("INSERT INTO log SELECT 'deep', x{more} FROM v{view} {filter} LIMIT 2")
             }
             24 => format!("CREATE TABLE IF NOT EXISTS copy{small} AS SELECT * FROM v{} LIMIT 2", self.below(15)),
@@ -142,7 +146,8 @@ impl Random {
             let leaves = ["i", "x", "y", "0.1", "3", "-7.25e-5", "'2026-03-01 12:00'", "NULL", "'[1,{\"b\":2.5}]'"];
             return self.one(&leaves).into();
         }
-        let (a, b) = (self.expression(depth - 1), self.expression(depth - 1));
+        let a = self.expression(depth - 1);
+        let b = self.expression(depth - 1);
         let template = self.one(&[
             "(# + @)",
             "(# * @)",

@@ -118,7 +118,8 @@ fn header(kind: u16, count: usize) -> Vec<u8> {
 }
 
 fn leaf(pairs: &[(Vec<u8>, Vec<u8>)], flags: usize) -> Vec<u8> {
-    let (mut page, mut data) = (header(2, pairs.len()), Vec::new());
+    let mut page = header(2, pairs.len());
+    let mut data = Vec::new();
     for (n, (key, value)) in pairs.iter().enumerate() {
         let element = [flags, 16 * (pairs.len() - n) + data.len(), key.len(), value.len()];
         page.extend(element.iter().flat_map(|number| (*number as u32).to_le_bytes()));
@@ -140,7 +141,8 @@ fn branch(children: &[(Vec<u8>, u64)]) -> Vec<u8> {
 
 /// Appends a page to the file, and returns its number.
 fn append(file: &mut Vec<u8>, mut page: Vec<u8>) -> u64 {
-    let (id, count) = ((file.len() / PAGE) as u64, page.len().div_ceil(PAGE));
+    let id = (file.len() / PAGE) as u64;
+    let count = page.len().div_ceil(PAGE);
     page[..8].copy_from_slice(&id.to_le_bytes());
     page[12..16].copy_from_slice(&(count as u32 - 1).to_le_bytes());
     page.resize(count * PAGE, 0);

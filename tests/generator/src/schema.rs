@@ -154,12 +154,14 @@ impl Builder<'_> {
 
     /// Returns a column that may be computed from `input`, or refer to one of the tables.
     fn other_column(&mut self, is_strict: bool, input: &Column, plans: &[(String, Key)]) -> (String, Content) {
-        let (any, input) = (if is_strict { "ANY" } else { "" }, identifier(&input.name));
+        let any = if is_strict { "ANY" } else { "" };
+        let input = identifier(&input.name);
         let parent = self.random.below(plans.len());
         let (parent_name, parent_key) = &plans[parent];
         match self.random.below(6) {
             0 | 1 if !matches!(parent_key, Key::None | Key::Unique | Key::Composite | Key::CompositeWithoutRowid) => {
-                let (on_delete, on_update) = (self.random.one(ACTIONS), self.random.one(ACTIONS));
+                let on_delete = self.random.one(ACTIONS);
+                let on_update = self.random.one(ACTIONS);
                 let deferred = self.random.one(&["", "", " DEFERRABLE INITIALLY DEFERRED"]);
                 let name = spelling(self.random, parent_name);
                 let definition =
@@ -204,7 +206,8 @@ impl Builder<'_> {
             3 => ("UNIQUE ", format!("({}, {one}) WHERE {other} IS NOT NULL", table.column(0))),
             _ => ("", format!("({one})")),
         };
-        let (on, end) = (spelling(self.random, &table.name), self.end());
+        let on = spelling(self.random, &table.name);
+        let end = self.end();
         self.add(format!("CREATE {unique}INDEX {name} ON {on}{rest}{end}"));
     }
 
@@ -216,7 +219,9 @@ impl Builder<'_> {
             ("AFTER UPDATE", "new"),
             ("BEFORE DELETE", "old"),
         ]);
-        let (on, key, value) = (spelling(self.random, &table.name), table.column(0), table.column(1));
+        let on = spelling(self.random, &table.name);
+        let key = table.column(0);
+        let value = table.column(1);
         self.add(format!(
             "CREATE TRIGGER {} {event} ON {on} BEGIN\n  INSERT INTO {audit} VALUES({row}.{key}, {row}.{value}, {});\n  \
              SELECT CASE WHEN {row}.{value} IS 17 THEN raise(ABORT, 'constraint failed; END;') END;\nEND",
@@ -227,21 +232,27 @@ impl Builder<'_> {
 
     fn view(&mut self, table: &Table) {
         let name = self.names.any(self.random);
-        let (view, source, end) = (identifier(&name), identifier(&table.name), self.end());
-        let (key, value, words) = (table.column(0), table.column(1), table.words_column());
+        let view = identifier(&name);
+        let source = identifier(&table.name);
+        let end = self.end();
+        let key = table.column(0);
+        let value = table.column(1);
+        let words = table.words_column();
         self.add(format!("CREATE VIEW {view}(id, value, body) AS SELECT {key}, {value}, {words} FROM {source}{end}"));
         for (event, action) in [
             ("INSERT", format!("INSERT INTO {source}({key}, {value}, {words}) VALUES(new.id, new.value, new.body)")),
             ("DELETE", format!("DELETE FROM {source} WHERE {words} = old.body")),
         ] {
-            let (trigger, on) = (identifier(&self.names.any(self.random)), spelling(self.random, &name));
+            let trigger = identifier(&self.names.any(self.random));
+            let on = spelling(self.random, &name);
             self.add(format!("CREATE TRIGGER {trigger} INSTEAD OF {event} ON {on} BEGIN {action}; END"));
         }
         let columns = [("id", 0), ("value", 1), ("body", table.columns.len() - 1)];
         let columns =
             columns.map(|(name, at)| Column { name: name.into(), content: table.columns[at].content.clone() });
         let query = Query { columns: vec!["body".into(), "count(*)".into()], from: format!("{view} GROUP BY body") };
-        let (columns, sources) = (columns.into(), vec![table.name.clone()]);
+        let columns = columns.into();
+        let sources = vec![table.name.clone()];
         self.schema.tables.push(Table { name, kind: Kind::View, columns, rowid: None, sources, queries: vec![query] });
     }
 

@@ -115,7 +115,9 @@ fn without_merges(states: [&Lines; 4], is_complete: bool) -> Result<[Lines; 4], 
         let surplus = one.visible().without(&other.visible());
         Vec::from_iter(rows(one).into_iter().filter(|row| surplus.count(&row.line()) > 0))
     };
-    let (old, mut new, mut results) = (only_in(before, after), only_in(after, before), rows(result));
+    let old = only_in(before, after);
+    let mut new = only_in(after, before);
+    let mut results = rows(result);
     let present = visible[2].clone();
     for later in only_in(now, after) {
         let candidates =
@@ -139,7 +141,8 @@ fn without_merges(states: [&Lines; 4], is_complete: bool) -> Result<[Lines; 4], 
         merged_tables.push(later.cells[1].clone());
     }
     let is_judged = |(line, _): &(String, i64)| {
-        let (kind, table) = (line.split('|').next(), name(line.split('|').nth(1).unwrap_or_default()));
+        let kind = line.split('|').next();
+        let table = name(line.split('|').nth(1).unwrap_or_default());
         !(kind != Some("schema") && ignored.contains(&table) || kind == Some("found") && merged_tables.contains(&table))
     };
     Ok(visible.map(|state| state.iter().filter(is_judged).collect()))

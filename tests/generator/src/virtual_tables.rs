@@ -39,7 +39,8 @@ impl Builder<'_> {
     pub fn external_search(&mut self, table: &Table) {
         let Some(rowid) = table.rowid else { return };
         let name = self.names.like("search");
-        let (source, words) = (identifier(&table.name), table.words_column());
+        let source = identifier(&table.name);
+        let words = table.words_column();
         let mut sources = vec![table.name.clone()];
         match self.random.below(4) {
             // This index has no triggers, so only a rebuild brings it up to date.
@@ -83,13 +84,15 @@ impl Builder<'_> {
         for (event, rest) in
             [("INSERT", format!("BEGIN {insert}")), ("DELETE", format!("BEGIN {delete}")), ("UPDATE", update)]
         {
-            let (trigger, on) = (self.names.like("synchronize"), spelling(self.random, &table.name));
+            let trigger = self.names.like("synchronize");
+            let on = spelling(self.random, &table.name);
             self.add(format!("CREATE TRIGGER {trigger} AFTER {event} ON {on} {rest} END"));
         }
     }
 
     fn r_tree(&mut self, name: &str) {
-        let (quoted, module) = (identifier(name), self.random.one(&["rtree", "rtree_i32"]));
+        let quoted = identifier(name);
+        let module = self.random.one(&["rtree", "rtree_i32"]);
         self.add(format!("CREATE VIRTUAL TABLE {quoted} USING {module}(id, low, high, +note)"));
         let columns =
             [("id", Content::Integer), ("low", Content::Real), ("high", Content::Real), ("note", Content::Any)];

@@ -24,8 +24,10 @@ impl Generator {
             (Kind::Search(Search::External), _) => self.write(schema),
             (Kind::Search(_), 95..) => format!("INSERT INTO {name}({name}) VALUES('optimize')"),
             (Kind::RTree, _) => {
-                let (low, width) = (self.random.below(100), self.random.below(30));
-                let (id, note) = (values::rowid(&mut self.random), values::any(&mut self.random, schema.encoding));
+                let low = self.random.below(100);
+                let width = self.random.below(30);
+                let id = values::rowid(&mut self.random);
+                let note = values::any(&mut self.random, schema.encoding);
                 format!("INSERT INTO {name} VALUES({id}, {low}.1, {}.7, {note})", low + width)
             }
             _ => self.insert(schema, table),
@@ -72,7 +74,8 @@ impl Generator {
     }
 
     fn nth_row(&mut self, table: &Table) -> String {
-        let (order, offset) = (self.random.one(&["", " DESC"]), self.random.below(4));
+        let order = self.random.one(&["", " DESC"]);
+        let offset = self.random.below(4);
         format!("{} ORDER BY {}{order} LIMIT 1 OFFSET {offset}", identifier(&table.name), table.identity())
     }
 }

@@ -98,7 +98,8 @@ impl Node {
 
     /// Gives the node other addresses, for clients and for nodes, from its next start on.
     pub fn relocate(&mut self) {
-        (self.http, self.raft) = (free_address(), free_address());
+        self.http = free_address();
+        self.raft = free_address();
     }
 
     /// Sets an environment variable, from the next start on.
@@ -174,7 +175,8 @@ impl Node {
 
     #[track_caller]
     pub fn wait_until_ready(&mut self) {
-        let (agent, url) = (self.agent(), self.url("/readyz"));
+        let agent = self.agent();
+        let url = self.url("/readyz");
         let mut ended = None;
         let is_settled = in_time(POLL_INTERVAL, || {
             if try_get(&agent, &url).is_ok_and(|answer| answer.status == 200) {

@@ -61,7 +61,8 @@ fn an_account_that_may_read_only_the_full_backup_is_refused() {
 #[test]
 fn a_copy_that_is_made_while_the_cluster_writes_restores() {
     for no_compress in [false, true] {
-        let (site, copy) = (Site::new(), S3::start());
+        let site = Site::new();
+        let copy = S3::start();
         let history = json!({"every": "50ms", "base_every": "1ms"});
         let mut node =
             site.node(&["-auto-backup"], json!({"interval": "100ms", "history": history, "no_compress": no_compress}));
@@ -231,7 +232,8 @@ fn a_lost_node_that_boots_again_doesnt_replace_its_successor() {
 
 #[test]
 fn a_copy_that_lacks_the_newest_timeline_restores_the_one_before() {
-    let (site, copy) = (Site::new(), S3::start());
+    let site = Site::new();
+    let copy = S3::start();
     site.production(&[2]).kill();
     site.copy_to(&copy, &site.keys(""));
     let successor = site.start(&["-auto-restore", "-auto-backup"]);

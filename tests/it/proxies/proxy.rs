@@ -71,7 +71,8 @@ impl Settings {
 impl Proxy {
     /// Starts `program` in front of the nodes at these addresses, and waits until it listens.
     pub fn start(program: &Path, settings: Settings, nodes: [&String; 3]) -> Self {
-        let (address, directory) = (free_address(), tempfile::tempdir().unwrap());
+        let address = free_address();
+        let directory = tempfile::tempdir().unwrap();
         let mut text = settings.text();
         for (number, node) in (1..).zip(nodes) {
             text = text.replace(&format!("10.0.0.{number}:4001"), node);

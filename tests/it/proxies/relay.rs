@@ -29,11 +29,13 @@ impl Relay {
     pub fn start(node: &Node) -> Self {
         let relay = Self { address: free_address(), state: Arc::default() };
         let listener = TcpListener::bind(&relay.address).unwrap();
-        let (node, state) = (format!("127.0.0.1:{}", node.port()), relay.state.clone());
+        let node = format!("127.0.0.1:{}", node.port());
+        let state = relay.state.clone();
         thread::spawn(move || {
             for proxy in listener.incoming().flatten() {
                 let Ok(node) = TcpStream::connect(&node) else { continue };
-                let (from_proxy, to_node) = (proxy.try_clone().unwrap(), node.try_clone().unwrap());
+                let from_proxy = proxy.try_clone().unwrap();
+                let to_node = node.try_clone().unwrap();
                 thread::spawn(move || {
                     let _ = io::copy(&mut &from_proxy, &mut &to_node);
                     let _ = to_node.shutdown(Shutdown::Write);
@@ -70,7 +72,8 @@ impl Relay {
 
 impl Traffic {
     fn pass_responses(&self, mut node: &TcpStream, mut proxy: &TcpStream) -> io::Result<()> {
-        let (mut buffer, mut passed) = (vec![0; 64 << 10], 0);
+        let mut buffer = vec![0; 64 << 10];
+        let mut passed = 0;
         loop {
             let length = node.read(&mut buffer)?;
             let bytes = &buffer[..length];

@@ -79,10 +79,12 @@ fn is_undone_exactly(node: &Node, seed: u64, accident: &str) -> bool {
     let index = node.post("/db/execute?raft_index", json!([accident]).to_string()).json()["raft_index"].take();
 
     let earlier = random.one(&[1, 5, 20, 60]);
-    let (is_over, (has_written, written)) = (AtomicBool::new(false), mpsc::channel());
+    let is_over = AtomicBool::new(false);
+    let (has_written, written) = mpsc::channel();
     let (writes, answer) = thread::scope(|scope| {
         let customers = scope.spawn(|| {
-            let (has_written, mut writes) = (has_written, String::from("PRAGMA foreign_keys=ON;\n"));
+            let has_written = has_written;
+            let mut writes = String::from("PRAGMA foreign_keys=ON;\n");
             for number in (ROWS + 1..).take_while(|_| !is_over.load(Ordering::Relaxed)).take(2000) {
                 let sql = customer(&mut random, number);
                 let result = node.post("/db/execute", json!([sql]).to_string()).json()["results"][0].take();
@@ -104,7 +106,8 @@ fn is_undone_exactly(node: &Node, seed: u64, accident: &str) -> bool {
     let answer = if answer.status == 200 { answer.json() } else { json!({"refusal": answer.text()}) };
 
     fs::write(&result, file_of(node)).unwrap();
-    let (wanted, found) = (content::read(&judged, &writes), content::read(&result, ""));
+    let wanted = content::read(&judged, &writes);
+    let found = content::read(&result, "");
     let what = format!("seed {seed}: {accident}");
     assert_eq!(found.only(&["orphans", "damage"]).size(), 0, "{what}");
     let difference = wanted.visible().step_to(&found.visible());

@@ -34,7 +34,9 @@ fn a_database_is_recovered_from_azurite() {
 
 /// Returns a shared access signature that allows everything in the account.
 fn sas_token() -> String {
-    let ([account, key], version, expiry) = (KEYS, "2020-12-06", "2099-01-01T00:00:00Z");
+    let [account, key] = KEYS;
+    let version = "2020-12-06";
+    let expiry = "2099-01-01T00:00:00Z";
     let signed = format!("{account}\nrwdlc\nb\nsco\n\n{expiry}\n\n\n{version}\n\n");
     let sign = "printf %s \"$0\" | openssl dgst -sha256 -binary -hmac \"$1\" | openssl base64";
     let signature = succeed(Command::new("sh").args(["-c", sign, &signed, key]));
@@ -47,7 +49,8 @@ fn sas_token() -> String {
 /// Starts the emulator with the container `backups`. The returned settings have no credentials; the caller adds them.
 fn azurite() -> Store {
     assert_installed(AZURITE);
-    let (mut store, [account, key]) = (Store::new(), KEYS);
+    let mut store = Store::new();
+    let [account, key] = KEYS;
     let mut azurite = Command::new(AZURITE);
     azurite.args(["--disableTelemetry", "--silent", "--blobHost", "127.0.0.1", "--blobPort", port(&store.address)]);
     azurite.arg("--location").arg(store.directory.path());

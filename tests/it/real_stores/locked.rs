@@ -85,7 +85,8 @@ fn a_locked_bucket_that_demands_encryption_takes_every_upload() {
 #[ignore = "starts MinIO and rclone: `cargo xtask ci stores` runs it"]
 fn a_database_is_recovered_after_the_writer_has_deleted_everything() {
     assert_installed(RCLONE);
-    let (mut store, directory) = (Store::locked("AES256"), tempdir().unwrap());
+    let mut store = Store::locked("AES256");
+    let directory = tempdir().unwrap();
     let mut config = store.settings.clone();
     config["history"] = json!({"every": "100ms", "base_every": "1ms", "keep": "1s"});
     let config = write_config(directory.path(), "backup.json", &config);

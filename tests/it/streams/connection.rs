@@ -69,7 +69,8 @@ impl Connection {
             answer.rows.clear();
         }
         if statement.counts_rows() {
-            (answer.affected, answer.last_rowid) = (self.0.changes(), self.0.last_insert_rowid());
+            answer.affected = self.0.changes();
+            answer.last_rowid = self.0.last_insert_rowid();
         }
         Ok(answer)
     }

@@ -37,7 +37,8 @@ struct Transaction {
 
 impl Model {
     pub(super) fn new(file: &Path) -> Self {
-        let (connection, transaction) = (Connection::open(file), Transaction::default());
+        let connection = Connection::open(file);
+        let transaction = Transaction::default();
         Self { file: file.into(), connection, transaction, refusal: None, has_begin_failed: false }
     }
 
@@ -147,7 +148,10 @@ impl Model {
         }
         match &answer {
             Ok(_) => self.transaction.steps.push((statement.clone(), self.connection.counts(), answer.clone())),
-            Err(codes) => (self.refusal, self.has_begin_failed) = (Some(codes.clone()), true),
+            Err(codes) => {
+                self.refusal = Some(codes.clone());
+                self.has_begin_failed = true;
+            }
         }
         answer
     }

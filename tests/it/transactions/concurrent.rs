@@ -140,13 +140,17 @@ struct Open {
 /// in commit order. It chooses the ids of the single writes itself, and fails if an id was given out twice.
 #[test]
 fn random_transactions_leave_what_stock_sqlite_makes_of_their_commits() {
-    let (node, directory) = (Node::started(&[]), tempfile::tempdir().unwrap());
-    let (mut committed, mut conflicts) = (0, 0);
+    let node = Node::started(&[]);
+    let directory = tempfile::tempdir().unwrap();
+    let mut committed = 0;
+    let mut conflicts = 0;
     for seed in 0..8 {
         node.execute(&format!(
             "DROP TABLE IF EXISTS plain; DROP TABLE IF EXISTS counted; DROP TABLE IF EXISTS total; {SCHEMA}"
         ));
-        let (mut random, mut script, mut ever_counted) = (Random::new(seed), SCHEMA.to_owned(), BTreeSet::new());
+        let mut random = Random::new(seed);
+        let mut script = SCHEMA.to_owned();
+        let mut ever_counted = BTreeSet::new();
         let mut transactions: [Option<Open>; 4] = Default::default();
         for value in 0..250 {
             let table = random.one(&["plain", "counted"]);

@@ -17,7 +17,8 @@ fn pragmas_and_counts_belong_to_their_stream_and_outlast_a_restart() {
     one.send(json!([{"type": "store_sql", "sql_id": 1, "sql": "SELECT 1"}])).unwrap();
     node.kill();
     node.start();
-    let (mut one, mut other) = (Stream { baton: one.baton, ..Stream::new(&node) }, Stream::new(&node));
+    let mut one = Stream { baton: one.baton, ..Stream::new(&node) };
+    let mut other = Stream::new(&node);
     assert_eq!(one.run("SELECT last_insert_rowid(), changes(), total_changes()").unwrap(), [["7", "2", "2"]]);
     assert_eq!(one.number("INSERT INTO c VALUES (last_insert_rowid() + 1) RETURNING p"), Ok(8));
     assert_eq!(other.code("INSERT INTO c VALUES (8)"), "SQLITE_CONSTRAINT");
@@ -135,7 +136,8 @@ fn a_repeated_request_writes_once() {
     let mut stream = Stream::new(&node);
     stream.run("CREATE TABLE t(v NOT NULL)").unwrap();
     let send = |node: &Node, sql: &str| Stream { baton: stream.baton.clone(), ..Stream::new(node) }.run(sql);
-    let (insert, failing) = ("INSERT INTO t VALUES (random()) RETURNING v", "INSERT INTO t VALUES (NULL)");
+    let insert = "INSERT INTO t VALUES (random()) RETURNING v";
+    let failing = "INSERT INTO t VALUES (NULL)";
     assert_eq!(send(&node, insert).unwrap(), send(&node, insert).unwrap());
     assert!(send(&node, failing).unwrap_err().starts_with("SQLITE_CONSTRAINT"));
     // After SIGKILL, the restarted node applies the entries again. After SIGTERM, they are in a checkpoint, and the

@@ -65,7 +65,8 @@ fn workers_of_all_kinds_never_conflict() {
 #[test]
 fn the_busy_timeout_ends_a_wait() {
     let node = Node::started(&PATIENT);
-    let (mut holder, mut other) = (Stream::new(&node), Stream::new(&node));
+    let mut holder = Stream::new(&node);
+    let mut other = Stream::new(&node);
     holder.script("CREATE TABLE t(v); BEGIN IMMEDIATE");
     other.run("PRAGMA busy_timeout=10").unwrap();
     for sql in ["INSERT INTO t VALUES (1)", "BEGIN EXCLUSIVE"] {

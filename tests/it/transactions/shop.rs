@@ -60,7 +60,8 @@ fn run(transfers: usize, kills: usize) {
     let count = || done.lock().unwrap().len();
     let mut clients = CLIENTS.map(|(name, program)| Client::start(name, program, transfers, &cluster.nodes));
     let readers = clients.each_mut().map(|Client(client)| {
-        let (lines, done) = (BufReader::new(client.stdout.take().unwrap()).lines(), done.clone());
+        let lines = BufReader::new(client.stdout.take().unwrap()).lines();
+        let done = done.clone();
         thread::spawn(move || lines.for_each(|line| done.lock().unwrap().push(line.unwrap())))
     });
     for part in 1..=kills + 1 {

@@ -135,11 +135,15 @@ fn cell(measured: Option<Measured>) -> String {
 /// Lets `clients` clients do `work` again and again for the given `time`. A latency includes the attempts that had a conflict.
 pub fn measure(database: &dyn Database, work: Work, form: Form, clients: usize, time: Duration) -> Measured {
     let mut connections: Vec<_> = (0..clients).map(|_| database.connect()).collect();
-    let (before, began) = (database.processor_time(), Instant::now());
+    let before = database.processor_time();
+    let began = Instant::now();
     let run_client = |client: &mut dyn Client| {
-        let (mut random, mut latencies, mut conflicts) = (Random::default(), Vec::new(), 0);
+        let mut random = Random::default();
+        let mut latencies = Vec::new();
+        let mut conflicts = 0;
         while began.elapsed() < time {
-            let (statements, asked) = (work.statements(&mut random), Instant::now());
+            let statements = work.statements(&mut random);
+            let asked = Instant::now();
             while client.run(form, &statements).is_err() {
                 conflicts += 1;
             }
@@ -151,7 +155,8 @@ pub fn measure(database: &dyn Database, work: Work, form: Form, clients: usize, 
         let threads: Vec<_> = connections.iter_mut().map(|client| scope.spawn(|| run_client(&mut **client))).collect();
         threads.into_iter().map(|thread| thread.join().unwrap()).unzip()
     });
-    let (elapsed, used) = (began.elapsed(), database.processor_time() - before);
+    let elapsed = began.elapsed();
+    let used = database.processor_time() - before;
     let mut latencies = latencies.concat();
     latencies.sort_unstable();
     let committed = latencies.len();

@@ -29,7 +29,8 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
 
 fn measure(options: &Options, directory: &Path) -> anyhow::Result<()> {
     let path = |name: &str| directory.join(name);
-    let (source, dump) = (path("source.sqlite"), path("dump.sql"));
+    let source = path("source.sqlite");
+    let dump = path("dump.sql");
     make(&source, options.size.unwrap_or(SIZE))?;
     println!("  database of {} MiB", fs::metadata(&source)?.len() >> 20);
 
@@ -119,8 +120,10 @@ fn measure(options: &Options, directory: &Path) -> anyhow::Result<()> {
 /// Prints the sizes of our compressed backup and of pigz's.
 fn print_sizes(ours: &Path, theirs: &Path) -> anyhow::Result<()> {
     let megabytes = |path| fs::metadata(path).map(|file| file.len() as f64 / 1e6);
-    let (ours, theirs) = (megabytes(ours)?, megabytes(theirs)?);
-    let (ratio, mark) = (ours / theirs, if ours <= theirs { "ok" } else { "OVER" });
+    let ours = megabytes(ours)?;
+    let theirs = megabytes(theirs)?;
+    let ratio = ours / theirs;
+    let mark = if ours <= theirs { "ok" } else { "OVER" };
     println!(
         "  {:<24} {ours:>6.1} MB  {:<22} {theirs:>6.1} MB  ratio {ratio:>5.2}, at most 1.00  {mark}",
         "its size", "pigz -1"
@@ -150,7 +153,8 @@ fn equal(one: &Path, other: &Path) -> anyhow::Result<()> {
         ensure!(output.status.success(), "sqlite3: {}", String::from_utf8_lossy(&output.stderr));
         Ok(String::from_utf8(output.stdout)?)
     };
-    let (one, other) = (sum(one)?, sum(other)?);
+    let one = sum(one)?;
+    let other = sum(other)?;
     ensure!(one == other, "the content differs: {one} and {other}");
     Ok(())
 }
@@ -178,7 +182,8 @@ impl Memory {
     fn print(&self) {
         for (what, peak) in &self.0 {
             let mark = if *peak <= MEMORY_MAX_KIB { "ok" } else { "OVER" };
-            let (peak, most) = (*peak as f64 / 1024.0, MEMORY_MAX_KIB >> 10);
+            let peak = *peak as f64 / 1024.0;
+            let most = MEMORY_MAX_KIB >> 10;
             println!("  {what:<24} {peak:>6.1} MiB above idle at its peak, at most {most}  {mark}");
         }
     }

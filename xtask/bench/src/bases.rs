@@ -97,7 +97,8 @@ fn write_of(second: u64, size: u64) -> String {
 }
 
 fn measure(directory: &Path, source: &Path, size: u64) -> anyhow::Result<Column> {
-    let (config, store) = (directory.join("backup.json"), directory.join("store"));
+    let config = directory.join("backup.json");
+    let store = directory.join("store");
     let start = |every: &str, base_every: &str| {
         let history = json!({"every": every, "base_every": base_every});
         fs::write(
@@ -112,10 +113,12 @@ fn measure(directory: &Path, source: &Path, size: u64) -> anyhow::Result<Column>
     let node = start("100ms", "1ms")?;
     wait_for(&node, "base_index", 1)?;
     wait_until_quiet(|| node.process.processor_time());
-    let (before, updated) = (archived(), write(&node, &scattered_updates(size))?);
+    let before = archived();
+    let updated = write(&node, &scattered_updates(size))?;
     let began = node.process.processor_time();
     let base = wait_for(&node, "base_index", updated)?;
-    let (base_time, after) = (node.process.processor_time() - began, archived());
+    let base_time = node.process.processor_time() - began;
+    let after = archived();
     let timeline = get(&node, "/status?key=auto_backups.history.line")?;
     let at = |index: u64| format!("{}/{index}", timeline.as_str().unwrap_or_default());
     drop(node);
@@ -124,7 +127,8 @@ fn measure(directory: &Path, source: &Path, size: u64) -> anyhow::Result<Column>
     let node = start("10ms", "24h")?;
     let written =
         (0..WRITES).map(|second| write(&node, &write_of(second, size))).collect::<anyhow::Result<Vec<u64>>>()?;
-    let (late, last) = (written[written.len() * 9 / 10], written[written.len() - 1]);
+    let late = written[written.len() * 9 / 10];
+    let last = written[written.len() - 1];
     wait_for(&node, "index", last)?;
     drop(node);
     let node = start("100ms", "1ms")?;
@@ -140,7 +144,8 @@ fn measure(directory: &Path, source: &Path, size: u64) -> anyhow::Result<Column>
 
     let distant = DistantStore::start(&store, &directory.join("distant.json"))?;
     let query = |index: u64| {
-        let (before, began) = (distant.megabytes(), Instant::now());
+        let before = distant.megabytes();
+        let began = Instant::now();
         run_program(Command::new(programs::rqlited()).arg("-restore-from").arg(&distant.config).args([
             "-at",
             &at(index),
@@ -149,7 +154,8 @@ fn measure(directory: &Path, source: &Path, size: u64) -> anyhow::Result<Column>
         ]))?;
         anyhow::Ok((distant.megabytes() - before, began.elapsed().as_secs_f64()))
     };
-    let (at_base, between) = (query(base)?, query(late)?);
+    let at_base = query(base)?;
+    let between = query(late)?;
     let [earlier, restored] = ["earlier.sqlite", "restored.sqlite"].map(|name| directory.join(name));
     let restore = |index: u64, file: &Path| {
         run_program(
@@ -165,7 +171,8 @@ fn measure(directory: &Path, source: &Path, size: u64) -> anyhow::Result<Column>
 
 /// Returns how many pages of `later` differ from those of `earlier`.
 fn changed_pages(earlier: &Path, later: &Path) -> anyhow::Result<usize> {
-    let (earlier, later) = (File::open(earlier)?, File::open(later)?);
+    let earlier = File::open(earlier)?;
+    let later = File::open(later)?;
     let page = |file: &File, number: u64| {
         let mut page = [0; PAGE_BYTES];
         file.read_exact_at(&mut page, number * PAGE_BYTES as u64).ok().map(|()| page)

@@ -20,7 +20,8 @@ pub struct Totals {
 
 /// Returns the totals of `profile`. It is an error if one of them is zero.
 pub fn totals(profile: &str) -> anyhow::Result<Totals> {
-    let (mut caller, mut callee) = ("", "");
+    let mut caller = "";
+    let mut callee = "";
     let mut totals = Totals { instructions: 0, allocations: 0 };
     for line in profile.lines() {
         if let Some(name) = line.strip_prefix("fn=") {

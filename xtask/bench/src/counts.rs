@@ -99,7 +99,8 @@ fn count_all(counted: &Counted) -> anyhow::Result<Vec<(String, f64)>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut connection = runtime.block_on(Connection::open(counted.node.http()));
     let mut stream = Stream::open(&counted.node);
-    let (read, write) = (speed::read("weak"), speed::write());
+    let read = speed::read("weak");
+    let write = speed::write();
     runtime.block_on(connection.send_checked(&write));
     counted.tell("instrumentation on")?;
 

@@ -35,7 +35,8 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
     for round_trip_ms in ROUND_TRIPS_MS {
         let mut cluster = form(tempfile::tempdir()?, 3, Duration::from_millis(round_trip_ms), use_tls)?;
         cluster.nodes[0].execute("CREATE TABLE t(v)");
-        let (leader, follower) = (&cluster.nodes[cluster.leader(0)], cluster.follower());
+        let leader = &cluster.nodes[cluster.leader(0)];
+        let follower = cluster.follower();
         let [write, forwarded, read] =
             [(leader, "/db/execute", WRITE), (follower, "/db/execute", WRITE), (leader, "/db/query", READ)]
                 .map(latency_ms);

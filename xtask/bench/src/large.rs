@@ -105,7 +105,9 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
 
 fn measure(directory: &Path, size: u64, deadline: Instant, rows: &mut Vec<Row>) -> anyhow::Result<()> {
     let path = |name: &str| directory.join(name);
-    let (source, data, store) = (path("source.sqlite"), path("node"), path("store"));
+    let source = path("source.sqlite");
+    let data = path("node");
+    let store = path("store");
     make(&source, size)?;
     let size = fs::metadata(&source)?.len();
     println!("  database of {} MiB{:>34} write     probe    memory   disk", size >> 20, "time");
@@ -212,9 +214,11 @@ fn wait(deadline: Instant, is_done: impl Fn() -> bool) -> anyhow::Result<()> {
 
 impl Monitor {
     fn start(node: &Node, directory: PathBuf, size: u64, deadline: Instant) -> anyhow::Result<Self> {
-        let (samples, is_over) = (Arc::<Mutex<Samples>>::default(), Arc::<AtomicBool>::default());
+        let samples = Arc::<Mutex<Samples>>::default();
+        let is_over = Arc::<AtomicBool>::default();
         let client = |mut call: Box<dyn FnMut() -> bool + Send>, calls: fn(&mut Samples) -> &mut Vec<Call>| {
-            let (samples, is_over) = (samples.clone(), is_over.clone());
+            let samples = samples.clone();
+            let is_over = is_over.clone();
             thread::spawn(move || {
                 while !is_over.load(Ordering::Relaxed) {
                     let began = Instant::now();
@@ -225,7 +229,10 @@ impl Monitor {
                 }
             })
         };
-        let (writer, reader, http, mut asked) = (ureq::agent(), ureq::agent(), node.process.http().to_owned(), 0);
+        let writer = ureq::agent();
+        let reader = ureq::agent();
+        let http = node.process.http().to_owned();
+        let mut asked = 0;
         let execute = format!("http://{http}/db/execute");
         let write = move || {
             let answer = writer.post(&execute).send(WRITE).and_then(|answer| answer.into_body().read_to_string());
@@ -236,9 +243,11 @@ impl Monitor {
             let url = format!("http://{http}{}", PROBES[asked % PROBES.len()]);
             reader.get(&url).call().and_then(|answer| answer.into_body().read_to_string()).is_ok()
         };
-        let (idle_kib, process) = (node.process.memory("VmRSS:") >> 10, node.process.process_id());
+        let idle_kib = node.process.memory("VmRSS:") >> 10;
+        let process = node.process.process_id();
         let sampler = {
-            let (samples, is_over) = (samples.clone(), is_over.clone());
+            let samples = samples.clone();
+            let is_over = is_over.clone();
             thread::spawn(move || {
                 while !is_over.load(Ordering::Relaxed) {
                     let memory_kib = usage::memory(process, "VmRSS:").unwrap_or(0) >> 10;
@@ -315,7 +324,8 @@ impl Monitor {
             let failed = calls.clone().filter(|call| !call.is_ok).count();
             (calls.map(|call| call.took).max().unwrap_or_default(), failed)
         };
-        let ((write, failed), (probe, unanswered)) = (longest(&samples.writes), longest(&samples.probes));
+        let (write, failed) = longest(&samples.writes);
+        let (probe, unanswered) = longest(&samples.probes);
         let sizes = samples.sizes.iter().filter(|usage| during(usage.at));
         let memory = sizes.clone().map(|usage| usage.memory_kib).max().unwrap_or(0);
         let disk = sizes.map(|usage| usage.disk_bytes).max().unwrap_or(0);

@@ -31,7 +31,8 @@ impl Node {
     pub fn get(&self, path: &str, out: &mut dyn Write) -> anyhow::Result<u64> {
         let mut answer = ureq::get(self.process.url(path)).call()?;
         let mut body = answer.body_mut().as_reader();
-        let (mut chunk, mut length) = (vec![0; CHUNK_BYTES], 0);
+        let mut chunk = vec![0; CHUNK_BYTES];
+        let mut length = 0;
         loop {
             match body.read(&mut chunk)? {
                 0 => return Ok(length),

@@ -48,7 +48,8 @@ struct Comparison {
 }
 
 pub fn run(options: &Options) -> anyhow::Result<()> {
-    let (directory, runtime) = (scratch(&options.directory)?, Runtime::new()?);
+    let directory = scratch(&options.directory)?;
+    let runtime = Runtime::new()?;
     let directory = directory.path();
     let chosen = comparisons().into_iter().filter(|comparison| options.is_chosen(comparison.name));
     if let Some(program) = &options.against {

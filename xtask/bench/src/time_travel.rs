@@ -29,7 +29,8 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
 }
 
 fn measure(directory: &Path, size: u64) -> anyhow::Result<()> {
-    let (source, config) = (directory.join("source.sqlite"), directory.join("backup.json"));
+    let source = directory.join("source.sqlite");
+    let config = directory.join("backup.json");
     make(&source, size)?;
     println!("  database of {} MiB", fs::metadata(&source)?.len() >> 20);
     Node::start(&directory.join("node"), &[])?.post_file("/db/load", &source)?;
@@ -43,7 +44,8 @@ fn measure(directory: &Path, size: u64) -> anyhow::Result<()> {
         sleep(POLL_INTERVAL);
     }
     let write = || {
-        let (agent, url) = (ureq::agent(), node.process.url("/db/execute"));
+        let agent = ureq::agent();
+        let url = node.process.url("/db/execute");
         (0..WRITES / CLIENTS).try_for_each(|_| agent.post(&url).send(WRITE)?.into_body().read_to_string().map(drop))
     };
     thread::scope(|scope| {
@@ -58,7 +60,8 @@ fn measure(directory: &Path, size: u64) -> anyhow::Result<()> {
     node.post("/db/execute", r#"["DELETE FROM purchase WHERE id <= 10"]"#)?;
 
     let mistake = timed("find the write", || get(&node, "/db/log?deleted=0&limit=1"))?["writes"][0].take();
-    let (before, index) = (mistake["before"].as_str().context("the write is in the log archive")?, &mistake["index"]);
+    let before = mistake["before"].as_str().context("the write is in the log archive")?;
+    let index = &mistake["index"];
     let query = format!("/db/query?at={before}&timeout=10m&q=SELECT+count(*)+FROM+purchase+WHERE+id%3C=10");
     let found = timed("first query at the recovery point before it", || get(&node, &query))?;
     ensure!(found["results"][0]["values"][0][0] == mistake["rows_deleted"], "{found}, but {mistake}");

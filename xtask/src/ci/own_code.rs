@@ -36,7 +36,9 @@ fn check_program(release: &Path, name: &str) -> anyhow::Result<()> {
 /// Local symbols follow the name of their object file, which is `CRATE.HASH-cgu.NUMBER`. All functions of a program's crate are
 /// local, except `main`. A library may have the same name as the program, but the program's objects are linked first.
 fn own_bytes(table: &str, name: &str) -> u64 {
-    let (mut own_crate, mut is_own, mut bytes) = (None, false, 0);
+    let mut own_crate = None;
+    let mut is_own = false;
+    let mut bytes = 0;
     for line in table.lines() {
         match line.split_whitespace().collect::<Vec<_>>()[..] {
             [_, _, _, "FILE", .., file] => {

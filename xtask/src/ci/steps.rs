@@ -81,7 +81,8 @@ fn variables_for(server: Server) -> anyhow::Result<Vec<(OsString, OsString)>> {
 /// Selects the test programs in `listed` that have a test which matches a filter, and sets their arguments to run
 /// exactly the matching tests. `listed` pairs the names of a program's tests with the program.
 fn select(listed: Vec<(Vec<String>, Program)>, filters: &[&str]) -> anyhow::Result<Vec<Program>> {
-    let (mut selected, mut unmatched) = (Vec::new(), filters.to_vec());
+    let mut selected = Vec::new();
+    let mut unmatched = filters.to_vec();
     for (mut tests, mut program) in listed {
         tests.retain(|test| {
             let name = format!("{}::{test}", program.name());

@@ -16,7 +16,9 @@ pub fn fill(
     first: u64,
     mut run: impl FnMut(Range<u64>) -> anyhow::Result<Duration>,
 ) -> anyhow::Result<Range<u64>> {
-    let (mut done, mut spent, mut count) = (0, Duration::ZERO, 1);
+    let mut done = 0;
+    let mut spent = Duration::ZERO;
+    let mut count = 1;
     while count > 0 {
         spent += run(first + done..first + done + count)?;
         done += count;

@@ -36,7 +36,8 @@ impl Profile {
     /// settings. It doesn't warn about functions that it can't find, so a mismatch would go unnoticed.
     pub fn check(&self, program: &str) -> anyhow::Result<()> {
         let recorded = output(Command::new(&self.profdata).args(["show", "--all-functions"]).arg(&self.file))?;
-        let (recorded, built) = (own_symbols(&recorded), output(Command::new("nm").arg(program))?);
+        let recorded = own_symbols(&recorded);
+        let built = output(Command::new("nm").arg(program))?;
         let built = own_symbols(&built);
         let known = built.intersection(&recorded).count();
         eprintln!("── {known} of {} functions are in the profile", built.len());

@@ -21,7 +21,8 @@ struct File {
 impl Crate {
     /// Reads the file `root`, and the files of the modules that it declares.
     pub fn read(root: &Path) -> Self {
-        let (mut files, mut unread) = (BTreeMap::new(), vec![(Parts::new(), root.to_path_buf())]);
+        let mut files = BTreeMap::new();
+        let mut unread = vec![(Parts::new(), root.to_path_buf())];
         while let Some((module, path)) = unread.pop() {
             let text = fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
             for name in children(&text) {
@@ -46,7 +47,8 @@ impl Crate {
         };
         let imports: BTreeMap<_, _> = self.0.keys().map(|module| (module, imports_of(module))).collect();
         let leads_to = |from: &Parts, to: &Parts| {
-            let (mut seen, mut next) = (BTreeSet::new(), vec![from]);
+            let mut seen = BTreeSet::new();
+            let mut next = vec![from];
             while let Some(module) = next.pop() {
                 next.extend(imports[module].iter().filter(|other| seen.insert(*other)));
             }
@@ -97,7 +99,8 @@ impl Crate {
 
 /// Returns the modules that `text` declares, except for tests and for files that are borrowed from another crate.
 fn children(text: &str) -> Vec<&str> {
-    let (mut names, mut is_left_out) = (Vec::new(), false);
+    let mut names = Vec::new();
+    let mut is_left_out = false;
     for line in text.lines() {
         let declared = line.strip_suffix(';').and_then(|line| line.split_once("mod "));
         let declared = declared.filter(|(before, _)| before.is_empty() || before.starts_with("pub"));
@@ -111,7 +114,8 @@ impl File {
     fn parse(text: &str) -> Self {
         let lines = text.lines().take_while(|line| !line.ends_with("mod tests {"));
         let code = lines.filter(|line| !line.trim_start().starts_with("//")).collect::<Vec<_>>().join("\n");
-        let (mut file, mut rest) = (Self::default(), code.as_str());
+        let mut file = Self::default();
+        let mut rest = code.as_str();
         while let Some(at) = rest.find(is_letter) {
             let is_use = rest[at..].starts_with("use ");
             rest = file.take_path(&rest[at..][if is_use { 4 } else { 0 }..], Parts::new(), is_use);

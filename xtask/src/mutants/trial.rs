@@ -36,7 +36,8 @@ pub fn run(program: &Path, mutants: &[&Mutant], start: Start) -> anyhow::Result<
             let started = Instant::now();
             let verdict = trial.search(mutant).with_context(|| mutant.name.clone())?;
             survivors.extend(verdict.is_none().then_some(mutant.name.as_str()));
-            let (name, seconds) = (&mutant.name, started.elapsed().as_secs());
+            let name = &mutant.name;
+            let seconds = started.elapsed().as_secs();
             println!("{name:<56} {seconds:>4} s  {:.160}", verdict.as_deref().unwrap_or("SURVIVED"));
         }
         Ok(survivors)

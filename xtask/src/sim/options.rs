@@ -67,7 +67,8 @@ impl Variation {
 
 pub fn parse(arguments: &[String]) -> anyhow::Result<Options> {
     let mut options = Options { variation: Variation::Seeds, seeds: 0..0, time: None, report: None, is_twice: false };
-    let (mut rest, mut given) = (arguments.iter().map(String::as_str), Vec::new());
+    let mut rest = arguments.iter().map(String::as_str);
+    let mut given = Vec::new();
     while let Some(argument) = rest.next() {
         let lists = EXCLUSIVE.iter().filter(|list| list.contains(&argument));
         if let Some(other) = lists.flat_map(|list| *list).find(|other| given.contains(*other)) {
@@ -92,7 +93,10 @@ impl Options {
         let mut value = || rest.next().context("it needs a value");
         match argument {
             "--twice" => self.is_twice = true,
-            "--promises" => (self.variation, self.seeds) = (Variation::Promises(promising_seeds()?), 0..8),
+            "--promises" => {
+                self.variation = Variation::Promises(promising_seeds()?);
+                self.seeds = 0..8;
+            }
             "--seed" => {
                 let seed: u64 = value()?.parse()?;
                 self.seeds = seed..seed.checked_add(1).context("it is too large")?;

@@ -46,7 +46,8 @@ pub fn shrink(
         failed(&ended, left_out, luck)
     };
     let mut smallest = run(&[], 0)?;
-    let (kind, all) = (kind(&smallest.verdict), smallest.parts.len());
+    let kind = kind(&smallest.verdict);
+    let all = smallest.parts.len();
     println!("seed {seed} is being shrunk, for at most {time:?}; it has {all} parts");
     let cores = thread::available_parallelism().map_or(1, usize::from) as u64;
     // Leaves out `group` too, and returns the first run that still fails in the same way.
@@ -58,7 +59,8 @@ pub fn shrink(
             thread::scope(|scope| {
                 let start = |luck| {
                     scope.spawn({
-                        let (run, left_out) = (&run, &left_out);
+                        let run = &run;
+                        let left_out = &left_out;
                         move || run(left_out, luck)
                     })
                 };
@@ -70,7 +72,8 @@ pub fn shrink(
     };
     let mut size = all.div_ceil(2);
     while size > 0 && started.elapsed() < time {
-        let (mut at, before) = (0, smallest.parts.len());
+        let mut at = 0;
+        let before = smallest.parts.len();
         while at < smallest.parts.len() && started.elapsed() < time {
             let group = smallest.parts[at..smallest.parts.len().min(at + size)].to_vec();
             match try_without(&smallest, &group).filter(|run| run.parts.len() < smallest.parts.len()) {

@@ -10,7 +10,8 @@ const CALLS_MAX: usize = 6;
 
 /// Returns a line for each event that matters: faults, starts and stops, new leaders, and the last calls.
 pub fn summarize(trace: impl BufRead) -> String {
-    let (mut events, mut calls) = (VecDeque::new(), VecDeque::new());
+    let mut events = VecDeque::new();
+    let mut calls = VecDeque::new();
     for (number, line) in trace.lines().map_while(Result::ok).enumerate() {
         let Some((time, event)) = line.split_once(' ') else { continue };
         let time = time.parse::<f64>().unwrap_or_default() / 1e6;

@@ -148,7 +148,8 @@ mod tests {
     /// Runs these programs of the package `rqlite`, of which `limits` fails. Returns the programs that ended, and the failures.
     fn ended(names: &[&str], on_failure: OnFailure, work: impl Fn(&str) + Sync) -> (Vec<String>, Vec<String>) {
         let programs: Vec<_> = names.iter().map(|name| Program::fake("rqlite", name)).collect();
-        let (failures, ended) = (Failures { on_failure, names: Mutex::default() }, Mutex::new(Vec::new()));
+        let failures = Failures { on_failure, names: Mutex::default() };
+        let ended = Mutex::new(Vec::new());
         run_in_parallel(&programs, &failures, |program| {
             work(&program.name());
             ended.lock().unwrap().push(program.name());

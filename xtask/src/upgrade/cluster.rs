@@ -73,12 +73,14 @@ impl Cluster {
     /// Runs `action` while clients write, and waits until writes succeed again. Prints the longest time without a
     /// successful write, and fails if that time is too long.
     pub fn step(&mut self, what: &str, action: impl FnOnce(&mut Self)) {
-        let (began, before) = (Instant::now(), self.writers.count());
+        let began = Instant::now();
+        let before = self.writers.count();
         self.writers.take_longest_gap();
         action(self);
         let done = self.writers.count();
         eventually("writes succeed", || self.writers.count() >= done + WRITES);
-        let (gap, writes) = (self.writers.take_longest_gap(), self.writers.count() - before);
+        let gap = self.writers.take_longest_gap();
+        let writes = self.writers.count() - before;
         eprintln!(
             "{what:<45} {:5.1} s, {writes:5} writes, longest time without one {:4.1} s",
             began.elapsed().as_secs_f64(),

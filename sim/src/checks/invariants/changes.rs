@@ -93,7 +93,8 @@ impl Replica {
         let only = |one: &Self, other: &Self| {
             one.0.iter().find(|(row, n)| other.0.get(*row) != Some(n)).map(|(row, _)| row.clone())
         };
-        let (extra, missing) = (only(self, database), only(database, self));
+        let extra = only(self, database);
+        let missing = only(database, self);
         ensure!(
             self.0 == database.0,
             "changes: before entry {index}, the consumer has {extra:?}, and lacks {missing:?}"

@@ -45,7 +45,8 @@ pub fn check_state(disk: &SimDisk, data: &Path, state: &DbState, has_moved: bool
     let mut needed = vec![match &state.checkpointing {
         None => (paths.main(state.generation), u64::MAX),
         Some(checkpointing) => {
-            let (wal, mut page) = (paths.wal(state.generation), [0; 4]);
+            let wal = paths.wal(state.generation);
+            let mut page = [0; 4];
             let read = disk.open(&wal, rqlite::world::Open::Read).and_then(|file| file.read_at(&mut page, 8));
             read.map_err(|error| format!("db.state needs the WAL: {error}"))?;
             (wal, WAL_HEADERS.0 + checkpointing.frames * (WAL_HEADERS.1 + u64::from(u32::from_be_bytes(page))))
@@ -73,7 +74,9 @@ mod tests {
 
     #[test]
     fn what_a_power_failure_would_take_is_found() {
-        let (disk, data, state) = (SimDisk::new(1), Path::new("/"), DbState::default());
+        let disk = SimDisk::new(1);
+        let data = Path::new("/");
+        let state = DbState::default();
         assert_eq!(check_log(&disk, data, 0..=0, PowerFailure::DropAll), Ok(()));
         assert!(check_log(&disk, data, 1..=2, PowerFailure::DropAll).unwrap_err().contains("would end before 0"));
 

@@ -48,11 +48,13 @@ impl Members {
             return Ok(());
         }
         let before = std::mem::replace(&mut self.newest, now);
-        let (now, old) = (&self.newest, before.membership.membership());
+        let now = &self.newest;
+        let old = before.membership.membership();
         let is_next = index(&before).map(|index| index + 1) == index(now) && before.incarnation == now.incarnation;
         for (id, _) in now.membership.membership().nodes().filter(|_| is_next && !before.cluster_id.is_empty()) {
             let Some(member) = self.by_name.get(id.as_str()) else { continue };
-            let (risen, known) = (now.format_version, member.format_version);
+            let risen = now.format_version;
+            let known = member.format_version;
             ensure!(
                 risen == before.format_version || risen <= known,
                 "members: the format version rises to {risen}, but {id} knows only {known}"
@@ -104,7 +106,8 @@ mod tests {
             let nodes = BTreeMap::from(["a", "b"].map(|id| (NodeId::from(id), Node::default())));
             let voters: BTreeSet<NodeId> = voters.iter().map(|id| NodeId::from(*id)).collect();
             let membership = StoredMembership::new(None, Membership::new(vec![voters], nodes).unwrap());
-            let (last_applied, cluster_id) = (Some(log_id(1, index)), "c".into());
+            let last_applied = Some(log_id(1, index));
+            let cluster_id = "c".into();
             Applied { last_applied, membership, format_version, cluster_id, ..Applied::default() }
         };
         let mut members = Members::default();

@@ -67,7 +67,8 @@ pub fn check(node: &str, index: Index, now: Metadata, seen: &mut MetadataByIndex
             Err(format!("metadata: at {index} {node} has the members {now_members}; before they were {members}"))
         }
         (None, Some(_)) => {
-            (before.members, before.incarnation) = (now.members, now.incarnation);
+            before.members = now.members;
+            before.incarnation = now.incarnation;
             Ok(())
         }
         _ => Ok(()),
@@ -81,7 +82,8 @@ mod tests {
     #[test]
     fn a_node_with_other_metadata_is_found() {
         let applied = Applied { cluster_id: "a".into(), ..Applied::default() };
-        let (mut seen, metadata) = (MetadataByIndex::new(), Metadata::of(&applied, None));
+        let mut seen = MetadataByIndex::new();
+        let metadata = Metadata::of(&applied, None);
         assert_eq!(check("n1", 7, metadata.clone(), &mut seen), Ok(()));
         assert_eq!(check("n2", 7, metadata.clone(), &mut seen), Ok(()));
         let enforced = Metadata::of(&Applied { foreign_keys: true, ..applied }, None);

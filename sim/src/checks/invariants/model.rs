@@ -58,14 +58,17 @@ struct Model<'a> {
 
 impl<'a> Model<'a> {
     fn new(history: &'a History, scratch: &'a Scratch) -> Result<Self, Failure> {
-        let (operations, database) = (history.operations(), scratch.open(b"")?);
+        let operations = history.operations();
+        let database = scratch.open(b"")?;
         database.enforce_foreign_keys(history.has_foreign_keys)?;
         let restores = operations.by_id.iter().filter_map(|(op, operation)| match &operation.work {
             Work::Undo(target) if operation.outcome != Outcome::Refused => Some((*op, target)),
             _ => None,
         });
         let replica = (history.deliveries.last() > 0).then(Replica::default);
-        let (restores, around, at) = (restores.collect(), BTreeMap::new(), BTreeMap::new());
+        let restores = restores.collect();
+        let around = BTreeMap::new();
+        let at = BTreeMap::new();
         Ok(Self { history, operations, scratch, database, replica, restores, around, at })
     }
 
@@ -74,7 +77,8 @@ impl<'a> Model<'a> {
         let Operations { by_index, changes, marks, .. } = self.operations;
         let delivered = &self.history.deliveries.by_index;
         let steps: BTreeSet<Index> = by_index.keys().chain(changes.keys()).chain(delivered.keys()).copied().collect();
-        let (mut claims, mut open) = (claims.iter().peekable(), Vec::new());
+        let mut claims = claims.iter().peekable();
+        let mut open = Vec::new();
         for index in steps.into_iter().chain([Index::MAX]) {
             open.extend(std::iter::from_fn(|| claims.next_if(|claim| *claim.indexes.start() < index)));
             open = self.confirm(open, index)?;
@@ -103,8 +107,10 @@ impl<'a> Model<'a> {
     /// Compares `claims` with the model's current state, which lasts until the index `next`. Returns the claims that
     /// don't match yet, but that a later state may still confirm.
     fn confirm<'c>(&self, claims: Vec<&'c Claim>, next: Index) -> Result<Vec<&'c Claim>, Failure> {
-        let (connection, mut open) = (&self.database.connection, Vec::new());
-        let (mark, mut own) = (ops::mark(connection)?, None);
+        let connection = &self.database.connection;
+        let mut open = Vec::new();
+        let mark = ops::mark(connection)?;
+        let mut own = None;
         for claim in claims {
             let confirmed = match &claim.seen {
                 _ if claim.mark.is_some_and(|seen| seen != mark) => {
@@ -179,7 +185,8 @@ impl<'a> Model<'a> {
         foreign_keys: Option<bool>,
         commits: bool,
     ) -> Result<Vec<StatementResult>, Failure> {
-        let (connection, usual) = (&self.database.connection, self.has_foreign_keys()?);
+        let connection = &self.database.connection;
+        let usual = self.has_foreign_keys()?;
         let set = |is_on: bool| {
             foreign_keys.filter(|own| *own != usual).map_or(Ok(()), |_| self.database.enforce_foreign_keys(is_on))
         };
@@ -293,7 +300,8 @@ mod tests {
 
     /// Checks a history with a backup that has the rows which `sql` inserts, and that claims to be at `index`.
     fn judged(index: Index, sql: &str) -> Result<(), String> {
-        let (scratch, mut history) = (Scratch::new(), History::default());
+        let scratch = Scratch::new();
+        let mut history = History::default();
         for (at, sql) in (4..).zip(["CREATE TABLE t(a)", "INSERT INTO t VALUES (1)", "INSERT INTO t VALUES (2)"]) {
             let op = history.call(Work::Execute { statements: vec![statement(sql, vec![])], transaction: true });
             history.place(op, at);

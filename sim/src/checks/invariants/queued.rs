@@ -29,7 +29,8 @@ mod tests {
     #[test]
     fn queued_writes_that_are_lost_or_out_of_order_are_found() {
         let mut history = History::default();
-        let (first, second) = (write(&mut history), write(&mut history));
+        let first = write(&mut history);
+        let second = write(&mut history);
         applied(&mut history, 7, &[second]);
         assert!(check("n1", &[first, second], history.operations()).is_err());
         applied(&mut history, 8, &[second, first]);

@@ -117,7 +117,8 @@ mod tests {
 
     #[test]
     fn an_answer_of_two_states_is_found() {
-        let (old, new) = (mark(&[1]), mark(&[1, 2]));
+        let old = mark(&[1]);
+        let new = mark(&[1, 2]);
         assert!(super::check_rows([Some(old), Some(old)].into_iter(), old).is_ok());
         assert!(super::check_rows([Some(old), Some(new)].into_iter(), old).is_err());
         assert!(super::check_rows([Some(old), None].into_iter(), old).is_err());

@@ -78,7 +78,10 @@ mod tests {
     #[test]
     fn an_undo_that_does_too_little_or_too_much_is_found() {
         let rows = |values: &str| values.chars().map(|value| (format!("row|t|{value}@1"), 1)).collect::<Lines>();
-        let (before, after, now, complete) = (rows("ab"), rows(""), rows("c"), json!({"complete": true}));
+        let before = rows("ab");
+        let after = rows("");
+        let now = rows("c");
+        let complete = json!({"complete": true});
         let check = |result, answer| check(&Target::Write(1), [&before, &after, &now, &rows(result)], answer);
         assert!(check("abc", Some(&complete)).is_ok() && check("ac", None).is_ok());
         assert!(check("ac", Some(&complete)).is_err() && check("ab", None).is_err() && check("aabc", None).is_err());
@@ -100,7 +103,9 @@ mod tests {
     #[test]
     fn a_row_of_ops_is_in_the_way_only_with_the_same_key() {
         let rows = |rows: &[&str]| rows.iter().map(|row| (format!("row|{row}@1"), 1)).collect::<Lines>();
-        let (before, after, partial) = (rows(&["ops|7|1"]), rows(&["t|a"]), json!({"complete": false}));
+        let before = rows(&["ops|7|1"]);
+        let after = rows(&["t|a"]);
+        let partial = json!({"complete": false});
         let check = |now| check(&Target::Write(1), [&before, &after, &now, &now], Some(&partial));
         assert!(check(rows(&["ops|7|2", "t|a"])).is_ok() && check(rows(&["ops|8|2", "t|a"])).is_err());
     }

@@ -83,8 +83,8 @@ impl Caller<'_> {
         self.committed(op, vec![inserted.clone()], "transactions: whole");
         self.pause().await;
         let question = self.random.one_of(["SELECT", "UPDATE counter SET n = n RETURNING"]);
-        let (id, asked) =
-            (&inserted["last_insert_id"], self.run(&format!("{question} last_insert_rowid()")).await?.ok()?);
+        let id = &inserted["last_insert_id"];
+        let asked = self.run(&format!("{question} last_insert_rowid()")).await?.ok()?;
         Some((asked["values"][0][0] != *id).then(|| format!("last_insert_rowid() after row {id} is {asked}")))
     }
 }

@@ -27,7 +27,8 @@ impl Machine {
     /// Creates the data directory, and the files that the command line names. They are durable, because the root
     /// directory is synced.
     pub fn prepare_disk(&self) {
-        let (options, disk) = (&self.options, &self.disk);
+        let options = &self.options;
+        let disk = &self.disk;
         let write = |path: &str, content: &[u8]| replace_small(disk, Path::new(path), content).expect("it is new");
         disk.create_dir(Path::new(DATA)).expect("a new disk doesn't fail");
         if let Some(storage) = &options.storage {
@@ -50,7 +51,9 @@ impl Machine {
     }
 
     pub(super) fn config(&self) -> Config {
-        let (options, node, raft_addr) = (&self.options, self.options.node, self.raft_addr());
+        let options = &self.options;
+        let node = self.options.node;
+        let raft_addr = self.raft_addr();
         let raft_port = raft_addr.rsplit_once(':').expect("a Raft address has a port").1;
         let id = self.state().copied.clone().unwrap_or_else(|| self.name.clone());
         let mut arguments = vec![

@@ -72,13 +72,16 @@ impl Observer for Machine {
             let pages = Random::new(self.options.seed).fork(&self.name).fork("cache").between(5, 2_000);
             let _ = entry.connection.query_row(&format!("PRAGMA cache_size={pages}"), [], |_| Ok(()));
         }
-        let (index, connection, is_corrupted) = (entry.index, entry.connection, self.is_corrupted(entry));
+        let index = entry.index;
+        let connection = entry.connection;
+        let is_corrupted = self.is_corrupted(entry);
         // These reads are the harness's and not the node's. They must therefore not hit injected faults, and only their
         // result is traced.
         let read = self.disk.undisturbed(|| {
             let mut history = self.shared.history();
             let member = history.members.of(&self.name);
-            (member.applied, member.has_entries) = (member.applied.max(index), true);
+            member.applied = member.applied.max(index);
+            member.has_entries = true;
             history.loading.extend(entry.open_load.map(|_| index));
             let mark = ops::mark(connection)?;
             let new = ops::newest(connection, mark, |op| history.is_new(op))?;
@@ -146,7 +149,8 @@ impl Observer for Machine {
             }
             "leases: given up" => state.given_up = state.elected.1,
             "members: taken for dead" => {
-                let (reap, led) = (self.options.reap_timeout(), clock::elapsed() - state.elected.0);
+                let reap = self.options.reap_timeout();
+                let led = clock::elapsed() - state.elected.0;
                 history.record_check(members::check_reaping(&self.name, led, reap));
             }
             "attestation: wrong data found" if !state.is_corrupted => {

@@ -47,7 +47,8 @@ impl Machine {
     }
 
     pub(super) fn watch_syncs(&self) {
-        let (name, shared) = (self.name.clone(), self.shared.clone());
+        let name = self.name.clone();
+        let shared = self.shared.clone();
         let memory = Mutex::new((Random::new(self.options.seed).fork(&name).fork("power"), None));
         self.disk.watch_syncs(move |disk, path| {
             let (random, checkpoint) = &mut *memory.lock();

@@ -40,7 +40,8 @@ impl Store {
     /// Waits until the newest backup holds the last change of the database, which is at `index`. Then checks all objects.
     pub async fn check(&self, index: Index, options: &Options, shared: &Shared) {
         let newest = || self.backups(shared).pop();
-        let (due, is_neighbour) = (Some(index).filter(|_| self.storage.interval_ms > 0), options.cluster.is_neighbour);
+        let due = Some(index).filter(|_| self.storage.interval_ms > 0);
+        let is_neighbour = options.cluster.is_neighbour;
         for _ in 0..BACKUP_TIMEOUT.as_millis() / 250 {
             let changed = newest().and_then(|(_, object)| uploads::read(&object.metadata).ok());
             if changed.is_some_and(|upload| due.is_none_or(|due| upload.changed.1 >= due)) {
@@ -108,7 +109,8 @@ impl Store {
         let backups = self.backups(shared);
         let read =
             backups.iter().map(|(_, object)| uploads::read(&object.metadata)).collect::<Result<Vec<Upload>, _>>();
-        let (roots, mut archive) = (self.check_roots(shared), self.archive());
+        let roots = self.check_roots(shared);
+        let mut archive = self.archive();
         archive.retain(|object| is_own(&object.timeline, shared));
         let mut history = shared.history();
         history.record_check(roots);

@@ -42,7 +42,8 @@ impl Pages {
         let mut done = 0;
         while done < count {
             let at = start + done;
-            let (page, within) = (at / PAGE, at % PAGE);
+            let page = at / PAGE;
+            let within = at % PAGE;
             let part = (PAGE - within).min(count - done);
             match &self.pages[page] {
                 Some(bytes) => buffer[done..done + part].copy_from_slice(&bytes[within..within + part]),
@@ -58,7 +59,8 @@ impl Pages {
         let mut done = 0;
         while done < bytes.len() {
             let at = offset as usize + done;
-            let (page, within) = (at / PAGE, at % PAGE);
+            let page = at / PAGE;
+            let within = at % PAGE;
             let part = (PAGE - within).min(bytes.len() - done);
             let slot = &mut self.pages[page];
             if slot.is_none() {

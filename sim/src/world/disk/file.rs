@@ -60,7 +60,8 @@ impl SimFile {
 
 impl File for SimFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        let (path, length) = (&self.path, buffer.len());
+        let path = &self.path;
+        let length = buffer.len();
         self.operate(Operation::Read, format_args!("read {path} {offset} {length}"), |state, failure| {
             fail(failure)?;
             let length = state.file(self.inode)?.now.read(buffer, offset);
@@ -72,7 +73,8 @@ impl File for SimFile {
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        let (path, length) = (&self.path, bytes.len());
+        let path = &self.path;
+        let length = bytes.len();
         self.operate(Operation::Write, format_args!("write {path} {offset} {length}"), |state, failure| {
             let failure = failure.or_else(|| state.full(self.inode, offset + bytes.len() as u64));
             if let Some(error) = failure {

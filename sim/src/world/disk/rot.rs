@@ -32,7 +32,8 @@ impl DiskState {
     /// Makes a write look misdirected: the node keeps seeing the `old` bytes at `offset`, and sees the `written` bytes
     /// somewhere else in the file.
     pub fn misdirect(&mut self, inode: u64, old: &[u8], written: &[u8], offset: u64) {
-        let (length, size) = (written.len() as u64, self.file(inode).map_or(0, |file| file.now.len()));
+        let length = written.len() as u64;
+        let size = self.file(inode).map_or(0, |file| file.now.len());
         // Keep the alignment, so that a page lands exactly on another page. SQLite could then use it without noticing
         // anything.
         let elsewhere = self.random.below((size - offset % length) / length) * length + offset % length;
@@ -50,7 +51,8 @@ impl SimDisk {
         let mut state = self.state();
         let Some(inode) = state.find(path) else { return false };
         let Ok(file) = state.file(inode) else { return false };
-        let (bit, mut byte) = (file.now.len() * 8 * millionths / 1_000_000, [0]);
+        let bit = file.now.len() * 8 * millionths / 1_000_000;
+        let mut byte = [0];
         if file.now.read(&mut byte, bit / 8) == 0 {
             return false;
         }
@@ -88,7 +90,8 @@ mod tests {
 
     #[test]
     fn only_the_node_sees_the_damage_until_it_is_overwritten() {
-        let (disk, path) = (SimDisk::new(1), Path::new("/file"));
+        let disk = SimDisk::new(1);
+        let path = Path::new("/file");
         let file = disk.open(path, Open::Create).unwrap();
         let read = || {
             let mut bytes = [0; 8];

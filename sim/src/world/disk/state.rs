@@ -222,7 +222,8 @@ impl DiskState {
         if self.capacity == CAPACITY {
             return None;
         }
-        let (free, content) = (self.capacity.saturating_sub(self.used()), self.file(inode).ok()?);
+        let free = self.capacity.saturating_sub(self.used());
+        let content = self.file(inode).ok()?;
         let growth = length.saturating_sub(content.now.used());
         let is_full = growth > free && length > content.now.len();
         self.was_full |= is_full;

@@ -50,8 +50,10 @@ pub(super) struct Worker {
 impl Worker {
     #[expect(clippy::disallowed_methods, reason = "this thread never runs at the same time as the simulation")]
     pub(super) fn start(seed: u64) -> Self {
-        let ((turns, own_turns), (own_events, events)) = (channel(), channel());
-        let (runtime, log) = (Handle::current(), tracing::dispatcher::get_default(Clone::clone));
+        let (turns, own_turns) = channel();
+        let (own_events, events) = channel();
+        let runtime = Handle::current();
+        let log = tracing::dispatcher::get_default(Clone::clone);
         let thread = thread::Builder::new().stack_size(stack::BYTES).spawn(move || {
             stack::begin();
             libc::enter(seed);

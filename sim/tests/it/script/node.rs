@@ -45,8 +45,10 @@ impl Node {
     ) -> Self {
         let machine = Machine::new(name, &options, shared, true);
         let client = Client::new("client", &[format!("{name}:{HTTP_PORT}")], &shared.network, shared.trace.clone());
-        let (disk, shared, driver, version) =
-            (machine.disk.clone(), shared.clone(), stage.driver.clone(), Version::CURRENT);
+        let disk = machine.disk.clone();
+        let shared = shared.clone();
+        let driver = stage.driver.clone();
+        let version = Version::CURRENT;
         Self { disk, client, version, flags, rows: Vec::new(), machine, shared, options, driver, has_run: false.into() }
     }
 
@@ -174,7 +176,8 @@ impl Node {
     /// Waits until the node is ready, and its own table `t` holds exactly `want`.
     pub async fn wait_for_values(&mut self, want: &[u64]) {
         self.retry(Method::GET, "/readyz", "").await;
-        let (began, want) = (Instant::now(), want.iter().map(|value| json!([value])).collect::<Value>());
+        let began = Instant::now();
+        let want = want.iter().map(|value| json!([value])).collect::<Value>();
         loop {
             let answer = self.retry(Method::GET, "/db/query?level=none&q=SELECT+v+FROM+t+ORDER+BY+v", "").await;
             let found = &answer["results"][0]["values"];

@@ -80,7 +80,8 @@ impl Faults for Account {
 
 impl Scene {
     pub(super) fn new(stage: Stage) -> Self {
-        let (seed, served) = (stage.seed, stage.outside.clone());
+        let seed = stage.seed;
+        let served = stage.outside.clone();
         let mut random = Random::new(seed).fork("shared store");
         let failures = random.below(15);
         let outage = Outage::default();
@@ -173,7 +174,8 @@ impl Scene {
     /// Starts a cluster from the backups with this `name`, and returns the rows that it has restored.
     pub async fn restored(&self, name: &str, more: &Value) -> Vec<String> {
         self.restored.set(self.restored.get() + 1);
-        let (machine, settings) = (format!("restored{}", self.restored.get()), self.settings(true, name, more));
+        let machine = format!("restored{}", self.restored.get());
+        let settings = self.settings(true, name, more);
         let mut cluster = self.start(&machine, settings, &["-auto-restore=/backup.json"], 0).await;
         let rows = cluster.wait_for("what was restored", async |client| read(client, "strong").await?.ok()).await;
         cluster.lose().await;
@@ -204,7 +206,8 @@ impl Scene {
     /// Makes the object store refuse the next requests for the object `key`, often enough that a node runs out of
     /// retries several times. If `operation` is set, only that S3 operation is refused.
     pub fn refuse(&self, operation: Option<&'static str>, key: &str) {
-        let (failing, mut left) = (key.to_string(), 0..16);
+        let failing = key.to_string();
+        let mut left = 0..16;
         self.decide(move |what, key| {
             let is_meant = key == failing && operation.is_none_or(|operation| operation == what);
             (is_meant && left.next().is_some()).then_some(Outcome::Refused(503))
@@ -325,7 +328,8 @@ impl Node {
         self.wait_for("the last write in the log archive", async |client| {
             let changed = page(client, "/status?key=store").await?["db_applied_index"].as_u64()?;
             let history = page(client, "/status?key=auto_backups").await?["history"].take();
-            let (timeline, index) = (history["line"].as_str()?, history["index"].as_u64()?);
+            let timeline = history["line"].as_str()?;
+            let index = history["index"].as_u64()?;
             (changed > 0 && index >= changed).then(|| format!("{timeline}/{index}"))
         })
         .await

@@ -147,19 +147,23 @@ impl Builder {
     }
 
     fn begin_level(&mut self) {
-        let (level, old, new) = (self.level, self.old.shape, self.new.shape);
+        let level = self.level;
+        let old = self.old.shape;
+        let new = self.new.shape;
         self.wanted = mem::take(&mut self.wanted_above);
         self.wanted.extend(old.count(level)..new.count(level));
         // The last group may have lost items.
         self.wanted.extend(new.count(level).checked_sub(1));
         let evacuates = self.plan.evacuated.iter().any(|key| self.old.objects[key].level == level);
-        (self.visits_all, self.next_group) = (evacuates || level == new.top() || level == 0 && self.plan.reads_all, 0);
+        self.visits_all = evacuates || level == new.top() || level == 0 && self.plan.reads_all;
+        self.next_group = 0;
     }
 
     /// Returns the next groups of this level that have changed, or `None` at its end.
     pub(super) fn examine(&mut self) -> io::Result<Option<Batch>> {
         let shape = self.new.shape;
-        let (mut batch, mut bytes) = (Batch::default(), 0);
+        let mut batch = Batch::default();
+        let mut bytes = 0;
         while bytes < BATCH_BYTES {
             let wanted = || Some(self.wanted.next_from(self.next_group.checked_mul(shape.fan_out)?)? / shape.fan_out);
             let next = if self.visits_all { Some(self.next_group) } else { wanted() };
@@ -175,7 +179,8 @@ impl Builder {
 
     /// Finds the items of a group that have to be written. Adds the number of bytes that it has read to `bytes`.
     fn examine_group(&mut self, number: u32, bytes: &mut usize) -> io::Result<Group> {
-        let (level, shape) = (self.level, self.new.shape);
+        let level = self.level;
+        let shape = self.new.shape;
         let members = shape.group(level, number);
         let mut links = self.map.group(&self.old, level, number)?;
         *bytes += shape.bytes(level + 1, number);
@@ -183,7 +188,8 @@ impl Builder {
         links.drain(members.len().min(links.len())..).try_for_each(|link| release(&mut self.new.objects, &link))?;
         let mut items = Vec::new();
         for (at, number) in members.enumerate() {
-            let (old, is_wanted) = (links.get(at), self.wanted.contains(number));
+            let old = links.get(at);
+            let is_wanted = self.wanted.contains(number);
             let moves = old.is_some_and(|link| self.plan.evacuated.contains(&link.object));
             if !(is_wanted || moves || level == 0 && self.plan.reads_all) {
                 continue;
@@ -220,7 +226,8 @@ impl Builder {
         for Group { number, mut links, items, .. } in batch.0 {
             let first = number * self.new.shape.fan_out;
             for Item { number, hash, bytes } in items {
-                let (offset, length) = (self.filling.len() as u32, bytes.len() as u32);
+                let offset = self.filling.len() as u32;
+                let length = bytes.len() as u32;
                 let link = Link { hash, object: self.new.next_object, offset, length };
                 match links.get_mut((number - first) as usize) {
                     Some(old) => release(&mut self.new.objects, &mem::replace(old, link))?,
@@ -245,7 +252,8 @@ impl Builder {
         let key = self.new.next_object;
         let id = ObjectId { random: self.plan.id.random.wrapping_add(key.into()), ..self.plan.id };
         let size = bytes.len() as u32;
-        let (directory, made) = (self.plan.directory.clone(), self.plan.now);
+        let directory = self.plan.directory.clone();
+        let made = self.plan.now;
         let object = Object { id, directory, level: self.level, size, live: size, made, hash: hash(&bytes) };
         self.new.objects.insert(key, object);
         self.new.next_object += 1;

@@ -110,7 +110,8 @@ impl PagedBase {
 
     /// Downloads the nodes of the tree into a local [`Map`]. Adds the number of downloaded bytes to `received`.
     pub(super) async fn load_map(&self, world: &World, new_path: NewPath, received: &mut u64) -> Result<Map, Error> {
-        let (shape, top) = (self.root.shape, Link::encode_all(&self.root.top));
+        let shape = self.root.shape;
+        let top = Link::encode_all(&self.root.top);
         let mut map = Map::new(world.disk.clone(), new_path);
         let begun = Lane::start(&*world.lanes, "fetch", ())
             .call(move |()| {
@@ -129,12 +130,15 @@ impl PagedBase {
 
     /// Writes the database to the new file `target`. Temporary files are created in the same directory.
     pub(crate) async fn download(&self, world: &World, target: &Path, received: &mut u64) -> Result<(), Error> {
-        let (path, count) = (target.to_path_buf(), AtomicUsize::new(0));
+        let path = target.to_path_buf();
+        let count = AtomicUsize::new(0);
         let random = world.entropy.next_u64();
         let new_path =
             move || Ok(path.with_extension(format!("{random:x}-{}.map", count.fetch_add(1, Ordering::Relaxed))));
         let map = Arc::new(self.load_map(world, Arc::new(new_path), received).await?);
-        let (disk, path, page_size) = (world.disk.clone(), target.to_path_buf(), u64::from(self.root.shape.page_size));
+        let disk = world.disk.clone();
+        let path = target.to_path_buf();
+        let page_size = u64::from(self.root.shape.page_size);
         let size = u64::from(self.root.shape.page_count) * page_size;
         let created = Lane::start(&*world.lanes, "fetch", ())
             .call(move |()| -> io::Result<Box<dyn File>> {
@@ -165,13 +169,18 @@ impl PagedBase {
         let lanes: Vec<_> = lanes.map(|_| Lane::start(&*world.lanes, "fetch", Unpacker::new())).collect();
         let _transfer = (objects.len() > 1).then(|| self.bucket.begin_transfer());
         let mut objects = objects.into_iter().zip(lanes.iter().cycle());
-        let (mut running, mut bytes, mut items) = (VecDeque::new(), 0, 0);
+        let mut running = VecDeque::new();
+        let mut bytes = 0;
+        let mut items = 0;
         loop {
             while running.len() < DOWNLOADS_MAX
                 && bytes < BYTES_MAX
                 && let Some(((&key, object), lane)) = objects.next()
             {
-                let (base, lane, map, output) = (self.clone(), lane.clone(), map.clone(), output.clone());
+                let base = self.clone();
+                let lane = lane.clone();
+                let map = map.clone();
+                let output = output.clone();
                 bytes += object.size;
                 running.push_back((
                     object,
@@ -210,11 +219,14 @@ impl PagedBase {
         unpacker: &mut Unpacker,
         output: Output,
     ) -> Result<u32, Error> {
-        let (object, shape) = (&self.root.objects[&key], self.root.shape);
+        let object = &self.root.objects[&key];
+        let shape = self.root.shape;
         let damaged = || damaged(&object.name(), &MISMATCH);
-        let (mut count, mut live) = (0, 0);
+        let mut count = 0;
+        let mut live = 0;
         let mut group = (u32::MAX, Vec::new());
-        let (mut numbers, mut items) = (0..0, Vec::new());
+        let mut numbers = 0..0;
+        let mut items = Vec::new();
         for (number, offset, frame) in frames(content) {
             if group.0 != number / shape.fan_out {
                 group = (number / shape.fan_out, map.group(&self.root, object.level, number / shape.fan_out)?);
@@ -232,7 +244,8 @@ impl PagedBase {
                 return Err(damaged());
             }
             numbers.end += 1;
-            (count, live) = (count + 1, live + link.length);
+            count += 1;
+            live += link.length;
         }
         output(numbers.start, &items)?;
         if live == object.live { Ok(count) } else { Err(damaged()) }

@@ -205,7 +205,8 @@ impl StoredImage {
         }
         let fan_out = self.base.root.shape.fan_out;
         // Nodes are small, so they are read further ahead than their pages.
-        let (above, ahead) = (number / fan_out, ahead * 4 / fan_out);
+        let above = number / fan_out;
+        let ahead = ahead * 4 / fan_out;
         let node =
             self.fetch_around(level + 1, above, self.link(level + 1, above, ahead)?, above..above + 1 + ahead)?;
         Ok(Link::decode(&node[(number % fan_out) as usize * LINK_BYTES..]))
@@ -235,7 +236,8 @@ impl StoredImage {
     /// Fetches the `optional` items into the cache, ignoring failures. Their numbers must be in ascending order. Also
     /// fetches the `needed` item, and returns it.
     fn fetch(&self, level: usize, optional: &[u32], needed: Option<(u32, Link)>) -> Option<Result<Bytes, Error>> {
-        let (root, shape) = (&self.base.root, self.base.root.shape);
+        let root = &self.base.root;
+        let shape = self.base.root.shape;
         let optional: Vec<u32> =
             optional.iter().copied().filter(|number| !self.state.lock().has(level, *number)).collect();
         if level < shape.top() && !optional.is_empty() {
@@ -264,7 +266,8 @@ impl StoredImage {
 
     /// Returns the content of each part, or nothing if the node is stopping.
     fn request(&self, parts: Vec<(String, Range<u64>)>) -> Vec<Result<Bytes, Error>> {
-        let ((answer, mut answered), (done, signal)) = (oneshot::channel(), oneshot::channel());
+        let (answer, mut answered) = oneshot::channel();
+        let (done, signal) = oneshot::channel();
         if !parts.is_empty() && self.requests.send(Request { parts, answer, _done: done }).is_ok() {
             self.place.lanes.wait(signal);
         }
@@ -284,7 +287,8 @@ impl StoredImage {
         }
         let has_room = self.state.lock().spill.as_ref().is_some_and(Spill::has_room);
         let is_unpacked = has_room && Unpacker::new().unpack(frame, link, &mut item);
-        let (frame, mut state) = (Bytes::copy_from_slice(frame), self.state.lock());
+        let frame = Bytes::copy_from_slice(frame);
+        let mut state = self.state.lock();
         if !(is_unpacked && state.spill.as_mut().is_some_and(|spill| spill.add(number, &item))) {
             state.insert((0, number), frame.clone());
         }
@@ -398,7 +402,8 @@ async fn serve(bucket: Arc<dyn Bucket>, mut requests: mpsc::UnboundedReceiver<Re
 async fn answer(bucket: Arc<dyn Bucket>, Request { parts, answer, _done }: Request) {
     let failure = Arc::new(Mutex::new(None::<Error>));
     let reads = stream::iter(parts).map(move |(name, range)| {
-        let (bucket, failure) = (bucket.clone(), failure.clone());
+        let bucket = bucket.clone();
+        let failure = failure.clone();
         async move {
             // After a failure of the whole object store, the remaining requests fail at once. Otherwise each of them
             // would be retried in turn during the outage.

@@ -167,7 +167,9 @@ fn decode_object(body: &mut &[u8], directories: &[Arc<str>]) -> Option<(u32, Obj
     let key = body.try_get_u32_le().ok()?;
     let id = ObjectId { index: body.try_get_u64_le().ok()?, random: body.try_get_u64_le().ok()? };
     let mut number = || body.try_get_u32_le().ok();
-    let (level, size, live) = (number()? as usize, number()?, number()?);
+    let level = number()? as usize;
+    let size = number()?;
+    let live = number()?;
     let made = Duration::from_secs(body.try_get_u64_le().ok()?);
     let mut hash = Hash::default();
     body.try_copy_to_slice(&mut hash).ok()?;

@@ -48,7 +48,8 @@ mod tests {
     /// Returns an inner page of a table with these children, which SQLite counts from 1.
     fn inner(left: &[u32], right: u32) -> Vec<u8> {
         let mut page = vec![0; 512];
-        (page[0], page[4]) = (5, left.len() as u8);
+        page[0] = 5;
+        page[4] = left.len() as u8;
         page[8..12].copy_from_slice(&right.to_be_bytes());
         for (cell, child) in left.iter().enumerate() {
             let at = 100 + 5 * cell;
@@ -60,7 +61,8 @@ mod tests {
 
     #[test]
     fn an_inner_page_brings_its_siblings_once() {
-        let (mut families, none) = (Families::default(), Vec::<u32>::new());
+        let mut families = Families::default();
+        let none = Vec::<u32>::new();
         assert_eq!(families.note(1, &inner(&[9, 4], 6), true), none);
         assert_eq!(families.note(3, &inner(&[20], 21), false), none);
         assert_eq!(families.note(19, &[13; 512], true), none, "a leaf");

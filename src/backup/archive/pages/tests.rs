@@ -61,13 +61,15 @@ fn run(test: impl Future<Output = ()>) {
 
 impl Site {
     fn new(seed: u64, is_small: bool) -> Self {
-        let (directory, mut world) = (tempfile::tempdir().unwrap(), rqlite_os::world());
+        let directory = tempfile::tempdir().unwrap();
+        let mut world = rqlite_os::world();
         if is_small {
             world.chaos = Arc::new(SmallObjects);
         }
         fs::create_dir(directory.path().join("store")).unwrap();
         let bucket = Arc::new(Folder::open(&world, &directory.path().join("store")));
-        let (path, count) = (directory.path().to_path_buf(), AtomicU64::new(0));
+        let path = directory.path().to_path_buf();
+        let count = AtomicU64::new(0);
         let new_path = Arc::new(move || Ok(path.join(count.fetch_add(1, Ordering::Relaxed).to_string())));
         let (file, changed, bases) = Default::default();
         Self {
@@ -113,12 +115,14 @@ impl Site {
 
     /// Makes the base backup of the next hour, and a segment after it. Returns the bytes that it has added.
     async fn back_up(&mut self) -> u64 {
-        let (index, before) = (self.bases.len() as u64 * 10 + 10, self.stored_bytes());
+        let index = self.bases.len() as u64 * 10 + 10;
+        let before = self.stored_bytes();
         let applied = Applied { last_applied: Some(log_id(1, index)), time_ms: index * 360_000, ..Default::default() };
         let base =
             BaseBackup::decode(&proto::Base { applied: Some((&applied).into()), ..Default::default() }.encode_to_vec())
                 .unwrap();
-        let (file, mut changed) = (self.file.clone(), Some(std::mem::take(&mut self.changed)));
+        let file = self.file.clone();
+        let mut changed = Some(std::mem::take(&mut self.changed));
         if let (None, Some((name, _))) = (&self.predecessor, self.bases.last()) {
             self.predecessor =
                 Some(Predecessor::load(&self.world, &self.bucket, name, self.new_path.clone()).await.unwrap());
@@ -129,7 +133,9 @@ impl Site {
             page.copy_from_slice(&file[number as usize * PAGE..][..PAGE]);
             Ok(())
         });
-        let (predecessor, renew_after, new_path) = (self.predecessor.take(), self.renew_after, self.new_path.clone());
+        let predecessor = self.predecessor.take();
+        let renew_after = self.renew_after;
+        let new_path = self.new_path.clone();
         let request = Request {
             directory: TIMELINE,
             index,
@@ -182,8 +188,10 @@ impl Site {
         let line =
             Line { cluster: "cluster".into(), timeline: "line".into(), standing: Standing::Current, ..Line::default() };
         let manifest = &Manifest { lines: vec![line], ..Manifest::default() };
-        let (bucket, now) = (&self.bucket, self.world.clock.unix_now());
-        let (plain, names) = (&**bucket, &Default::default());
+        let bucket = &self.bucket;
+        let now = self.world.clock.unix_now();
+        let plain = &**bucket;
+        let names = &Default::default();
         let scope =
             Scope { bucket, plain, archive: "h/", manifest, own: 0, tends_others: false, names, keep, tiers, now };
         let mut collector = Collector::default();
@@ -201,11 +209,14 @@ impl Site {
     /// Reads all pages on demand, every `step`th one first. If `is_local` is set, the present file serves as the local
     /// database file.
     async fn read_on_demand(&self, base: PagedBase, step: usize, is_local: bool) -> Result<Vec<u8>, String> {
-        let (lanes, file) = (self.world.lanes.waiting().unwrap(), self.file.clone());
+        let lanes = self.world.lanes.waiting().unwrap();
+        let file = self.file.clone();
         let local: LocalPages = Arc::new(move |page, offset| {
             file.get(offset as usize..offset as usize + PAGE).map(|found| page.copy_from_slice(found)).is_some()
         });
-        let (local, disk, spill) = (is_local.then_some(local), self.world.disk.clone(), (self.new_path)().unwrap());
+        let local = is_local.then_some(local);
+        let disk = self.world.disk.clone();
+        let spill = (self.new_path)().unwrap();
         let place = Place { lanes: lanes.clone(), local, disk, spill };
         let image = StoredImage::open(base.clone(), place);
         image.expect_replay(Some(&base));
@@ -271,7 +282,8 @@ fn a_base_backup_sends_what_has_changed() {
         site.renew_after = Duration::from_nanos(1);
         assert!(site.back_up().await > whole * 9 / 10);
         assert!(site.open(&site.bases[3].0).await.objects().all(|object| object.id.index == 40));
-        (site.renew_after, site.keys) = (HOUR, vec!["another key".into()]);
+        site.renew_after = HOUR;
+        site.keys = vec!["another key".into()];
         site.back_up().await;
         assert!(site.open(&site.bases[4].0).await.objects().all(|object| object.id.index == 50));
     });
@@ -333,7 +345,9 @@ fn damage_is_found_and_a_lost_object_is_replaced() {
 #[test]
 fn garbage_goes_when_nobody_can_need_it() {
     run(async {
-        let (mut site, keep, tiers) = (Site::new(4, true), HOUR * 8, Tiers { daily: 2, ..Tiers::default() });
+        let mut site = Site::new(4, true);
+        let keep = HOUR * 8;
+        let tiers = Tiers { daily: 2, ..Tiers::default() };
         site.resize(40);
         let mut reader = None;
         for hour in 0..60 {

@@ -160,7 +160,8 @@ pub(super) fn frames(object: &[u8]) -> impl Iterator<Item = (u32, u32, &[u8])> {
     let mut offset = 0;
     std::iter::from_fn(move || {
         let mut prefix = object.get(offset..offset + PREFIX_BYTES)?;
-        let (number, length) = (prefix.get_u32_le(), prefix.get_u32_le());
+        let number = prefix.get_u32_le();
+        let length = prefix.get_u32_le();
         let frame = object.get(offset..offset + PREFIX_BYTES + length as usize)?;
         offset += frame.len();
         Some((number, (offset - frame.len()) as u32, frame))

@@ -72,7 +72,8 @@ impl Database {
         // Everything below relies on it, so a power failure must not bring back the old file.
         disk.sync_dir(&paths.data).map_err(OpenError::io(&paths.data))?;
         let mut state = found.unwrap_or_else(|| DbState { generation: 1, ..DbState::default() });
-        let (generation, is_new) = (state.generation, state.main_file.is_none());
+        let generation = state.generation;
+        let is_new = state.main_file.is_none();
         let main = paths.main(generation);
         let mut damage = if is_new { None } else { check_main_file(disk, paths, &state)? };
         // Old files are removed only now, after the check has accepted the current ones.
@@ -171,7 +172,8 @@ fn open_checksums(
     state: &mut DbState,
     report: &DamageReport,
 ) -> io::Result<Arc<Checksums>> {
-    let (main, file) = (paths.main(state.generation), paths.checksums(state.generation));
+    let main = paths.main(state.generation);
+    let file = paths.checksums(state.generation);
     if state.checksums.is_some() && !disk.exists(&file)? {
         tracing::warn!("{} is missing; the database is taken as it is, and gets new checksums", file.display());
         // `db.state` must forget the old checksums before the new file is created. Otherwise a crash could leave an
@@ -195,7 +197,8 @@ fn open_checksums(
 /// Compares the main file with what `db.state` says about it, before SQLite opens it. Returns the damage that this
 /// comparison reveals, if any.
 fn check_main_file(disk: &dyn Disk, paths: &Paths, state: &DbState) -> Result<Option<Damage>, OpenError> {
-    let (generation, main) = (state.generation, paths.main(state.generation));
+    let generation = state.generation;
+    let main = paths.main(state.generation);
     let io = OpenError::io(&main);
     let found = main_file::identity_of_closed(disk, &main).map_err(io)?;
     let damaged =

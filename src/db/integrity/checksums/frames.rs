@@ -121,7 +121,8 @@ impl Checksums {
     /// The checkpoint verifies each page again as it copies it, but that would be too late. By then it has overwritten
     /// other pages of the main file, so the database can no longer be rebuilt from the last checkpoint and the log.
     pub(crate) fn verify_wal(&self, wal: &dyn File, frames: u64) -> io::Result<bool> {
-        let (mut seen, mut page) = (PageSet::default(), vec![0; self.page_size]);
+        let mut seen = PageSet::default();
+        let mut page = vec![0; self.page_size];
         let verified = self.frames.lock().verified;
         // Only the last frame of each page is copied.
         for frame in (verified..frames as usize).rev() {

@@ -154,7 +154,8 @@ mod tests {
         fn it_is_a_map_that_survives_a_sync(steps in prop::collection::vec((0..8, page(), any::<u32>(), page()), 1..40)) {
             let directory = tempfile::tempdir().unwrap();
             let open = || Table::new(rqlite_os::world().disk.open(&directory.path().join("sums"), Open::Create).unwrap());
-            let (mut table, mut model) = (open(), BTreeMap::new());
+            let mut table = open();
+            let mut model = BTreeMap::new();
             for (step, page, checksum, asked) in steps {
                 match step {
                     0 => {

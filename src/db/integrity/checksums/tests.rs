@@ -137,8 +137,8 @@ fn a_damaged_wal_never_reaches_the_main_file() {
 fn a_file_that_sqlite_cannot_open_leaves_a_database_that_can_be_replaced() {
     type Harm = fn(&Path);
     let truncate: Harm = |path| {
-        let (file, time) =
-            (fs::File::options().write(true).open(path).unwrap(), fs::metadata(path).unwrap().modified());
+        let file = fs::File::options().write(true).open(path).unwrap();
+        let time = fs::metadata(path).unwrap().modified();
         file.set_len(8192).and_then(|()| file.set_modified(time?)).unwrap();
     };
     for (harm, finding) in

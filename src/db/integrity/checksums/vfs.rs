@@ -34,7 +34,8 @@ struct OpenFile {
 /// Registers `checksums` for the main file at `path` and its WAL, so that [`attach`] finds them. The registration lasts
 /// until the checksums are dropped.
 pub(super) fn announce(vfs: &str, path: &Path, checksums: &Arc<Checksums>) -> io::Result<()> {
-    let (name, path) = (CString::new(vfs)?, CString::new(path.as_os_str().as_encoded_bytes())?);
+    let name = CString::new(vfs)?;
+    let path = CString::new(path.as_os_str().as_encoded_bytes())?;
     // SQLite opens the file by its full path, in which symbolic links are resolved.
     // SAFETY: a registered VFS stays where it is, both texts end with a zero byte, and `full` has the length that is passed.
     let (code, full) = unsafe {
@@ -121,7 +122,8 @@ unsafe extern "C" fn close(file: *mut ffi::sqlite3_file) -> c_int {
 unsafe extern "C" fn read(file: *mut ffi::sqlite3_file, out: *mut c_void, length: c_int, offset: i64) -> c_int {
     // SAFETY: SQLite passes an open file, and a buffer of `length` bytes. The base gets that buffer, or one of ours with its length.
     unsafe {
-        let (out, offset) = (slice::from_raw_parts_mut(out.cast::<u8>(), length as usize), offset as u64);
+        let out = slice::from_raw_parts_mut(out.cast::<u8>(), length as usize);
+        let offset = offset as u64;
         with_base(file, |open, base| {
             let read = |out: &mut [u8], offset: u64| {
                 base.xRead.expect("every VFS has it")(file, out.as_mut_ptr().cast(), out.len() as c_int, offset as i64)

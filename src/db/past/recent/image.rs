@@ -53,7 +53,8 @@ impl RecentImage {
     }
 
     fn read_in(&self, state: &State, first: u32, out: &mut [u8]) -> io::Result<()> {
-        let (disk, directory) = (&*self.past.world.disk, &self.past.directory);
+        let disk = &*self.past.world.disk;
+        let directory = &self.past.directory;
         let size = self.page_size as usize;
         let mut since = self.since.lock();
         let whole = self.follow(state, &mut since)?;

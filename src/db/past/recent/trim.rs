@@ -73,7 +73,8 @@ impl RecentPast {
             usage =
                 Usage { bytes: usage.bytes + run.bytes(), pages: usage.pages + run.pages.len(), runs: usage.runs + 1 };
         }
-        let (mut runs, mut segments) = (Vec::new(), Vec::new());
+        let mut runs = Vec::new();
+        let mut segments = Vec::new();
         let fits = loop {
             let needed = self.numbered_points(&state).next().map_or(u64::MAX, |(_, oldest)| oldest.next);
             while let Some(segment) = state.segments.pop_front_if(|segment| *segment.entries.end() < needed) {

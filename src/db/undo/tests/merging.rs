@@ -7,7 +7,8 @@ const PARTLY: &str = "some of its values were changed since; only the others go 
 #[test]
 fn values_go_back_whatever_has_happened_to_the_others() {
     let rows = "SELECT group_concat(concat_ws(' ', id, name, price, stock), ', ' ORDER BY id) FROM t";
-    let (free, both) = ("UPDATE t SET price=0", "UPDATE t SET price=0, name='x'");
+    let free = "UPDATE t SET price=0";
+    let both = "UPDATE t SET price=0, name='x'";
     let sold = "UPDATE t SET stock=4 WHERE id=1";
     for (key, options) in
         [("INTEGER PRIMARY KEY", ""), ("INT PRIMARY KEY", ""), ("PRIMARY KEY", "WITHOUT ROWID"), ("", "")]
@@ -44,7 +45,8 @@ fn values_go_back_whatever_has_happened_to_the_others() {
 fn a_conflict_names_its_columns() {
     let setup = "CREATE TABLE t(id INTEGER PRIMARY KEY, a, b, c); INSERT INTO t VALUES(1, 1, 1, 1)";
     let report = Fixture::new(setup, "UPDATE t SET a=2, b=2", Some("UPDATE t SET b=3, c=3")).plan(&[]).unwrap().report;
-    let (table, row) = (&report.tables[0], |values: [i64; 4]| values.map(Value::Integer).to_vec());
+    let table = &report.tables[0];
+    let row = |values: [i64; 4]| values.map(Value::Integer).to_vec();
     assert_eq!((&table.samples[0].row, &table.samples[0].now), (&row([1, 1, 3, 3]), &Some(row([1, 2, 3, 3]))));
     assert_eq!((&table.kept[0].sample.row, &table.kept[0].columns), (&row([1, 2, 1, 3]), &vec!["b".to_string()]));
 }
@@ -53,7 +55,8 @@ fn a_conflict_names_its_columns() {
 fn a_new_row_with_an_old_number_gets_no_old_values() {
     let setup = "CREATE TABLE t(id INTEGER PRIMARY KEY, name, plan DEFAULT 'free'); CREATE TABLE other(a);
         INSERT INTO t VALUES(1, 'Ada', 'pro'), (2, 'Bo', 'pro'), (3, 'Cleo', 'pro')";
-    let (write, rows) = ("UPDATE t SET plan='free'", "SELECT group_concat(name || ' ' || plan, ', ') FROM t");
+    let write = "UPDATE t SET plan='free'";
+    let rows = "SELECT group_concat(name || ' ' || plan, ', ') FROM t";
     let another = "t 0 0 2 1, rows were deleted since, and it may be a new one that has got the same number;";
     let replaced = "DELETE FROM t WHERE id=3; INSERT INTO t(name) VALUES('Dan'); UPDATE t SET name='Ava' WHERE id=1";
     check(
@@ -110,7 +113,8 @@ fn merged_rows_stay_in_step_with_their_full_text_index() {
         INSERT INTO t VALUES(1, 'one', 'old words', 0), (2, 'two', 'old words', 0); INSERT INTO f(f) VALUES('rebuild');
         CREATE TRIGGER change AFTER UPDATE ON t BEGIN INSERT INTO f(f, rowid, title, body) VALUES('delete', old.id, old.title, old.body);
             INSERT INTO f(rowid, title, body) VALUES(new.id, new.title, new.body); END";
-    let (draft, titled) = ("UPDATE t SET body='draft'", "UPDATE t SET title='new' WHERE id=1");
+    let draft = "UPDATE t SET body='draft'";
+    let titled = "UPDATE t SET title='new' WHERE id=1";
     let found = "SELECT group_concat(rowid) FROM f('old')";
     check(
         setup,
@@ -125,8 +129,8 @@ fn merged_rows_stay_in_step_with_their_full_text_index() {
 #[test]
 fn later_writes_are_carried_into_the_old_definition() {
     let rows = "SELECT group_concat(concat_ws(' ', id, email, seen), ', ' ORDER BY id) FROM t";
-    let (dropped, added) =
-        ("ALTER TABLE t DROP COLUMN email", "ALTER TABLE t ADD COLUMN extra DEFAULT 7; UPDATE t SET email='x'");
+    let dropped = "ALTER TABLE t DROP COLUMN email";
+    let added = "ALTER TABLE t ADD COLUMN extra DEFAULT 7; UPDATE t SET email='x'";
     let later = "UPDATE t SET seen=1 WHERE id=1; INSERT INTO t(id, seen) VALUES(3, 1)";
     let used = "the schema stays: later writes to t have used its new columns: extra;t 0 0 2 0;";
     for (key, options) in
@@ -161,8 +165,8 @@ fn rows_go_back_although_the_schema_does_not() {
         CREATE TABLE c(id INTEGER PRIMARY KEY, p REFERENCES p ON DELETE CASCADE);
         INSERT INTO p VALUES(1, 'a', 'x'); INSERT INTO c VALUES(1, 1), (2, 1)";
     let rebuild = "CREATE TABLE n(id INTEGER PRIMARY KEY, name); INSERT INTO n SELECT id, name FROM p; DROP TABLE p; ALTER TABLE n RENAME TO p";
-    let (children, unfit) =
-        ("SELECT count(*) FROM c", "the schema stays: later rows of p don't fit its old definition;");
+    let children = "SELECT count(*) FROM c";
+    let unfit = "the schema stays: later rows of p don't fit its old definition;";
     let again =
         "CREATE TABLE c(id INTEGER PRIMARY KEY, p REFERENCES p ON DELETE CASCADE); INSERT INTO c(p) VALUES(NULL)";
     let copy = "it may be the only copy of a row that can't go back";
@@ -220,7 +224,8 @@ fn a_unique_text_tells_whether_a_row_is_still_the_same() {
     let setup = "CREATE TABLE u(id INTEGER PRIMARY KEY, email UNIQUE, a DEFAULT 0, b DEFAULT 0);
         CREATE TABLE card(id INTEGER PRIMARY KEY AUTOINCREMENT, u REFERENCES u);
         INSERT INTO u(email) VALUES('ann'), ('bob'); INSERT INTO card(u) VALUES(2)";
-    let (owner, sum) = ("SELECT email FROM card JOIN u ON u=u.id", "SELECT sum(a) FROM u");
+    let owner = "SELECT email FROM card JOIN u ON u=u.id";
+    let sum = "SELECT sum(a) FROM u";
     let replaced = "card 0 0 0 1, the row that it refers to may be another one now, which has got the same number;";
     let logs_in = "DELETE FROM u WHERE id=1; UPDATE u SET b=1";
     check(
@@ -236,7 +241,8 @@ fn a_unique_text_tells_whether_a_row_is_still_the_same() {
 #[test]
 fn a_column_that_was_dropped_later_holds_no_row_back() {
     let setup = "CREATE TABLE t(id INTEGER PRIMARY KEY, phone, name); INSERT INTO t VALUES(1, 1, 'a'), (2, 2, 'b')";
-    let (later, names) = ("ALTER TABLE t DROP COLUMN phone", "SELECT group_concat(name) FROM t");
+    let later = "ALTER TABLE t DROP COLUMN phone";
+    let names = "SELECT group_concat(name) FROM t";
     check(
         setup,
         &[

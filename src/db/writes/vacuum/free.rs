@@ -147,7 +147,8 @@ impl FreePages {
         }
         self.bits[page as usize / 64] |= 1 << (page % 64);
         self.trunks[(page / self.range) as usize] = Trunk::Changed;
-        (self.count, self.lowest) = (self.count + 1, self.lowest.min(page));
+        self.count += 1;
+        self.lowest = self.lowest.min(page);
         Ok(())
     }
 

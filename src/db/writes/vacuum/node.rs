@@ -180,7 +180,8 @@ impl Node {
             }
             bytes[top..top + cell.len()].copy_from_slice(cell);
             bytes[pointer..pointer + 2].copy_from_slice(&(top as u16).to_be_bytes());
-            (pointer, count) = (pointer + 2, count + 1);
+            pointer += 2;
+            count += 1;
         }
         bytes[self.header] = kind.byte();
         bytes[self.header + 3..self.header + 5].copy_from_slice(&count.to_be_bytes());

@@ -153,7 +153,8 @@ impl Window {
                 // This level has only a single child left. Either that child becomes the root, or the plan is given up.
                 if !is_root {
                     plan.free.extend(level.nodes.iter().map(|node| node.page));
-                    (below, must_rise) = (Siblings { first: 0, ..all }, true);
+                    below = Siblings { first: 0, ..all };
+                    must_rise = true;
                     continue;
                 }
                 let Some((number, page)) = plan.pages.pop().filter(|(number, _)| *number == all.children[0]) else {
@@ -295,7 +296,8 @@ impl<'a> Siblings<'a> {
     fn within(self, level: &'a Level) -> Result<Self, Stop> {
         let mut children = Vec::new();
         let mut dividers = Vec::new();
-        let (first, last) = (&level.nodes[0], level.last_node());
+        let first = &level.nodes[0];
+        let last = level.last_node();
         for n in 0..level.first {
             children.push(first.child(n)?);
             dividers.push(Cow::Borrowed(first.divider(n)?));
@@ -363,7 +365,8 @@ fn divide(
         if before.len() < min_cells + missing {
             return None;
         }
-        (before.end, last.start) = (before.end - missing, last.start - missing);
+        before.end -= missing;
+        last.start -= missing;
     }
     Some(pages)
 }

@@ -194,7 +194,8 @@ mod tests {
 
     /// Copies the second leaf to a free page, and returns its old number.
     fn move_leaf(file: &mut File<'_>, free: &mut FreePages, root: &mut Node) -> Result<u32, Stop> {
-        let (from, to) = (root.child(1)?, free.take_lowest());
+        let from = root.child(1)?;
+        let to = free.take_lowest();
         let content = file.read(from)?;
         file.write(to, &content)?;
         root.set_child(1, to)?;

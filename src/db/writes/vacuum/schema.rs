@@ -46,7 +46,8 @@ pub(crate) fn find(file: &mut File<'_>, mut id: u64) -> Result<Option<Row>, Stop
             for n in 0..node.cells {
                 let (_, key) = node.key(n)?;
                 if key >= id {
-                    (child, last) = (n, Some(key));
+                    child = n;
+                    last = Some(key);
                     break;
                 }
             }

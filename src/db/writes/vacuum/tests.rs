@@ -110,7 +110,8 @@ fn the_file_becomes_as_small_as_with_sqlite_s_own_vacuum() {
         run(&mut writer, SCHEMA, 0);
         (0..4).for_each(|n| run(&mut writer, ROWS, n * 1500));
         run(&mut writer, DELETES, 0);
-        let (before, want) = (pages(&writer), content(&writer));
+        let before = pages(&writer);
+        let want = content(&writer);
         let vacuumed = vacuum(&mut writer, 16 << 10, |_| {});
         assert_eq!((vacuumed.free, i64::from(vacuumed.pages)), (0, pages(&writer)));
         assert_eq!(content(&writer), want);
@@ -175,7 +176,8 @@ fn all_leaves_below_a_page_are_packed() {
 #[test]
 fn writes_between_the_parts_lose_nothing() {
     let directory = TempDir::new().unwrap();
-    let (mut writer, mut other) = (open(&directory, "a", 1024), open(&directory, "b", 1024));
+    let mut writer = open(&directory, "a", 1024);
+    let mut other = open(&directory, "b", 1024);
     let both = |writer: &mut Writer, other: &mut Writer, sql: &str, first: u32| {
         run(writer, sql, first);
         run(other, sql, first);

@@ -137,7 +137,8 @@ impl<'a, 'b> Walk<'a, 'b> {
                     return Ok(false);
                 }
                 let result = pack(self.file, &mut self.free, root, path, left.max(2))?;
-                (packed, self.done) = (result.leaves, self.done + result.saved);
+                packed = result.leaves;
+                self.done += result.saved;
                 self.has_advanced |= result.saved > 0;
                 continue;
             }
@@ -147,7 +148,8 @@ impl<'a, 'b> Walk<'a, 'b> {
                 return Ok(false);
             }
             let Some(child) = above.last_mut() else { return Ok(true) };
-            (*child, *row) = (*child + 1, 0);
+            *child += 1;
+            *row = 0;
             packed = packed.saturating_sub(1);
             self.has_advanced = true;
         }
@@ -163,7 +165,8 @@ impl<'a, 'b> Walk<'a, 'b> {
             if levels == DEPTH_MAX {
                 return Err(Stop::Unfit);
             }
-            (node, levels) = (Node::read(self.file, node.child(0)?)?, levels + 1);
+            node = Node::read(self.file, node.child(0)?)?;
+            levels += 1;
         }
         path.drain(..path.len().saturating_sub(levels));
         path.splice(..0, vec![0; levels - path.len()]);
@@ -190,13 +193,15 @@ impl<'a, 'b> Walk<'a, 'b> {
                 if n < node.cells && path[level + 1..].iter().all(|n| *n == 0) && self.free.has_gaps(self.file) {
                     self.move_chain_of(&mut node, n)?;
                 }
-                (node, level) = (self.descend(&mut node, n)?, level + 1);
+                node = self.descend(&mut node, n)?;
+                level += 1;
                 continue;
             }
             let Some(above) = level.checked_sub(1) else { return Ok(None) };
             path[above] += 1;
             path[level..].fill(0);
-            (node, level) = (Node::read(self.file, root)?, 0);
+            node = Node::read(self.file, root)?;
+            level = 0;
         }
     }
 

@@ -34,7 +34,8 @@ pub(crate) async fn handle(call: Call, Params(params): Params<Table>, body: Body
     let options = options(&params.options).map_err(Failure::invalid)?;
     let options = Options { table: targets(params.columns.as_deref(), params.texts.as_deref())?, ..options };
     let action = params.table.map_or(TableRequest::Preview, TableRequest::Import);
-    let (permit, (held, memory)) = (call.transfer_permit()?, call.api.memory.quarter()?);
+    let permit = call.transfer_permit()?;
+    let (held, memory) = call.api.memory.quarter()?;
     let body = body.into_data_stream();
     let length = call.content_length();
     match call.store()?.uploads().read_table(body, length, options, action, memory, (permit, held)).await? {

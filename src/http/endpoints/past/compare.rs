@@ -75,7 +75,9 @@ pub(crate) async fn handle(call: Call, Params(params): Params<UndoParams>, body:
 /// how that time was interpreted. Only the leader may call this.
 pub(crate) async fn requested_step(call: &Call, params: &UndoParams) -> Result<(UndoStep, Option<String>), Failure> {
     let refuse = |why: &str| Err(Failure::invalid(why));
-    let (tables, beside, timeout) = (params.table.clone(), params.beside.clone(), params.forwarding.timeout);
+    let tables = params.table.clone();
+    let beside = params.beside.clone();
+    let timeout = params.forwarding.timeout;
     let mut writes = None;
     let (before, after) = match (&params.at, &params.write) {
         _ if beside.is_some() && tables.len() != 1 => return refuse("beside needs one table"),
@@ -91,7 +93,8 @@ pub(crate) async fn requested_step(call: &Call, params: &UndoParams) -> Result<(
     let understood = time_travel::understood(&before.0);
     let open = |(point, part)| time_travel::database_within(call, point, part, timeout);
     let (before, after) = join(open(before), OptionFuture::from(after.map(open))).await;
-    let (before, after) = (before?, after.transpose()?);
+    let before = before?;
+    let after = after.transpose()?;
     let description = match writes {
         Some(writes) => format!("write={writes}{}", table_parameters(&tables)),
         None => {

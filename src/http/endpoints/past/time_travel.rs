@@ -79,7 +79,8 @@ pub(crate) async fn request(mut call: Call, Params(params): Params<Past>, body: 
 }
 
 async fn read(call: &Call, params: &Execution, point: At, received: Received) -> Result<Response, Failure> {
-    let (Received { statements, bytes, held }, time) = (received, understood(&point));
+    let Received { statements, bytes, held } = received;
+    let time = understood(&point);
     if needs_leader(call, &point)
         && let Some(response) = proxy::forward_patiently(call, params.forwarding, bytes).await?
     {
@@ -151,7 +152,8 @@ pub(super) async fn database_within(
     part: Option<PartOfEntry>,
     timeout: Timeout,
 ) -> Result<Arc<DatabaseCopy>, Failure> {
-    let (timeout, time) = (timeout.or_default(), understood(&at));
+    let timeout = timeout.or_default();
+    let time = understood(&at);
     let (point, is_named) = match at {
         At::Point(point) => (point, false),
         At::Name(name) => (find_name(call, &name).await?, true),
@@ -160,7 +162,8 @@ pub(super) async fn database_within(
         return Ok(call.api.time_travel.held(&point)?);
     }
     let backups = call.api.backups();
-    let (store, archiver) = (call.store()?, backups.as_ref().and_then(|backups| backups.archiver()));
+    let store = call.store()?;
+    let archiver = backups.as_ref().and_then(|backups| backups.archiver());
     if archiver.is_none() && !store.time_travel().has_recent_past() {
         return Err(Failure::invalid(PITR_OFF));
     }
@@ -207,7 +210,8 @@ async fn find_name(call: &Call, name: &str) -> Result<RecoveryPoint, Failure> {
 /// Returns advice on how to reach a recovery point that is older than this node's recent past. A node's recent past
 /// starts over when the node installs a snapshot, so another node's recent past may reach further back.
 async fn way_further_back(call: &Call, point: &RecoveryPoint) -> Result<String, Failure> {
-    let (cluster, members) = (&call.open()?.cluster, call.store()?.members().list());
+    let cluster = &call.open()?.cluster;
+    let members = call.store()?.members().list();
     let voters = members.iter().filter(|member| member.is_voter && member.id != call.api.config.node_id);
     let asked = voters.map(async |member| {
         let begins = cluster.describe(&member.node.raft_addr, DESCRIBE_TIMEOUT).await.ok()?.recent_past?;

@@ -37,7 +37,9 @@ impl QueryString {
         if memchr::memchr(b';', text.as_bytes()).is_some() {
             return Err(Error::Semicolon);
         }
-        let (mut rest, mut bytes, mut pairs) = (text.as_bytes(), Vec::with_capacity(text.len()), Vec::new());
+        let mut rest = text.as_bytes();
+        let mut bytes = Vec::with_capacity(text.len());
+        let mut pairs = Vec::new();
         while !rest.is_empty() {
             let start = bytes.len();
             let has_value = unescape(&mut rest, b'=', &mut bytes)?;

@@ -57,7 +57,8 @@ pub(crate) async fn serve<F: Future<Output = Response>>(
     answer: &impl Fn(Request, Idle) -> F,
     stopping: &mut watch::Receiver<()>,
 ) -> Next {
-    let (mut input, mut output) = (BytesMut::new(), Vec::new());
+    let mut input = BytesMut::new();
+    let mut output = Vec::new();
     let has_stopped = stopping.clone();
     let mut stopped = pin!(stopping.changed());
     loop {

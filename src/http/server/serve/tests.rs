@@ -40,7 +40,8 @@ impl Client {
     ) -> Self {
         let (ours, stream) = tokio::io::duplex(1 << 20);
         let connection = Connections::new(1).admit().await;
-        let (watched, server) = (connection.watch(Box::new(ours)), server(false));
+        let watched = connection.watch(Box::new(ours));
+        let server = server(false);
         let (stopping, stop) = watch::channel(());
         match mode {
             Mode::SmallFirst => spawn(serve_connection(watched, connection, server, answer, stop)),
@@ -108,8 +109,10 @@ fn recorded_requests() {
     let mut by_hyper = 0;
     for (number, line) in include_str!("../../../../fixtures/http/http-cases.jsonl").lines().enumerate() {
         let case: Value = serde_json::from_str(line).unwrap();
-        let (request, recorded) = (&case["request"], case["response"].clone());
-        let (method, path) = (request["method"].as_str().unwrap(), request["path"].as_str().unwrap());
+        let request = &case["request"];
+        let recorded = case["response"].clone();
+        let method = request["method"].as_str().unwrap();
+        let path = request["path"].as_str().unwrap();
         let body = request["body"].as_str().unwrap_or_default();
         let mut bytes = format!("{method} {path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n", body.len());
         for (name, value) in request["headers"].as_object().unwrap() {
@@ -227,7 +230,8 @@ fn a_stop_waits_only_for_running_requests() {
         run(async {
             let began = Instant::now();
             let answer = |_, _| sleep(Duration::from_secs(2)).map(|()| response::empty(StatusCode::OK));
-            let (mut idle, mut busy) = (Client::connect(mode, answer).await, Client::connect(mode, answer).await);
+            let mut idle = Client::connect(mode, answer).await;
+            let mut busy = Client::connect(mode, answer).await;
             busy.send(&[REQUEST, REQUEST]).await;
             idle.stopping.send(()).unwrap();
             busy.stopping.send(()).unwrap();

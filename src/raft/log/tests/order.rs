@@ -176,7 +176,8 @@ fn a_vote_is_written_after_everything_queued_before_it_is_synced() {
     let Watched { fixture: _fixture, mut log, lanes, recorder } = watched();
     let (sender, receiver) = TypeConfig::oneshot();
     log.append(entries(1, 1..=2), IOFlushed::signal(sender)).now_or_never().unwrap().unwrap();
-    let (vote, mut other) = (Vote::new(2, "b".into()), log.clone());
+    let vote = Vote::new(2, "b".into());
+    let mut other = log.clone();
     let mut saved = Box::pin(other.save_vote(&vote));
     assert!(saved.as_mut().now_or_never().is_none());
     push(&mut log, entries(2, 3..=3));
@@ -228,7 +229,8 @@ fn votes_and_large_appends_are_not_held() {
     let Watched { fixture: _fixture, mut log, lanes, recorder } = watched();
     log.hold(HOLD_BYTES_MIN);
     push(&mut log, entries(1, 1..=1));
-    let (vote, mut other) = (Vote::new(2, "b".into()), log.clone());
+    let vote = Vote::new(2, "b".into());
+    let mut other = log.clone();
     let mut saved = Box::pin(other.save_vote(&vote));
     assert!(saved.as_mut().now_or_never().is_none());
     lanes.run_jobs();

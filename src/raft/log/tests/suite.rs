@@ -65,7 +65,8 @@ impl RaftStateMachine<TypeConfig> for Machine {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, (): ()) -> io::Result<()> {
-        (self.last, self.membership) = (meta.last_log_id, meta.last_membership.clone());
+        self.last = meta.last_log_id;
+        self.membership = meta.last_membership.clone();
         *self.snapshot.lock() = Some(meta.clone());
         Ok(())
     }

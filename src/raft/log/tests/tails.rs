@@ -221,7 +221,8 @@ fn a_vote_that_is_missing_or_damaged_is_refused() {
     run(async {
         let fixture = Fixture::new();
         append(&mut fixture.opened(), entries(1, 0..=2)).await;
-        let (vote, segment) = (fixture.raft().join("vote"), fixture.segments()[0].clone());
+        let vote = fixture.raft().join("vote");
+        let segment = fixture.segments()[0].clone();
         let good = fixture.read(&vote);
         fixture.edit(&vote, |bytes| bytes[14] ^= 1);
         refused(&fixture, &vote, &format!("raft vote file FILE is damaged (its checksum is wrong); {ADVICE}"));

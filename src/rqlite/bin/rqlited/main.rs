@@ -117,7 +117,9 @@ fn serve(config: Config, arguments: Vec<OsString>, log_writer: &LogWriter) -> En
         Ok(runtime) => runtime,
         Err(error) => return End::Exit(failed(&error)),
     };
-    let (release, replaced, sqlite) = (version::RELEASE, version::RQLITE_VERSION, rusqlite::version());
+    let release = version::RELEASE;
+    let replaced = version::RQLITE_VERSION;
+    let sqlite = rusqlite::version();
     tracing::info!("rqlited starting, release {release} (Rust, compatible with rqlite {replaced}), SQLite {sqlite}");
     let shown: Vec<String> = arguments.iter().map(|argument| argument.to_string_lossy().into_owned()).collect();
     tracing::info!("launch command: rqlited {}", secret::command_line(&shown).join(" "));

@@ -21,7 +21,8 @@ use super::recovery::{prepare_sqlite, print, run, work_in};
 /// without contacting other machines.
 pub fn check(config: &Config) -> ExitCode {
     run(async |world| {
-        let (disk, path) = (&*world.disk, &config.data_dir);
+        let disk = &*world.disk;
+        let path = &config.data_dir;
         let (extensions, warnings) = node::check_inputs(world, config)?;
         warnings.iter().for_each(|warning| print(&format!("Warning: {warning}.")));
         let Profiles { cpu, memory, trace } = &config.profiles;
@@ -74,7 +75,8 @@ pub fn check(config: &Config) -> ExitCode {
 async fn try_data(world: &World, config: &Config, survey: &Survey) -> Result<u64, Cause> {
     let directory = tempfile::tempdir()?;
     prepare_sqlite(world, &config.extensions, directory.path())?;
-    let (file, options) = (directory.path().join("new.sqlite"), node::rebuild_options(config));
+    let file = directory.path().join("new.sqlite");
+    let options = node::rebuild_options(config);
     let has_others = survey.members.len() > 1;
     let lane = Lane::start(&*world.lanes, "takeover", (world.clone(), survey.clone()));
     let rebuilding = lane.call(move |(world, survey)| {
@@ -86,7 +88,8 @@ async fn try_data(world: &World, config: &Config, survey: &Survey) -> Result<u64
     print(&format!("A trial {keys} foreign keys (-fk) has succeeded: {}; {evidence}.", survey.summary()));
     survey.warnings.iter().chain(&warnings).for_each(|warning| print(&format!("Warning: {warning}.")));
     if let Some(contents) = contents {
-        let (checksum, last_write) = (Copy::of(&contents).checksum(), survey.last_write);
+        let checksum = Copy::of(&contents).checksum();
+        let last_write = survey.last_write;
         print(&format!(
             "Its tables have the checksum {checksum:08x} after {last_write}. If another node has another one there, rqlite's nodes have \
              drifted apart."

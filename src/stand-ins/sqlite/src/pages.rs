@@ -50,7 +50,8 @@ impl PageReader {
 
     /// Ends the open transaction, if there is one, and begins a new one.
     pub fn begin(&mut self) -> Result<State> {
-        let (mut state, mut changed) = (State::default(), 0);
+        let mut state = State::default();
+        let mut changed = 0;
         self.state = None;
         // SAFETY: the connection is open, and the outputs are our own variables.
         let code = unsafe { rqlite_pages_begin(self.connection.handle(), &mut state, &mut changed) };

@@ -178,7 +178,8 @@ unsafe fn hash(value: *mut ffi::sqlite3_value, hasher: &mut impl Hasher) -> Resu
                 real => write(ffi::SQLITE_FLOAT, real.to_bits()),
             },
             kind => {
-                let (start, length) = (ffi::sqlite3_value_blob(value), ffi::sqlite3_value_bytes(value) as usize);
+                let start = ffi::sqlite3_value_blob(value);
+                let length = ffi::sqlite3_value_bytes(value) as usize;
                 write(kind, length as u64);
                 if length > 0 && start.is_null() {
                     return Err(Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_NOMEM), None));

@@ -59,7 +59,8 @@ fn compare(has_statistics: bool) {
     };
     for n in 0..400 {
         // Most changes create tables, so that the hash table grows.
-        let (new, old) = (format!("x{n}"), format!("x{}", random(n + 1)));
+        let new = format!("x{n}");
+        let old = format!("x{}", random(n + 1));
         let sql = match random(2) {
             0 => TABLES[random(TABLES.len())].replace('?', &new),
             _ => OTHERS[random(OTHERS.len())].replace('?', &old).replace('!', &new),

@@ -57,9 +57,12 @@ pub async fn watch(store: Store) {
 
 /// Checks this node during one term. Returns when it no longer `leads`, or has stepped down because it has no quorum.
 async fn watch_term(members: &Arc<Members>, leads: impl Fn() -> bool) {
-    let (leadership, timeout) = (&members.leadership, members.options.timing.heartbeat_timeout);
+    let leadership = &members.leadership;
+    let timeout = members.options.timing.heartbeat_timeout;
     // Count checks instead of measuring time, so that a pause of the whole machine doesn't count against the leader.
-    let (mut without_quorum, mut unreachable, mut stalled) = (0, 0, 0);
+    let mut without_quorum = 0;
+    let mut unreachable = 0;
+    let mut stalled = 0;
     let mut last_applied = None;
     let mut without_quorum_max = BEFORE_QUORUM_MAX * CHECKS;
     while leads() {
@@ -67,7 +70,8 @@ async fn watch_term(members: &Arc<Members>, leads: impl Fn() -> bool) {
             *leadership.last_led.lock() = Instant::now();
         }
         if leadership.is_within_write_window() {
-            (without_quorum, without_quorum_max) = (0, WITHOUT_QUORUM_MAX * CHECKS);
+            without_quorum = 0;
+            without_quorum_max = WITHOUT_QUORUM_MAX * CHECKS;
         } else {
             without_quorum += 1;
         }
@@ -104,7 +108,8 @@ impl Members {
     /// while all clients are waiting for their writes to be applied. If the node `is_stalled`, one slow fsync is
     /// therefore enough, provided that a checkpoint with such fsyncs would explain the stall.
     fn voter_with_better_disk(&self, is_stalled: bool) -> Option<NodeId> {
-        let (disk, timeout) = (self.disk_speed(), self.options.timing.heartbeat_timeout);
+        let disk = self.disk_speed();
+        let timeout = self.options.timing.heartbeat_timeout;
         let syncs = disk.syncs.within(DISK_WAIT_MAX * timeout).unwrap_or_default();
         let (sync_time, slow) = if is_stalled {
             (syncs.last(), STALL_MAX * timeout / CHECKPOINT_SYNCS)

@@ -69,7 +69,8 @@ impl Members {
     }
 
     async fn hand_over(&self, to: Option<&NodeId>, timeout: Duration) -> Result<(), Error> {
-        let (deadline, term) = (Instant::now() + timeout, self.leadership.term());
+        let deadline = Instant::now() + timeout;
+        let term = self.leadership.term();
         match self.transfer_when_ready(to, term, deadline).await {
             // Another task has begun a transfer meanwhile. That is fine, because the caller accepts any successor.
             Err(Error::NotLeader) if to.is_none() => {}

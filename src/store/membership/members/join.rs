@@ -62,7 +62,8 @@ impl Members {
     ///
     /// Source: `docs/reference/server.md`, on the node that receives a join request.
     pub async fn join(self: &Arc<Self>, joiner: &Joiner, timeout: Duration) -> Result<Joined, Error> {
-        let (members, joiner) = (self.clone(), joiner.clone());
+        let members = self.clone();
+        let joiner = joiner.clone();
         run_to_completion(async move { members.add_member(&joiner, timeout).await }).await
     }
 
@@ -164,10 +165,8 @@ impl Members {
     }
 
     async fn remove_member(&self, id: &NodeId, timeout: Duration) -> Result<(), Error> {
-        let (deadline, leads) = (
-            Instant::now() + timeout,
-            id.as_str() == self.options.node_id && self.leadership.is_leader() && self.has_vote(id),
-        );
+        let deadline = Instant::now() + timeout;
+        let leads = id.as_str() == self.options.node_id && self.leadership.is_leader() && self.has_vote(id);
         let members = self.raft.membership().await?;
         // If another request has just removed the node, that entry may not be committed yet, and could still be lost.
         // Wait for its commit.

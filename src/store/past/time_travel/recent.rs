@@ -98,7 +98,8 @@ impl TimeTravel {
     }
 
     fn layer_over(&self, image: Arc<dyn Image>) -> Result<(TemporaryDirectory, DatabaseFile), Error> {
-        let (directory, disk) = (self.temporaries.directory(), &*self.world.disk);
+        let directory = self.temporaries.directory();
+        let disk = &*self.world.disk;
         let file = disk
             .create_dir(directory.path())
             .and_then(|()| DatabaseFile::over(image, disk, directory.path().join("base.sqlite")));

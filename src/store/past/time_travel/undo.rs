@@ -177,7 +177,8 @@ impl Undo {
             return Ok(Ok(last.result));
         }
         *turn = None;
-        let (step, (sender, receiver)) = (step.clone(), oneshot::channel());
+        let step = step.clone();
+        let (sender, receiver) = oneshot::channel();
         spawn(async move {
             let done = self.attempt_all(&step, &request.1, Arc::new(permit)).await;
             if let Err(Ok(Ok(result @ UndoResult { index: Some(_), .. }))) = sender.send(done) {
@@ -239,7 +240,8 @@ impl Undo {
                 Ok(Ok(Settlement::Unchanged)) => None,
                 Ok(Ok(Settlement::Revised(revised, Some(bytes)))) if rule.accepts(&revised) => {
                     self.world.chaos.reached("undo: settled");
-                    (report, settlement) = (revised, bytes);
+                    report = revised;
+                    settlement = bytes;
                     None
                 }
                 Ok(Ok(Settlement::Revised(report, _))) => {
@@ -272,7 +274,8 @@ impl Undo {
         let (disk, path): (_, PathBuf) =
             (self.world.disk.clone(), plan.as_ref().expect("there is a plan").path().into());
         let is_sent_ahead = self.world.chaos.should_inject("undo: a small plan travels as a load");
-        let (lane, source) = (Lane::background(&*self.world.lanes, "load", ()), path.clone());
+        let lane = Lane::background(&*self.world.lanes, "load", ());
+        let source = path.clone();
         let read =
             lane.call(move |()| read_up_to(&*disk, &source, if is_sent_ahead { 0 } else { PLAN_BYTES_MAX })).await;
         if let Some(bytes) = read.map_err(Error::io("reading the plan of the undo"))? {
@@ -320,7 +323,8 @@ impl Undo {
     /// Replaces the whole database with the state before `step`, and returns the index of the entry that does it. Once that state is
     /// being sent through the log, the work goes on if the client gives up. `permit` is held until it has ended.
     pub async fn replace_with(self, step: UndoStep, permit: impl Send + Sync + 'static) -> Result<u64, Error> {
-        let (permit, copy) = (Arc::new(permit), step.before);
+        let permit = Arc::new(permit);
+        let copy = step.before;
         let World { disk, lanes, .. } = DatabaseFile::world(&self.world, [&copy.file]);
         // Copy the file, because the load consumes its file, and other requests may still be reading the original.
         let file = self.temporaries.file("upload");

@@ -95,7 +95,8 @@ impl Executor {
                 let Response::Vacuumed(vacuumed) = response else { return Err(Error::LeadershipLost) };
                 let Some(vacuumed) = vacuumed else { return Ok(None) };
                 let is_alone = index == last + 1;
-                (from, last) = (vacuumed.next, index);
+                from = vacuumed.next;
+                last = index;
                 if from.is_none() {
                     let is_compact =
                         vacuumed.free == 0 || round > 0 && vacuumed.free < vacuumed.pages / PAGES_PER_FREE_PAGE;
@@ -173,7 +174,9 @@ mod tests {
 
     #[tokio::test]
     async fn one_vacuum_runs_at_a_time_and_those_who_wait_share_the_next_one() {
-        let (vacuums, begun, go) = (Vacuums::default(), AtomicU64::new(0), Semaphore::new(0));
+        let vacuums = Vacuums::default();
+        let begun = AtomicU64::new(0);
+        let go = Semaphore::new(0);
         let wait = || {
             let run = || async {
                 let number = begun.fetch_add(1, Ordering::Relaxed);

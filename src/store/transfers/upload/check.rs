@@ -36,7 +36,8 @@ impl Uploads {
         let checked = self.check_and_rebuild(path, permit).await?;
         if checked.was_changed {
             let Received { length, crc32c, .. } = self.measure(path).await?;
-            (received.length, received.crc32c) = (length, crc32c);
+            received.length = length;
+            received.crc32c = crc32c;
         }
         Ok(checked.warnings)
     }

@@ -21,7 +21,8 @@ const STATEMENT_BYTES_MAX: usize = 16 << 20;
 
 impl Uploads {
     pub(crate) async fn outline(&self, path: &Path) -> Result<Outline, Error> {
-        let (disk, path) = (self.world.disk.clone(), path.to_path_buf());
+        let disk = self.world.disk.clone();
+        let path = path.to_path_buf();
         let lane = Lane::background(&*self.world.lanes, "check", ());
         let outlined = lane.call(move |()| outline(&*disk.open(&path, Open::Read)?));
         outlined.await.map_err(Error::io("reading the file to load"))
@@ -29,7 +30,9 @@ impl Uploads {
 }
 
 fn outline(file: &dyn File) -> io::Result<Outline> {
-    let (mut outline, mut classes, mut is_whole) = (Outline::default(), Vec::new(), true);
+    let mut outline = Outline::default();
+    let mut classes = Vec::new();
+    let mut is_whole = true;
     let mut note = |sql: &[u8]| {
         let sql = String::from_utf8_lossy(&sql[..sql.len().min(READ_BYTES)]);
         let Class::Write(verb, table) = classify(&sql) else { return true };
@@ -43,7 +46,9 @@ fn outline(file: &dyn File) -> io::Result<Outline> {
         }
         classes.len() < STATEMENTS_MAX
     };
-    let (mut splitter, mut piece, mut offset) = (Splitter::default(), vec![0; CHUNK_SIZE], 0);
+    let mut splitter = Splitter::default();
+    let mut piece = vec![0; CHUNK_SIZE];
+    let mut offset = 0;
     while is_whole && let count @ 1.. = file.read_at(&mut piece, offset)? {
         offset += count as u64;
         splitter.push(&piece[..count]);

@@ -62,7 +62,8 @@ impl Damage {
             self.scrubbing.lock().is_computing = true;
             self.scrub(scrub, started).await;
         }
-        let (mut rest, mut known) = (REST_MIN, None);
+        let mut rest = REST_MIN;
+        let mut known = None;
         loop {
             // Newly found corruption starts the next pass at once, because the pass may show that the node can repair
             // itself.
@@ -100,7 +101,8 @@ impl Damage {
 
     /// Makes one pass, and acts on its result. `started` is when the process started.
     async fn scrub(&self, scrub: Scrub, started: Instant) {
-        let (generation, before) = (scrub.generation(), self.report().get());
+        let generation = scrub.generation();
+        let before = self.report().get();
         let lane = Lane::background(&*self.world.lanes, "scrub", scrub);
         let scrubbed = self.read_all(&lane, generation).await;
         // If the file was replaced during the pass, the new file already has all its checksums.

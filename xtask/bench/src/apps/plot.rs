@@ -42,7 +42,8 @@ pub fn draw(groups: &[Group]) -> String {
     for Group { other, bars } in groups {
         let begin = top - 10;
         for Bar { name, rate, ratio } in bars {
-            let (text, width) = (top + 15, one * ratio);
+            let text = top + 15;
+            let width = one * ratio;
             writeln!(
                 svg,
                 r#"<text x="{}" y="{text}" text-anchor="end">{name}</text>

@@ -105,7 +105,8 @@ impl Connection {
     fn exchange(&mut self) {
         self.socket.get_mut().write_all(&self.unsent).unwrap();
         self.unsent.clear();
-        let (mut head, mut body) = ([0; 5], Vec::new());
+        let mut head = [0; 5];
+        let mut body = Vec::new();
         while head[0] != b'Z' {
             self.socket.read_exact(&mut head).unwrap();
             let [kind, length @ ..] = head;

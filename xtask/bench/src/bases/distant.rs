@@ -39,7 +39,8 @@ impl DistantStore {
             Some((file.strip_prefix(directory).ok()?.to_str()?.to_string(), file.metadata().ok()?.len()))
         };
         let objects: Arc<[(String, u64)]> = super::files(directory).into_iter().filter_map(describe).collect();
-        let (sent, directory) = (Arc::new(AtomicU64::new(0)), directory.to_path_buf());
+        let sent = Arc::new(AtomicU64::new(0));
+        let directory = directory.to_path_buf();
         let counter = sent.clone();
         let router = axum::Router::new().fallback(async move |request: Request| {
             tokio::time::sleep(DELAY).await;
@@ -77,10 +78,12 @@ fn answer(directory: &Path, objects: &[(String, u64)], request: &Request) -> Opt
     let mut response = Response::builder()
         .header(header::ETAG, "\"1\"")
         .header(header::LAST_MODIFIED, "Thu, 01 Jan 2026 00:00:00 GMT");
-    let (mut first, mut last) = (0, size - 1);
+    let mut first = 0;
+    let mut last = size - 1;
     if let Some(range) = request.headers().get(header::RANGE) {
         let (from, to) = range.to_str().ok()?.strip_prefix("bytes=")?.split_once('-')?;
-        (first, last) = (from.parse().ok()?, to.parse().unwrap_or(last).min(last));
+        first = from.parse().ok()?;
+        last = to.parse().unwrap_or(last).min(last);
         response = response
             .status(StatusCode::PARTIAL_CONTENT)
             .header(header::CONTENT_RANGE, format!("bytes {first}-{last}/{size}"));

@@ -48,7 +48,8 @@ pub fn measure(directory: &Path, source: &Path, size: u64) -> anyhow::Result<Opt
     let began = used();
     write(&scattered_updates(size))?;
     sleep(Duration::from_secs(2));
-    let (base, base_time) = (added(), (used() - began).as_secs_f64());
+    let base = added();
+    let base_time = (used() - began).as_secs_f64();
     for second in 0..SECONDS {
         write(&write_of(second, size))?;
         sleep(Duration::from_secs(1));

@@ -72,7 +72,8 @@ fn sync_us(directory: &Path) -> f64 {
     let file = File::create(&path).unwrap();
     file.write_all_at(&vec![1; 4 << 20], 0).unwrap();
     file.sync_all().unwrap();
-    let (started, mut count) = (Instant::now(), 0);
+    let started = Instant::now();
+    let mut count = 0;
     while started.elapsed() < TIME {
         file.write_all_at(&[2; 200], count * 200 % (4 << 20)).unwrap();
         file.sync_data().unwrap();

@@ -36,7 +36,8 @@ pub async fn run(directory: &Path, options: &Options) {
     create(&without);
     create(&with);
     let write = Request::post("/db/execute", inserts(1));
-    let (mut rates, mut p99) = (Vec::new(), Vec::new());
+    let mut rates = Vec::new();
+    let mut p99 = Vec::new();
     for _ in 0..options.rounds {
         let (rate, p99_us) = client::rate_and_p99_us(without.http(), MANY, &write, TIME).await;
         let ours = client::rate_and_p99_us(with.http(), MANY, &write, TIME).await;
@@ -57,7 +58,8 @@ pub async fn run(directory: &Path, options: &Options) {
     println!("  uploaded for 100,000 writes   {:.1} MB", bytes / 1e6);
     let more = mebibytes(&with, "VmHWM:") - mebibytes(&without, "VmHWM:");
     println!("  more memory at the peak       {more:.0} MiB, at most 64  {}", verdict(more <= 64.0));
-    let (at, target) = (format!("{timeline}/{index}"), directory.join("restored"));
+    let at = format!("{timeline}/{index}");
+    let target = directory.join("restored");
     let began = Instant::now();
     let output =
         Command::new(programs::rqlited()).args(["-restore-from", &file, "-at", &at]).arg(target).output().unwrap();

@@ -45,7 +45,8 @@ pub fn run(directory: &Path, options: &Options) {
     }
     rounds.sort_by(|one, other| one.0.total_cmp(&other.0));
     let (ratio, ours, theirs) = rounds[ROUNDS / 2];
-    let (low, high) = (rounds[ROUNDS / 4].0, rounds[ROUNDS * 3 / 4].0);
+    let low = rounds[ROUNDS / 4].0;
+    let high = rounds[ROUNDS * 3 / 4].0;
     println!(
         "attestation              {ours:>8.0}/s applied   without it {theirs:>8.0}/s   ratio {ratio:.3} (half of the \
          rounds: {low:.3}..{high:.3}), at least 0.98  {}",

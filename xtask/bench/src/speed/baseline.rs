@@ -114,7 +114,8 @@ fn prepared<'a, 'c>(
 }
 
 fn write_log(file: &File, queue: &Receiver<Change>, apply: &Sender<Vec<Change>>) {
-    let (mut offset, mut bytes) = (0, Vec::new());
+    let mut offset = 0;
+    let mut bytes = Vec::new();
     while let Some(writes) = drain(queue) {
         bytes.clear();
         for sql in writes.iter().flat_map(|write| &write.statements) {

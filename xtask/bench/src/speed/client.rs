@@ -95,7 +95,9 @@ async fn times(
 ) -> Vec<u32> {
     let mut tasks = JoinSet::new();
     for _ in 0..connections {
-        let (tls, address, request) = (tls.cloned(), address.to_owned(), request.clone());
+        let tls = tls.cloned();
+        let address = address.to_owned();
+        let request = request.clone();
         tasks.spawn(async move { send_until(tls.as_ref(), &address, &request, until).await });
     }
     tasks.join_all().await.concat()
@@ -115,7 +117,8 @@ pub async fn latency_us(address: &str, request: &Request, time: Duration) -> f64
 
 async fn send_until(tls: Option<&TlsConnector>, address: &str, request: &Request, until: Instant) -> Vec<u32> {
     let (mut sender, driver) = connect(tls, address).await.unwrap();
-    let (mut times, mut asked) = (Vec::new(), Instant::now());
+    let mut times = Vec::new();
+    let mut asked = Instant::now();
     loop {
         send_checked(&mut sender, address, request).await;
         let now = Instant::now();

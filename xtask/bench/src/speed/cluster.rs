@@ -105,8 +105,8 @@ async fn forwarded(directory: &Path, options: &Options) {
         let leader = node("1", &["-raft-addr", &raft, "-raft-adv-addr", &advertised]);
         create(&leader);
         let follower = node("2", &["-node-id", "2", "-join", &advertised, "-raft-non-voter"]);
-        let (http, what) =
-            (far(leader.http()).await, delay.map_or("no delay".into(), |delay| format!("{delay:?} away")));
+        let http = far(leader.http()).await;
+        let what = delay.map_or("no delay".into(), |delay| format!("{delay:?} away"));
         through(&leader, &follower, &http, &what, options).await;
     }
 }
@@ -148,7 +148,8 @@ async fn checkpoints(directory: &Path) {
     client::try_once(node.http(), &Request::post("/db/execute", fill)).await.expect("the table was created");
     let change = format!("[\"UPDATE item SET body = randomblob({}) WHERE id = abs(random() % {ITEMS})\"]", ROW - 20);
     let change = Request::post("/db/execute", change);
-    let (mut pauses, mut last) = (Vec::new(), 0);
+    let mut pauses = Vec::new();
+    let mut last = 0;
     while pauses.len() < CHECKPOINTS {
         let status = async {
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -167,7 +168,8 @@ async fn checkpoints(directory: &Path) {
         }
     }
     pauses.sort_by(f64::total_cmp);
-    let (median, worst) = (pauses[CHECKPOINTS / 2], pauses[CHECKPOINTS - 1]);
+    let median = pauses[CHECKPOINTS / 2];
+    let worst = pauses[CHECKPOINTS - 1];
     println!(
         "checkpoint pause         {median:.1} ms, worst of {CHECKPOINTS} {worst:.1} ms; at most 50  {}",
         verdict(worst <= 50.0)
@@ -188,7 +190,8 @@ async fn failover(directory: &Path) {
         cluster.nodes[leader].start();
     }
     took.sort();
-    let (median, worst) = (took[KILLS / 2], took[KILLS - 1]);
+    let median = took[KILLS / 2];
+    let worst = took[KILLS - 1];
     let [median, worst] = [median, worst].map(|took| took.as_secs_f64() / ELECTION_TIMEOUT.as_secs_f64());
     println!(
         "cluster failover         {median:.2} of the election timeout until the next write, at most 2; worst of {KILLS} {worst:.2}, at most 4  {}",
@@ -251,10 +254,12 @@ async fn snapshot(directory: &Path, options: &Options) {
         verdict(large <= 1000.0)
     );
 
-    let (mut rounds, mut memory) = (Vec::new(), [0.0f64; 2]);
+    let mut rounds = Vec::new();
+    let mut memory = [0.0f64; 2];
     for round in 0..options.rounds {
         // The same file that the snapshot is made of.
-        let (main, copy) = (first.data_dir.join("db/2.sqlite"), directory.join("copy"));
+        let main = first.data_dir.join("db/2.sqlite");
+        let copy = directory.join("copy");
         warm(&main, &copy);
         let began = Instant::now();
         assert!(Command::new("cp").args([&main, &copy]).status().unwrap().success());

@@ -11,14 +11,16 @@ use tokio::time::{Instant, sleep_until};
 /// Starts a proxy for `address`, and returns the proxy's address. Each byte takes `delay` in either direction.
 pub async fn to(address: &str, delay: Duration) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (near, address) = (listener.local_addr().unwrap().to_string(), address.to_owned());
+    let near = listener.local_addr().unwrap().to_string();
+    let address = address.to_owned();
     tokio::spawn(async move {
         while let Ok((from, _)) = listener.accept().await {
             // If nobody listens at `address`, the client's connection is closed.
             if let Ok(to) = TcpStream::connect(&address).await {
                 from.set_nodelay(true).unwrap();
                 to.set_nodelay(true).unwrap();
-                let ((from_read, from_write), (to_read, to_write)) = (from.into_split(), to.into_split());
+                let (from_read, from_write) = from.into_split();
+                let (to_read, to_write) = to.into_split();
                 tokio::spawn(carry(from_read, to_write, delay));
                 tokio::spawn(carry(to_read, from_write, delay));
             }

@@ -48,7 +48,8 @@ pub fn create(node: &Node) {
 
 /// Returns the number of responses per second. Adds the server's CPU time for each response, in microseconds, to `cpu`.
 pub async fn measure(server: &Node, connections: usize, request: &Request, cpu: &mut Vec<f64>) -> f64 {
-    let (before, began) = (server.processor_time(), Instant::now());
+    let before = server.processor_time();
+    let began = Instant::now();
     let rate = client::rate(server.http(), connections, request, TIME).await;
     cpu.push((server.processor_time() - before).as_secs_f64() * 1e6 / (rate * began.elapsed().as_secs_f64()));
     rate

@@ -49,7 +49,8 @@ pub fn requests() -> [(&'static str, Request); 2] {
 pub async fn node(directory: &Path) -> (Node, TlsConnector) {
     fs::create_dir_all(directory).unwrap();
     let CertifiedKey { cert, signing_key } = rcgen::generate_simple_self_signed(["127.0.0.1".into()]).unwrap();
-    let (certificate, key) = (directory.join("node.crt"), directory.join("node.key"));
+    let certificate = directory.join("node.crt");
+    let key = directory.join("node.key");
     fs::write(&certificate, cert.pem()).unwrap();
     fs::write(&key, signing_key.serialize_pem()).unwrap();
     let tls = TlsConnector::from(Arc::new(trust::client(vec![cert.der().clone()], false, None).unwrap()));

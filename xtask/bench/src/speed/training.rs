@@ -65,7 +65,9 @@ async fn requests(node: &Node) {
 /// Runs a node with encrypted automatic backups and a log archive. Backs up and loads its database in each format, and
 /// then restores the latest recovery point.
 async fn backups(directory: &Path) {
-    let (store, key, file) = (directory.join("store"), directory.join("key"), directory.join("backup.json"));
+    let store = directory.join("store");
+    let key = directory.join("key");
+    let file = directory.join("backup.json");
     fs::create_dir_all(&store).unwrap();
     let identity = age::x25519::Identity::generate();
     fs::write(&key, identity.to_string().expose_secret()).unwrap();

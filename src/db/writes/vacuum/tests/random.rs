@@ -417,7 +417,8 @@ fn the_locked_page_stays_empty() {
 #[ignore = "takes some minutes: `cargo xtask ci vacuum` runs it"]
 fn parts_change_no_row_for_long() {
     let seconds = env::var("VACUUM_SECONDS").map_or(300, |seconds| seconds.parse().expect("a number of seconds"));
-    let (began, mut n) = (Instant::now(), 0);
+    let began = Instant::now();
+    let mut n = 0;
     while began.elapsed() < Duration::from_secs(seconds) {
         n += 1;
         match n % 4 {

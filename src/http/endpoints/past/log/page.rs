@@ -270,7 +270,8 @@ impl Page {
         if self.progress != Progress::Searching {
             return;
         }
-        (self.end, self.since) = (first, time.or(self.since));
+        self.end = first;
+        self.since = time.or(self.since);
         if time.is_some_and(|time| self.filter.from.is_some_and(|from| time + LEADER_CLOCK_SKEW < from)) {
             self.progress = Progress::Complete;
         }
@@ -329,7 +330,8 @@ impl Page {
         }
         let mut budget = Budget { bytes: WRITE_BYTES_MAX, is_exceeded: !write.is_whole };
         let mut statements = Vec::new();
-        let (outline, borders) = (write.outline().unwrap_or_default(), write.borders());
+        let outline = write.outline().unwrap_or_default();
+        let borders = write.borders();
         if write.origin == Origin::Undo {
             json["undone"] = outline.undone.into();
         }

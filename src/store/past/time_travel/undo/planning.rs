@@ -63,8 +63,10 @@ impl Undo {
     ) -> Result<Result<Planned, undo::Error>, Error> {
         self.executor.free_space.ensure_space_for_layer()?;
         let (directory, now) = self.time_travel.present().await?;
-        let (step, plan) = (step.clone(), self.temporaries.file("upload"));
-        let (before, after) = (step.before.file.clone(), step.after.as_ref().map(|after| after.file.clone()));
+        let step = step.clone();
+        let plan = self.temporaries.file("upload");
+        let before = step.before.file.clone();
+        let after = step.after.as_ref().map(|after| after.file.clone());
         let World { disk, lanes, .. } = DatabaseFile::world(&self.world, [&before, &now].into_iter().chain(&after));
         let files = StateFiles {
             disk: self.world.disk.clone(),
@@ -81,7 +83,8 @@ impl Undo {
         let handle = stop.handle();
         let settler = Settler { lane: Lane::background(&*lanes, "compare", None), _stop: stop };
         let planned = settler.lane.call(move |kept| {
-            let (permit, directory) = (permit, directory);
+            let permit = permit;
+            let directory = directory;
             let states = States::open(files, handle)?;
             let proved = match &step.beside {
                 Some(name) => undo::restore_beside(&states, &step.tables[0], name),
@@ -119,7 +122,8 @@ impl Undo {
         bytes_max: u64,
     ) -> Result<Result<Settlement, undo::Error>, Error> {
         let (directory, latest) = self.time_travel.present_without_checkpoint().await?;
-        let (deletions, disk) = (self.deletions(step), self.world.disk.clone());
+        let deletions = self.deletions(step);
+        let disk = self.world.disk.clone();
         let settling = settler.lane.call(move |kept| {
             let _directory = directory;
             let mut open = kept.take().expect("a settler has open states");
