@@ -1,8 +1,8 @@
 //! Runs the commands in the README and the user's guides, as a reader would copy them, and compares their output with
 //! what the page shows.
 //!
-//! A page's blocks of `sh` are one script, in which programs in other languages run too. A block without a language right after
-//! one of them is its output.
+//! A page's blocks of `sh` are one script, in which programs in other languages run too. A block without a language
+//! right after one of them is its output.
 #![allow(clippy::disallowed_methods)]
 
 #[path = "guides/limits.rs"]
@@ -18,8 +18,9 @@ use harness::programs::{self, program};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
-/// How programs in other languages are run: the language, the file into which the block is written, and the commands. ROOT is
-/// the project's directory, TESTS the program of these tests, and USER_HOME has what Go has downloaded and compiled before.
+/// How programs in other languages are run: the language, the file into which the block is written, and the commands.
+/// ROOT is the project's directory, TESTS the program of these tests, and USER_HOME has what Go has downloaded and
+/// compiled before.
 const LANGUAGES: [(&str, &str, &str); 5] = [
     ("python\n", "example.py", r#""$ROOT/target/python/bin/python" example.py"#),
     ("js\n", "example.mjs", r#"ln -sfn "$ROOT/target/clients/js/node_modules" node_modules; node example.mjs"#),

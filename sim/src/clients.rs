@@ -1,4 +1,5 @@
-//! What clients do: writes, transactions, reads at all consistency levels, backups, and loads of valid and invalid files.
+//! What clients do: writes, transactions, reads at all consistency levels, backups, and loads of valid and invalid
+//! files.
 
 pub mod backups;
 pub mod balancer;

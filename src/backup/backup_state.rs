@@ -31,8 +31,8 @@ pub struct FullBackups {
     /// it.
     pub(crate) is_restore_source: bool,
     pub(crate) archiver: Option<Archiver>,
-    /// Requests to reread the settings file. If the settings have changed, the request isn't served: this `AutoBackups` is
-    /// replaced by a new one.
+    /// Requests to reread the settings file. If the settings have changed, the request isn't served: this `AutoBackups`
+    /// is replaced by a new one.
     pub reloads: Requests,
     pub(crate) backup_status: Mutex<BackupStatus>,
 }

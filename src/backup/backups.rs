@@ -1,4 +1,5 @@
-//! Makes a full backup at each interval while this node leads. Periodically reads a backup back to verify it, and removes old ones.
+//! Makes a full backup at each interval while this node leads. Periodically reads a backup back to verify it, and
+//! removes old ones.
 
 use std::mem;
 use std::sync::Arc;

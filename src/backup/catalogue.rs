@@ -76,7 +76,8 @@ impl Catalogue {
         self.read_labels(bucket, there).await
     }
 
-    /// Like [`Self::complete`], but skips backups that the account may not read. Returns the last name among the skipped ones.
+    /// Like [`Self::complete`], but skips backups that the account may not read. Returns the last name among the
+    /// skipped ones.
     pub(crate) async fn complete_readable(&mut self, bucket: &dyn Bucket, name: &str) -> Result<Option<String>, Error> {
         let there = self.list(bucket, name).await?;
         match self.read_labels(bucket, there.clone()).await {

@@ -84,8 +84,8 @@ pub enum Error {
 pub struct Backup {
     pub location: Location,
     pub interval: Duration,
-    /// Whether the file has `history` and no `interval`. Then the age of the newest backup decides when the next one is due, so that
-    /// restarts neither add backups nor postpone them. Not in rqlite.
+    /// Whether the file has `history` and no `interval`. Then the age of the newest backup decides when the next one is
+    /// due, so that restarts neither add backups nor postpone them. Not in rqlite.
     pub(crate) is_daily: bool,
     pub(crate) compress: bool,
     pub(crate) vacuum: bool,

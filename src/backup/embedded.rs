@@ -27,7 +27,8 @@ pub(crate) fn embed(labels: &Labels, first: Vec<u8>) -> Vec<u8> {
     [&bytes, &(checksum.sum() as u16).to_le_bytes()[..], rest].concat()
 }
 
-/// Returns the properties of a full backup. If it has no metadata, its labels are those that are [embedded](embed) in it.
+/// Returns the properties of a full backup. If it has no metadata, its labels are those that are [embedded](embed) in
+/// it.
 pub(crate) async fn head(bucket: &dyn Bucket, name: &str) -> Result<Option<ObjectInfo>, objects::Error> {
     let Some(mut found) = bucket.head(name).await? else { return Ok(None) };
     // A program that copies objects may add metadata of its own, so it isn't enough to test for empty labels.

@@ -34,8 +34,8 @@ use rqlite_objects::{Bucket, Condition, Error, Labels, ObjectInfo, has_time, put
 const HEARTBEAT_INTERVAL_MIN: Duration = Duration::from_secs(1);
 const HEARTBEAT_INTERVAL_MAX: Duration = Duration::from_secs(60);
 
-/// A cluster counts as lost if its heartbeat stays the same for this long. That is several times [`HEARTBEAT_INTERVAL_MAX`], and longer
-/// than a restart or a short outage.
+/// A cluster counts as lost if its heartbeat stays the same for this long. That is several times
+/// [`HEARTBEAT_INTERVAL_MAX`], and longer than a restart or a short outage.
 pub(crate) const LOST_AFTER: Duration = Duration::from_secs(5 * 60);
 
 /// Number of changes of a heartbeat that prove that its writer is running. Delayed requests of a process that has died
@@ -93,7 +93,8 @@ pub(crate) fn heartbeat_name(name: &str) -> String {
 /// Returns the metadata of a heartbeat or a backup.
 pub(crate) async fn head_if_allowed(bucket: &dyn Bucket, name: &str) -> Result<Option<ObjectInfo>, Error> {
     match bucket.head(name).await {
-        // The account may not read, or the object doesn't exist: S3 gives the same answer to accounts that may not list objects.
+        // The account may not read, or the object doesn't exist: S3 gives the same answer to accounts that may not list
+        // objects.
         Err(Error::Forbidden(_)) => Ok(None),
         found => found,
     }
@@ -113,8 +114,8 @@ async fn newest(bucket: &dyn Bucket, name: &str) -> Result<Option<String>, Error
 }
 
 impl BackupPrefix {
-    /// Returns the prefix for the backups of `cluster`, if the settings say `name`. Returns `None` as long as another cluster may still
-    /// be using `name`.
+    /// Returns the prefix for the backups of `cluster`, if the settings say `name`. Returns `None` as long as another
+    /// cluster may still be using `name`.
     pub(crate) async fn find(
         &mut self,
         bucket: &dyn Bucket,
@@ -200,7 +201,8 @@ impl BackupPrefix {
         Err(if changes >= CHANGES_TO_PROVE_ALIVE { Failure::Twin(heartbeat.name.clone()) } else { Failure::Early })
     }
 
-    /// Writes the first heartbeat of this leader. If two clusters take over the prefix of the same lost cluster, one of them fails.
+    /// Writes the first heartbeat of this leader. If two clusters take over the prefix of the same lost cluster, one of
+    /// them fails.
     pub(crate) async fn claim(
         &mut self,
         bucket: &dyn Bucket,

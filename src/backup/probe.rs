@@ -52,8 +52,8 @@ enum ProbeError {
     Step(&'static str, #[source] Error),
 }
 
-/// Tries everything that backups need on a test object beside them. Reports each step to `on_progress`, and returns whether backups can
-/// be made.
+/// Tries everything that backups need on a test object beside them. Reports each step to `on_progress`, and returns
+/// whether backups can be made.
 pub fn run<'a>(world: &'a World, path: &'a Path, on_progress: OnProgress<'a>) -> BoxFuture<'a, bool> {
     Box::pin(async {
         let done = steps(world, path, on_progress).await;

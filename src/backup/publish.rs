@@ -1,5 +1,5 @@
-//! Publishes an object while this node leads: the object becomes visible atomically, and replaces only the version that the writer has
-//! seen.
+//! Publishes an object while this node leads: the object becomes visible atomically, and replaces only the version that
+//! the writer has seen.
 //!
 //! ```text
 //! begin ─► push ─► … ─► still the leader? ─► still the same object there? ─► visible

@@ -34,7 +34,8 @@ use rqlite_store::archive::has_begun;
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_secs(600);
 
-/// A new leader that found nothing to upload tries again this soon: the first writes of a cluster often follow its election.
+/// A new leader that found nothing to upload tries again this soon: the first writes of a cluster often follow its
+/// election.
 const NEW_LEADER_WAIT: Duration = Duration::from_secs(1);
 
 /// Maximum pause between rounds while the object store has no backup yet, because losing the nodes would then lose
@@ -370,8 +371,8 @@ impl RetryPolicy for WhileLeading {
     }
 }
 
-/// Returns which of the newest objects is gone, if any. Also renews the heartbeat, and returns whether the prefix still belongs to this
-/// cluster. `version`: see [`Heartbeat::renew`].
+/// Returns which of the newest objects is gone, if any. Also renews the heartbeat, and returns whether the prefix still
+/// belongs to this cluster. `version`: see [`Heartbeat::renew`].
 async fn check_newest(
     bucket: &dyn Bucket,
     newest: &[String],

@@ -109,8 +109,8 @@ impl Restore {
                         self.metrics.store.num_auto_restores.increment();
                         return Ok(());
                     }
-                    // Either the database isn't empty any more, or the backup has to be loaded once more, maybe by another
-                    // leader. The next round finds out.
+                    // Either the database isn't empty any more, or the backup has to be loaded once more, maybe by
+                    // another leader. The next round finds out.
                     Err(error @ (store::Error::Changed | store::Error::LoadUnknown(_))) => {
                         tracing::warn!(
                             "auto-restore from {location}: {error}; trying again if the database is still empty"
@@ -129,7 +129,8 @@ impl Restore {
         })
     }
 
-    /// Warns if the cluster's first write wasn't the load of a backup. A leader without `-auto-restore` takes writes until it hands over.
+    /// Warns if the cluster's first write wasn't the load of a backup. A leader without `-auto-restore` takes writes
+    /// until it hands over.
     async fn report_if_unused(&self) {
         let config::Restore { location, if_exists, continue_on_failure, .. } = &self.settings;
         if !if_exists && !continue_on_failure && !self.store.backups().was_loaded().await {

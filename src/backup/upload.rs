@@ -1,4 +1,5 @@
-//! Uploads one full backup. It becomes visible atomically, and never replaces a newer backup, or another cluster's by mistake.
+//! Uploads one full backup. It becomes visible atomically, and never replaces a newer backup, or another cluster's by
+//! mistake.
 //!
 //! ```text
 //! compare the old backup ─► send the new one ─► still the leader? ─► replace the old one, if nobody else has
@@ -89,7 +90,8 @@ impl<'a> Upload<'a> {
         })
     }
 
-    /// Makes the backup, unless the newest one holds the same state. Returns `None` if nothing was ever written to the database.
+    /// Makes the backup, unless the newest one holds the same state. Returns `None` if nothing was ever written to the
+    /// database.
     pub(crate) async fn run(&mut self) -> Result<Option<Current>, Failure> {
         let compared = self.compare().await;
         let store = &self.backups.store;
@@ -186,8 +188,8 @@ impl<'a> Upload<'a> {
             found => found.map_err(Failure::Head)?,
         };
         self.has_read = found.is_some();
-        // Read the state after the backup's metadata. Otherwise another leader may have written and uploaded in between, and its backup
-        // would seem newer than this node's data.
+        // Read the state after the backup's metadata. Otherwise another leader may have written and uploaded in
+        // between, and its backup would seem newer than this node's data.
         let Some((state, origin)) = backups.store.backups().state(QUORUM_TIMEOUT).await? else { return Ok(None) };
         let (name, owner) = if is_timed {
             let newest = memory.catalogue.newest_of(&state.cluster_id);
@@ -288,8 +290,8 @@ impl<'a> Upload<'a> {
     }
 }
 
-/// Returns the bytes of a backup with these `labels`. Fails at the end if this node lost leadership meanwhile: another leader may have
-/// acknowledged writes that the backup lacks.
+/// Returns the bytes of a backup with these `labels`. Fails at the end if this node lost leadership meanwhile: another
+/// leader may have acknowledged writes that the backup lacks.
 fn content(backup: Backup, labels: Labels) -> impl Stream<Item = Result<Bytes, Failure>> + Send {
     stream::try_unfold((backup, Some(labels)), |(mut backup, labels)| async move {
         match backup.next().await? {
@@ -303,7 +305,8 @@ fn content(backup: Backup, labels: Labels) -> impl Stream<Item = Result<Bytes, F
     })
 }
 
-/// Whether the state `there` has a change that `other` lacks, in the same log. Terms and indexes never decrease in a log.
+/// Whether the state `there` has a change that `other` lacks, in the same log. Terms and indexes never decrease in a
+/// log.
 fn is_ahead(there: &DatabaseState, other: &DatabaseState) -> bool {
     let is_same_log = there.cluster_id == other.cluster_id && there.incarnation == other.incarnation;
     is_same_log && (there.changed.0 > other.changed.0 || there.changed.1 > other.changed.1)
@@ -314,8 +317,8 @@ fn is_newer(there: &Labels, other: &Labels) -> bool {
     identity::state(there).zip(identity::state(other)).is_some_and(|(there, other)| is_ahead(&there, &other))
 }
 
-/// Whether the object with the labels `there` is an earlier copy of a backup of the same cluster. A backup that the cluster uploaded
-/// itself is not a copy.
+/// Whether the object with the labels `there` is an earlier copy of a backup of the same cluster. A backup that the
+/// cluster uploaded itself is not a copy.
 fn is_older_copy(there: &Labels, new: &Labels) -> bool {
     let cluster = |labels: &Labels| identity::state(labels).map(|state| state.cluster_id);
     there.contains_key(COPY_OF) && cluster(there).is_some() && cluster(there) == cluster(new)

@@ -120,7 +120,8 @@ pub fn client(
     }
 }
 
-/// Fails if a client that trusts `trusted` would refuse a server with the certificates in `chain`, whatever the server's name.
+/// Fails if a client that trusts `trusted` would refuse a server with the certificates in `chain`, whatever the
+/// server's name.
 pub fn check_server(
     trusted: Vec<CertificateDer<'static>>,
     chain: &[CertificateDer<'_>],

@@ -34,7 +34,8 @@ pub fn parse_absolute<Z: TimeZone>(text: &str, zone: &Z) -> Option<DateTime<Z>> 
     at(date, time, offset, zone)
 }
 
-/// Reads an offset from UTC, such as `+01:00`, `-0500` or `Z`. In a URL, a plus sign that isn't escaped arrives as a space.
+/// Reads an offset from UTC, such as `+01:00`, `-0500` or `Z`. In a URL, a plus sign that isn't escaped arrives as a
+/// space.
 pub fn offset(text: &str) -> Option<FixedOffset> {
     let signed = match text.trim().to_ascii_lowercase().as_str() {
         "z" | "utc" => "+00:00".into(),

@@ -1,7 +1,8 @@
 //! Validates the command line. The checks that rqlite also makes at startup run in rqlite's order and have rqlite's
 //! messages. The other checks are for flags that rqlite doesn't have.
 //!
-//! Whether the extension paths exist is checked later, in `src/rqlite/extensions.rs`, because this crate reads no files.
+//! Whether the extension paths exist is checked later, in `src/rqlite/extensions.rs`, because this crate reads no
+//! files.
 
 use std::net::IpAddr;
 

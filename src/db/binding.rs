@@ -1,4 +1,5 @@
-//! A thin layer over SQLite's C interface: connections, prepared statements, values and errors, and what is set up once for each process.
+//! A thin layer over SQLite's C interface: connections, prepared statements, values and errors, and what is set up once
+//! for each process.
 
 pub(crate) mod cache;
 pub mod connection;

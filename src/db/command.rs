@@ -25,8 +25,8 @@ pub use generated::{Outline, Rowids, Undo, Vacuum, VacuumPlace, command::Kind, p
 pub use statements::{Borrowed, Execute, Statements};
 
 /// Maximum size in bytes of a request's body with SQL statements. It is defined here because limits in several crates
-/// depend on it: those on memory (`src/http/middleware/memory.rs`), on batches of queued writes (`src/cluster/forward.rs`) and on
-/// log entries (`src/raft/log/record.rs`).
+/// depend on it: those on memory (`src/http/middleware/memory.rs`), on batches of queued writes
+/// (`src/cluster/forward.rs`) and on log entries (`src/raft/log/record.rs`).
 pub const BODY_MAX: usize = 256 << 20;
 
 /// Field numbers of `Command`: the lowest number in its `oneof kind`, and the numbers of [`Recompute`] and
@@ -34,8 +34,8 @@ pub const BODY_MAX: usize = 256 << 20;
 const FIRST_KIND: u32 = 10;
 const CHOICES: [u32; 2] = [20, 21];
 
-/// Whether the encoded `command` is a [`Recompute`] or a [`Distrust`], which choose the nodes whose database is authoritative.
-/// This is much faster than decoding the command.
+/// Whether the encoded `command` is a [`Recompute`] or a [`Distrust`], which choose the nodes whose database is
+/// authoritative. This is much faster than decoding the command.
 pub fn chooses_database(mut command: &[u8]) -> bool {
     while let Ok((field, wire_type)) = decode_key(&mut command) {
         if field >= FIRST_KIND {

@@ -1,4 +1,5 @@
-//! The files of the database, and how they survive a crash: the main file, the write-ahead log, checkpoints, and the ways to read an old state across a checkpoint.
+//! The files of the database, and how they survive a crash: the main file, the write-ahead log, checkpoints, and the
+//! ways to read an old state across a checkpoint.
 
 pub mod checkpoint;
 pub mod database;

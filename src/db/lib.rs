@@ -1,5 +1,5 @@
-//! The SQLite database of one node, the commands in the log that change it ([`command`]), and the changed rows that change
-//! data capture hasn't delivered yet ([`changes`]). This crate knows nothing of Raft, of HTTP or of other nodes.
+//! The SQLite database of one node, the commands in the log that change it ([`command`]), and the changed rows that
+//! change data capture hasn't delivered yet ([`changes`]). This crate knows nothing of Raft, of HTTP or of other nodes.
 
 mod binding;
 pub mod changes;

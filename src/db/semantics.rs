@@ -1,4 +1,5 @@
-//! What SQL may do and what it computes. Every node must get the same result from a log entry, so this is where time, randomness, limits and pragmas are made independent of the node.
+//! What SQL may do and what it computes. Every node must get the same result from a log entry, so this is where time,
+//! randomness, limits and pragmas are made independent of the node.
 
 pub mod authorizer;
 pub mod budget;

@@ -1,4 +1,5 @@
-//! Interactive transactions. A client first runs its statements in a private overlay on the leader. At the commit, every node runs them again and compares the results.
+//! Interactive transactions. A client first runs its statements in a private overlay on the leader. At the commit,
+//! every node runs them again and compares the results.
 
 pub mod ledger;
 pub mod outcome;

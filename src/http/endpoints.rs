@@ -1,4 +1,5 @@
-//! The endpoints of rqlite's API and our additions to it. Each file has the parameters and the handler of an endpoint, and `src/http/routes.rs` lists all of them.
+//! The endpoints of rqlite's API and our additions to it. Each file has the parameters and the handler of an endpoint,
+//! and `src/http/routes.rs` lists all of them.
 
 pub(crate) mod backups;
 pub(crate) mod cluster;

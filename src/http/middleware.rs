@@ -1,4 +1,5 @@
-//! What happens around the handler of every endpoint: permissions, headers, limits on memory, forwarding to the leader, and retries.
+//! What happens around the handler of every endpoint: permissions, headers, limits on memory, forwarding to the leader,
+//! and retries.
 
 pub(crate) mod checks;
 pub(crate) mod headers;

@@ -1,8 +1,8 @@
 //! Prepares SQL texts that people have exported: with `sqlite3`, with a graphical tool, or from another database.
 //!
-//! Pragmas that only say how a file is built, or that make a connection faster, are left out, since a cluster decides these
-//! things itself. What would change results stays, and SQLite refuses it by its name. SQL that only MySQL or PostgreSQL
-//! understand is detected, because SQLite's syntax error about it doesn't help anybody.
+//! Pragmas that only say how a file is built, or that make a connection faster, are left out, since a cluster decides
+//! these things itself. What would change results stays, and SQLite refuses it by its name. SQL that only MySQL or
+//! PostgreSQL understand is detected, because SQLite's syntax error about it doesn't help anybody.
 
 use std::borrow::Cow;
 use std::io::{Read, Write};
@@ -63,9 +63,11 @@ pub struct TextSummary {
     pub skipped: u64,
     /// Whether there are zero bytes between words, where SQLite would stop reading.
     pub has_zeros: bool,
-    /// Whether there are byte-order marks or vertical tabs that would hide the end of a statement when the text is applied.
+    /// Whether there are byte-order marks or vertical tabs that would hide the end of a statement when the text is
+    /// applied.
     pub has_odd_blanks: bool,
-    /// Whether lines end with a bare carriage return, so that SQLite would take the text after a comment for a part of it.
+    /// Whether lines end with a bare carriage return, so that SQLite would take the text after a comment for a part of
+    /// it.
     pub has_only_returns: bool,
     /// Whether the pragma that switches off foreign keys has to come first (see [`super::foreign_keys`]).
     pub has_late_pragma: bool,
@@ -132,8 +134,8 @@ fn check_memory(statement: &[u8], options: Options) -> Result<(), Error> {
     Ok(())
 }
 
-/// Reads a whole text. If there is an `out`, writes the statements that SQLite has to run to it. Each of them stays in its
-/// line, so that the line of an error is that of the user's file.
+/// Reads a whole text. If there is an `out`, writes the statements that SQLite has to run to it. Each of them stays in
+/// its line, so that the line of an error is that of the user's file.
 pub fn clean(mut text: impl Read, options: Options, out: Option<&mut dyn Write>) -> Result<TextSummary, Error> {
     let mut splitter = Splitter::for_input();
     let mut lines = 0;
@@ -208,7 +210,8 @@ struct Cleaner<'a> {
     lines: usize,
     /// The line in which the last statement begins.
     last_line: usize,
-    /// Cuts the output again once there was a shell's setting, which hides the beginning of a trigger from the first splitter.
+    /// Cuts the output again once there was a shell's setting, which hides the beginning of a trigger from the first
+    /// splitter.
     second_splitter: Option<Splitter>,
     /// The database that the text's first comment names.
     origin: Option<Origin>,
@@ -231,7 +234,8 @@ impl Cleaner<'_> {
         self.add_without_zeros(&cleared)
     }
 
-    /// Makes sure that the nodes will cut the last statement where `splitter` has. Otherwise they would silently skip statements.
+    /// Makes sure that the nodes will cut the last statement where `splitter` has. Otherwise they would silently skip
+    /// statements.
     fn check_split(&mut self, splitter: &Splitter) -> Result<(), Error> {
         self.content.has_odd_blanks = splitter.has_replaced_blanks();
         if splitter.has_misleading_parameter() {
@@ -347,7 +351,8 @@ pub fn action_for(statement: &str, origin: Option<Origin>) -> Action {
     }
 }
 
-/// Decides what to do with a text that begins with a command of the `sqlite3` shell. A command takes the rest of its line.
+/// Decides what to do with a text that begins with a command of the `sqlite3` shell. A command takes the rest of its
+/// line.
 fn shell_command_action(statement: &str) -> Action {
     let start = start(statement);
     let command = statement[start..].split_whitespace().next().unwrap_or_default();

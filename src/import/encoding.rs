@@ -1,10 +1,10 @@
 //! Detects the encoding of a text, and converts it to UTF-8.
 //!
-//! A byte-order mark decides, then whether the text is valid UTF-8. What is left is a code page of Windows, which can only
-//! be guessed from how often characters follow each other. So the caller has to say what was guessed.
+//! A byte-order mark decides, then whether the text is valid UTF-8. What is left is a code page of Windows, which can
+//! only be guessed from how often characters follow each other. So the caller has to say what was guessed.
 //!
-//! A dump may have any bytes that its database had. They stay as they are if the dump says so, or if it has the form that nodes
-//! write and can't be in a code page.
+//! A dump may have any bytes that its database had. They stay as they are if the dump says so, or if it has the form
+//! that nodes write and can't be in a code page.
 
 use std::borrow::Cow;
 use std::io::{self, Read, Seek};
@@ -104,8 +104,9 @@ pub fn detect(mut text: impl Read + Seek) -> Result<DetectedEncoding, Error> {
     Ok(DetectedEncoding { encoding, has_bom: is_marked, guessed_from: Some(line) })
 }
 
-/// Reads a text again, through the buffer `chunk`, and guesses its code page. From the first character outside of ASCII on, this costs
-/// several times as much as loading the text, so it is only done for a text that is known not to be Unicode.
+/// Reads a text again, through the buffer `chunk`, and guesses its code page. From the first character outside of ASCII
+/// on, this costs several times as much as loading the text, so it is only done for a text that is known not to be
+/// Unicode.
 fn guess_code_page(mut text: impl Read + Seek, chunk: &mut [u8]) -> io::Result<&'static Encoding> {
     text.rewind()?;
     let mut detector = EncodingDetector::new(Iso2022JpDetection::Deny);

@@ -1,9 +1,9 @@
-//! Makes `PRAGMA foreign_keys=OFF` take effect. A text is loaded in one transaction, where SQLite ignores the pragma unless
-//! the text begins with it. `DROP TABLE` would then silently delete rows of other tables.
+//! Makes `PRAGMA foreign_keys=OFF` take effect. A text is loaded in one transaction, where SQLite ignores the pragma
+//! unless the text begins with it. `DROP TABLE` would then silently delete rows of other tables.
 //!
-//! Migration tools write the pragma before they rebuild a table, often after statements that add a column or an index. For
-//! those, it makes no difference whether foreign keys are enforced, so the pragma can move to the beginning. Otherwise the
-//! text is refused.
+//! Migration tools write the pragma before they rebuild a table, often after statements that add a column or an index.
+//! For those, it makes no difference whether foreign keys are enforced, so the pragma can move to the beginning.
+//! Otherwise the text is refused.
 
 use super::Error;
 pub use rqlite_base::sql::flag::{is_on, is_on_in_load, switched_to};

@@ -1,8 +1,8 @@
 //! Reads files for import: compressed or not, in any common encoding, and from common export tools.
 //!
-//! The server uses this for `/db/load`, and the shell for `.read`, `.restore` and `.import`. What comes out is UTF-8 text
-//! that SQLite can run, or a table. All of this happens on the node that receives a file, before anything is written to
-//! the log. So a later version may read files in another way, and the nodes still compute the same.
+//! The server uses this for `/db/load`, and the shell for `.read`, `.restore` and `.import`. What comes out is UTF-8
+//! text that SQLite can run, or a table. All of this happens on the node that receives a file, before anything is
+//! written to the log. So a later version may read files in another way, and the nodes still compute the same.
 //!
 //! ```text
 //!   file ─► packing ─► encoding ─┬► dump ──► SQL for the log

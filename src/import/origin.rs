@@ -67,8 +67,8 @@ impl Origin {
     }
 }
 
-/// Whether a table is defined with an option of MySQL after its columns, or with one that SQLite doesn't take for a part of a
-/// column's type.
+/// Whether a table is defined with an option of MySQL after its columns, or with one that SQLite doesn't take for a
+/// part of a column's type.
 fn is_mysql_table(statement: &str) -> bool {
     let options = statement.rfind(')').map_or("", |end| &statement[end + 1..]);
     let has_engine = words(options).next().is_some_and(|word| word.is("ENGINE"));

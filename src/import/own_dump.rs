@@ -1,7 +1,8 @@
-//! What a load has to know about the dumps that nodes write (`src/db/copies/dump.rs`): how they begin, and which encoding the database had.
+//! What a load has to know about the dumps that nodes write (`src/db/copies/dump.rs`): how they begin, and which
+//! encoding the database had.
 //!
-//! The text of a dump is always UTF-8. But a database stores its texts in UTF-8 or UTF-16, and doesn't check them. A value that
-//! isn't valid in its encoding is dumped as bytes, which mean something else in a database with another one.
+//! The text of a dump is always UTF-8. But a database stores its texts in UTF-8 or UTF-16, and doesn't check them. A
+//! value that isn't valid in its encoding is dumped as bytes, which mean something else in a database with another one.
 
 pub use rqlite_base::sql::dump::{HEADER, NONCHARACTERS, TextEncoding};
 
@@ -18,7 +19,8 @@ pub(crate) fn names_encoding(start: &[u8]) -> bool {
     start.strip_prefix(HEADER.as_bytes()).is_some_and(|rest| rest.starts_with(b"PRAGMA encoding='"))
 }
 
-/// Whether a text that begins with `start` has the form that nodes write. Unlike them, `sqlite3` quotes only names that need it.
+/// Whether a text that begins with `start` has the form that nodes write. Unlike them, `sqlite3` quotes only names that
+/// need it.
 pub(crate) fn is_written_by_a_node(start: &[u8]) -> bool {
     const INSERT: &[u8] = b"\nINSERT INTO ";
     let mut tables = memchr::memmem::find_iter(start, INSERT).map(|at| &start[at + INSERT.len()..]);
@@ -26,8 +28,8 @@ pub(crate) fn is_written_by_a_node(start: &[u8]) -> bool {
         && tables.find(|table| !table.starts_with(b"sqlite_schema(")).is_none_or(|table| table.starts_with(b"\""))
 }
 
-/// Whether `text` is no more than the beginning of a dump, cut before its transaction begins. A dump that is cut later fails,
-/// because it doesn't commit.
+/// Whether `text` is no more than the beginning of a dump, cut before its transaction begins. A dump that is cut later
+/// fails, because it doesn't commit.
 pub fn is_cut_header(text: &[u8]) -> bool {
     !text.is_empty() && HEADER.as_bytes().starts_with(text)
 }

@@ -1,9 +1,10 @@
 //! Mends the dumps that rqlite writes. Three kinds of them load neither in SQLite nor in rqlite itself:
 //!
-//! - Tables are sorted by name, so the counters in `sqlite_sequence` can come before the first table with AUTOINCREMENT, which creates
-//!   that table.
-//! - A virtual table is created and filled, and then so are its shadow tables, which exist by then. Only the shadow tables have
-//!   everything, such as the rowids of a full-text index. So the virtual table becomes a bare row of the schema, as in other dumps.
+//! - Tables are sorted by name, so the counters in `sqlite_sequence` can come before the first table with
+//!   AUTOINCREMENT, which creates that table.
+//! - A virtual table is created and filled, and then so are its shadow tables, which exist by then. Only the shadow
+//!   tables have everything, such as the rowids of a full-text index. So the virtual table becomes a bare row of the
+//!   schema, as in other dumps.
 //! - If the definition of a view or an index ends with a comment, the semicolon behind it is a part of the comment.
 //!
 //! None of this changes the result of a text that would load as it is.
@@ -34,7 +35,8 @@ const READ_ONLY: [&str; 4] = ["dbstat", "fts3tokenize", "fts4aux", "fts5vocab"];
 /// Is given the statements of a text in their order.
 #[derive(Default)]
 pub(super) struct Mender {
-    /// Whether virtual tables become bare rows of the schema. That they must shows only after them, so it takes a second pass.
+    /// Whether virtual tables become bare rows of the schema. That they must shows only after them, so it takes a
+    /// second pass.
     converts_virtual_tables: bool,
     /// Whether the text has shown that its virtual tables were dumped by rqlite.
     pub has_dumped_virtual_tables: bool,
@@ -86,7 +88,8 @@ impl Mender {
         may_end_in_comment.then(|| with_hidden_semicolons(statement)).flatten()
     }
 
-    /// Notes the virtual table that `sql` creates. Returns the statements that add it to the schema instead, if that is wanted.
+    /// Notes the virtual table that `sql` creates. Returns the statements that add it to the schema instead, if that is
+    /// wanted.
     fn virtual_table(&mut self, sql: &str) -> Option<String> {
         let name = words(sql).nth(3)?.name()?;
         let module = VirtualTable::of(sql)?.module;
@@ -106,7 +109,8 @@ impl Mender {
     }
 }
 
-/// Repeats each semicolon that ends a comment, if another statement of a dump follows it. Returns `None` if there is none.
+/// Repeats each semicolon that ends a comment, if another statement of a dump follows it. Returns `None` if there is
+/// none.
 fn with_hidden_semicolons(statement: &str) -> Option<String> {
     let mut mended = String::new();
     let mut is_after_hidden = false;

@@ -1,5 +1,5 @@
-//! Finds stray characters that get into SQL when it is saved or copied. SQLite silently ends a statement at a zero byte,
-//! and takes a no-break space for a letter.
+//! Finds stray characters that get into SQL when it is saved or copied. SQLite silently ends a statement at a zero
+//! byte, and takes a no-break space for a letter.
 
 use super::Error;
 use rqlite_base::sql::{TokenKind, words};
@@ -7,8 +7,8 @@ use rqlite_base::sql::{TokenKind, words};
 const ESCAPE: char = '\u{1b}';
 const NO_BREAK_SPACE: char = '\u{a0}';
 
-/// Fails if a statement has a character that SQLite would misread. Any zero bytes that pass are between tokens, and may be
-/// replaced by spaces.
+/// Fails if a statement has a character that SQLite would misread. Any zero bytes that pass are between tokens, and may
+/// be replaced by spaces.
 pub fn check(statement: &str) -> Result<(), Error> {
     if words(statement).next().is_some_and(|first| first.kind == TokenKind::Word && first.text.contains(NO_BREAK_SPACE))
     {

@@ -1,9 +1,9 @@
 //! Reads a table from a file, as people and spreadsheets save it: a text with separators, JSON, or a workbook.
 //!
-//! The file is read twice, so memory doesn't grow with its size. [`Table::open`] judges each column by all of its values.
-//! [`Table::rows`] then converts the values, and may still find one that can't be stored. Callers therefore collect the
-//! rows in a request or a temporary file, and write to the database only after the last row. `docs/guide/import.md` has the
-//! rules.
+//! The file is read twice, so memory doesn't grow with its size. [`Table::open`] judges each column by all of its
+//! values. [`Table::rows`] then converts the values, and may still find one that can't be stored. Callers therefore
+//! collect the rows in a request or a temporary file, and write to the database only after the last row.
+//! `docs/guide/import.md` has the rules.
 
 pub mod quoting;
 pub mod sql;
@@ -213,8 +213,9 @@ impl<R: Read + Seek> Table<R> {
         Ok(())
     }
 
-    /// Calls `take` with the line and the values of each row, in the order of `columns`, until it returns false. A value
-    /// is `None` if a JSON object lacks that key. Once all rows were taken, the report has the notes on their conversion.
+    /// Calls `take` with the line and the values of each row, in the order of `columns`, until it returns false. A
+    /// value is `None` if a JSON object lacks that key. Once all rows were taken, the report has the notes on their
+    /// conversion.
     ///
     /// Errors: a value can't be stored, or `take` has failed.
     pub fn rows(&mut self, take: TakeValues<'_>) -> Result<(), Error> {
@@ -256,7 +257,8 @@ impl<R: Read + Seek> Table<R> {
         }
     }
 
-    /// Calls `take` with each row of the table, until it returns false. Returns how many lines were read, and which were left out.
+    /// Calls `take` with each row of the table, until it returns false. Returns how many lines were read, and which
+    /// were left out.
     fn for_each_row(&mut self, take: TakeRow<'_>) -> Result<(u64, Tally<&'static str>), Error> {
         let options = &self.options;
         let layout = &self.layout;

@@ -141,8 +141,8 @@ impl<'a> Aws<'a> {
 }
 
 impl Profile {
-    /// Returns the profile `name`. Values in `credentials` take precedence over those in `config`, where the section may
-    /// also be called `profile NAME`.
+    /// Returns the profile `name`. Values in `credentials` take precedence over those in `config`, where the section
+    /// may also be called `profile NAME`.
     fn of(name: &str, credentials: &Sections, config: &Sections) -> Self {
         let named = format!("profile {name}");
         let in_config = |key: &str| config.get(&named, key).or_else(|| config.get(name, key));

@@ -108,8 +108,8 @@ impl Throttle {
         Self(self.0.clone().filter(|(_, priority)| *priority == Priority::Background))
     }
 
-    /// Returns how much of an object this client should ask for at once, if its downloads are limited. Reading a response slowly isn't
-    /// enough, because the buffers of a connection take several megabytes at full speed.
+    /// Returns how much of an object this client should ask for at once, if its downloads are limited. Reading a
+    /// response slowly isn't enough, because the buffers of a connection take several megabytes at full speed.
     pub(crate) fn range_bytes(&self) -> Option<u64> {
         let (bandwidth, _) = self.for_downloads().0?;
         Some((bandwidth.bytes_per_second / 2).clamp(RANGE_BYTES_MIN, RANGE_BYTES_MAX))

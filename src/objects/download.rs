@@ -31,7 +31,8 @@ const SERIAL_BYTES_MAX: u64 = 3 * RANGE_BYTES;
 /// Maximum size of a chunk that the reader gets.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// Makes one attempt to read a range of the same version of the object. Fails with [`Error::Changed`] if that version is gone.
+/// Makes one attempt to read a range of the same version of the object. Fails with [`Error::Changed`] if that version
+/// is gone.
 pub(crate) type OpenRange = Arc<dyn Fn(Range<u64>) -> BoxFuture<'static, Result<Content, AttemptError>> + Send + Sync>;
 
 /// Returns the `size` bytes of an object. `content` is the response to the first request, which may break off early.

@@ -54,8 +54,8 @@ impl Metadata {
     /// Returns the labels of the file `name`, which has this inode.
     pub(crate) fn labels(&self, name: &str, inode: u64) -> Labels {
         let entries = self.objects.get(name).map(Vec::as_slice).unwrap_or_default();
-        // If no inode matches, the directory was copied. If there are two entries, an upload was about to replace the file, and
-        // the first entry describes the old one.
+        // If no inode matches, the directory was copied. If there are two entries, an upload was about to replace the
+        // file, and the first entry describes the old one.
         if let Some(entry) = entries.iter().find(|entry| entry.inode == inode).or(entries.first()) {
             return entry.labels.clone();
         }

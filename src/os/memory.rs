@@ -1,5 +1,5 @@
-//! How much memory this process may use: what the machine has, or less if a container, a service manager or `ulimit` sets a
-//! limit.
+//! How much memory this process may use: what the machine has, or less if a container, a service manager or `ulimit`
+//! sets a limit.
 
 use std::path::{Path, PathBuf};
 

@@ -97,8 +97,8 @@ impl Pool {
         Arc::new(Self { most, state: Mutex::default(), work: Condvar::new(), runs: Condvar::new(), is_taken })
     }
 
-    /// Starts the first thread and the watchdog, if this wasn't done before. They stay until [`Pool::close`], because the
-    /// system may refuse new threads later.
+    /// Starts the first thread and the watchdog, if this wasn't done before. They stay until [`Pool::close`], because
+    /// the system may refuse new threads later.
     pub(crate) fn begin(self: &Arc<Self>) {
         if std::mem::replace(&mut self.state().has_begun, true) {
             return;

@@ -135,8 +135,8 @@ impl Client {
         &self.shared.identity
     }
 
-    /// Returns the hello of the node at `address`, or `None` if none answers in time. This node sends an empty hello, so
-    /// that the other node doesn't check it in turn.
+    /// Returns the hello of the node at `address`, or `None` if none answers in time. This node sends an empty hello,
+    /// so that the other node doesn't check it in turn.
     pub async fn probe(&self, address: &str) -> Option<Hello> {
         let asked = greeting::probe(&*self.shared.net, address);
         tokio::time::timeout(PROBE_TIMEOUT, asked).await.ok().flatten()

@@ -177,7 +177,8 @@ impl Raft {
         fail_if_passed_over(Proposed { index: written.log_id.index, response: written.data })
     }
 
-    /// Like [`Raft::propose`], but only while this node leads in `term`. In a later term, the error is [`Error::NotLeader`].
+    /// Like [`Raft::propose`], but only while this node leads in `term`. In a later term, the error is
+    /// [`Error::NotLeader`].
     pub async fn propose_in(&self, term: u64, payload: Payload) -> Result<Proposed, Error> {
         let (responder, written) = ProgressResponder::complete_only();
         self.core.write(payload).with_leader(CommittedLeaderId::new(term)).responder(responder).await?;
@@ -321,7 +322,8 @@ impl Raft {
         })
     }
 
-    /// Replaces the addresses and the data directory of the member `id`. Returns false as [`Raft::change_members`] does.
+    /// Replaces the addresses and the data directory of the member `id`. Returns false as [`Raft::change_members`]
+    /// does.
     pub fn update_member<'a>(
         &'a self,
         current: &'a StoredMembership,

@@ -58,7 +58,8 @@ const HOLD_BYTES_MIN: usize = 4 << 10;
 /// Smaller segments make the log create files and sync the directory more often.
 ///
 /// Three other sizes depend on this value: the disk space that is kept free ([`FREE_MIN`]), the file `reserve`
-/// (`src/rqlite/data_dir.rs`), and the part of the log that is kept for other nodes (`src/store/upkeep/checkpoint/purge.rs`).
+/// (`src/rqlite/data_dir.rs`), and the part of the log that is kept for other nodes
+/// (`src/store/upkeep/checkpoint/purge.rs`).
 pub const SEGMENT_BYTES: u64 = 8 << 20;
 
 /// Entries of at least [`Options::bulk_bytes`] may let a segment grow to this many times its usual size.

@@ -446,7 +446,8 @@ impl RaftNetworkV2<TypeConfig> for Link {
     {
         let round_trips = self.network.round_trips.clone();
         let id = self.target.id.clone();
-        // The first request of a stream is always sent. It may be a heartbeat, or a probe for the follower's last entry.
+        // The first request of a stream is always sent. It may be a heartbeat, or a probe for the follower's last
+        // entry.
         let mut sent_upto = None;
         let requests = requests.filter(move |request| {
             let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);

@@ -191,8 +191,8 @@ fn run<F: Future<Output = ()>>(test: impl FnOnce(Nodes) -> F) {
     runtime.block_on(runtime::scope(1, test(Nodes::default())));
 }
 
-/// Because of this behaviour, `src/store/leadership/role.rs` checks by itself whether a quorum still answers, and ends waiting
-/// requests when none does.
+/// Because of this behaviour, `src/store/leadership/role.rs` checks by itself whether a quorum still answers, and ends
+/// waiting requests when none does.
 #[test]
 fn a_leader_without_a_quorum_leads_on_and_its_writes_wait() {
     run(async |nodes| {
@@ -204,7 +204,8 @@ fn a_leader_without_a_quorum_leads_on_and_its_writes_wait() {
     });
 }
 
-/// Because of this behaviour, `src/store/leadership/role.rs` counts a node as the leader only as long as this node hears from it.
+/// Because of this behaviour, `src/store/leadership/role.rs` counts a node as the leader only as long as this node
+/// hears from it.
 #[test]
 fn a_follower_that_hears_nobody_still_names_its_leader() {
     run(async |nodes| {
@@ -236,8 +237,8 @@ fn a_write_that_is_refused_differs_from_one_whose_outcome_is_unknown() {
     });
 }
 
-/// `src/store/membership/members.rs` relies on this behaviour: it waits until another node leads, even if the chosen successor
-/// doesn't answer.
+/// `src/store/membership/members.rs` relies on this behaviour: it waits until another node leads, even if the chosen
+/// successor doesn't answer.
 #[test]
 fn a_leader_that_hands_over_writes_nothing_until_another_is_elected() {
     run(async |nodes| {
@@ -312,7 +313,8 @@ fn the_metrics_are_empty_until_the_core_runs() {
     });
 }
 
-/// Because of this behaviour, `src/store/upkeep/checkpoint.rs` first tells Raft of a checkpoint, and then purges the log.
+/// Because of this behaviour, `src/store/upkeep/checkpoint.rs` first tells Raft of a checkpoint, and then purges the
+/// log.
 #[test]
 fn the_log_is_purged_only_up_to_a_known_snapshot() {
     run(async |nodes| {
@@ -343,8 +345,8 @@ fn a_new_address_makes_a_new_link() {
     });
 }
 
-/// `src/store/membership/recovery.rs` relies on this behaviour: a single entry ends a recovery, by keeping only the last of the
-/// recovery's sets of voters.
+/// `src/store/membership/recovery.rs` relies on this behaviour: a single entry ends a recovery, by keeping only the
+/// last of the recovery's sets of voters.
 #[test]
 fn the_last_of_several_configurations_can_stay_alone() {
     run(async |nodes| {

@@ -234,8 +234,8 @@ impl StateMachine {
 impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
     type SnapshotData = SnapshotData;
 
-    /// Returns the last checkpoint. `src/store/upkeep/checkpoint.rs` has already made the checkpoint, and triggers this call
-    /// only so that openraft learns of it.
+    /// Returns the last checkpoint. `src/store/upkeep/checkpoint.rs` has already made the checkpoint, and triggers this
+    /// call only so that openraft learns of it.
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         Ok(self.last_checkpoint().await)
     }

@@ -102,8 +102,8 @@ struct NodeFile {
     /// Whether both the log and the database have been created. If a part of them is missing after that, it has been
     /// lost.
     is_complete: bool,
-    /// A random name that distinguishes this directory from every other one that a node with this id had. Empty if an older version
-    /// wrote the file.
+    /// A random name that distinguishes this directory from every other one that a node with this id had. Empty if an
+    /// older version wrote the file.
     instance: String,
     /// Location of the backup (`-auto-restore`) that this node was to start from; empty if there is none.
     begins_with: String,
@@ -161,8 +161,8 @@ impl DataDir {
         Ok(Self { _lock: lock, path: path.to_path_buf(), node, is_preexisting })
     }
 
-    /// Returns the id of the node that the directory at `path` belongs to; `None` if no node has used it yet. Also `None` if it
-    /// is a copy or can't be read, which [`DataDir::open`] reports.
+    /// Returns the id of the node that the directory at `path` belongs to; `None` if no node has used it yet. Also
+    /// `None` if it is a copy or can't be read, which [`DataDir::open`] reports.
     pub fn owner(disk: &dyn Disk, path: &Path) -> Option<String> {
         let node = NodeFile::read(disk, path).ok()??;
         let is_used = node.is_complete || was_in_use(disk, path).ok()?;

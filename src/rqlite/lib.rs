@@ -9,7 +9,8 @@ pub mod node;
 
 pub use rqlite_config as config;
 
-/// Everything that a node uses outside its own memory: the traits, and the operating system behind them ([`world::os`]).
+/// Everything that a node uses outside its own memory: the traits, and the operating system behind them
+/// ([`world::os`]).
 pub mod world {
     pub use rqlite_base::world::*;
     pub use rqlite_os as os;

@@ -55,7 +55,8 @@ use crate::world::{World, spawn};
 /// limit is a quarter of the free space instead, because the whole database can change during a read.
 const KEPT_BYTES: u64 = 1 << 30;
 
-/// How long a graceful shutdown may take. Only the last checkpoint and a removal from the cluster get more time after it.
+/// How long a graceful shutdown may take. Only the last checkpoint and a removal from the cluster get more time after
+/// it.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(9);
 
 /// How long a shutdown waits for requests that other nodes have forwarded, such as a backup that is being sent.
@@ -125,8 +126,8 @@ fn reported<E: Display>(variant: fn(String) -> Error) -> impl Fn(E) -> Error {
 /// API once the node is part of a cluster.
 ///
 /// Start: lock the data directory, serve HTTP, open the log and the database, replay the log, form or join a cluster.
-/// Stop: let open transactions finish, close HTTP, write what is queued, hand over leadership, leave the cluster if the flags say so,
-/// answer the last requests, make a last checkpoint, stop Raft.
+/// Stop: let open transactions finish, close HTTP, write what is queued, hand over leadership, leave the cluster if the
+/// flags say so, answer the last requests, make a last checkpoint, stop Raft.
 ///
 /// The future is a trait object, so that the compiler generates its code once, and not again in each program that runs
 /// nodes.
@@ -329,8 +330,8 @@ async fn run_with(
     Ok(())
 }
 
-/// Ends a node that can't continue. If the disk is full, the node first serves reads until there is space again, or until it is asked
-/// to stop.
+/// Ends a node that can't continue. If the disk is full, the node first serves reads until there is space again, or
+/// until it is asked to stop.
 async fn only_read(
     store: &Store,
     config: &Config,

@@ -103,8 +103,8 @@ async fn show_dump(session: &mut Session) -> Result<(), Error> {
     session.write(lines, |out| Ok(io::copy(&mut file, out).map(drop)?))
 }
 
-/// Returns the tables' names as the database spells them. Fails if one is missing, because a node would silently leave it
-/// out.
+/// Returns the tables' names as the database spells them. Fails if one is missing, because a node would silently leave
+/// it out.
 async fn existing_tables(session: &mut Session, tables: Vec<String>) -> Result<Vec<String>, Error> {
     if tables.is_empty() {
         return Ok(tables);

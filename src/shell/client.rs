@@ -1,7 +1,7 @@
 //! Sends HTTP requests to one of several hosts.
 //!
-//! If a host accepts no connection, the client fails over to the next host and stays there. After any other error it tries
-//! no other host: a write may have happened, so the user has to decide. Bodies are streamed in both directions.
+//! If a host accepts no connection, the client fails over to the next host and stays there. After any other error it
+//! tries no other host: a write may have happened, so the user has to decide. Bodies are streamed in both directions.
 
 use std::fs::File;
 use std::io;
@@ -421,7 +421,8 @@ fn invalid(error: impl Into<Cause>) -> Error {
     Error::TlsConfig(error.into())
 }
 
-/// Returns why the TLS handshake failed, if it did. The client doesn't fail over then: another host would hardly do better.
+/// Returns why the TLS handshake failed, if it did. The client doesn't fail over then: another host would hardly do
+/// better.
 fn tls_error(error: &(dyn std::error::Error + 'static)) -> Option<rustls::Error> {
     let wrapped = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
     match (error.downcast_ref::<rustls::Error>(), wrapped) {

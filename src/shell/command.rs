@@ -133,7 +133,8 @@ const EQUIVALENTS: &[(&str, &str)] = &[
     (".version", "the flag -v of rqlite, and .status build"),
 ];
 
-/// Whether an unknown command is skipped in a script: it asks for what this shell always does, or concerns only `sqlite3`.
+/// Whether an unknown command is skipped in a script: it asks for what this shell always does, or concerns only
+/// `sqlite3`.
 pub(crate) fn is_ignored_in_scripts(word: &str, line: &str) -> bool {
     matches!(word, ".dbconfig" | ".echo" | ".timeout") || line.split_whitespace().eq([".bail", "on"])
 }
@@ -188,7 +189,8 @@ fn help(session: &mut Session, _argument: Option<&str>) -> Result<(), Error> {
     session.print(&help_text(session.screen().map(|(width, _)| width)))
 }
 
-/// Returns a line for each command. On a `screen` that is too narrow for that, the descriptions are wrapped between words.
+/// Returns a line for each command. On a `screen` that is too narrow for that, the descriptions are wrapped between
+/// words.
 fn help_text(screen: Option<usize>) -> String {
     /// Where wrapped descriptions begin. After a longer usage, they begin in the next line.
     const INDENT: usize = 24;

@@ -117,8 +117,9 @@ struct RestoreTarget {
 }
 
 impl RestoreTarget {
-    /// Parses the names of tables, if there are any. They may follow `--write INDEX`, `--at POINT`, `--file FILE` or `--backup NAME`;
-    /// the default is the recovery point of `.at`. A file or a backup is opened on the node right away. `--beside NAME` may stand anywhere.
+    /// Parses the names of tables, if there are any. They may follow `--write INDEX`, `--at POINT`, `--file FILE` or
+    /// `--backup NAME`; the default is the recovery point of `.at`. A file or a backup is opened on the node right
+    /// away. `--beside NAME` may stand anywhere.
     async fn parse(session: &mut Session, argument: &str) -> Result<RestoreTarget, Error> {
         let (first, rest) = split_at_option(argument, "--beside");
         let (beside, rest) = names::option(rest, "--beside");
@@ -197,8 +198,8 @@ pub(crate) async fn compare(session: &mut Session, argument: Option<&str>) -> Re
     comparison.refusal.map_or(Ok(()), |why| session.print(&format!("It would be refused: {}\n", for_shell(&why))))
 }
 
-/// Restores earlier data, as one write. It is all or nothing, unless a person agrees that what has changed since stays, or `--partial`
-/// says so. That then also holds for what changes while the person reads.
+/// Restores earlier data, as one write. It is all or nothing, unless a person agrees that what has changed since stays,
+/// or `--partial` says so. That then also holds for what changes while the person reads.
 pub(crate) async fn restore(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     session.refuse_in_transaction(".restore")?;
     let (first, rest) = split_at_option(argument.unwrap_or_default(), "--partial");

@@ -108,8 +108,8 @@ fn last_word(argument: &str) -> (usize, String) {
     }
 }
 
-/// Returns the files whose paths begin with `prefix`, as commands take them: in quotes, if one of them needs that. A directory's quote stays
-/// open for the rest of the path.
+/// Returns the files whose paths begin with `prefix`, as commands take them: in quotes, if one of them needs that. A
+/// directory's quote stays open for the rest of the path.
 fn files(prefix: &str) -> Vec<Pair> {
     let (directory, begin) = prefix.split_at(prefix.rfind('/').map_or(0, |slash| slash + 1));
     let entries = Path::new(".").join(directory).read_dir().into_iter().flatten().flatten();

@@ -8,7 +8,8 @@ use tokio_rustls::rustls;
 /// Maximum size in bytes of a line, a statement or a transaction, which the shell keeps in memory.
 pub(crate) const LENGTH_MAX: usize = 64 << 20;
 
-/// The end of a node's error about a transaction that it no longer has. It is cut off: the shell knows whether it sent a COMMIT.
+/// The end of a node's error about a transaction that it no longer has. It is cut off: the shell knows whether it sent
+/// a COMMIT.
 const RETRY_ADVICE: &str = "; run it again, unless you have sent its COMMIT";
 
 pub(crate) type Cause = Box<dyn std::error::Error + Send + Sync>;
@@ -18,8 +19,8 @@ pub(crate) enum Error {
     /// A statement failed. This is SQLite's message, which is printed with `Error:` before it.
     #[error("{0}")]
     Sql(String),
-    /// The node couldn't complete the request, for example because it lost its leader. This is printed like an SQL error,
-    /// but the statements may have taken effect. All other errors are printed with `ERR!`.
+    /// The node couldn't complete the request, for example because it lost its leader. This is printed like an SQL
+    /// error, but the statements may have taken effect. All other errors are printed with `ERR!`.
     #[error("{0}")]
     Request(String),
     #[error("unauthorized")]

@@ -1,7 +1,8 @@
 //! Hrana, the protocol by which a node keeps a transaction open between two requests.
 //!
-//! Statements are sent as a batch, in which each runs only if the previous one succeeded. The node responds with a line per
-//! row. These lines are converted to the JSON of `/db/request`, so that results of any size are shown like all others.
+//! Statements are sent as a batch, in which each runs only if the previous one succeeded. The node responds with a line
+//! per row. These lines are converted to the JSON of `/db/request`, so that results of any size are shown like all
+//! others.
 //!
 //! Source: the specification of Hrana 3 (<https://github.com/tursodatabase/libsql>).
 
@@ -128,8 +129,8 @@ impl Stream {
         let cursor = Cursor { baton: self.baton.as_deref(), batch: Batch { steps } };
         let body = serde_json::to_vec(&cursor).expect("statements can be written as JSON");
 
-        // Streams have a default of their own, but a statement is to do the same inside and outside of the shell's transactions. Older
-        // nodes ignore the header, and their streams follow the cluster anyway.
+        // Streams have a default of their own, but a statement is to do the same inside and outside of the shell's
+        // transactions. Older nodes ignore the header, and their streams follow the cluster anyway.
         let header = Some(("x-rqlite-foreign-keys", "cluster"));
         let response = client.send(Request { header, ..Request::post("v3/cursor").body(body) }).await?;
         if matches!(response.status.as_u16(), 401 | 403..=405) && self.baton.is_none() {

@@ -1,8 +1,9 @@
 //! The command `.import`, which writes the table in a file to a table of the database. All rows are written, or none.
 //!
-//! [`Table`] reads the file. Nothing is sent before the whole file is parsed. A small table is sent as one transaction with a
-//! statement for each row, which needs no permission to load and can also join the open transaction. A large table is sent
-//! as SQL text, which goes through the log in chunks. Either way, the node's response tells which row has failed.
+//! [`Table`] reads the file. Nothing is sent before the whole file is parsed. A small table is sent as one transaction
+//! with a statement for each row, which needs no permission to load and can also join the open transaction. A large
+//! table is sent as SQL text, which goes through the log in chunks. Either way, the node's response tells which row has
+//! failed.
 
 use std::fs::File;
 use std::io::{BufWriter, IsTerminal, Seek};

@@ -1,8 +1,8 @@
 //! The shell `rqlite`: reads statements and commands, sends HTTP requests, and prints the results.
 //!
-//! It uses only the server's HTTP API. Of the server's modules, it uses those that check database files and write values
-//! as SQL. It never holds a whole database or result in memory, and never leaves an incomplete file under the name that
-//! the user gave.
+//! It uses only the server's HTTP API. Of the server's modules, it uses those that check database files and write
+//! values as SQL. It never holds a whole database or result in memory, and never leaves an incomplete file under the
+//! name that the user gave.
 //!
 //! ```text
 //!   input ─► interpreter ─┬► script ─► sql ─┬─────────────────────► client ⇒ server
@@ -213,7 +213,8 @@ async fn run(client: Client, options: Options) -> Result<ExitCode, Error> {
     Ok(if session.has_failed { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
-/// Sends the first request and prints the welcome text. Any response is accepted, even if this user may not see /status.
+/// Sends the first request and prints the welcome text. Any response is accepted, even if this user may not see
+/// /status.
 async fn greet(session: &mut Session) -> Result<(), Error> {
     let response = session.client.send(Request::get("status")).await?;
     let version = response.version.clone().unwrap_or_else(|| "unknown".to_string());

@@ -36,7 +36,8 @@ pub(crate) enum Stage {
     Script,
     /// Open on a node, at a terminal. As in sqlite3, the user may continue after an error.
     Typed,
-    /// Rolled back after an error. Further statements belong to the transaction, so they must not run in autocommit mode.
+    /// Rolled back after an error. Further statements belong to the transaction, so they must not run in autocommit
+    /// mode.
     Aborted,
 }
 

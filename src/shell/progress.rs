@@ -1,4 +1,5 @@
-//! Shows the progress of a transfer in one line on the terminal, if standard error is one. The line disappears at the end.
+//! Shows the progress of a transfer in one line on the terminal, if standard error is one. The line disappears at the
+//! end.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! The commands `.restore` and `.boot`, which send a file to the node.
 //!
-//! Text is sent unchanged. (rqlite appends `PRAGMA foreign_keys=..` to SQL text. This breaks a text that doesn't end in a
-//! semicolon, and turns enforcement off.) The node checks a file before it replaces anything, so a file that is refused does
-//! no harm.
+//! Text is sent unchanged. (rqlite appends `PRAGMA foreign_keys=..` to SQL text. This breaks a text that doesn't end in
+//! a semicolon, and turns enforcement off.) The node checks a file before it replaces anything, so a file that is
+//! refused does no harm.
 
 use std::path::Path;
 

@@ -1,8 +1,9 @@
 //! Assembles lines into statements, and buffers the statements of a transaction.
 //!
-//! A statement ends at a semicolon, by SQLite's rules. It may take several lines, and a line may have several statements.
-//! The statements after `BEGIN` are buffered, and `COMMIT` sends them together, which is the fastest way for a dump. If a
-//! result is needed earlier, `transaction` sends them to a node, which then keeps the transaction open.
+//! A statement ends at a semicolon, by SQLite's rules. It may take several lines, and a line may have several
+//! statements. The statements after `BEGIN` are buffered, and `COMMIT` sends them together, which is the fastest way
+//! for a dump. If a result is needed earlier, `transaction` sends them to a node, which then keeps the transaction
+//! open.
 
 use super::confirm::confirm_all_rows;
 use super::error::{Error, LENGTH_MAX};
@@ -153,8 +154,8 @@ pub(crate) fn is_read(statement: &str) -> bool {
     matches!(classify(statement), Class::Select | Class::Explain)
 }
 
-/// Whether a statement of a script has an effect on a cluster. Dumps begin with pragmas that set up a connection or a file.
-/// Fails if only another database understands it.
+/// Whether a statement of a script has an effect on a cluster. Dumps begin with pragmas that set up a connection or a
+/// file. Fails if only another database understands it.
 pub(crate) fn affects_cluster(statement: &str) -> Result<bool, Error> {
     match dump::action_for(statement, None) {
         Action::Skip => Ok(match classify(statement) {

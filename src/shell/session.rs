@@ -81,8 +81,8 @@ impl Session {
         }
     }
 
-    /// Returns the prompt, which names the recovery point of `.at`. As in psql, `*` marks an open transaction and `!` an
-    /// aborted one.
+    /// Returns the prompt, which names the recovery point of `.at`. As in psql, `*` marks an open transaction and `!`
+    /// an aborted one.
     pub(crate) fn prompt(&self) -> String {
         let sign = match self.script.stage() {
             None => "",
@@ -182,7 +182,8 @@ impl Session {
         matches!(target, Target::Stdout).then_some((width.into(), height.into()))
     }
 
-    /// Calls `write` with the current output. If about `lines` lines don't fit on the terminal, they go through the pager.
+    /// Calls `write` with the current output. If about `lines` lines don't fit on the terminal, they go through the
+    /// pager.
     pub(crate) fn write(
         &mut self,
         lines: usize,

@@ -31,8 +31,8 @@ const WRITABLE: OpenFlags = OpenFlags::SQLITE_OPEN_READ_WRITE.union(OpenFlags::S
 /// How long the copy waits for an application that is writing to the database.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Opens a file for reading, or the output of a program if the name begins with `|`, as in `sqlite3`. What is compressed, or can be
-/// read only once, is copied to a temporary file first.
+/// Opens a file for reading, or the output of a program if the name begins with `|`, as in `sqlite3`. What is
+/// compressed, or can be read only once, is copied to a temporary file first.
 pub(crate) fn open(path: &Path) -> Result<File, Error> {
     let mut file = match path.to_str() {
         Some("-") => File::open("/dev/stdin").map_err(Error::file("open", path))?,

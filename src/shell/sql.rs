@@ -81,8 +81,8 @@ pub(crate) async fn run(session: &mut Session, runnable: Runnable) -> Result<(),
     if !session.sources.is_empty() && statements.iter().any(|statement| switched_to(statement) == Some(false)) {
         note_foreign_keys(session).await?;
     }
-    // In a transaction, rqlite's /db/request passes over a statement that doesn't compile, and commits the others. Its /db/execute
-    // rolls back, but returns no rows of queries.
+    // In a transaction, rqlite's /db/request passes over a statement that doesn't compile, and commits the others. Its
+    // /db/execute rolls back, but returns no rows of queries.
     let may_read = |statement: &String| is_read(statement) || matches!(classify(statement), Class::Pragma(_));
     let executes = session.settings.force_writes || (is_transaction && !statements.iter().any(may_read));
     let endpoint = if executes { "db/execute" } else { "db/request" };
@@ -128,8 +128,8 @@ fn without_no_ops(session: &Session, mut statements: Vec<String>) -> Result<Vec<
     Ok(statements)
 }
 
-/// Fails if a statement calls `last_insert_rowid()`, `changes()` or `total_changes()` outside of a transaction. Each statement is a
-/// request of its own, so the value would be 0, and a script would continue with it.
+/// Fails if a statement calls `last_insert_rowid()`, `changes()` or `total_changes()` outside of a transaction. Each
+/// statement is a request of its own, so the value would be 0, and a script would continue with it.
 fn refuse_counts(statement: &str) -> Result<(), Error> {
     // A trigger calls the function when it fires, not now.
     if matches!(classify(statement), Class::Write(Verb::Create, _)) {

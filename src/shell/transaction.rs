@@ -6,8 +6,8 @@
 //!                 BEGIN            INSERT, INSERT                      COMMIT ─► node: one request
 //! ```
 //!
-//! Nothing is written before `COMMIT`, so a transaction that fails earlier leaves nothing behind, and its error says so.
-//! The statements up to `COMMIT` or `ROLLBACK` are then refused, because they must not run in autocommit mode.
+//! Nothing is written before `COMMIT`, so a transaction that fails earlier leaves nothing behind, and its error says
+//! so. The statements up to `COMMIT` or `ROLLBACK` are then refused, because they must not run in autocommit mode.
 
 use std::time::Duration;
 
@@ -35,7 +35,8 @@ const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(1);
 const NOTHING_WRITTEN: &str = "nothing of the transaction was written";
 const OUTCOME_UNKNOWN: &str = "the transaction was written as a whole, or not at all";
 
-/// The error of releases up to 0.3.0 for a transaction that changes more than 64 MiB. They still run it as a single request.
+/// The error of releases up to 0.3.0 for a transaction that changes more than 64 MiB. They still run it as a single
+/// request.
 const TOO_LARGE: &str = "the transaction changes too much at once";
 
 /// Runs what was typed in a transaction. From now on, errors don't end it.
@@ -47,8 +48,8 @@ pub(crate) async fn run_typed(session: &mut Session) -> Result<(), Error> {
     Ok(())
 }
 
-/// Opens the current transaction on a node, with the statements so far. Returns false if there is no transaction, or if the
-/// node can't keep it open.
+/// Opens the current transaction on a node, with the statements so far. Returns false if there is no transaction, or if
+/// the node can't keep it open.
 pub(crate) async fn open_on_node(session: &mut Session) -> Result<bool, Error> {
     let is_new = session.script.stage() == Some(Stage::Buffered);
     if begin(session).await? && is_new && session.script.stage() == Some(Stage::Script) {
@@ -298,8 +299,8 @@ fn request_error(error: Error, outcome: &'static str) -> Error {
     }
 }
 
-/// Describes why a statement has failed. At a terminal, the transaction continues without it, as in sqlite3. A script gets all of
-/// its transaction or nothing.
+/// Describes why a statement has failed. At a terminal, the transaction continues without it, as in sqlite3. A script
+/// gets all of its transaction or nothing.
 async fn statement_error(session: &mut Session, failure: Failure, statement: &str) -> Error {
     let text = explained(failure.text, &[statement.to_string()]);
     if failure.is_open && session.script.stage() == Some(Stage::Typed) {

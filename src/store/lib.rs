@@ -1,6 +1,6 @@
 //! The replicated database. [`Store`] runs statements. Every other job belongs to a *part* with its own type, such as
-//! [`Store::members`] or [`Store::backups`] (`src/store/lifecycle/parts.rs`). This crate knows nothing of HTTP, and the crates
-//! above it reach Raft only through it.
+//! [`Store::members`] or [`Store::backups`] (`src/store/lifecycle/parts.rs`). This crate knows nothing of HTTP, and the
+//! crates above it reach Raft only through it.
 //!
 //! ```text
 //! execute ─► propose ─► raft log ─► machine (writer's lane) ─► answer

@@ -1,4 +1,5 @@
-//! Who belongs to the cluster, and what its members have agreed on: settings, the format version and the version of SQLite.
+//! Who belongs to the cluster, and what its members have agreed on: settings, the format version and the version of
+//! SQLite.
 
 pub(crate) mod format_version;
 pub mod members;

@@ -1,4 +1,5 @@
-//! What has happened before: the log for the archive and for the list of writes, earlier states for time travel and undo, and changed rows for change data capture.
+//! What has happened before: the log for the archive and for the list of writes, earlier states for time travel and
+//! undo, and changed rows for change data capture.
 
 pub mod archive;
 pub mod changes;

@@ -1,4 +1,5 @@
-//! The path of clients' statements: writes through the log, reads at their consistency level, transactions with the write lock, and the queues in which they wait.
+//! The path of clients' statements: writes through the log, reads at their consistency level, transactions with the
+//! write lock, and the queues in which they wait.
 
 pub(crate) mod backlog;
 pub mod consistency;

@@ -1,4 +1,5 @@
-//! Background work that keeps a node healthy: checkpoints, VACUUM, watching the disk, and detecting and repairing corruption.
+//! Background work that keeps a node healthy: checkpoints, VACUUM, watching the disk, and detecting and repairing
+//! corruption.
 
 pub mod attest;
 pub mod checkpoint;

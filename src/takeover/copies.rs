@@ -1,7 +1,7 @@
 //! Compares the voters' copies of the database.
 //!
-//! rqlite runs each statement on each node, so its nodes can drift apart, for example through a default with `random()`. Each voter
-//! rebuilds its own copy, and tells the others a checksum of each table.
+//! rqlite runs each statement on each node, so its nodes can drift apart, for example through a default with
+//! `random()`. Each voter rebuilds its own copy, and tells the others a checksum of each table.
 
 use std::collections::BTreeMap;
 

@@ -237,8 +237,8 @@ impl Directory {
         self.state.clone().unwrap_or_default()
     }
 
-    /// Makes `state` durable. The first time, this sets rqlite's files aside: other nodes will rely on this one, so rqlite must not
-    /// start here any more.
+    /// Makes `state` durable. The first time, this sets rqlite's files aside: other nodes will rely on this one, so
+    /// rqlite must not start here any more.
     pub(crate) fn save(&mut self, state: State) -> Result<(), Error> {
         let is_first = self.state.is_none();
         if is_first {
@@ -310,8 +310,8 @@ impl Drop for Directory {
     }
 }
 
-/// Puts rqlite's files back into the directory at `path`. Returns the directory to which the node's files have moved, if it had any.
-/// If this is interrupted, neither program starts until it has run again.
+/// Puts rqlite's files back into the directory at `path`. Returns the directory to which the node's files have moved,
+/// if it had any. If this is interrupted, neither program starts until it has run again.
 pub fn undo(disk: &dyn Disk, path: &Path) -> Result<Option<PathBuf>, Error> {
     let marker = path.join(UNDOING);
     let kept_files = path.join(KEPT);

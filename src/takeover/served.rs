@@ -74,7 +74,8 @@ impl Served {
         ["", "-wal"].iter().map(size).sum()
     }
 
-    /// Copies the database to `file`, and reads all its tables there. Fails with [`Error::Damaged`] if that is impossible.
+    /// Copies the database to `file`, and reads all its tables there. Fails with [`Error::Damaged`] if that is
+    /// impossible.
     pub(crate) fn read(&self, disk: &dyn Disk, rules: Rules, file: &Path) -> Result<Reading, Error> {
         let replay = self.open_copy(disk, rules, file)?;
         let failed = failed(&self.main.path, file);

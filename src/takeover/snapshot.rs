@@ -1,7 +1,7 @@
 //! Finds the files of rqlite's newest snapshot.
 //!
-//! v10 has `wsnapshots/`: a database in one snapshot, and WALs in the later ones, each with a checksum. v8 and v9 have `rsnapshots/`,
-//! with one database beside the newest snapshot.
+//! v10 has `wsnapshots/`: a database in one snapshot, and WALs in the later ones, each with a checksum. v8 and v9 have
+//! `rsnapshots/`, with one database beside the newest snapshot.
 
 use std::io;
 use std::path::{Path, PathBuf};

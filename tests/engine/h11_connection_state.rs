@@ -8,8 +8,8 @@ use rqlite::db::value::StatementResult;
 
 use crate::node::{Node, assert_equal, command, request, show, transaction};
 
-/// Runs the `earlier` statements on two nodes, restarts one of them, and runs `entry` on both. Errors and content must be equal.
-/// Returns the answer.
+/// Runs the `earlier` statements on two nodes, restarts one of them, and runs `entry` on both. Errors and content must
+/// be equal. Returns the answer.
 #[track_caller]
 fn same_after_restart(earlier: &[&str], entry: &[&str], in_transaction: bool) -> String {
     let mut warm = Node::new();
@@ -22,7 +22,8 @@ fn same_after_restart(earlier: &[&str], entry: &[&str], in_transaction: bool) ->
     let command = command(entry, in_transaction);
     let answer = warm.apply(command.clone());
     let again = cold.apply(command);
-    // The write counters belong to the connection and may differ (`docs/reference/http.md`), so only errors are compared.
+    // The write counters belong to the connection and may differ (`docs/reference/http.md`), so only errors are
+    // compared.
     let errors = |executed: &Executed| {
         let error = |result: &_| match result {
             StatementResult::Error(error) => Some(error.to_string()),

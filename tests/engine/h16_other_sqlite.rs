@@ -76,7 +76,8 @@ fn writes_to_shadow_tables_succeed_only_in_entries_of_old_rules() {
     assert!(node.run(WRITES[0]).contains("may not be modified"));
 }
 
-/// An application can define functions of its own, and use them in defaults. As in SQLite, only a statement that needs such a default fails.
+/// An application can define functions of its own, and use them in defaults. As in SQLite, only a statement that needs
+/// such a default fails.
 #[test]
 fn a_default_with_an_unknown_function_fails_only_where_it_is_needed() {
     let mut node = Node::new();

@@ -104,7 +104,8 @@ impl Site {
         node
     }
 
-    /// Starts a node whose full backup has the row 1. Its log archive has the `later` rows too, each in a segment of its own.
+    /// Starts a node whose full backup has the row 1. Its log archive has the `later` rows too, each in a segment of
+    /// its own.
     fn production(&self, later: &[i64]) -> Node {
         // The first full backup is due as soon as a node becomes the leader.
         let mut node = self.node(&["-auto-backup"], json!({"interval": "100ms"}));

@@ -76,7 +76,8 @@ impl Setup {
         system_sqlite::run(&self.path("of-node"), queries)
     }
 
-    /// Checks that `queries` have the same answers after the database of `script` was dumped and loaded. Returns the dump.
+    /// Checks that `queries` have the same answers after the database of `script` was dumped and loaded. Returns the
+    /// dump.
     #[track_caller]
     fn comes_back(&self, script: impl AsRef<[u8]>, parameters: &str, queries: &str) -> String {
         self.begin_with(script);

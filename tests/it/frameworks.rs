@@ -1,5 +1,5 @@
-//! Frameworks and ORMs work unchanged with a cluster, through libSQL's drivers. The programs in `fixtures/clients/frameworks` check
-//! their own results; `cargo xtask frameworks` installs what they need.
+//! Frameworks and ORMs work unchanged with a cluster, through libSQL's drivers. The programs in
+//! `fixtures/clients/frameworks` check their own results; `cargo xtask frameworks` installs what they need.
 
 use std::path::Path;
 

@@ -44,8 +44,8 @@ fn check(node: &Node, expected: &Path, what: &str) {
     check_file(found.path(), expected, what);
 }
 
-/// Real numbers may differ in the last digit: a newer version may compute them in another way when it applies the end of the
-/// log.
+/// Real numbers may differ in the last digit: a newer version may compute them in another way when it applies the end
+/// of the log.
 #[track_caller]
 fn check_file(found: &Path, expected: &Path, what: &str) {
     Content::of(expected).assert_almost(&Content::of(found), what);

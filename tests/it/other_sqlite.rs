@@ -14,14 +14,16 @@ use tempfile::tempdir;
 
 use crate::system_sqlite;
 
-/// This SQLite rounds 2.675 to 2.67, because the nearest floating-point number is a little smaller. SQLite 3.40 gives 2.68.
+/// This SQLite rounds 2.675 to 2.67, because the nearest floating-point number is a little smaller. SQLite 3.40 gives
+/// 2.68.
 const ITEMS: &str = "CREATE TABLE item(id INTEGER PRIMARY KEY, price REAL, note TEXT);
     INSERT INTO item(price) VALUES(2.675), (0.1 + 0.2), (7);";
 
 const CENTS: &str = "CREATE INDEX cents ON item(round(price, 2));";
 const BY_CENTS: &str = "SELECT id FROM item INDEXED BY cents WHERE round(price, 2) = 2.67";
 
-/// Returns a file in which `sql` was run by a SQLite that computes like 3.40: it rounds up, and writes numbers with 15 digits.
+/// Returns a file in which `sql` was run by a SQLite that computes like 3.40: it rounds up, and writes numbers with 15
+/// digits.
 fn older(sql: &str) -> Vec<u8> {
     const SQLITE_DBCONFIG_FP_DIGITS: i32 = 1023;
     let directory = tempdir().unwrap();

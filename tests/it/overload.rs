@@ -73,7 +73,8 @@ fn work_ends_with_its_client() {
     assert_eq!(leader.query("SELECT v FROM t"), [json!(["once"]), json!(["once"])]);
 }
 
-/// Each of these writes takes long. If they all entered the log at once, the next client would have to wait for all of them.
+/// Each of these writes takes long. If they all entered the log at once, the next client would have to wait for all of
+/// them.
 #[test]
 fn writes_whose_clients_have_left_leave_little_work_behind() {
     const CLIENTS: u64 = 100;

@@ -1,5 +1,5 @@
-//! Backups and other requests through proxies: nginx with a plain `proxy_pass`, and nginx and HAProxy with the settings in
-//! `docs/guide/proxies.md`. `cargo xtask servers` installs both.
+//! Backups and other requests through proxies: nginx with a plain `proxy_pass`, and nginx and HAProxy with the settings
+//! in `docs/guide/proxies.md`. `cargo xtask servers` installs both.
 
 mod proxy;
 mod relay;
@@ -100,7 +100,8 @@ fn haproxy_of_the_guide_serves_clients() {
     serve_clients(Settings::Haproxy);
 }
 
-/// Downloads every form with curl and the shell, from the node that `choose` returns, and kills that node in the middle.
+/// Downloads every form with curl and the shell, from the node that `choose` returns, and kills that node in the
+/// middle.
 fn kill_during_backups(settings: Settings, choose: fn(&Cluster) -> &Node) {
     let program = settings.program();
     let cluster = Cluster::form(2);

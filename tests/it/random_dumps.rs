@@ -205,8 +205,8 @@ fn describe_all(schema: &Schema) -> String {
     script + "BEGIN; ANALYZE sqlite_schema; SELECT * FROM sqlite_stat1 ORDER BY 1, 2; ROLLBACK;\n"
 }
 
-/// Returns a script that prints what a dump of the `named` tables has to restore. Unless it `skips_others`, it also prints the
-/// schema of any other table.
+/// Returns a script that prints what a dump of the `named` tables has to restore. Unless it `skips_others`, it also
+/// prints the schema of any other table.
 fn describe_some(schema: &Schema, named: &[&Table], skips_others: bool) -> String {
     // The dump of a view doesn't include the view's tables, but the dump of a full-text index includes its content
     // table.

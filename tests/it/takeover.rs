@@ -1,4 +1,5 @@
-//! Nodes start in the data directories of rqlite: in those that rqlite wrote (`fixtures/rqlite-directories`), and in generated ones.
+//! Nodes start in the data directories of rqlite: in those that rqlite wrote (`fixtures/rqlite-directories`), and in
+//! generated ones.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -34,7 +34,8 @@ fn copies(node: &Node) -> usize {
 
 const COUNT: &str = "SELECT count(*) FROM t";
 
-/// A node with a log archive, three rows that were there once, and the recovery points before and after they were deleted.
+/// A node with a log archive, three rows that were there once, and the recovery points before and after they were
+/// deleted.
 fn mistaken(directory: &TempDir) -> (Node, String, String) {
     let node = start(directory);
     node.execute("CREATE TABLE t(a)");

@@ -341,7 +341,8 @@ fn scripts_for_sqlite3() {
     insta::assert_snapshot!(transcript);
 }
 
-/// A dump of another database begins with DROP TABLE, and nothing of it may run. Texts of `sqlite3` have commands for that shell.
+/// A dump of another database begins with DROP TABLE, and nothing of it may run. Texts of `sqlite3` have commands for
+/// that shell.
 #[test]
 fn scripts_of_other_programs() {
     let node = Node::start();

@@ -108,7 +108,8 @@ pub fn install_frameworks() -> anyhow::Result<()> {
         .current_dir(format!("{SOURCE}/frameworks"));
     run_to("copy the programs", &mut copy)?;
 
-    // GORM's dialector imports a driver for SQLite files, which the program doesn't use. With cgo, that would compile SQLite.
+    // GORM's dialector imports a driver for SQLite files, which the program doesn't use. With cgo, that would compile
+    // SQLite.
     let mut go = go_build("frameworks/gorm", &format!("{TARGET}/frameworks/gorm"))?;
     run_to("build the program for GORM", go.env("CGO_ENABLED", "0"))?;
 

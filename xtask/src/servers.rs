@@ -25,7 +25,8 @@ const INSTALLERS: [Installer; 10] = [
     ("rclone", || install_from_conda("rclone", "rclone", "rclone")),
 ];
 
-/// Emulators of S3 and Google Cloud Storage, the libraries of the OTLP collectors in `fixtures/clients`, and Prometheus' parser.
+/// Emulators of S3 and Google Cloud Storage, the libraries of the OTLP collectors in `fixtures/clients`, and
+/// Prometheus' parser.
 const FROM_PYPI: [&str; 5] = [
     "moto[server]==5.2.7",
     "gcp-storage-emulator==2026.7.19",
@@ -69,7 +70,8 @@ fn install_from_conda(folder: &str, program: &str, package: &str) -> anyhow::Res
     run_to(&format!("install {package}"), Command::new(conda).args(create))
 }
 
-/// Unpacks Debian's `packages` into a `folder` of `target`, with the dependencies that the system lacks, unless `program` is there already.
+/// Unpacks Debian's `packages` into a `folder` of `target`, with the dependencies that the system lacks, unless
+/// `program` is there already.
 fn unpack_with_dependencies(folder: &str, program: &str, packages: &[&str]) -> anyhow::Result<()> {
     let directory = format!("{TARGET}/{folder}");
     if fs::exists(format!("{directory}/{program}"))? {

@@ -1,5 +1,5 @@
-//! `cargo xtask upgrade COMMIT...`: tests a rolling upgrade of real processes from an older version to the current one, and
-//! the rollback, while clients write.
+//! `cargo xtask upgrade COMMIT...`: tests a rolling upgrade of real processes from an older version to the current one,
+//! and the rollback, while clients write.
 
 mod cluster;
 mod writers;

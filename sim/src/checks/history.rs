@@ -329,8 +329,8 @@ impl History {
         self.local_baselines.get(node).copied().unwrap_or_default()
     }
 
-    /// Records that a read of `node`'s own data saw `mark`. `baseline` is [`History::local_baseline`] from when the read
-    /// began.
+    /// Records that a read of `node`'s own data saw `mark`. `baseline` is [`History::local_baseline`] from when the
+    /// read began.
     pub fn read_local(&mut self, node: &str, baseline: Index, mark: Mark) {
         if let Some(index) = self.check_read("none", baseline, mark) {
             let baseline = self.local_baselines.entry(node.into()).or_default();

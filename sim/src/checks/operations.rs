@@ -49,7 +49,8 @@ pub struct Operation {
 pub enum Work {
     /// SQL statements to execute. A load of SQL text is also recorded in this way.
     Execute { statements: Vec<Statement>, transaction: bool },
-    /// A transaction on a Hrana stream, with the stream's `foreign_keys` if it has set them. A statement that fails doesn't undo the others.
+    /// A transaction on a Hrana stream, with the stream's `foreign_keys` if it has set them. A statement that fails
+    /// doesn't undo the others.
     Stream { statements: Vec<Statement>, foreign_keys: Option<bool> },
     /// A request to /db/restore.
     Undo(Target),

@@ -38,7 +38,8 @@ pub async fn backup(client: &mut Client, random: &mut Random, shared: &Shared) -
     }
 }
 
-/// Requests a backup of the leader's database file, and checks it. Returns the reply as the error if there is no backup.
+/// Requests a backup of the leader's database file, and checks it. Returns the reply as the error if there is no
+/// backup.
 pub async fn plain(client: &mut Client, shared: &Shared) -> Result<(), Reply> {
     let baseline = shared.history().baseline();
     match client.get("/db/backup", Duration::from_secs(20)).await {

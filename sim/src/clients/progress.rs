@@ -151,8 +151,8 @@ struct Member {
     is_leader: bool,
 }
 
-/// Waits until each node has everything that was committed, and returns the members. `None`: some node wasn't ready in time, which
-/// is a violation.
+/// Waits until each node has everything that was committed, and returns the members. `None`: some node wasn't ready in
+/// time, which is a violation.
 async fn wait_until_synced(client: &mut Client, machines: &[Machine], shared: &Shared) -> Option<Vec<Member>> {
     let deadline = Instant::now() + 2 * SLOW_RECOVERY_TIMEOUT;
     for machine in machines {

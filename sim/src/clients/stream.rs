@@ -50,8 +50,8 @@ impl<'a> Stream<'a> {
         Some(self.send(json!({"type": "sequence", "sql": sql})).await?.map(drop))
     }
 
-    /// Runs a whole transaction in one request, as libSQL's libraries do. Returns the results of `statements`, or the first
-    /// error.
+    /// Runs a whole transaction in one request, as libSQL's libraries do. Returns the results of `statements`, or the
+    /// first error.
     pub async fn batch(&mut self, statements: &[Statement]) -> Option<Result<Vec<Value>, Failed>> {
         let ok = |step: usize| json!({"type": "ok", "step": step});
         let mut steps = vec![json!({"stmt": {"sql": "BEGIN IMMEDIATE"}})];

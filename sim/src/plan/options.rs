@@ -47,7 +47,8 @@ impl Version {
     pub const CURRENT: Self = Self { format: LATEST, extensions: None };
 }
 
-/// The flags of scenarios and directed tests: each queued write has an entry of its own, and the first attestation comes after two seconds.
+/// The flags of scenarios and directed tests: each queued write has an entry of its own, and the first attestation
+/// comes after two seconds.
 pub const DIRECTED: &[&str] = &["-write-queue-batch-size=1", "-attest-int=20s"];
 
 /// All options of a run. A run prints them in full when it begins.
@@ -149,7 +150,8 @@ impl Options {
             .with_conditions(random.fork("conditions"))
     }
 
-    /// The part of [`Options::draw`] that scenarios and directed tests build on: sizes, speeds and faults, but no further features.
+    /// The part of [`Options::draw`] that scenarios and directed tests build on: sizes, speeds and faults, but no
+    /// further features.
     pub fn plain(seed: u64) -> Self {
         let mut random = Random::new(seed).fork("swarm");
         // Power loss is never left out: the log exists to survive it.

@@ -13,7 +13,8 @@ use super::options::Options;
 use super::steps::SOON_AWAY;
 use crate::random::Random;
 
-/// The [parts](super::parts) that most runs would have. Features that are drawn for a third of the runs or fewer needn't be here.
+/// The [parts](super::parts) that most runs would have. Features that are drawn for a third of the runs or fewer
+/// needn't be here.
 const COMMON: &[&str] = &[
     "transactions",
     "generated",

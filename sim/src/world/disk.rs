@@ -249,7 +249,8 @@ impl SimDisk {
         state.slowed_down = None;
     }
 
-    /// Returns how long the next job of the lane called `lane` takes, if [`SimDisk::hold_up`] or [`SimDisk::slow_down`] was called for it.
+    /// Returns how long the next job of the lane called `lane` takes, if [`SimDisk::hold_up`] or [`SimDisk::slow_down`]
+    /// was called for it.
     pub fn take_hold_up(&self, lane: &str) -> Option<Duration> {
         let mut state = self.state();
         let slowed_down = state.slowed_down.filter(|(name, _)| *name == lane);

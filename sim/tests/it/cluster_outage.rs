@@ -69,7 +69,8 @@ fn a_queued_write_happens_although_nobody_waits_any_more() {
     });
 }
 
-/// The leader loses its quorum, but can still answer the node whose queue has sent the write. The entry is committed later.
+/// The leader loses its quorum, but can still answer the node whose queue has sent the write. The entry is committed
+/// later.
 #[test]
 fn a_forwarded_queued_write_is_not_sent_again_if_it_may_still_happen() {
     script::cluster(1, &["n1", VOTER, NON_VOTER], &[], async |[mut leader, _, mut replica], _| {

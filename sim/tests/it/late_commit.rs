@@ -209,7 +209,8 @@ fn a_write_in_a_snapshot_is_not_repeated() {
     });
 }
 
-/// The entry is in the log, and the disk fills up while it is applied. The node will apply it when there is space again.
+/// The entry is in the log, and the disk fills up while it is applied. The node will apply it when there is space
+/// again.
 #[test]
 fn a_commit_that_waits_for_disk_space_is_not_denied() {
     script::cluster(1, &["n1"], &[], async |[mut node], [disk]| {

@@ -269,8 +269,8 @@ fn answer(response: &Response) -> String {
     format!("{:?} {:?}", results.collect::<Vec<_>>(), executed.error.as_ref().map(|error| &error.message))
 }
 
-/// Plays the script, with `interruption` at the `nth` operation, and checks what each restart finds. Returns false if there was
-/// no such operation.
+/// Plays the script, with `interruption` at the `nth` operation, and checks what each restart finds. Returns false if
+/// there was no such operation.
 pub fn survives(model: &Model, script: &impl Script, seed: u64, nth: u64, interruption: Interruption) -> bool {
     let _context = Context(format!("seed {seed}, operation {nth}, {interruption:?}"));
     let host = Host::new(seed ^ nth << 20);
@@ -313,7 +313,8 @@ pub fn survives(model: &Model, script: &impl Script, seed: u64, nth: u64, interr
     true
 }
 
-/// Plays the script once for each operation, with `interruption` at that operation. Returns how many operations there are.
+/// Plays the script once for each operation, with `interruption` at that operation. Returns how many operations there
+/// are.
 pub fn at_every_operation(model: &Model, script: &impl Script, seed: u64, interruption: Interruption) -> u64 {
     let mut nth = 0;
     while survives(model, script, seed, nth, interruption) {

@@ -175,8 +175,8 @@ fn copy_although(disturb: fn(&Scene, &str)) {
     });
 }
 
-/// The restore takes a fraction of a second, so some of the leaders are killed before it, some during the download, and some while the
-/// backup is loaded.
+/// The restore takes a fraction of a second, so some of the leaders are killed before it, some during the download, and
+/// some while the backup is loaded.
 async fn begin_while_leaders_are_killed(scene: Scene) {
     let mut first = scene.start_first(&json!({"history": {"every": "1s"}})).await;
     for _ in 0..3 {

@@ -113,7 +113,8 @@ pub(crate) struct Gaps {
 /// What a leader remembers between rounds.
 pub struct ArchiveMemory {
     position: Option<TimelineCursor>,
-    /// Earliest times for the next base backup, and for the first one of a timeline. They are in the future after a failed attempt.
+    /// Earliest times for the next base backup, and for the first one of a timeline. They are in the future after a
+    /// failed attempt.
     base_after: Instant,
     pub first_base_after: Instant,
     /// Whether this leader has begun to upload a first base backup before.
@@ -249,13 +250,14 @@ impl Archiver {
         self.archive_status().gaps.unsound.clone()
     }
 
-    /// Makes the next round upload a base backup, unless there is one [with](Self::base_with) the change at the index `changed`.
+    /// Makes the next round upload a base backup, unless there is one [with](Self::base_with) the change at the index
+    /// `changed`.
     pub(crate) fn want_base(&self, changed: u64) {
         self.job.wanted_change.fetch_max(changed, Ordering::Relaxed);
     }
 
-    /// Returns the name and the index of the newest base backup, if it has the change at the index `changed`. It must also consist of
-    /// pages, because retention can't keep a whole one without its log.
+    /// Returns the name and the index of the newest base backup, if it has the change at the index `changed`. It must
+    /// also consist of pages, because retention can't keep a whole one without its log.
     pub(crate) fn base_with(&self, changed: u64) -> Option<(String, u64)> {
         let status = self.archive_status();
         (status.base_index >= changed && timelines::is_paged(&status.base_name))

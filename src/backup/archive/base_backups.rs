@@ -209,8 +209,8 @@ impl Archiver {
         if base.timeline != at.timeline || base.fingerprint_since > at.base.0 {
             return Ok(false);
         }
-        // The base backup must belong to the timeline, so the segments have to reach it first. If a cluster from a copy of this disk
-        // has continued the timeline, this upload fails, because the segment's name is taken.
+        // The base backup must belong to the timeline, so the segments have to reach it first. If a cluster from a copy
+        // of this disk has continued the timeline, this upload fails, because the segment's name is taken.
         let behind = self.store.archive().set_archived(None, at.next - 1).await?;
         self.upload_log(bucket, at, behind).await?;
         base.previous = at.previous.clone();
@@ -483,7 +483,8 @@ impl Archiver {
         self.store.log().applied_end().timeline != base.timeline
     }
 
-    /// Waits until this node leads, or follows a leader. A node that is cut off can't know which timeline its cluster has.
+    /// Waits until this node leads, or follows a leader. A node that is cut off can't know which timeline its cluster
+    /// has.
     async fn wait_for_leader(&self) -> Result<(), Failure> {
         let deadline = Instant::now() + QUORUM_TIMEOUT;
         while self.store.leader().is_none() {

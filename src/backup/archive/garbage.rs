@@ -502,7 +502,8 @@ impl Collector {
         Ok(gone)
     }
 
-    /// Removes the timelines that the manifest doesn't know, and that have nothing but pages: their first base backup was never completed.
+    /// Removes the timelines that the manifest doesn't know, and that have nothing but pages: their first base backup
+    /// was never completed.
     async fn remove_abandoned_timelines(&self, scope: &Scope<'_>, pass: &Pass) -> Result<(), Error> {
         let bucket = &**scope.bucket;
         let cluster = &scope.manifest.lines[scope.own].cluster;

@@ -73,7 +73,8 @@ impl NamedPoint {
     /// the root. If the key for the root is missing, no loss is reported, because an operator may keep old keys in a
     /// safe.
     pub(crate) async fn loss(&self, bucket: &Arc<dyn Bucket>, archive: &str) -> Result<Option<Error>, Error> {
-        // Retention copies a root to `kept/` before it removes it from `base/`, so in this order one of the two is always found.
+        // Retention copies a root to `kept/` before it removes it from `base/`, so in this order one of the two is
+        // always found.
         let roots = ["base", "kept"].map(|kind| format!("{}{kind}/{}", self.directory(archive), self.root));
         let mut opened = PagedBase::open(bucket, &roots[0]).await;
         if matches!(opened, Err(Error::Store(objects::Error::Missing(_)))) {

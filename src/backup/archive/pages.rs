@@ -46,7 +46,8 @@ pub(crate) use inventory::Inventory;
 pub(crate) use root::ObjectId;
 pub(crate) use upload::{Predecessor, Request, Source, Upload};
 
-/// Returns the names of the objects that the root `name` with this `content` needs. `None`: it isn't a root, or is damaged.
+/// Returns the names of the objects that the root `name` with this `content` needs. `None`: it isn't a root, or is
+/// damaged.
 pub fn needed_objects(name: &str, content: &[u8]) -> Option<Vec<String>> {
     let (_, root) = root::Root::decode(content, super::timelines::directory_of(name))?;
     Some(root.objects.values().map(root::Object::name).collect())

@@ -1,5 +1,5 @@
-//! Finds out where a leader continues the archive: after the end of the timeline if the cluster's log has its last entry, and otherwise
-//! in a new timeline.
+//! Finds out where a leader continues the archive: after the end of the timeline if the cluster's log has its last
+//! entry, and otherwise in a new timeline.
 
 use futures::StreamExt;
 
@@ -122,7 +122,8 @@ impl Archiver {
         if self.advance(bucket, &[segment], at).await? { Ok(()) } else { Err(Error::Changed.into()) }
     }
 
-    /// Moves `at` from the newest base backup past the last of `segments`. Returns whether this node's log has their last entry.
+    /// Moves `at` from the newest base backup past the last of `segments`. Returns whether this node's log has their
+    /// last entry.
     async fn advance(
         &self,
         bucket: &dyn Bucket,

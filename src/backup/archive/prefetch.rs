@@ -22,8 +22,8 @@ const BYTES_MAX: u64 = 8 << 20;
 
 type Download = JoinHandle<Result<Vec<Bytes>, objects::Error>>;
 
-/// Segments in the order of a listing. An unreadable segment fails only when the reader reaches it, so the reader doesn't depend on
-/// segments that it never asks for.
+/// Segments in the order of a listing. An unreadable segment fails only when the reader reaches it, so the reader
+/// doesn't depend on segments that it never asks for.
 pub(crate) struct Prefetch {
     bucket: Arc<dyn Bucket>,
     listing: Segments,

@@ -18,8 +18,8 @@ use rqlite_db::past::DatabaseFile;
 use rqlite_objects::{Bucket, Condition, Labels, Location, put};
 use rqlite_store::replay;
 
-/// Replays each timeline from its second newest base backup to the newest, and compares the two. If they are equal, records this in the
-/// archive. Works in `directory`, which is empty.
+/// Replays each timeline from its second newest base backup to the newest, and compares the two. If they are equal,
+/// records this in the archive. Works in `directory`, which is empty.
 pub fn prove<'a>(
     world: &'a World,
     location: &'a Location,

@@ -132,7 +132,8 @@ pub fn ends(ranges: &[Range]) -> Vec<&Range> {
     ranges.iter().filter(|range| !is_followed(range)).collect()
 }
 
-/// Describes the recovery points of `timeline` from `first` to `last`. `damage` is why there are no more. Scripts match the layout.
+/// Describes the recovery points of `timeline` from `first` to `last`. `damage` is why there are no more. Scripts match
+/// the layout.
 pub(super) fn describe_points(
     timeline: &str,
     first: (u64, Duration),

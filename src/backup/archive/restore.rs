@@ -1,5 +1,5 @@
-//! Restores the database as of a recovery point, without any node: downloads or opens the last base backup before it, and applies the
-//! entries that follow.
+//! Restores the database as of a recovery point, without any node: downloads or opens the last base backup before it,
+//! and applies the entries that follow.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -89,7 +89,8 @@ pub struct Restored {
 pub enum Access {
     /// All of them are downloaded first.
     Whole,
-    /// Each one is fetched when it is needed, unless the `local` file has it. The replay may end with a `part` of its last entry.
+    /// Each one is fetched when it is needed, unless the `local` file has it. The replay may end with a `part` of its
+    /// last entry.
     OnDemand { local: Option<LocalPages>, lost: LostObjects, part: Option<PartOfEntry> },
 }
 
@@ -175,7 +176,8 @@ impl Replaying<'_> {
         }
     }
 
-    /// Restores the state after the entry at `index` from one of `bases`, and reads nothing that comes after that entry.
+    /// Restores the state after the entry at `index` from one of `bases`, and reads nothing that comes after that
+    /// entry.
     pub(crate) async fn replay(
         &mut self,
         timeline: &Timeline,
@@ -221,8 +223,9 @@ impl Replaying<'_> {
         }
     }
 
-    /// Opens the newest of the base backups with these `names`. Skips those that are damaged, in cold storage, or just removed by the
-    /// leader: an older one and more entries give the same result. Also returns why the newest one was skipped, if it was.
+    /// Opens the newest of the base backups with these `names`. Skips those that are damaged, in cold storage, or just
+    /// removed by the leader: an older one and more entries give the same result. Also returns why the newest one was
+    /// skipped, if it was.
     async fn fetch_base(
         &mut self,
         timeline: &Timeline,

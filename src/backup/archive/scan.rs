@@ -1,5 +1,5 @@
-//! The leader's periodic pass over the archive: it removes what isn't kept any more, brings the manifest up to date, and finds out what
-//! can be restored. Uploads continue meanwhile, because removing a day's objects takes minutes.
+//! The leader's periodic pass over the archive: it removes what isn't kept any more, brings the manifest up to date,
+//! and finds out what can be restored. Uploads continue meanwhile, because removing a day's objects takes minutes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -82,8 +82,8 @@ impl Archiver {
         cleaned
     }
 
-    /// Looks for named recovery points that have lost objects. The search for gaps covers only the timeline that this leader writes, and
-    /// names outlast their timelines.
+    /// Looks for named recovery points that have lost objects. The search for gaps covers only the timeline that this
+    /// leader writes, and names outlast their timelines.
     async fn check_names(&self, bucket: &Arc<dyn Bucket>, named: &[NamedPoint]) -> Result<(), Failure> {
         let mut lost = Vec::new();
         for point in named {
@@ -94,7 +94,8 @@ impl Archiver {
         Ok(())
     }
 
-    /// Records how far the `timeline` reaches, how far its pages were scrubbed, and a last base backup that no leader has recorded.
+    /// Records how far the `timeline` reaches, how far its pages were scrubbed, and a last base backup that no leader
+    /// has recorded.
     async fn record_progress(&self, timeline: &Timeline) -> Result<(), Failure> {
         let progress = self.store.archive().archive_progress(QUORUM_TIMEOUT).await?;
         let scrubbed = self.scrubbed();

@@ -113,7 +113,8 @@ mod tests {
         // Days without a base backup don't count, so a pause or a wrong clock removes nothing.
         let paused = [times[0], times[48], times[4799]];
         assert_eq!(kept(Tiers { daily: 3, ..none }, &paused).len(), 3);
-        // Every other base backup of the last days was made with a clock that was wrong, each time by another number of years.
+        // Every other base backup of the last days was made with a clock that was wrong, each time by another number of
+        // years.
         for sign in [1, -1] {
             let mut spoiled = times.clone();
             for (spell, time) in spoiled[4700..4780].iter_mut().step_by(2).enumerate() {

@@ -46,7 +46,8 @@ pub(crate) struct LastEntry {
     pub time: Duration,
 }
 
-/// One unbroken sequence of base backups and log segments. It may have millions of segments, so these are listed on demand.
+/// One unbroken sequence of base backups and log segments. It may have millions of segments, so these are listed on
+/// demand.
 #[derive(Clone, Debug)]
 pub struct Timeline {
     /// The prefix of all its objects. It ends with a slash.
@@ -267,7 +268,8 @@ impl Timeline {
         Ok(self.segments(bucket, u64::MAX).try_collect().await?)
     }
 
-    /// Describes the oldest base backup that can be read. The leader may have removed some since the timeline was opened.
+    /// Describes the oldest base backup that can be read. The leader may have removed some since the timeline was
+    /// opened.
     pub(crate) async fn beginning(&self, bucket: &dyn Bucket) -> Result<BaseBackup, Error> {
         let mut found = Err(Error::Damaged(no_base(&self.directory)));
         for (_, base) in &self.bases {

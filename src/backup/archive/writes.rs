@@ -1,4 +1,5 @@
-//! Reads the archive backwards, for clients that list past writes. Any node whose settings name the archive can do this.
+//! Reads the archive backwards, for clients that list past writes. Any node whose settings name the archive can do
+//! this.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -62,7 +63,8 @@ impl ArchiveCursor {
         self.end
     }
 
-    /// Returns the next older segment, or `None` where the archive begins. It may contain entries that the client doesn't want.
+    /// Returns the next older segment, or `None` where the archive begins. It may contain entries that the client
+    /// doesn't want.
     pub async fn older(&mut self) -> Result<Option<TruncatedEntries>, Error> {
         loop {
             if self.segments.is_empty() {

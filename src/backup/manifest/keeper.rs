@@ -31,7 +31,8 @@ use rqlite_store::Store;
 /// Maximum number of attempts at an update. An attempt fails if another cluster has written the manifest meanwhile.
 const ATTEMPTS_MAX: usize = 5;
 
-/// Longest time between two reads of the manifest by an idle leader. A rival's claim must be answered well within [`LOST_AFTER`].
+/// Longest time between two reads of the manifest by an idle leader. A rival's claim must be answered well within
+/// [`LOST_AFTER`].
 const IDLE_INTERVAL_MAX: Duration = Duration::from_secs(180);
 
 /// A running cluster writes its heartbeat, and a running rival its claim, at least once a minute. A cluster that has
@@ -199,7 +200,8 @@ impl Keeper {
         let facts = self.facts.lock().clone();
         // After a failed update, retrying here would delay each upload, so the retries are left to `watch`.
         let is_recorded = facts.recorded_in == Some(self.store.leadership().term()) || facts.error.is_some();
-        // Until a line has owned the prefix, its predecessor can become current again at any time, and this leader wouldn't know.
+        // Until a line has owned the prefix, its predecessor can become current again at any time, and this leader
+        // wouldn't know.
         let is_settled = |line: &Line| line.standing == Standing::Current && line.has_owned;
         !is_recorded || has_writes && facts.known.as_ref().and_then(Known::line).is_some_and(|line| !is_settled(line))
     }

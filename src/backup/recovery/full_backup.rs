@@ -71,8 +71,8 @@ pub(crate) async fn find(bucket: &dyn Bucket, settings: &Restore) -> Result<Opti
     if !latest && *timestamp && matches!(timed, Ok(None)) { named(bucket, settings).await } else { timed }
 }
 
-/// Returns the newest full backup of `cluster`: the one that was `found` by its name, or the one in the `manifest`. If the cluster has
-/// none, returns the one that was found.
+/// Returns the newest full backup of `cluster`: the one that was `found` by its name, or the one in the `manifest`. If
+/// the cluster has none, returns the one that was found.
 pub(crate) async fn newest_of(
     bucket: &dyn Bucket,
     manifest: &Manifest,

@@ -108,8 +108,8 @@ impl TimelineEnd {
         Ok(Some(end))
     }
 
-    /// Returns what the listing shows, or `None` if the timeline has neither a base backup nor a segment. [`Self::complete`] completes
-    /// it.
+    /// Returns what the listing shows, or `None` if the timeline has neither a base backup nor a segment.
+    /// [`Self::complete`] completes it.
     fn listed(cluster: &str, timeline: &Timeline, last_segment: Option<Indexed>) -> Option<Self> {
         let newest = || timeline.bases.last().into_iter().chain(&last_segment);
         let highest = newest().map(|(index, _)| *index).max()?;

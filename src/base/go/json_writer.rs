@@ -1,5 +1,5 @@
-//! Writes JSON exactly as Go's encoder does. (Request bodies are parsed by `src/http/requests/body.rs`.) The output so far can
-//! be taken and sent at any time, so that a response can be streamed.
+//! Writes JSON exactly as Go's encoder does. (Request bodies are parsed by `src/http/requests/body.rs`.) The output so
+//! far can be taken and sent at any time, so that a response can be streamed.
 
 use std::collections::TryReserveError;
 use std::io::Write;

@@ -1,5 +1,5 @@
-//! Reads libSQL's `ALTER TABLE t ALTER COLUMN a TO a <definition>`, which SQLite's parser doesn't know, and edits the text of a
-//! `CREATE TABLE` for it.
+//! Reads libSQL's `ALTER TABLE t ALTER COLUMN a TO a <definition>`, which SQLite's parser doesn't know, and edits the
+//! text of a `CREATE TABLE` for it.
 //!
 //! Source: libSQL `libsql-sqlite3/doc/libsql_extensions.md`, "Altering columns".
 

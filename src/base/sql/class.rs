@@ -52,7 +52,8 @@ pub struct Pragma {
 }
 
 impl Class {
-    /// Whether SQLite counts the rows that the statement changes. After any other statement, it repeats an earlier count.
+    /// Whether SQLite counts the rows that the statement changes. After any other statement, it repeats an earlier
+    /// count.
     pub fn counts_rows(&self) -> bool {
         matches!(self, Class::Write(Verb::Insert | Verb::Replace | Verb::Update | Verb::Delete, _))
     }

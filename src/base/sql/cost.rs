@@ -4,7 +4,8 @@ use std::hash::{Hash, Hasher};
 
 use super::{TokenKind, statements, words};
 
-/// Memory that SQLite takes for one token while it prepares a statement. A long `IN` list takes the most, about 115 bytes.
+/// Memory that SQLite takes for one token while it prepares a statement. A long `IN` list takes the most, about 115
+/// bytes.
 pub const TOKEN_BYTES: usize = 128;
 
 /// Memory for one token in the constant rows of a `VALUES`. It is less, because SQLite compiles each row at once, and
@@ -49,8 +50,8 @@ fn bytes_for_statement(sql: &str) -> usize {
     bytes
 }
 
-/// Adds the shape of a statement to `hasher`: its first keywords and names, without its values. Statements that an application builds
-/// from one template have the same shape.
+/// Adds the shape of a statement to `hasher`: its first keywords and names, without its values. Statements that an
+/// application builds from one template have the same shape.
 pub fn hash_shape(sql: &str, hasher: &mut impl Hasher) {
     for (number, token) in words(sql).take(SHAPE_TOKENS).take_while(|token| !token.is("VALUES")).enumerate() {
         // Later quoted names are skipped, because many programs put their string values in double quotes.

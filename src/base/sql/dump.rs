@@ -1,5 +1,5 @@
-//! What the writer and the reader of SQL dumps both have to know: how a dump begins, how long a statement may be, and the
-//! encodings in which a database stores its texts.
+//! What the writer and the reader of SQL dumps both have to know: how a dump begins, how long a statement may be, and
+//! the encodings in which a database stores its texts.
 
 use super::Pragma;
 

@@ -20,7 +20,8 @@ pub fn is_on(value: &str) -> bool {
     i32::from_str_radix(&digits[..end], radix).is_ok_and(|number| number != 0)
 }
 
-/// The same for a load that is applied from the log, so it must never change. Unlike SQLite, it takes `256` and `0x1` for off.
+/// The same for a load that is applied from the log, so it must never change. Unlike SQLite, it takes `256` and `0x1`
+/// for off.
 pub fn is_on_in_load(value: &str) -> bool {
     let digits = value.bytes().take_while(u8::is_ascii_digit).count();
     match digits {

@@ -84,7 +84,8 @@ impl Splitter {
         self.has_replaced_blanks
     }
 
-    /// Whether there was a parameter such as `$a(';)`, in which the default splitter may see a semicolon, a quote or a comment.
+    /// Whether there was a parameter such as `$a(';)`, in which the default splitter may see a semicolon, a quote or a
+    /// comment.
     pub fn has_misleading_parameter(&self) -> bool {
         self.has_misleading_parameter
     }
@@ -185,8 +186,8 @@ impl Splitter {
 }
 
 /// Returns how many bytes at the start of `text` are whole tokens that can't end an ordinary statement: words, numbers,
-/// strings and most signs. The rows of a large INSERT consist of these, and are skipped several times as fast this way as
-/// token by token.
+/// strings and most signs. The rows of a large INSERT consist of these, and are skipped several times as fast this way
+/// as token by token.
 fn plain_length(text: &[u8]) -> usize {
     // Where the last token that is known to be complete ends.
     let mut end = 0;

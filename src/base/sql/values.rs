@@ -13,7 +13,8 @@ pub struct Lines {
 }
 
 impl Lines {
-    /// Returns the lines of `sql` without the white space and comments before it. `line` is the line in which it begins.
+    /// Returns the lines of `sql` without the white space and comments before it. `line` is the line in which it
+    /// begins.
     pub fn of(sql: &str, line: u64) -> Lines {
         let blanks = tokens(sql).take_while(|token| token.is_blank());
         let first = line + blanks.map(|blank| line_breaks(blank.text.as_bytes())).sum::<u64>();
@@ -32,8 +33,8 @@ pub fn line_breaks(text: &[u8]) -> u64 {
     memchr::memchr_iter(b'\n', text).count() as u64
 }
 
-/// Returns where each row of `INSERT .. VALUES (..), (..)` is, with its brackets. Any other statement has none, and so has an
-/// `INSERT` with a further clause after its rows.
+/// Returns where each row of `INSERT .. VALUES (..), (..)` is, with its brackets. Any other statement has none, and so
+/// has an `INSERT` with a further clause after its rows.
 pub fn inserted_rows(sql: &str) -> Vec<Range<usize>> {
     let mut end = 0;
     let places = tokens(sql).map(|token| {

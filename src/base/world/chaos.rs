@@ -37,7 +37,8 @@ pub trait Chaos: Send + Sync {
     /// state after an entry.
     fn applied(&self, _look: &Look<'_>) {}
 
-    /// Called instead of [`Chaos::applied`] during point-in-time recovery, which doesn't change the node's own database.
+    /// Called instead of [`Chaos::applied`] during point-in-time recovery, which doesn't change the node's own
+    /// database.
     fn restored(&self, _look: &Look<'_>) {}
 
     /// Called before an entry is appended to the log. `previous` is the term of the preceding entry.

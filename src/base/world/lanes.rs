@@ -50,7 +50,8 @@ pub trait Lanes: Send + Sync {
     /// Starts a lane called `name`. It ends when its last handle is dropped and its queue is empty.
     fn start(&self, name: &str) -> Arc<dyn Jobs>;
 
-    /// Starts a lane for long work, such as a backup. It gets a fair share of the processors, but lets short work go first.
+    /// Starts a lane for long work, such as a backup. It gets a fair share of the processors, but lets short work go
+    /// first.
     fn start_background(&self, name: &str) -> Arc<dyn Jobs> {
         self.start(name)
     }

@@ -1,7 +1,7 @@
 //! Starts the tasks of a node.
 //!
-//! A task inherits two things from the task that started it, so all tasks of a node must start through [`spawn`]. One is
-//! a seed, from which Raft draws its random timeouts. The other is a [`Gate`], with which the simulation can pause a
+//! A task inherits two things from the task that started it, so all tasks of a node must start through [`spawn`]. One
+//! is a seed, from which Raft draws its random timeouts. The other is a [`Gate`], with which the simulation can pause a
 //! process between any two steps of its tasks, as SIGSTOP does.
 
 use std::cell::Cell;

@@ -29,8 +29,8 @@ use std::cell::Cell;
 /// | a LIKE pattern with 2,048 wildcards | 200 | 260 |
 ///
 /// Triggers, views, subqueries, generated columns, and the connecting of virtual tables share one limit of 6,144 KiB
-/// (`DEPTH_MAX` in `src/stand-ins/sqlite/depth.c`), so a statement can use that amount only once, however it combines them. In
-/// addition it can use:
+/// (`DEPTH_MAX` in `src/stand-ins/sqlite/depth.c`), so a statement can use that amount only once, however it combines
+/// them. In addition it can use:
 ///
 /// - 660 KiB for an expression.
 /// - 1,500 KiB for 50 virtual tables that read each other. This is calculated from the sizes of SQLite's stack frames

@@ -1,4 +1,5 @@
-//! A cache of prepared statements. The key is the statement's SQL text, and the pragmas under which SQLite has compiled it.
+//! A cache of prepared statements. The key is the statement's SQL text, and the pragmas under which SQLite has compiled
+//! it.
 
 use hashlink::LruCache;
 use rusqlite::statements::Pragmas;
@@ -14,7 +15,8 @@ pub(crate) const TEXT_MAX: usize = 4 << 10;
 /// Number of statements that a connection keeps. That is enough for most applications.
 const STATEMENTS_MAX: usize = 256;
 
-/// A prepared statement, and what the authorizer saw when it was prepared (bits of [`crate::semantics::authorizer::seen`]).
+/// A prepared statement, and what the authorizer saw when it was prepared (bits of
+/// [`crate::semantics::authorizer::seen`]).
 pub(crate) struct Cached {
     pub statement: Statement,
     pub seen: u32,

@@ -102,7 +102,8 @@ impl Statement {
         unsafe { ffi::sqlite3_stmt_isexplain(self.raw()) != 0 }
     }
 
-    /// Whether the statement or one of its triggers uses a virtual table that can be written, such as a full-text index.
+    /// Whether the statement or one of its triggers uses a virtual table that can be written, such as a full-text
+    /// index.
     pub(crate) fn uses_virtual_table(&self) -> bool {
         // SAFETY: live.
         unsafe { statements::rqlite_uses_virtual_table(self.raw()) != 0 }
@@ -339,7 +340,8 @@ impl Statement {
         unsafe {
             let bytes = |pointer: *const u8| {
                 let length = ffi::sqlite3_column_bytes(raw, n) as usize;
-                // SQLite expands a `zeroblob()` only now. If it gets no memory for that, the statement's next step fails.
+                // SQLite expands a `zeroblob()` only now. If it gets no memory for that, the statement's next step
+                // fails.
                 if length == 0 || pointer.is_null() { &[] } else { std::slice::from_raw_parts(pointer, length) }
             };
             match ffi::sqlite3_column_type(raw, n) {
@@ -356,7 +358,8 @@ impl Statement {
     pub(crate) fn stored_text(&self, n: usize) -> Option<&[u8]> {
         let raw = self.raw();
         let n = n as c_int;
-        // SAFETY: as in `value`. SQLite doesn't convert a text that is read as a blob, and then gives the length of that blob.
+        // SAFETY: as in `value`. SQLite doesn't convert a text that is read as a blob, and then gives the length of
+        // that blob.
         unsafe {
             (ffi::sqlite3_column_type(raw, n) == ffi::SQLITE_TEXT).then(|| {
                 let pointer = ffi::sqlite3_column_blob(raw, n).cast();

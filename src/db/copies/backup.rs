@@ -1,9 +1,9 @@
-//! Produces the bytes of a backup, piece by piece, from a [pinned](crate::files::pin) main file. `src/store/transfers/backup.rs` uses
-//! this module for `/db/backup` and for automatic backups.
+//! Produces the bytes of a backup, piece by piece, from a [pinned](crate::files::pin) main file.
+//! `src/store/transfers/backup.rs` uses this module for `/db/backup` and for automatic backups.
 //!
 //! A binary backup is read directly from the pin. For a SQL dump, SQLite opens the pin as a database
-//! (`src/db/files/image/pinned.rs`). For a vacuumed backup, SQLite works on a copy in `tmp/`, which is made as fast
-//! as the disk allows. In none of these cases does a slow dump or a slow client block a checkpoint
+//! (`src/db/files/image/pinned.rs`). For a vacuumed backup, SQLite works on a copy in `tmp/`, which is made as fast as
+//! the disk allows. In none of these cases does a slow dump or a slow client block a checkpoint
 //! (`docs/design/hazards.md#h15`).
 
 use std::io;

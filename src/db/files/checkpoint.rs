@@ -50,8 +50,8 @@ use rqlite_base::world::{File, Open};
 pub enum Outcome {
     /// The main file contains the applied state.
     Clean,
-    /// Another connection, which isn't a [read snapshot](crate::reads::read_snapshot), still reads an older state, so not all
-    /// frames could be copied. Nothing is lost; try again.
+    /// Another connection, which isn't a [read snapshot](crate::reads::read_snapshot), still reads an older state, so
+    /// not all frames could be copied. Nothing is lost; try again.
     Busy,
     /// A pin still reads the main file. Copy its unread part to `tmp/` first ([`super::pin::Pins::spool`]).
     Pinned,
@@ -146,8 +146,8 @@ impl Database {
         let open = |role| Connection::open(&self.main_path(), self.vfs(), role).map_err(Fault::of);
         let reader = open(Role::Reader)?;
         reader.run("BEGIN; SELECT count(*) FROM sqlite_schema").map_err(Fault::of)?;
-        // This appends a frame to the WAL. `reader` now reads a state before the WAL's end, so SQLite can't start the WAL
-        // again from the beginning while the copy runs.
+        // This appends a frame to the WAL. `reader` now reads a state before the WAL's end, so SQLite can't start the
+        // WAL again from the beginning while the copy runs.
         self.draw_wal_salt()?;
         let copier = open(Role::Internal)?;
         let wal = self.open_wal()?;

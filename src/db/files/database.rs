@@ -92,7 +92,8 @@ impl Database {
         &self.damage
     }
 
-    /// Whether this thread has detected damage in the current files since [`crate::integrity::checksums::forget_met_damage`].
+    /// Whether this thread has detected damage in the current files since
+    /// [`crate::integrity::checksums::forget_met_damage`].
     pub fn has_met_damage(&self) -> bool {
         self.checksums.as_ref().is_some_and(|checksums| checksums.has_met_damage())
     }
@@ -218,9 +219,9 @@ impl Database {
         self.pins.take(&self.main_path(), self.vfs()).map_err(Fault::of)
     }
 
-    /// Replaces the database by the file at `staged`, which [`crate::integrity::check::prepare`] has prepared. `applied` is the
-    /// replicated state that belongs to it. A crash before `db.state` is replaced leaves the old database, a crash
-    /// after it the new one.
+    /// Replaces the database by the file at `staged`, which [`crate::integrity::check::prepare`] has prepared.
+    /// `applied` is the replicated state that belongs to it. A crash before `db.state` is replaced leaves the old
+    /// database, a crash after it the new one.
     pub fn adopt(&mut self, staged: &Path, applied: &[u8], replacement: Replacement) -> Result<(), Fault> {
         let fault = Fault::io("cannot replace the database");
         let generation = self.generation() + 1;
@@ -272,8 +273,8 @@ impl Database {
         Ok(checksums)
     }
 
-    /// Keeps the database that was just replaced as `db/different.sqlite`, so that an operator can find out what was wrong with
-    /// it. An earlier such file is overwritten. Without enough disk space, nothing is kept.
+    /// Keeps the database that was just replaced as `db/different.sqlite`, so that an operator can find out what was
+    /// wrong with it. An earlier such file is overwritten. Without enough disk space, nothing is kept.
     pub fn quarantine_replaced(&self) -> Result<(), Fault> {
         let disk = self.disk();
         let generation = self.generation() - 1;
@@ -345,8 +346,8 @@ pub fn generation_of(name: &str) -> Option<u64> {
         .then_some(generation)
 }
 
-/// Removes the files of all generations except `keep`, and returns whether there were any. Files that the node didn't create
-/// are left alone.
+/// Removes the files of all generations except `keep`, and returns whether there were any. Files that the node didn't
+/// create are left alone.
 fn remove_others(disk: &dyn Disk, paths: &Paths, keep: Option<u64>) -> io::Result<bool> {
     let directory = paths.directory();
     let keep = keep.map(|generation| format!("{generation}.sqlite"));

@@ -56,7 +56,8 @@ pub trait Image: Send + Sync {
 
 /// Fills `out` with the bytes of a file from `offset` on. `read_page` fills a buffer with one page of that file.
 ///
-/// SQLite nearly always reads exactly one page. The exceptions are the header, and the first page before it knows the page size.
+/// SQLite nearly always reads exactly one page. The exceptions are the header, and the first page before it knows the
+/// page size.
 fn read_bytes<E>(
     out: &mut [u8],
     offset: u64,

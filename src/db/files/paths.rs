@@ -49,7 +49,8 @@ impl Paths {
         self.directory().join(format!("{generation}.sqlite"))
     }
 
-    /// `db/different.sqlite` and its WAL: a database that was replaced because it differed from those of the other nodes.
+    /// `db/different.sqlite` and its WAL: a database that was replaced because it differed from those of the other
+    /// nodes.
     pub fn different(&self) -> [PathBuf; 2] {
         ["different.sqlite", "different.sqlite-wal"].map(|name| self.directory().join(name))
     }

@@ -303,8 +303,8 @@ impl FilePin {
         }
     }
 
-    /// Keeps the whole file available until the pin ends, for [`FilePin::read_at`] or [`FilePin::rewind`]. To be called before the
-    /// first read.
+    /// Keeps the whole file available until the pin ends, for [`FilePin::read_at`] or [`FilePin::rewind`]. To be called
+    /// before the first read.
     pub(crate) fn read_in_any_order(&self) {
         self.state.lock().keeps_all = true;
     }

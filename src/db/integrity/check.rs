@@ -138,7 +138,8 @@ impl Findings {
         !self.stale.is_empty()
     }
 
-    /// Fails if something is still stale after a rebuild, such as an index on an extension's function that isn't deterministic.
+    /// Fails if something is still stale after a rebuild, such as an index on an extension's function that isn't
+    /// deterministic.
     pub fn refuse_stale(&self) -> Result<(), CheckError> {
         let Some(Item { table, name, .. }) = self.stale.first() else { return Ok(()) };
         let table = display_name(table);

@@ -1,4 +1,5 @@
-//! The file of a database other than the node's own. It is an ordinary file, or a [layer](crate::files::image::layer) over an image.
+//! The file of a database other than the node's own. It is an ordinary file, or a [layer](crate::files::image::layer)
+//! over an image.
 
 use std::any::Any;
 use std::io;
@@ -10,7 +11,8 @@ use crate::files::image::{Image, vfs};
 use crate::files::page_set::PageSet;
 use rqlite_base::world::{Disk, File, Open, Stat, World};
 
-/// The file of a database other than the node's own: an ordinary one, or a layer over an image. Clones are the same file.
+/// The file of a database other than the node's own: an ordinary one, or a layer over an image. Clones are the same
+/// file.
 #[derive(Clone)]
 pub struct DatabaseFile {
     pub path: PathBuf,

@@ -42,8 +42,8 @@ pub struct QueryOptions {
 }
 
 impl QueryOptions {
-    /// Returns the options for a request. [`QueryOptions::default`] is for tests: it creates all metrics of a node, which takes
-    /// longer than a short read.
+    /// Returns the options for a request. [`QueryOptions::default`] is for tests: it creates all metrics of a node,
+    /// which takes longer than a short read.
     pub fn new(transaction: bool, deadline: Option<Instant>, metrics: Arc<Metrics>) -> Self {
         let foreign_keys = false;
         let keeps_state = false;

@@ -198,7 +198,8 @@ impl Readers {
     pub async fn pool(&self) -> PoolStatus {
         let idle = self.idle.lock().len();
         let in_use = self.max_readers.saturating_sub(self.permits.available_permits());
-        // This needs no permit, so /status also works while all readers are busy. There may be more than `max_readers` then.
+        // This needs no permit, so /status also works while all readers are busy. There may be more than `max_readers`
+        // then.
         let reading = self.reading(None, self.memory.share());
         let pages = reading.claim.lane.call(Reader::pages).await;
         reading.is_finished.store(true, Ordering::Relaxed);

@@ -35,8 +35,8 @@ use rqlite_base::sql::Pragma;
 pub enum Role {
     /// Applies entries.
     Writer,
-    /// Runs the statements of an interactive transaction in an [overlay](crate::transactions::overlay). They may become a log entry
-    /// later.
+    /// Runs the statements of an interactive transaction in an [overlay](crate::transactions::overlay). They may become
+    /// a log entry later.
     Overlay,
     /// Serves reads.
     Reader,
@@ -74,8 +74,8 @@ pub(crate) mod seen {
     pub(crate) const READER_SETTING: u32 = 1 << 12;
     /// SAVEPOINT, RELEASE or ROLLBACK TO.
     pub(crate) const SAVEPOINT: u32 = 1 << 13;
-    /// The statement may change the schema in another way than by CREATE, ALTER, or the DROP of an ordinary table, an index,
-    /// a view or a trigger.
+    /// The statement may change the schema in another way than by CREATE, ALTER, or the DROP of an ordinary table, an
+    /// index, a view or a trigger.
     pub(crate) const UNUSUAL_SCHEMA: u32 = 1 << 14;
     /// The statement itself is a DELETE or a DROP. A DELETE in one of its triggers doesn't count. This bit is only used
     /// to count deleted rows for the list of writes (`/db/log`).
@@ -560,8 +560,8 @@ fn is_function_allowed(name: &str) -> bool {
     FUNCTIONS.binary_search(&name.to_ascii_lowercase().as_str()).is_ok() || extensions::has_function(name)
 }
 
-/// SQLite's functions whose value depends only on the database, the arguments and the log entry. `sqlite_rename_table` and
-/// similar functions belong to ALTER TABLE; SQLite doesn't let clients call them.
+/// SQLite's functions whose value depends only on the database, the arguments and the log entry. `sqlite_rename_table`
+/// and similar functions belong to ALTER TABLE; SQLite doesn't let clients call them.
 const FUNCTIONS: &[&str] = include!("functions.in");
 
 /// All other functions of SQLite. `fts3_tokenizer` returns a memory address, and the others act on the process.

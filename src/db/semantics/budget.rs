@@ -9,8 +9,8 @@
 //! it could:
 //!
 //! - SQLite also calls the handler while it prepares a statement, which a node skips if the statement is in its cache.
-//!   Steps therefore count only while a statement runs, and `src/stand-ins/sqlite/changes.rs` suppresses the calls for the
-//!   statements that FTS5 prepares meanwhile.
+//!   Steps therefore count only while a statement runs, and `src/stand-ins/sqlite/changes.rs` suppresses the calls for
+//!   the statements that FTS5 prepares meanwhile.
 //! - The step counter of a prepared statement survives a reset. It is therefore set to 0 before each run of a client's
 //!   statement. SQLite also prepares internal statements for FTS5, which run inside a client's statement. Their steps
 //!   are charged to the client's statement, so that an endless loop in them is stopped. Their counters are set to 0 at
@@ -53,7 +53,8 @@ const BYTES_PER_CALL: i64 = 1 << 20;
 /// allocation of 1.3 MiB, which must stay below this threshold.
 const LARGE: i32 = 2 << 20;
 
-/// Bytes of large allocations that a statement of a log entry may hold at the same time, if the entry sets no lower limit.
+/// Bytes of large allocations that a statement of a log entry may hold at the same time, if the entry sets no lower
+/// limit.
 const HELD_MAX: i64 = 512 << 20;
 
 thread_local! {

@@ -61,7 +61,8 @@ pub(crate) fn install(connection: &Connection, total_before: &Arc<AtomicI64>) ->
 /// statement's memory limit. rusqlite's interface would need a buffer from Rust's allocator first. A node that lacks
 /// the memory for that buffer would crash each time it applies the entry.
 unsafe extern "C" fn randomblob(context: *mut ffi::sqlite3_context, _: c_int, arguments: *mut *mut ffi::sqlite3_value) {
-    // SAFETY: SQLite passes the context of the call and one value, which are valid during the call. The length is within the limit.
+    // SAFETY: SQLite passes the context of the call and one value, which are valid during the call. The length is
+    // within the limit.
     unsafe {
         let length = integer(*arguments).max(1);
         if length > LENGTH_MAX {

@@ -11,8 +11,8 @@ use rusqlite::ffi;
 use super::rules::{RULES, RULES_VERSION};
 use crate::binding::extensions;
 
-/// Returns this program's SQLite fingerprint: SQLite's source and options, the version of our own rules, and the extensions. The
-/// cluster's fingerprint is replicated state.
+/// Returns this program's SQLite fingerprint: SQLite's source and options, the version of our own rules, and the
+/// extensions. The cluster's fingerprint is replicated state.
 pub fn sqlite_fingerprint() -> String {
     // SAFETY: a static string.
     let source = unsafe { CStr::from_ptr(ffi::sqlite3_sourceid()) }.to_string_lossy();

@@ -24,8 +24,8 @@ use crate::transactions::scratch::Scratch;
 /// Size in bytes of the header before each page in the WAL.
 pub(crate) const FRAME_HEADER: usize = 24;
 
-/// Number of bytes by which a loose count may be wrong: all pages that fit into the cache, each counted twice, and a few
-/// more.
+/// Number of bytes by which a loose count may be wrong: all pages that fit into the cache, each counted twice, and a
+/// few more.
 const ERROR_MAX: u64 = 2 * CACHE_BYTES as u64 + (1 << 20);
 
 /// Up to this many bytes, even a loose count is exact, because SQLite spills no page before the commit while much of

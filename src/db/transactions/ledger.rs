@@ -10,8 +10,8 @@ const FREE: usize = 8 << 10;
 /// Memory is reserved in blocks of at least this many bytes.
 const BLOCK: usize = 64 << 10;
 
-/// A count of bytes in use, and the [reservation](crate::reads::read_memory) that covers them. Dropping the ledger releases
-/// the reservation.
+/// A count of bytes in use, and the [reservation](crate::reads::read_memory) that covers them. Dropping the ledger
+/// releases the reservation.
 pub struct Ledger {
     held: Held,
     used: usize,

@@ -14,7 +14,8 @@ use rqlite_base::sql::words;
 const EXACT: usize = 16;
 const ROUGH: usize = 8;
 
-/// Bytes of an outcome in which the order of the rows doesn't count. Two digests of the order follow, of [`ORDER`] bytes each.
+/// Bytes of an outcome in which the order of the rows doesn't count. Two digests of the order follow, of [`ORDER`]
+/// bytes each.
 pub const UNORDERED: usize = EXACT + ROUGH;
 const ORDER: usize = 8;
 

@@ -78,7 +78,8 @@ pub struct Description {
 }
 
 impl Overlay {
-    /// Opens an overlay of the database at `path`. Its memory is charged to `memory`, and its files take space from `scratch`.
+    /// Opens an overlay of the database at `path`. Its memory is charged to `memory`, and its files take space from
+    /// `scratch`.
     pub fn open(
         snapshots: &ReadSnapshots,
         path: &Path,
@@ -140,8 +141,8 @@ impl Overlay {
         self.file.lock().allow_writes(&self.share, &self.scratch);
     }
 
-    /// Runs step number `number`. Must be called within [`crate::semantics::entry::scope`], which provides the time and the
-    /// randomness. Also returns the memory reservation for the step's rows.
+    /// Runs step number `number`. Must be called within [`crate::semantics::entry::scope`], which provides the time and
+    /// the randomness. Also returns the memory reservation for the step's rows.
     pub fn run(&mut self, number: usize, step: &Step, limits: &Limits) -> Result<(StepResult, Option<Held>), Stop> {
         let raw = &self.writer.connection.raw;
         let changes = raw.changes() as i64;
@@ -198,7 +199,8 @@ impl Overlay {
         })
     }
 
-    /// Returns about how many milliseconds all steps in this overlay have taken together. The number doesn't depend on the machine.
+    /// Returns about how many milliseconds all steps in this overlay have taken together. The number doesn't depend on
+    /// the machine.
     pub(crate) fn cost_ms(&self) -> u64 {
         self.writer.connection.budget.request_ms()
     }

@@ -85,7 +85,8 @@ struct Sequence {
     /// The number of the transaction that made the latest reservation.
     last_transaction: u64,
     has_autoincrement: bool,
-    /// With AUTOINCREMENT: rowids that the table's counter has jumped over, because a higher reserved one was committed first.
+    /// With AUTOINCREMENT: rowids that the table's counter has jumped over, because a higher reserved one was committed
+    /// first.
     passed_over: VecDeque<RangeInclusive<i64>>,
     /// With AUTOINCREMENT: the highest rowid of each entry that is being committed, but isn't applied yet.
     committing: Vec<i64>,

@@ -173,7 +173,8 @@ impl Planner<'_> {
         Ok(version(self.states.after)? != version(NOW)?)
     }
 
-    /// Looks for rows without a key by their values, because a VACUUM or an earlier undo may have given them other rowids.
+    /// Looks for rows without a key by their values, because a VACUUM or an earlier undo may have given them other
+    /// rowids.
     fn locate_anonymous(&self, pair: &Pair, now: &Table) -> Result<()> {
         use Fate::{GoesBack, HasTwin, IsBack};
         let states = self.states;

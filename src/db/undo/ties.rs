@@ -10,7 +10,8 @@ use super::schema::{Object, Schema, Table};
 use super::states::{BEFORE, NOW, States};
 use super::{Error, Planner, Result, fingerprint, list};
 
-/// Whether `object` is a virtual table with rows of its own, such as an R*Tree, or a full-text index that stores its texts.
+/// Whether `object` is a virtual table with rows of its own, such as an R*Tree, or a full-text index that stores its
+/// texts.
 fn has_own_rows(object: &Object) -> bool {
     object.is_table() && !object.is_stored() && object.content().is_none()
 }

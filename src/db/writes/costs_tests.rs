@@ -36,7 +36,8 @@ fn run(writer: &mut Writer, sqls: &[(&str, i64)], transaction: bool, stream: Opt
     writer.execute(&Execute { statements: sqls.iter().map(statement).collect(), transaction }, &options).unwrap()
 }
 
-/// Returns, for each statement that the connection has, how often it has run and how often SQLite has prepared it again.
+/// Returns, for each statement that the connection has, how often it has run and how often SQLite has prepared it
+/// again.
 fn runs_and_plans(writer: &Writer) -> Vec<[i32; 2]> {
     // SAFETY: the connection is open, and its statements don't change meanwhile.
     unsafe {

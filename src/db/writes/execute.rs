@@ -30,7 +30,8 @@ use crate::semantics::growth::{self, Count};
 use crate::semantics::{budget, entry};
 use rqlite_base::sql::{AlterColumn, Lines};
 
-/// Limit in bytes on the rows that one request returns, if its entry sets no lower one. A statement that exceeds it fails, on every node.
+/// Limit in bytes on the rows that one request returns, if its entry sets no lower one. A statement that exceeds it
+/// fails, on every node.
 const ROWS_BYTES_MAX: usize = 64 << 20;
 
 /// Bytes that a value takes in memory, without its text or blob.
@@ -319,7 +320,8 @@ impl<'a> Run<'a> {
         let is_unchecked =
             is_exempt && !self.is_read && parameters.is_empty() && self.options.limits.request_steps == 0;
         if left < wanted && !is_unchecked {
-            // Quirk: in its error text, rqlite counts all arguments for a write, but only the remaining ones for a read.
+            // Quirk: in its error text, rqlite counts all arguments for a write, but only the remaining ones for a
+            // read.
             let got = if self.is_read { left } else { parameters.len() };
             return Err(Failure::Result(too_few_arguments(wanted, got)));
         }

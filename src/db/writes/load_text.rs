@@ -211,12 +211,12 @@ impl Script<'_> {
 
     /// Returns the lines of the row that has made an `INSERT` with several rows fail with `error`.
     ///
-    /// SQLite doesn't say which row it was, so the rows are inserted again one by one. That changes nothing, because the
-    /// caller rolls back the whole load afterwards.
+    /// SQLite doesn't say which row it was, so the rows are inserted again one by one. That changes nothing, because
+    /// the caller rolls back the whole load afterwards.
     fn failing_row(&mut self, sql: &[u8], error: &SqlError) -> Result<Option<Lines>, Fault> {
         let connection = &self.writer.connection;
-        // ON CONFLICT ROLLBACK has ended the transaction, so further rows would be committed. ON CONFLICT FAIL has kept the
-        // earlier rows, which would now conflict with themselves.
+        // ON CONFLICT ROLLBACK has ended the transaction, so further rows would be committed. ON CONFLICT FAIL has kept
+        // the earlier rows, which would now conflict with themselves.
         let is_undone = !connection.is_autocommit() && connection.raw.changes() == 0;
         let is_about_a_row = [ffi::SQLITE_CONSTRAINT, ffi::SQLITE_MISMATCH].contains(&error.primary());
         let Some(sql) = str::from_utf8(sql).ok().filter(|_| is_undone && is_about_a_row) else { return Ok(None) };

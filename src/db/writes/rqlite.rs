@@ -223,8 +223,8 @@ impl Replay {
         })
     }
 
-    /// Returns how many transactions have changed the database since it was opened. Each would have ended with a commit frame in
-    /// rqlite's WAL.
+    /// Returns how many transactions have changed the database since it was opened. Each would have ended with a commit
+    /// frame in rqlite's WAL.
     pub fn commits(&self) -> u64 {
         self.connection.commits.load(Ordering::Relaxed)
     }

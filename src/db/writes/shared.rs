@@ -42,8 +42,8 @@ use crate::semantics::growth::{self, Count};
 const PLAIN_WRITE: u32 = seen::WRITE | seen::INSERT | seen::DELETE;
 
 impl Writer {
-    /// Runs a request. `None`: its shared transaction was undone. All requests since the last commit must then run again,
-    /// each by itself.
+    /// Runs a request. `None`: its shared transaction was undone. All requests since the last commit must then run
+    /// again, each by itself.
     pub fn execute(&mut self, request: &Execute, options: &Options<'_>) -> Result<Option<Executed>, Fault> {
         self.for_stream(options.stream, |writer| writer.run_request(request, options))
     }

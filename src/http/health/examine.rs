@@ -225,7 +225,8 @@ fn repair(api: &Api, store: &Store, memory: &mut Memory) -> Option<Problem> {
     Some(Problem::new(&kind::REPAIRED, text).about(repairs.to_string()))
 }
 
-/// Reports a disk that is too slow for Raft's timeouts. In an election, a node needs two fsyncs within one heartbeat timeout.
+/// Reports a disk that is too slow for Raft's timeouts. In an election, a node needs two fsyncs within one heartbeat
+/// timeout.
 fn slow_disk(api: &Api, store: &Store) -> Option<Problem> {
     let disk = store.members().disk_speed();
     let timeout = api.config.raft.heartbeat_timeout;

@@ -27,8 +27,8 @@ const CONSTANT: [&str; 10] = [
 /// that is in effect. A stream does the same: it ignores the new value, and returns the current one.
 const LIMITS: [&str; 4] = ["hard_heap_limit", "mmap_size", "soft_heap_limit", "threads"];
 
-/// Pragmas that would change the results of later statements, and that a stream can't change. Many applications set them to SQLite's
-/// default when they connect.
+/// Pragmas that would change the results of later statements, and that a stream can't change. Many applications set
+/// them to SQLite's default when they connect.
 const FIXED: [&str; 8] = [
     "case_sensitive_like",
     "count_changes",

@@ -14,8 +14,8 @@ pub(crate) const BAD_TOKEN: &str =
 
 const NO_EMBEDDED_REPLICAS: &str = "rqlited doesn't support embedded replicas: use this address as the url of the client, without syncUrl and without a local file";
 
-/// Removes the charset from the Content-Type of an error. `@libsql/client` shows the body only if the header is exactly `text/plain` or
-/// `application/json`, and otherwise only the status.
+/// Removes the charset from the Content-Type of an error. `@libsql/client` shows the body only if the header is exactly
+/// `text/plain` or `application/json`, and otherwise only the status.
 pub(crate) fn make_readable(response: &mut Response) {
     if response.status().is_success() {
         return;

@@ -263,8 +263,8 @@ fn refuse(route: &Route, status: StatusCode) -> Response {
     response
 }
 
-/// Sets the Content-Length if the body's length is known, except in the cases in which `src/http/server/serve.rs` adds that
-/// header later. For a HEAD request, also removes the body.
+/// Sets the Content-Length if the body's length is known, except in the cases in which `src/http/server/serve.rs` adds
+/// that header later. For a HEAD request, also removes the body.
 fn set_length(response: &mut Response, call: &Call) {
     let is_head = call.method == Method::HEAD;
     if let Some(length) = response.body().size_hint().exact()

@@ -109,8 +109,8 @@ impl Reservation {
         self.bytes
     }
 
-    /// Adds `bytes` to the reservation, or fails at once. It never waits, because requests that already hold memory could
-    /// deadlock.
+    /// Adds `bytes` to the reservation, or fails at once. It never waits, because requests that already hold memory
+    /// could deadlock.
     ///
     /// Errors: [`Failure::TooLarge`] if this request alone would exceed the limit; [`Failure::TooBusy`] if too little
     ///         memory is free now.

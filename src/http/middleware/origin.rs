@@ -128,8 +128,8 @@ fn is_served(requested_host: &str, names: &[String]) -> bool {
 fn is_private(host: &str) -> bool {
     // A name without a dot belongs to the local network, or to a cluster of containers.
     let Some((_, last)) = host.rsplit_once('.') else { return true };
-    // A top-level domain consists of letters, or begins with `xn--`. Namespaces and networks of containers often don't. Source: IAB,
-    // "The interpretation of rules in the ICANN gTLD Applicant Guidebook".
+    // A top-level domain consists of letters, or begins with `xn--`. Namespaces and networks of containers often don't.
+    // Source: IAB, "The interpretation of rules in the ICANN gTLD Applicant Guidebook".
     let can_be_registered = last.starts_with("xn--") || last.bytes().all(|byte| byte.is_ascii_alphabetic());
     !can_be_registered || PRIVATE_SUFFIXES.iter().any(|end| host.ends_with(end))
 }

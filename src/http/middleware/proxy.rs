@@ -24,8 +24,8 @@ use rqlite_store::members::Member;
 /// it needn't be fast.
 type IsRead<'a> = &'a (dyn Fn() -> bool + Sync);
 
-/// Sends a request with the body `bytes` to the leader, and returns its response. Returns `None` if this node leads, and
-/// has to answer the request itself.
+/// Sends a request with the body `bytes` to the leader, and returns its response. Returns `None` if this node leads,
+/// and has to answer the request itself.
 pub(crate) async fn forward(call: &Call, params: Forwarding, bytes: Bytes) -> Result<Option<Response>, Failure> {
     forward_read(call, params, bytes, &|| false).await
 }
@@ -128,7 +128,8 @@ pub(crate) fn count_received(metrics: &Metrics, endpoint: Endpoint) {
     received.into_iter().for_each(Counter::increment);
 }
 
-/// Returns the counters for requests that are forwarded, that could not be forwarded, and that other nodes have forwarded.
+/// Returns the counters for requests that are forwarded, that could not be forwarded, and that other nodes have
+/// forwarded.
 fn counters(metrics: &Metrics, endpoint: Endpoint) -> [Option<&Counter>; 3] {
     use Endpoint as E;
     let proxy = &metrics.proxy;
@@ -197,7 +198,8 @@ fn request(call: &Call, body: Body) -> Request {
 /// the answering node holds that node's Raft address instead of its HTTP address.
 fn fix_headers(call: &Call, mut response: Response, leader: &str) -> Response {
     let headers = response.headers_mut();
-    // A backup keeps its Content-Length, because `src/http/endpoints/backups/backup.rs` checks the body against that length.
+    // A backup keeps its Content-Length, because `src/http/endpoints/backups/backup.rs` checks the body against that
+    // length.
     if call.route.endpoint != Endpoint::Backup {
         headers.remove(CONTENT_LENGTH);
     }

@@ -112,8 +112,8 @@ impl<'a> Wait<'a> {
         Some(Self { store, leaderless_max, deadline, pause: POLL_INTERVAL })
     }
 
-    /// Waits until another attempt makes sense: there is a new leader, or the present one has had a moment to recover. Returns false if
-    /// the request has waited for long enough.
+    /// Waits until another attempt makes sense: there is a new leader, or the present one has had a moment to recover.
+    /// Returns false if the request has waited for long enough.
     async fn for_leader(&mut self) -> bool {
         let leader = || self.store.leader().map(|leader| (leader.id, self.store.leadership().term()));
         let before = leader();

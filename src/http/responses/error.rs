@@ -109,8 +109,8 @@ pub(crate) enum Failure {
 
     #[error("disallowed pragma")]
     DisallowedPragma,
-    /// This server has refused the whole request, although rqlite would run it. See `src/store/statements/precheck.rs` for
-    /// examples.
+    /// This server has refused the whole request, although rqlite would run it. See `src/store/statements/precheck.rs`
+    /// for examples.
     #[error("{0}")]
     Refused(String),
     /// SQLite's message for a request that failed as a whole, for example because its COMMIT failed.

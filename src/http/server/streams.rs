@@ -1,6 +1,6 @@
 //! Ends HTTP/2 requests whose client doesn't read the response. Such a request may hold a database reader, or a copy of
-//! the database. With HTTP/1.1, the whole connection is closed in this case (`src/http/server/connections.rs`). With HTTP/2,
-//! only the request is ended, because other requests may be using the same connection.
+//! the database. With HTTP/1.1, the whole connection is closed in this case (`src/http/server/connections.rs`). With
+//! HTTP/2, only the request is ended, because other requests may be using the same connection.
 
 use std::cell::Cell;
 use std::future::Future;

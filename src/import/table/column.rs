@@ -99,8 +99,8 @@ fn overrides_marks(readings: &Readings, options: &Options, affinity: Affinity, f
         // The option says what separators mean, so it says nothing about a column of postal codes.
         return affinity.is_for_numbers() || readings.open.has_separators();
     }
-    // SQLite keeps a text such as '1,2' in a column for numbers, and an export of that column has to come back unchanged.
-    // But no export has a text there that SQLite would have turned into a number.
+    // SQLite keeps a text such as '1,2' in a column for numbers, and an export of that column has to come back
+    // unchanged. But no export has a text there that SQLite would have turned into a number.
     let may_be_export =
         (file.is_json || file.separator == Some(b',')) && !readings.declared().has(Sign::NumberForSqlite);
     affinity.is_for_numbers() && !may_be_export
@@ -154,8 +154,8 @@ impl Stats {
         let is_numeric = plan.decimal.is_some() || plan.affinity.is_for_numbers() || plan.has_truth_words;
         let keeps_texts = options.as_text || options.is_literal();
         plan.trims = is_numeric || plan.date.is_some() || plan.blobs.is_some() || !(self.may_merge() || keeps_texts);
-        // NULL and the empty text are told apart wherever the file does that. But Python writes `""` for a missing number
-        // if it quotes all texts, or if the line would be empty otherwise.
+        // NULL and the empty text are told apart wherever the file does that. But Python writes `""` for a missing
+        // number if it quotes all texts, or if the line would be empty otherwise.
         let Layout { marks_texts, quoted_names, .. } = file.layout;
         let quotes_nulls = !marks_texts
             || (is_numeric && self.texts() == 0 && quoted_names.contains(&file.at) != (file.columns.len() == 1));
@@ -222,7 +222,8 @@ impl Stats {
             .iter()
             .any(|format| self.first_date(*format, true).is_some());
         let is_declared = matches!(affinity, Affinity::Date | Affinity::Time);
-        // A column for dates prescribes no spelling in SQLite, so an export of it may have any, and has to come back unchanged.
+        // A column for dates prescribes no spelling in SQLite, so an export of it may have any, and has to come back
+        // unchanged.
         let are_texts = self.has(Sign::Filled(Form::Literal)) || (self.has(Sign::Filled(Form::Label)) && !is_declared);
         let text = |sign, why| Ok((None, self.stays(sign, why)));
         match (options.dates, &self.date_formats()[..]) {
@@ -245,7 +246,8 @@ impl Stats {
         }
     }
 
-    /// Returns the decimal separator if the column has numbers. `open` is the number of values that the file doesn't call texts.
+    /// Returns the decimal separator if the column has numbers. `open` is the number of values that the file doesn't
+    /// call texts.
     fn decimal(&self, options: &Options, affinity: Affinity, open: u64, file: &File<'_>) -> Decision<Decimal> {
         use Decimal::{Comma, Point};
         let is_declared = affinity.is_for_numbers() || affinity == Affinity::Boolean;

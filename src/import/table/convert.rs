@@ -1,5 +1,5 @@
-//! Converts a cell by the plan for its column. The result is what the database has afterwards: a value that SQLite's affinity would
-//! change is refused.
+//! Converts a cell by the plan for its column. The result is what the database has afterwards: a value that SQLite's
+//! affinity would change is refused.
 
 use super::blobs::{self, Notation};
 use super::cell::{Cell, Form, Value};

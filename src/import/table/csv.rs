@@ -1,7 +1,7 @@
 //! Reads the rows of a text with separators: CSV, TSV, and what spreadsheets make of it.
 //!
-//! The crate `csv` follows RFC 4180, but real files don't: they have spaces around quotes and all kinds of line ends. Also,
-//! a message has to name the line that an editor shows.
+//! The crate `csv` follows RFC 4180, but real files don't: they have spaces around quotes and all kinds of line ends.
+//! Also, a message has to name the line that an editor shows.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read};
@@ -22,8 +22,8 @@ const KEPT_BYTES: usize = 256;
 /// The separator of sqlite3's `--ascii`. With it, the byte before it ends a row, and quotes mean nothing.
 pub(crate) const UNIT: u8 = 0x1f;
 
-/// Characters that separate values, with the words for a message. If two of them fit equally, the first one counts: a comma
-/// also occurs in numbers and sentences.
+/// Characters that separate values, with the words for a message. If two of them fit equally, the first one counts: a
+/// comma also occurs in numbers and sentences.
 pub(crate) const SEPARATORS: &[(u8, &str)] = &[(b'\t', "tabs"), (b';', "semicolons"), (b'|', "bars"), (b',', "commas")];
 
 /// Reads rows one by one.

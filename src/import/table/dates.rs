@@ -196,7 +196,8 @@ fn starts_with_month(text: &str) -> bool {
         .is_some_and(|start: &[u8; 3]| MONTHS.contains(&&start.map(|byte| byte.to_ascii_lowercase())))
 }
 
-/// Whether a text is only an hour and a minute, such as `3:16`. It may as well be a score, a verse or minutes and seconds.
+/// Whether a text is only an hour and a minute, such as `3:16`. It may as well be a score, a verse or minutes and
+/// seconds.
 pub(crate) fn is_bare_clock(text: &str) -> bool {
     fits(text, "0:00")
 }

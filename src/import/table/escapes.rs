@@ -1,7 +1,7 @@
 //! Backslash escapes, as PostgreSQL's `COPY` and MySQL write them: `\N` is NULL, `\n` a line break, `\\` a backslash.
 //!
-//! Nothing in such a file says that it has escapes, and `C:\new` is also a path. [`Evidence`] only finds out whether both
-//! readings are possible. The user then decides with an option.
+//! Nothing in such a file says that it has escapes, and `C:\new` is also a path. [`Evidence`] only finds out whether
+//! both readings are possible. The user then decides with an option.
 
 use super::cell::{Cell, Form};
 use super::tally::Seen;
@@ -27,7 +27,8 @@ fn meaning(letter: u8) -> Option<u8> {
     })
 }
 
-/// Returns the byte that `letter` stands for after a backslash. In both programs, any other character stands for itself.
+/// Returns the byte that `letter` stands for after a backslash. In both programs, any other character stands for
+/// itself.
 pub(crate) fn decode(letter: u8) -> u8 {
     meaning(letter).unwrap_or(letter)
 }

@@ -51,12 +51,13 @@ impl<R: Read> Read for Counted<'_, R> {
     }
 }
 
-/// The keys and values of an object as they are written. A `serde_json::Value` would round long numbers, and hide repeated keys.
+/// The keys and values of an object as they are written. A `serde_json::Value` would round long numbers, and hide
+/// repeated keys.
 #[derive(Default)]
 struct Object(Vec<(String, Box<RawValue>)>);
 
-/// Calls `take` with each object, until that returns false, and adds its keys to `names`. Returns the number of objects. `is_array`
-/// says whether the text begins with a bracket.
+/// Calls `take` with each object, until that returns false, and adds its keys to `names`. Returns the number of
+/// objects. `is_array` says whether the text begins with a bracket.
 pub(crate) fn for_each_row(
     text: Utf8<impl Read>,
     is_array: bool,

@@ -1,5 +1,5 @@
-//! Finds the header row of a sheet or a text. There may be titles above it, units below it, and totals at the end. A line is taken
-//! for a title only if it can't be a part of the table.
+//! Finds the header row of a sheet or a text. There may be titles above it, units below it, and totals at the end. A
+//! line is taken for a title only if it can't be a part of the table.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +24,8 @@ pub(crate) struct Layout {
     pub marks_texts: bool,
     /// The columns whose names have quotes without a need. Their values in quotes are texts, even if these need them.
     pub quoted_names: BTreeSet<usize>,
-    /// Whether a row without values is a row of NULLs. Spreadsheets write such rows around and between those of the table.
+    /// Whether a row without values is a row of NULLs. Spreadsheets write such rows around and between those of the
+    /// table.
     pub has_empty_rows: bool,
     /// A warning that the line with the names may be the first row instead.
     pub doubt: Option<String>,
@@ -136,7 +137,8 @@ fn share(rows: &[Row], column: usize, test: impl Fn(&Cell) -> bool) -> f64 {
     values.clone().filter(|cell| test(cell)).count() as f64 / values.count().max(1) as f64
 }
 
-/// Fails if the row that should have the names has a number, a date or NULL, and may therefore be the first row of values.
+/// Fails if the row that should have the names has a number, a date or NULL, and may therefore be the first row of
+/// values.
 fn check_names(names: &Row, below: &[Row], options: &Options) -> Result<(), Error> {
     let are_known = names.cells.iter().all(|cell| cell.is_blank() || options.target(cell.bare()).is_some());
     let mut values = names.cells.iter().filter(|cell| cell.is_value() || cell.text == escapes::NULL).peekable();
@@ -148,8 +150,8 @@ fn check_names(names: &Row, below: &[Row], options: &Options) -> Result<(), Erro
     if are_labels && stands_out(names, below) { Ok(()) } else { Err(names_or_values(names)) }
 }
 
-/// Returns a warning if nothing shows that a row of words has the names. Fails if the file is probably from a program that
-/// writes no names.
+/// Returns a warning if nothing shows that a row of words has the names. Fails if the file is probably from a program
+/// that writes no names.
 fn doubt_names(names: &Row, below: &[Row]) -> Result<Option<String>, Error> {
     if below.is_empty() || stands_out(names, below) {
         return Ok(None);

@@ -127,8 +127,8 @@ pub(crate) fn is_number(text: &str) -> bool {
     read(text, Decimal::Point).is_some() || read(text, Decimal::Comma).is_some()
 }
 
-/// Removes the thousands separators: a comma or a point, a space, or the Swiss apostrophe. A number has only one kind. Also returns
-/// the length of the first group.
+/// Removes the thousands separators: a comma or a point, a space, or the Swiss apostrophe. A number has only one kind.
+/// Also returns the length of the first group.
 fn ungrouped(whole: &str, group: char) -> Option<(String, usize)> {
     let Some(sign) = whole.chars().find(|sign| !sign.is_ascii_digit()) else { return Some((whole.into(), 0)) };
     let groups: Vec<&str> =
@@ -150,7 +150,8 @@ pub(crate) fn is_number_for_sqlite(text: &str) -> bool {
     text.trim_start_matches(['+', '-']).starts_with(is_digit) && text.ends_with(is_digit) && text.parse::<f64>().is_ok()
 }
 
-/// Whether a text that is no number has only digits and punctuation: a postal code, a phone number, an address, a list or a long id.
+/// Whether a text that is no number has only digits and punctuation: a postal code, a phone number, an address, a list
+/// or a long id.
 pub(crate) fn is_code(text: &str) -> bool {
     let is_part = |it: char| matches!(it, '0'..='9' | '+' | '-' | ' ' | '/' | '(' | ')' | '.' | ',');
     let is_footnote = text.starts_with('(') && text.len() <= 5;

@@ -1,4 +1,5 @@
-//! Which quotes mark a text. The reader and the shell's `.export` agree on this, so that an export comes back unchanged.
+//! Which quotes mark a text. The reader and the shell's `.export` agree on this, so that an export comes back
+//! unchanged.
 
 pub use super::cell::are_needless;
 use super::convert::Affinity;

@@ -71,8 +71,8 @@ impl<R: Read + Seek> Table<R> {
     }
 }
 
-/// Makes the beginning of each row's INSERT. It changes only in JSON, where a row may lack columns, which then get their
-/// defaults.
+/// Makes the beginning of each row's INSERT. It changes only in JSON, where a row may lack columns, which then get
+/// their defaults.
 pub struct Inserts {
     target: String,
     /// The quoted names of the columns. There are none if neither the file nor the caller knows them.

@@ -31,7 +31,8 @@ pub(super) enum Sign {
     Only(Decimal),
     /// A number whose value depends on the decimal separator, such as `1,234`.
     Ambiguous,
-    /// An integer, if it is read with this decimal separator. The next five signs depend on the separator in the same way.
+    /// An integer, if it is read with this decimal separator. The next five signs depend on the separator in the same
+    /// way.
     Integer(Decimal),
     Fraction(Decimal),
     /// 3.0, which a NUMERIC column would turn into an integer.

@@ -124,8 +124,8 @@ impl Survey {
         Ok(doubts.chain(escapes).collect())
     }
 
-    /// Fails if the file may well be in the text format of PostgreSQL or MySQL, and would mean something else then. Both
-    /// write tabs and `\N` by default. Without either of these, the result is only a warning.
+    /// Fails if the file may well be in the text format of PostgreSQL or MySQL, and would mean something else then.
+    /// Both write tabs and `\N` by default. Without either of these, the result is only a warning.
     fn check_escapes(&self) -> Result<Option<String>, Error> {
         let has_tabs = self.separator == Some(b'\t');
         if let Some(seen) = self.escapes.possible_escape() {

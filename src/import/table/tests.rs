@@ -1,5 +1,5 @@
-//! One table, saved in all the ways in which people, Windows and spreadsheets save it. Each gives the same rows, or a message
-//! that names the cause.
+//! One table, saved in all the ways in which people, Windows and spreadsheets save it. Each gives the same rows, or a
+//! message that names the cause.
 
 use std::io::Cursor;
 

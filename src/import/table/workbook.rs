@@ -94,7 +94,8 @@ impl<R: Read + Seek> Sheet<R> {
         Ok((Sheet { book, name, columns, row_max: limits.row }, description))
     }
 
-    /// Calls `take` with each row up to the last one with values, until it returns false. Returns the number of that row.
+    /// Calls `take` with each row up to the last one with values, until it returns false. Returns the number of that
+    /// row.
     pub(crate) fn for_each_row(&mut self, take: TakeRow<'_>) -> Result<u64, Error> {
         let (first, last) = self.columns;
         let row_max = self.row_max;

@@ -1,5 +1,5 @@
-//! Reads the cells of an XLSX workbook one by one. `calamine` can do that too, but doesn't tell a cell's format, and the format
-//! `00000` makes a postal code of 1067.
+//! Reads the cells of an XLSX workbook one by one. `calamine` can do that too, but doesn't tell a cell's format, and
+//! the format `00000` makes a postal code of 1067.
 //!
 //! Source: ECMA-376, part 1, 18.3 and 18.8.
 
@@ -25,7 +25,8 @@ const DEPTH_MAX: usize = 100;
 /// How much more memory the values of a part may take than its XML.
 const MEMORY_FACTOR: u64 = 4;
 
-/// How much more memory one cell may take than its XML, while it is read: the parser, its text and each conversion have a copy.
+/// How much more memory one cell may take than its XML, while it is read: the parser, its text and each conversion have
+/// a copy.
 const NODE_FACTOR: u64 = 8;
 
 /// Gets the cells of a sheet one by one, and returns whether it wants more.
@@ -226,7 +227,8 @@ impl<R: Read + Seek> Xlsx<R> {
 }
 
 impl<R: Read + Seek> Parts<R> {
-    /// Calls `visit` with the name and each node of the part, until it returns false. `is_held`: what the part has stays in memory.
+    /// Calls `visit` with the name and each node of the part, until it returns false. `is_held`: what the part has
+    /// stays in memory.
     fn walk(&mut self, part: &str, is_held: bool, visit: Visitor<'_>) -> Result<(), Error> {
         let Some(at) = self.archive.file_names().position(|name| name.is_ok_and(|name| is_same(&name, part))) else {
             return if is_held { Ok(()) } else { Err(unreadable("a sheet is missing")) };

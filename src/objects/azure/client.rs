@@ -144,7 +144,8 @@ impl Client {
     }
 }
 
-/// Returns the source of credentials: the key or the SAS token in the `settings`, or else the identity that the environment describes.
+/// Returns the source of credentials: the key or the SAS token in the `settings`, or else the identity that the
+/// environment describes.
 fn credentials(http: &Http, settings: &Settings) -> Result<AzureCredentialProvider, Error> {
     let builder = MicrosoftAzureBuilder::new()
         .with_account(&settings.account)

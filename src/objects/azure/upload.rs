@@ -1,4 +1,5 @@
-//! An upload to Azure: one request, or blocks and a block list if the blob is large. Azure enforces the condition of both kinds.
+//! An upload to Azure: one request, or blocks and a block list if the blob is large. Azure enforces the condition of
+//! both kinds.
 
 use std::collections::VecDeque;
 

@@ -13,8 +13,8 @@ use tokio::time::Instant;
 use crate::target::Target;
 use rqlite_peer::{Connection, Hello};
 
-/// How long a connection is kept. This covers the steps of one election. After a longer time, a connection may have been cut without
-/// either side noticing, and a request on it would only wait for its timeout.
+/// How long a connection is kept. This covers the steps of one election. After a longer time, a connection may have
+/// been cut without either side noticing, and a request on it would only wait for its timeout.
 const AGE_MAX: Duration = Duration::from_secs(5);
 
 /// A connection, and the hello that this node has sent on it.

@@ -34,8 +34,8 @@ fn parse(world: &World, path: &Path, content: &[u8]) -> Result<Settings, Cause> 
     Ok((http, backup))
 }
 
-/// Makes backups forever. `running` publishes the current [`AutoBackups`] for /status. `begins_with` is the location of the
-/// backup that the node started from.
+/// Makes backups forever. `running` publishes the current [`AutoBackups`] for /status. `begins_with` is the location of
+/// the backup that the node started from.
 pub async fn run(
     world: World,
     store: Store,

@@ -23,7 +23,8 @@ use crate::world::{Listener, World};
 /// How often a node with a full disk checks whether there is space again.
 pub(super) const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How long to wait for the lock of the data directory. After SIGKILL, the system takes a while to end a process with much memory.
+/// How long to wait for the lock of the data directory. After SIGKILL, the system takes a while to end a process with
+/// much memory.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A data directory that no other process can use.

@@ -79,7 +79,8 @@ pub(super) fn read_auto(world: &World, config: &Config) -> Result<Option<Auto>, 
     Ok(Auto::read(world, config.auto_backup.as_deref(), config.auto_restore.as_deref())?)
 }
 
-/// Fails as a start would, if a file that the flags name can't be used. Returns the names of the extensions' files, and warnings.
+/// Fails as a start would, if a file that the flags name can't be used. Returns the names of the extensions' files, and
+/// warnings.
 pub fn check_inputs(world: &World, config: &Config) -> Result<(Vec<String>, Vec<String>), Error> {
     Inputs::read(world, config, read_auto(world, config)?.as_ref()).map(|inputs| (inputs.extensions, inputs.warnings))
 }

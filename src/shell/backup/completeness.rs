@@ -1,7 +1,7 @@
 //! Checks by its content that a download is a complete backup, while it arrives.
 //!
-//! HTTP can't always tell. A proxy that speaks HTTP/1.0 takes a broken connection for the end of a response without a length,
-//! another one answers with its login page, and rqlite appends the text of an error to what it has sent.
+//! HTTP can't always tell. A proxy that speaks HTTP/1.0 takes a broken connection for the end of a response without a
+//! length, another one answers with its login page, and rqlite appends the text of an error to what it has sent.
 
 use std::io::{self, Write};
 

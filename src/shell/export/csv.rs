@@ -1,7 +1,7 @@
 //! Writes the CSV of `.export`, which `.import` reads back unchanged.
 //!
-//! A value has quotes only if CSV needs them, or if its column has a text that would be read as something else. `docs/guide/import.md`
-//! says what such quotes mean.
+//! A value has quotes only if CSV needs them, or if its column has a text that would be read as something else.
+//! `docs/guide/import.md` says what such quotes mean.
 
 use std::io::{self, Write};
 
@@ -86,7 +86,8 @@ impl Quotes {
             out.write_all(if at > 0 { b"," } else { b"" })?;
             write_field(name, is_marked, out)?;
         }
-        // Quotes mark nothing in a file that has them around everything, so such a line gets an empty name without quotes.
+        // Quotes mark nothing in a file that has them around everything, so such a line gets an empty name without
+        // quotes.
         let lacks_plain = are_all_quoted && self.columns.iter().any(Column::is_marked);
         out.write_all(if lacks_plain { b",\n" } else { b"\n" })
     }

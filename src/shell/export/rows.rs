@@ -1,9 +1,9 @@
 //! Fetches the rows of an export with their values exactly as they are stored, and reads them as often as needed.
 //!
 //! Normally the node sends the values themselves (`stored` and `blob_array`). That isn't exact in three cases: the node
-//! runs rqlite or an early release, which convert some values; the query runs in a transaction, whose protocol loses the
-//! sign of infinity; or a text isn't UTF-8, which JSON can't hold. Then the query itself [encodes](Rows::encoded) each
-//! value as a string, which takes several times as long.
+//! runs rqlite or an early release, which convert some values; the query runs in a transaction, whose protocol loses
+//! the sign of infinity; or a text isn't UTF-8, which JSON can't hold. Then the query itself [encodes](Rows::encoded)
+//! each value as a string, which takes several times as long.
 
 use std::borrow::Cow;
 use std::io::{self, Read};
@@ -70,7 +70,8 @@ impl Rows {
         Ok(Rows { spool, encoding: None })
     }
 
-    /// Does the same with a query that writes a text as `T` and its bytes in hex, and any other value as an SQL literal.
+    /// Does the same with a query that writes a text as `T` and its bytes in hex, and any other value as an SQL
+    /// literal.
     pub(super) async fn encoded(
         session: &mut Session,
         settings: &Settings,
@@ -93,8 +94,8 @@ impl Rows {
         Ok(Rows { spool: query(session, settings, &sql).await?, encoding: Some(encoding) })
     }
 
-    /// Whether the node has replaced bytes of a text that isn't UTF-8. A text that has `\ufffd` itself gives a false alarm,
-    /// which costs only time.
+    /// Whether the node has replaced bytes of a text that isn't UTF-8. A text that has `\ufffd` itself gives a false
+    /// alarm, which costs only time.
     pub(super) fn may_have_lost_bytes(&mut self) -> io::Result<bool> {
         let mut buffer = Buffer::new(self.spool.reader()?);
         while buffer.fill()? {

@@ -1,6 +1,6 @@
-//! Patches SQLite (`src/stand-ins/sqlite/changes.rs`), and compiles it with the options in `src/stand-ins/sqlite/sqlite.c`. C compiler
-//! flags from the environment, such as those of a distribution's package build, can change the speed and the size of
-//! SQLite, but never a result.
+//! Patches SQLite (`src/stand-ins/sqlite/changes.rs`), and compiles it with the options in
+//! `src/stand-ins/sqlite/sqlite.c`. C compiler flags from the environment, such as those of a distribution's package
+//! build, can change the speed and the size of SQLite, but never a result.
 #![allow(clippy::disallowed_methods)]
 
 mod changes;

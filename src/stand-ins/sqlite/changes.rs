@@ -3,7 +3,8 @@
 /// The patches. Each string on the left must occur exactly once in SQLite's source, and is replaced by the string on
 /// the right.
 const CHANGES: &[(&str, &str)] = &[
-    // Limit recursion by counting it, and not only by the size of the thread's stack: see `src/stand-ins/sqlite/depth.c`.
+    // Limit recursion by counting it, and not only by the size of the thread's stack: see
+    // `src/stand-ins/sqlite/depth.c`.
     ("SQLITE_PRIVATE int sqlite3Select(\n", "static int selectUncounted(\n"),
     ("  w.xSelectCallback = selectExpander;", "  w.xSelectCallback = expandCounted;"),
     (

@@ -75,7 +75,8 @@ impl Gate {
         self.wait_for(|state| state.draining == 0).await;
     }
 
-    /// Waits until a single write may go ahead. It needs no pass, because a transfer waits for all entries that are in the log.
+    /// Waits until a single write may go ahead. It needs no pass, because a transfer waits for all entries that are in
+    /// the log.
     pub(crate) async fn admit_write(&self) {
         self.wait_for(|state| state.closed == 0).await;
     }

@@ -128,7 +128,8 @@ impl Leadership {
         self.role() == Role::Leader
     }
 
-    /// Waits until [`Leadership::is_leader`] is true. On a follower, only an election or a change of members wakes the task.
+    /// Waits until [`Leadership::is_leader`] is true. On a follower, only an election or a change of members wakes the
+    /// task.
     pub async fn wait_for_leadership(&self) {
         let mut changes = self.raft.watch_role();
         while !self.is_leader() {
@@ -140,8 +141,8 @@ impl Leadership {
         }
     }
 
-    /// Waits until the term, the known leader or this node's role differs from what it is now. A lease that expires counts
-    /// as a change. Writes don't wake the task. Once Raft has stopped, this never returns.
+    /// Waits until the term, the known leader or this node's role differs from what it is now. A lease that expires
+    /// counts as a change. Writes don't wake the task. Once Raft has stopped, this never returns.
     pub async fn wait_for_role_change(&self) {
         let current = || {
             let role = self.role();
@@ -261,8 +262,8 @@ impl Leadership {
         self.last_led.lock().elapsed().min(self.last_contact().unwrap_or(Duration::MAX))
     }
 
-    /// Returns how long a cluster may be without a leader although it has a quorum: the followers notice the loss, and then may need
-    /// a second attempt to elect one of them.
+    /// Returns how long a cluster may be without a leader although it has a quorum: the followers notice the loss, and
+    /// then may need a second attempt to elect one of them.
     pub fn failover_time(&self) -> Duration {
         3 * self.options.timing.heartbeat_timeout + 2 * self.options.timing.election_timeout
     }

@@ -33,8 +33,8 @@ pub struct Timing {
     pub apply_timeout: Duration,
 }
 
-/// Sends heartbeats to idle followers while this node leads. Returns when Raft stops. A leader tells its followers about
-/// a commit at once, but if that message is lost, they only hear of the commit with the next heartbeat.
+/// Sends heartbeats to idle followers while this node leads. Returns when Raft stops. A leader tells its followers
+/// about a commit at once, but if that message is lost, they only hear of the commit with the next heartbeat.
 pub async fn send_heartbeats(store: Store) {
     let Parts { options, raft, .. } = &*store.parts;
     let mut changes = raft.watch_role();

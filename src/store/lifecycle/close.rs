@@ -80,8 +80,8 @@ impl Store {
         }
     }
 
-    /// Stops Raft, because this node can't write. The node still answers reads of its own data, and of the cluster's data if
-    /// there are no other voters.
+    /// Stops Raft, because this node can't write. The node still answers reads of its own data, and of the cluster's
+    /// data if there are no other voters.
     pub async fn enter_read_only_mode(&self) {
         self.parts.free_space.mark_full();
         // Usually Raft has stopped already, because of the same error.

@@ -1,5 +1,5 @@
-//! The members of the cluster. Each change is one log entry that adds or removes at most one voter, so a leader that fails leaves
-//! no change half done.
+//! The members of the cluster. Each change is one log entry that adds or removes at most one voter, so a leader that
+//! fails leaves no change half done.
 //!
 //! ```text
 //! join       a node asks to join, or is removed ─┐

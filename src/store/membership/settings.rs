@@ -1,7 +1,7 @@
 //! Cluster-wide settings that are derived from what the members announce about themselves: the format version, whether
-//! foreign keys are enforced (`-fk`, `-stream-fk`), and how much memory a statement may use (`src/store/statements/memory.rs`).
-//! These settings are replicated state, so they never depend on which node leads. They change during a rolling restart
-//! with other flags or another version.
+//! foreign keys are enforced (`-fk`, `-stream-fk`), and how much memory a statement may use
+//! (`src/store/statements/memory.rs`). These settings are replicated state, so they never depend on which node leads.
+//! They change during a rolling restart with other flags or another version.
 //!
 //! A node whose flags differ from the cluster's settings logs a warning. It also warns if its
 //! `-raft-leader-lease-timeout` differs from the leader's. Two other flags that change what clients see are checked
@@ -52,8 +52,8 @@ fn decide_for_streams(agreed: Option<bool>, ours: Option<bool>, given: &[Option<
     [true, false].into_iter().find(has_most).or(agreed).or(ours).unwrap_or(true)
 }
 
-/// Logs how this node's flags differ from those of the cluster. On the leader, also changes what the cluster has agreed on.
-/// Never returns.
+/// Logs how this node's flags differ from those of the cluster. On the leader, also changes what the cluster has agreed
+/// on. Never returns.
 pub async fn watch(store: Store) {
     let settings = &store.parts.settings;
     let mut logged = Vec::new();
@@ -129,7 +129,8 @@ impl ClusterSettings {
         (wanted != agreed.unwrap_or(false)).then_some(wanted)
     }
 
-    /// Whether streams enforce foreign keys by default. A new cluster may answer requests a moment before it has agreed on that.
+    /// Whether streams enforce foreign keys by default. A new cluster may answer requests a moment before it has agreed
+    /// on that.
     pub(crate) fn stream_foreign_keys(&self) -> bool {
         self.agreed_stream_foreign_keys().unwrap_or_else(|| self.next_stream_foreign_keys().unwrap_or(false))
     }
@@ -178,8 +179,8 @@ impl ClusterSettings {
         })
     }
 
-    /// Whether the cluster enforces foreign keys, unless a client has switched them off; `None` if the cluster hasn't agreed
-    /// on that yet, as far as this node knows.
+    /// Whether the cluster enforces foreign keys, unless a client has switched them off; `None` if the cluster hasn't
+    /// agreed on that yet, as far as this node knows.
     fn agreed_foreign_keys(&self) -> Option<bool> {
         let observed = self.observed.lock();
         (!observed.cluster_id.is_empty()).then_some(observed.foreign_keys_default)

@@ -10,8 +10,8 @@
 //! SQLite any more. The leader then *recomputes*: it applies those entries with the new SQLite, and the other nodes
 //! receive its database.
 //!
-//! A node whose data is [wrong](crate::upkeep::attest) or [corrupt](crate::upkeep::damage) also waits for a database, and receives it
-//! in the same way.
+//! A node whose data is [wrong](crate::upkeep::attest) or [corrupt](crate::upkeep::damage) also waits for a database,
+//! and receives it in the same way.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -133,7 +133,8 @@ fn decide(
     able.map(|voter| Action::HandOver(voter.id.clone()))
 }
 
-/// Changes the cluster's SQLite when most voters have another one, and sends the database to nodes that lack it. Never returns.
+/// Changes the cluster's SQLite when most voters have another one, and sends the database to nodes that lack it. Never
+/// returns.
 pub fn watch(store: Store) -> BoxFuture<'static, ()> {
     Box::pin(async move { store.sqlite_upgrade().watch().await })
 }
@@ -240,7 +241,8 @@ impl SqliteUpgrade {
             }
             // Recomputing doesn't help with a corrupt database. `Damage` tells the operator what does.
             Some(Action::Recompute) if self.damage.is_damaged() => return Ok(()),
-            // Writes that need the functions of an extension would fail without it, although clients were told that they succeeded.
+            // Writes that need the functions of an extension would fail without it, although clients were told that
+            // they succeeded.
             Some(Action::Recompute) if self.has_other_extensions() => {
                 if !std::mem::replace(has_logged, true) {
                     tracing::error!(

@@ -132,8 +132,8 @@ impl Consistency {
         self.awaits_backup.store(false, Ordering::Relaxed);
     }
 
-    /// Confirms that this node leads, and that everything is applied here that was acknowledged before the call. This doesn't
-    /// wait for a long statement that is still running.
+    /// Confirms that this node leads, and that everything is applied here that was acknowledged before the call. This
+    /// doesn't wait for a long statement that is still running.
     pub async fn read_index(&self, timeout: Duration) -> Result<(), Error> {
         self.confirm_leadership(timeout).await?;
         self.check_has_writes()

@@ -23,8 +23,8 @@ pub struct Classified {
 }
 
 impl Store {
-    /// Finds out whether all statements only read. A statement that can't be prepared here counts as a write, because the
-    /// leader's schema may be newer.
+    /// Finds out whether all statements only read. A statement that can't be prepared here counts as a write, because
+    /// the leader's schema may be newer.
     pub async fn classify(&self, statements: Statements) -> Result<Classified, Error> {
         check_pragmas(&statements)?;
         let (statements, classes) = self.parts.readers.classify(statements).await.ok_or(Error::TooBusy)?;

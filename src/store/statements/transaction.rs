@@ -80,8 +80,8 @@ pub struct Begin {
     pub stream: Option<StreamState>,
     pub busy_timeout: Option<Duration>,
     pub memory: Arc<Share>,
-    /// The request's pass for the [gate](crate::leadership::gate), if it has one. Otherwise the transaction waits for a pass of its
-    /// own.
+    /// The request's pass for the [gate](crate::leadership::gate), if it has one. Otherwise the transaction waits for a
+    /// pass of its own.
     pub pass: Option<Pass>,
 }
 
@@ -137,7 +137,8 @@ pub struct Transactions {
 }
 
 impl Transactions {
-    /// Begins a transaction. It sees everything that is acknowledged before its first read. Only the leader can do this.
+    /// Begins a transaction. It sees everything that is acknowledged before its first read. Only the leader can do
+    /// this.
     ///
     /// Errors: [`Error::TransactionsNotReady`]; [`Error::Sql`] after the busy timeout; those of [`Store::query`].
     pub async fn begin(self: &Arc<Self>, begin: Begin) -> Result<Transaction, Error> {
@@ -145,7 +146,8 @@ impl Transactions {
         if stream.is_none() && !self.format_version.is_at_least(FORMAT_VERSION_MIN).await? {
             return Err(Error::TransactionsNotReady);
         }
-        // The pass is taken after the lock, so that a transfer of leadership doesn't wait for transactions that haven't begun.
+        // The pass is taken after the lock, so that a transfer of leadership doesn't wait for transactions that haven't
+        // begun.
         let (hold, pass) = loop {
             let hold = match locking {
                 Locking::AtOnce | Locking::ForThisRequest => Some(self.lock(busy_timeout).await?),

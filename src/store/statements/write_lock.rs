@@ -86,7 +86,8 @@ enum Activity {
     /// network latency.
     Idle(Moment, Duration),
     Running,
-    /// The request that is running also ends the transaction. Like a single write, it keeps the lock for as long as it takes.
+    /// The request that is running also ends the transaction. Like a single write, it keeps the lock for as long as it
+    /// takes.
     Ending,
     /// The node itself holds the lock, for work that can't succeed without it. Other writes wait as they would for a
     /// long statement.
@@ -246,7 +247,8 @@ impl WriteLock {
 }
 
 impl Hold {
-    /// Notes that the client has its answer. `travel` is the time that the answer and the next request spend between nodes.
+    /// Notes that the client has its answer. `travel` is the time that the answer and the next request spend between
+    /// nodes.
     pub(crate) fn pause(&self, travel: Duration) {
         let now = self.clock.lock().now();
         self.holder.lock().activity = Activity::Idle(now, travel);

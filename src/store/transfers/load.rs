@@ -160,8 +160,8 @@ impl Loads {
         Ok(Loaded { executed, warnings })
     }
 
-    /// Makes `file` the database of a cluster to which nothing was written yet. The cluster remembers `origin`, if there is one, in place
-    /// of the SHA-256 of the file.
+    /// Makes `file` the database of a cluster to which nothing was written yet. The cluster remembers `origin`, if
+    /// there is one, in place of the SHA-256 of the file.
     ///
     /// Errors: [`Error::Changed`] if something was written.
     pub async fn load_initial(self, file: TemporaryFile, origin: Option<String>) -> Result<(), Error> {
@@ -215,8 +215,8 @@ impl Loads {
         Ok(self.replicate(text, received, None).await?.0.unwrap_or_default())
     }
 
-    /// Sends a checked file through the log. Also returns the index of the entry that makes it the database. See [`LoadCommit`]
-    /// for `unchanged_since`.
+    /// Sends a checked file through the log. Also returns the index of the entry that makes it the database. See
+    /// [`LoadCommit`] for `unchanged_since`.
     pub(crate) async fn replicate(
         &self,
         file: TemporaryFile,

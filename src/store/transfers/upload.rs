@@ -1,4 +1,5 @@
-//! Receives an uploaded file into `tmp/`, then converts and checks it. Nothing is written to the log here; `load` does that.
+//! Receives an uploaded file into `tmp/`, then converts and checks it. Nothing is written to the log here; `load` does
+//! that.
 
 mod check;
 pub(crate) mod convert;

@@ -71,7 +71,8 @@ pub struct Options {
     /// `-raft-snap-int`: how often both conditions are checked. Random jitter makes the real interval up to twice as
     /// long.
     pub interval: Duration,
-    /// The log isn't kept for a follower that has not answered for this long. No flag sets this; the simulation shortens it.
+    /// The log isn't kept for a follower that has not answered for this long. No flag sets this; the simulation
+    /// shortens it.
     pub away_after: Duration,
 }
 
@@ -309,8 +310,8 @@ impl Checkpointer {
         }
     }
 
-    /// Makes the checkpoint that a client asks for with `/snapshot`, and purges the log. `kept` is the number of entries to keep; `None`
-    /// keeps as many as after other checkpoints. Returns false if there was nothing new.
+    /// Makes the checkpoint that a client asks for with `/snapshot`, and purges the log. `kept` is the number of
+    /// entries to keep; `None` keeps as many as after other checkpoints. Returns false if there was nothing new.
     pub async fn snapshot(self: &Arc<Self>, kept: Option<u64>) -> Result<bool, Error> {
         let states = || {
             self.raft.machine.call(|machine| (machine.applied().last_applied, machine.last_checkpoint().last_applied))

@@ -7,8 +7,8 @@
 //!                            └─ no node is healthy ─► refuse writes, serve the intact pages, name the backup
 //! ```
 //!
-//! A healthy node sends its database in the same way as after an upgrade of SQLite ([`crate::membership::sqlite_upgrade`]). The
-//! [`scrubber`] finds corruption in pages that no query reads.
+//! A healthy node sends its database in the same way as after an upgrade of SQLite
+//! ([`crate::membership::sqlite_upgrade`]). The [`scrubber`] finds corruption in pages that no query reads.
 
 mod scrubber;
 
@@ -99,7 +99,8 @@ impl Damage {
         self.report().other_than(self.report().get().as_ref()).await;
     }
 
-    /// Returns how often this process has replaced its database with that of another node, because it was damaged or wrong.
+    /// Returns how often this process has replaced its database with that of another node, because it was damaged or
+    /// wrong.
     pub fn repairs(&self) -> u64 {
         self.observed.lock().repairs
     }

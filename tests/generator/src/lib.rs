@@ -136,7 +136,8 @@ pub struct Query {
 }
 
 impl Generator {
-    /// `sqlite_version` is the oldest SQLite that has to run the statements, such as 3040001 for 3.40.1. STRICT needs 3.37.
+    /// `sqlite_version` is the oldest SQLite that has to run the statements, such as 3040001 for 3.40.1. STRICT needs
+    /// 3.37.
     pub fn new(seed: u64, sqlite_version: u32) -> Generator {
         Generator { random: Random::new(seed), sqlite_version }
     }

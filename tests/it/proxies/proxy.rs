@@ -13,7 +13,8 @@ const GUIDE: &str = include_str!("../../../docs/guide/proxies.md");
 
 const PLAIN_NGINX: &str = "server { listen 4001; location / { proxy_pass http://10.0.0.1:4001; } }";
 
-/// What a system's `nginx.conf` has around the guide's settings. It keeps nginx in one process, and in its own directory.
+/// What a system's `nginx.conf` has around the guide's settings. It keeps nginx in one process, and in its own
+/// directory.
 const NGINX_CONF: &str = "daemon off; master_process off; pid nginx.pid; events {}
     http {
         access_log off;

@@ -25,7 +25,8 @@ fn policy(name: &str) -> Value {
 }
 
 impl Store {
-    /// Starts MinIO with a default retention, and the accounts `writer` and `restore`. The settings are those of the writer.
+    /// Starts MinIO with a default retention, and the accounts `writer` and `restore`. The settings are those of the
+    /// writer.
     fn locked(encryption: &str) -> Self {
         assert_installed(MC);
         let mut store = Self::start_minio();

@@ -75,7 +75,8 @@ impl Connection {
         Ok(answer)
     }
 
-    /// Loads the current schema, and connects the virtual tables. Otherwise errors would depend on what a connection has cached.
+    /// Loads the current schema, and connects the virtual tables. Otherwise errors would depend on what a connection
+    /// has cached.
     pub(super) fn load_schema(&self) {
         let mut names = self.0.prepare("SELECT name FROM sqlite_schema WHERE sql LIKE 'CREATE VIRTUAL%'").unwrap();
         for name in names.query_map([], |row| row.get::<_, String>(0)).unwrap() {
@@ -83,7 +84,8 @@ impl Connection {
         }
     }
 
-    /// Returns the schema, and then the rows of each table. How a search index is split into segments isn't a part of that.
+    /// Returns the schema, and then the rows of each table. How a search index is split into segments isn't a part of
+    /// that.
     pub(super) fn content(&self) -> Vec<Rows> {
         let rows = |sql: &str| self.run(&Statement::new(sql)).unwrap();
         let mut content =

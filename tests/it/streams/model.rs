@@ -1,8 +1,8 @@
 //! What a stream has to answer: what a connection to SQLite answers, with these exceptions.
 //!
 //! 1. A write doesn't fail with `SQLITE_BUSY_SNAPSHOT` if all that its transaction has read is still the same.
-//! 2. After a BEGIN has failed, or a statement has rolled back its transaction, the other statements of that transaction in the
-//!    same request are refused. A ROLLBACK after a failed BEGIN succeeds.
+//! 2. After a BEGIN has failed, or a statement has rolled back its transaction, the other statements of that
+//!    transaction in the same request are refused. A ROLLBACK after a failed BEGIN succeeds.
 //! 3. A deferred transaction that writes and commits in one request asks for the lock when it begins.
 //! 4. Arguments that don't match are refused ([`Connection::run`]).
 //! 5. DROP TABLE may spare the rows that refer to its table, so the workload drops no table that has such rows.

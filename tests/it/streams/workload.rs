@@ -2,8 +2,8 @@
 //!
 //! It leaves out three cases in which the server is known to differ from SQLite:
 //!
-//! - Outside of a transaction, a write that can't be prepared or has nothing to do gets `SQLITE_BUSY` or `SQLITE_READONLY`. SQLite
-//!   looks at the statement first.
+//! - Outside of a transaction, a write that can't be prepared or has nothing to do gets `SQLITE_BUSY` or
+//!   `SQLITE_READONLY`. SQLite looks at the statement first.
 //! - `BEGIN IMMEDIATE` inside a transaction just fails. SQLite first takes the write lock, and keeps it.
 //! - A COMMIT succeeds after `PRAGMA query_only=ON`. In SQLite it fails if a search index still has to be written.
 

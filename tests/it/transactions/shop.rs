@@ -1,4 +1,5 @@
-//! Programs in three languages move money at the same time, through the libraries that libSQL has for them, while leaders are killed.
+//! Programs in three languages move money at the same time, through the libraries that libSQL has for them, while
+//! leaders are killed.
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;

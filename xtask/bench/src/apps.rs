@@ -132,7 +132,8 @@ fn cell(measured: Option<Measured>) -> String {
     })
 }
 
-/// Lets `clients` clients do `work` again and again for the given `time`. A latency includes the attempts that had a conflict.
+/// Lets `clients` clients do `work` again and again for the given `time`. A latency includes the attempts that had a
+/// conflict.
 pub fn measure(database: &dyn Database, work: Work, form: Form, clients: usize, time: Duration) -> Measured {
     let mut connections: Vec<_> = (0..clients).map(|_| database.connect()).collect();
     let before = database.processor_time();

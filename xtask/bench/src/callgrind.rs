@@ -1,7 +1,7 @@
 //! Reads the number of instructions and allocations from a profile that callgrind wrote with `--compress-strings=no`.
 //!
-//! An allocation is a call into mimalloc or into the C library's allocator, which serves SQLite. Both are written in C, so
-//! their functions keep their names whatever the Rust compiler inlines, and whatever wraps them.
+//! An allocation is a call into mimalloc or into the C library's allocator, which serves SQLite. Both are written in C,
+//! so their functions keep their names whatever the Rust compiler inlines, and whatever wraps them.
 //!
 //! Source: valgrind 3.19 manual, "Callgrind Format Specification".
 

@@ -53,7 +53,8 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Starts `count` nodes with default timeouts, and with this round trip between each two of them. `prepare` can change each node before it starts.
+/// Starts `count` nodes with default timeouts, and with this round trip between each two of them. `prepare` can change
+/// each node before it starts.
 pub fn form(
     directory: TempDir,
     count: usize,

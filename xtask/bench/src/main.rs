@@ -3,12 +3,13 @@
 //!
 //! Each comparison has a baseline, such as `cp`. In each round both are measured in turn, and our time is divided by
 //! the baseline's. A line shows the median of these ratios, the smallest, the largest, and the bound. Machines are
-//! noisy, so bounds are printed but not enforced. The times only show the order of magnitude. `apps` also draws the plot
-//! in the README. [`counts`] is different: it measures no time, and enforces its bounds.
+//! noisy, so bounds are printed but not enforced. The times only show the order of magnitude. `apps` also draws the
+//! plot in the README. [`counts`] is different: it measures no time, and enforces its bounds.
 //!
-//! The server is the one that the variable `RQLITED` names, or else that of the same build. `apps` and `speed` have two more options:
-//! `--only PART` runs the lines whose names contain `PART`, and can be repeated; `--against SERVER` takes another `rqlited`
-//! as the baseline. With `--train`, nothing is measured: the server only gets a load, for `cargo xtask dist`.
+//! The server is the one that the variable `RQLITED` names, or else that of the same build. `apps` and `speed` have two
+//! more options: `--only PART` runs the lines whose names contain `PART`, and can be repeated; `--against SERVER` takes
+//! another `rqlited` as the baseline. With `--train`, nothing is measured: the server only gets a load, for `cargo
+//! xtask dist`.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod apps;

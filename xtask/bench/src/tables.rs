@@ -1,5 +1,5 @@
-//! `cargo xtask bench tables`: the processor time of `.import` and `.export` for a million rows, in the shell and the server
-//! together, compared with that of the `sqlite3` shell.
+//! `cargo xtask bench tables`: the processor time of `.import` and `.export` for a million rows, in the shell and the
+//! server together, compared with that of the `sqlite3` shell.
 
 use std::fs::{self, File};
 use std::io::{BufWriter, Write};
@@ -34,7 +34,8 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
             let ours = |commands: &[&str]| {
                 time(directory, Command::new(harness::programs::rqlite()).args(["-p", port]).args(commands))
             };
-            // An import into an existing table is the harder case, because the node can't build a new file from the rows.
+            // An import into an existing table is the harder case, because the node can't build a new file from the
+            // rows.
             import.pairs.push((ours(&[CREATE, ".import rows.csv t"])?, their_import));
             export.pairs.push((ours(&[".export ours.csv t"])?, their_export));
             drop(node);

@@ -1,8 +1,8 @@
 //! Detects when the crate of an executable compiles the server's code a second time.
 //!
-//! An `async fn` or a generic function is compiled in the crate that uses it. If `src/rqlite/bin/rqlited` awaits a library
-//! future that isn't boxed, the executable's crate therefore generates most of the server a second time, which takes
-//! minutes. Only a release build shows this: in a development build, crates share such code.
+//! An `async fn` or a generic function is compiled in the crate that uses it. If `src/rqlite/bin/rqlited` awaits a
+//! library future that isn't boxed, the executable's crate therefore generates most of the server a second time, which
+//! takes minutes. Only a release build shows this: in a development build, crates share such code.
 //!
 //! This check compiles nothing. It reads the executable's symbol table, which says from which object file each function
 //! comes.
@@ -33,8 +33,9 @@ fn check_program(release: &Path, name: &str) -> anyhow::Result<()> {
 
 /// Returns the size of the functions that come from the crate of the program `name`, according to readelf's `table`.
 ///
-/// Local symbols follow the name of their object file, which is `CRATE.HASH-cgu.NUMBER`. All functions of a program's crate are
-/// local, except `main`. A library may have the same name as the program, but the program's objects are linked first.
+/// Local symbols follow the name of their object file, which is `CRATE.HASH-cgu.NUMBER`. All functions of a program's
+/// crate are local, except `main`. A library may have the same name as the program, but the program's objects are
+/// linked first.
 fn own_bytes(table: &str, name: &str) -> u64 {
     let mut own_crate = None;
     let mut is_own = false;

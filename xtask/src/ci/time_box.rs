@@ -9,8 +9,8 @@ pub fn share(minutes: f64, part: u32, whole: u32) -> Duration {
     Duration::from_secs_f64(minutes * 60.0 * f64::from(part) / f64::from(whole))
 }
 
-/// Calls `run` with batches of seeds from `first` on, as long as another seed is likely to end within `time`. `run` returns
-/// how long it took. At least one seed runs. Returns all seeds that have passed, or the first failure.
+/// Calls `run` with batches of seeds from `first` on, as long as another seed is likely to end within `time`. `run`
+/// returns how long it took. At least one seed runs. Returns all seeds that have passed, or the first failure.
 pub fn fill(
     time: Duration,
     first: u64,

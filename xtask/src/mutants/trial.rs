@@ -26,7 +26,8 @@ pub enum Start {
     Zero,
 }
 
-/// Fails unless each of the `mutants` is found by one of the seeds of a full sweep. `program` is the simulation that contains them.
+/// Fails unless each of the `mutants` is found by one of the seeds of a full sweep. `program` is the simulation that
+/// contains them.
 pub fn run(program: &Path, mutants: &[&Mutant], start: Start) -> anyhow::Result<()> {
     let trial = Trial { program, start, healthy: Mutex::default() };
     let left = Mutex::new(mutants.iter());

@@ -145,7 +145,8 @@ mod tests {
 
     use super::*;
 
-    /// Runs these programs of the package `rqlite`, of which `limits` fails. Returns the programs that ended, and the failures.
+    /// Runs these programs of the package `rqlite`, of which `limits` fails. Returns the programs that ended, and the
+    /// failures.
     fn ended(names: &[&str], on_failure: OnFailure, work: impl Fn(&str) + Sync) -> (Vec<String>, Vec<String>) {
         let programs: Vec<_> = names.iter().map(|name| Program::fake("rqlite", name)).collect();
         let failures = Failures { on_failure, names: Mutex::default() };

@@ -19,7 +19,8 @@ use crate::world::disk::{PowerFailure, SimDisk};
 /// Size of a WAL's header, and size of the header of each frame in it.
 const WAL_HEADERS: (u64, u64) = (32, 24);
 
-/// Checks that the log in `data` would open after a power failure, and that the index after its last entry would be in `next`.
+/// Checks that the log in `data` would open after a power failure, and that the index after its last entry would be in
+/// `next`.
 pub fn check_log(disk: &SimDisk, data: &Path, next: RangeInclusive<u64>, mode: PowerFailure) -> Result<(), String> {
     let raft = data.join("raft");
     let found = log::repair(&disk.after_power_failure(&[&raft, &raft.join("log")], mode), &raft);

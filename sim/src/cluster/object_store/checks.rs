@@ -37,7 +37,8 @@ impl Store {
         backups
     }
 
-    /// Waits until the newest backup holds the last change of the database, which is at `index`. Then checks all objects.
+    /// Waits until the newest backup holds the last change of the database, which is at `index`. Then checks all
+    /// objects.
     pub async fn check(&self, index: Index, options: &Options, shared: &Shared) {
         let newest = || self.backups(shared).pop();
         let due = Some(index).filter(|_| self.storage.interval_ms > 0);

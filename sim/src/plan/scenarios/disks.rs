@@ -21,8 +21,8 @@ const COMPUTES_MORE: &str =
 
 #[rustfmt::skip] // Otherwise each step would take a line.
 pub const ALL: &[Scenario] = &[
-    // The disk of a follower is full while it applies a load. It applies nothing more, starts again once there is space, and
-    // skips nothing.
+    // The disk of a follower is full while it applies a load. It applies nothing more, starts again once there is
+    // space, and skips nothing.
     Scenario {
         name: "s30_a_follower_whose_disk_is_full_during_a_load",
         workload: LOADS,

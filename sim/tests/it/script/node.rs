@@ -60,7 +60,8 @@ impl Node {
         self.machine.raft_addr()
     }
 
-    /// Starts the node, or restarts it. Without any data and without other voters in its options, it forms a cluster of its own.
+    /// Starts the node, or restarts it. Without any data and without other voters in its options, it forms a cluster of
+    /// its own.
     pub async fn start(&self) {
         self.start_with(&[]).await;
     }

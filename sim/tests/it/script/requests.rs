@@ -76,8 +76,8 @@ pub async fn hand_over(node: &mut Client, to: &str) {
     retry_get(node, "/db/query?level=strong&q=SELECT%201").await;
 }
 
-/// Waits until all nodes of a new cluster have the empty table `t`. Then moves the leader's client and disk to the front,
-/// and returns the names of the nodes in the new order.
+/// Waits until all nodes of a new cluster have the empty table `t`. Then moves the leader's client and disk to the
+/// front, and returns the names of the nodes in the new order.
 pub async fn begin_with_table<const N: usize>(nodes: &mut [Client; N], disks: &mut [SimDisk; N]) -> [&'static str; N] {
     execute(&mut nodes[0], CREATE).await;
     for node in &mut *nodes {

@@ -1,4 +1,5 @@
-//! The links of a base backup on the local disk, with a file for each level. They take 7 MiB for each GiB of the database.
+//! The links of a base backup on the local disk, with a file for each level. They take 7 MiB for each GiB of the
+//! database.
 
 use std::io;
 use std::ops::Range;

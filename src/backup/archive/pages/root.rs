@@ -1,5 +1,6 @@
 //! The root of a base backup: a gzip file with the description in its header, as in a whole base backup. Its content is
-//! the links of the top level, and a table of the objects that the links lead to. `docs/reference/archive-format.md` has the layout.
+//! the links of the top level, and a table of the objects that the links lead to. `docs/reference/archive-format.md`
+//! has the layout.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};

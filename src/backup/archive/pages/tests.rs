@@ -1,4 +1,5 @@
-//! Makes base backups of a file that changes at random, in a directory, and compares what each of them restores with the file.
+//! Makes base backups of a file that changes at random, in a directory, and compares what each of them restores with
+//! the file.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use std::collections::BTreeSet;

@@ -1,4 +1,5 @@
-//! The tree of a base backup. Its *items* are the pages, at level 0, and the nodes above them. The items of a level are numbered from 0.
+//! The tree of a base backup. Its *items* are the pages, at level 0, and the nodes above them. The items of a level are
+//! numbered from 0.
 //!
 //! ```text
 //! link    BLAKE3 of the item, 16 bytes | object u32 | offset u32 | length u32          (little-endian)

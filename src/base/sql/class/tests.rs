@@ -10,7 +10,8 @@ use rusqlite::hooks::{AuthContext, Authorization};
 use super::*;
 use crate::sql::statements;
 
-/// Returns statements with their classes. Spaces divide their words; `~` marks a name, and `~~` one that may get a schema.
+/// Returns statements with their classes. Spaces divide their words; `~` marks a name, and `~~` one that may get a
+/// schema.
 fn examples() -> Vec<(&'static str, Class)> {
     let pragma =
         |name: &str, value: Option<&str>| Class::Pragma(Pragma { name: name.into(), value: value.map(String::from) });

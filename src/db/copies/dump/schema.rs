@@ -30,8 +30,8 @@ pub(crate) enum Kind {
     IndexOrTrigger,
 }
 
-/// Returns everything that a dump can contain, in the order of creation. The samples in `sqlite_stat4` and its predecessors
-/// are left out: most builds of SQLite don't have these tables, and would refuse the dump.
+/// Returns everything that a dump can contain, in the order of creation. The samples in `sqlite_stat4` and its
+/// predecessors are left out: most builds of SQLite don't have these tables, and would refuse the dump.
 pub(crate) fn objects(connection: &Connection) -> Result<Vec<Object>, SqlError> {
     let sql = b"SELECT type, name, tbl_name, sql, coalesce(rootpage, 0) FROM sqlite_schema \
                 WHERE sql NOT NULL AND NOT (type = 'table' AND name GLOB 'sqlite_stat[2-4]') ORDER BY rowid";

@@ -52,8 +52,9 @@ impl OpenError {
 }
 
 impl Database {
-    /// Opens the database of a node in the state of its last checkpoint, or creates an empty one. The caller then replays the log from
-    /// the state that [`Database::applied`] returns, if the [condition](Database::condition) of the database allows that.
+    /// Opens the database of a node in the state of its last checkpoint, or creates an empty one. The caller then
+    /// replays the log from the state that [`Database::applied`] returns, if the [condition](Database::condition) of
+    /// the database allows that.
     pub fn open(world: &World, paths: &Paths) -> Result<Self, OpenError> {
         Self::start(world, paths, true)
     }
@@ -234,8 +235,9 @@ fn check_main_file(disk: &dyn Disk, paths: &Paths, state: &DbState) -> Result<Op
     }
 }
 
-/// Prepares the WAL so that SQLite can open it, or returns its damage. In the state `clean`, this empties the WAL, because the log is
-/// replayed instead. In the state `checkpointing`, it cuts the WAL after the last frame that belongs to the checkpoint.
+/// Prepares the WAL so that SQLite can open it, or returns its damage. In the state `clean`, this empties the WAL,
+/// because the log is replayed instead. In the state `checkpointing`, it cuts the WAL after the last frame that belongs
+/// to the checkpoint.
 fn prepare_wal(
     disk: &dyn Disk,
     paths: &Paths,
@@ -255,7 +257,8 @@ fn prepare_wal(
         };
     }
     if length > needed {
-        // The current WAL is never removed, because a power failure could bring a removed file back (`docs/design/hazards.md#h2`).
+        // The current WAL is never removed, because a power failure could bring a removed file back
+        // (`docs/design/hazards.md#h2`).
         wal.set_len(needed).and_then(|()| wal.sync()).map_err(io)?;
     }
     Ok(None)

@@ -48,7 +48,8 @@ impl Layer {
         own.written.iter().chain(own.after.saturating_add(1)..=self.image.page_count()).collect()
     }
 
-    /// Fills `out` with the bytes from `offset` on, and returns SQLite's code. `read_own` does the same for the file on the disk.
+    /// Fills `out` with the bytes from `offset` on, and returns SQLite's code. `read_own` does the same for the file on
+    /// the disk.
     pub(super) fn read(
         &self,
         mut out: &mut [u8],

@@ -81,7 +81,8 @@ impl PrivateFile {
         Ok(())
     }
 
-    /// Takes a snapshot, and lets the following transactions of a file that [follows](PrivateFile::following) the database all see it.
+    /// Takes a snapshot, and lets the following transactions of a file that [follows](PrivateFile::following) the
+    /// database all see it.
     pub(crate) fn hold_snapshot(&mut self) -> Result<(), SqlError> {
         let source = self.follows.clone().expect("only a file that follows the database takes snapshots by itself");
         self.take_snapshot(&source)?;
@@ -114,7 +115,8 @@ impl PrivateFile {
         self.image = None;
     }
 
-    /// Lets SQLite write until the next snapshot is taken. The written pages take space from `memory` and from `scratch`.
+    /// Lets SQLite write until the next snapshot is taken. The written pages take space from `memory` and from
+    /// `scratch`.
     pub(crate) fn allow_writes(&mut self, memory: &Arc<Share>, scratch: &Arc<Scratch>) {
         self.written.get_or_insert_with(|| WrittenPages::new(memory, scratch));
     }

@@ -81,7 +81,8 @@ pub(crate) fn open_private(
     connection
 }
 
-/// Returns the name of the VFS that opens the layers that were announced for `base`, and all other files as `base` does.
+/// Returns the name of the VFS that opens the layers that were announced for `base`, and all other files as `base`
+/// does.
 pub(crate) fn for_layers(base: &str) -> &'static str {
     register(base, Form::Layers)
 }
@@ -93,7 +94,8 @@ pub(crate) fn announce_layer(base: &str, path: &Path, layer: &Arc<Layer>) {
     layers.insert((base.into(), path.as_os_str().as_encoded_bytes().into()), Arc::downgrade(layer));
 }
 
-/// Registers the VFS over the one named `base` for as long as the process runs, unless that was done before. Returns its name.
+/// Registers the VFS over the one named `base` for as long as the process runs, unless that was done before. Returns
+/// its name.
 fn register(base: &str, form: Form) -> &'static str {
     static REGISTERED: Mutex<BTreeMap<(String, Form), &'static str>> = Mutex::new(BTreeMap::new());
     REGISTERED.lock().entry((base.into(), form)).or_insert_with(|| {
@@ -113,7 +115,8 @@ fn register(base: &str, form: Form) -> &'static str {
             xDelete: Some(delete),
             xAccess: Some(access),
             xFullPathname: Some(full_pathname),
-            // Each connection loads the extensions through its VFS. These methods of SQLite's own VFS don't use their first argument.
+            // Each connection loads the extensions through its VFS. These methods of SQLite's own VFS don't use their
+            // first argument.
             xDlOpen: found.xDlOpen,
             xDlError: found.xDlError,
             xDlSym: found.xDlSym,
@@ -217,8 +220,8 @@ unsafe extern "C" fn open(
     out_flags: *mut c_int,
 ) -> c_int {
     let is_main = !name.is_null() && flags & ffi::SQLITE_OPEN_MAIN_DB != 0;
-    // SAFETY: as in `delete`. SQLite passes room for a file of the base, and a pointer for the flags or NULL. After the base has opened
-    // the file, `pMethods` points to a table that outlives it.
+    // SAFETY: as in `delete`. SQLite passes room for a file of the base, and a pointer for the flags or NULL. After the
+    // base has opened the file, `pMethods` points to a table that outlives it.
     unsafe {
         let Registration { base: base_name, form } = registration(vfs);
         let (content, inherited) = if is_main && *form == Form::PrivateFiles {

@@ -47,7 +47,8 @@ impl Missing {
         Ok(missing)
     }
 
-    /// Prepares statements that together need all defaults, constraints, generated columns, indexes and triggers of a table or a view.
+    /// Prepares statements that together need all defaults, constraints, generated columns, indexes and triggers of a
+    /// table or a view.
     fn try_statements(&mut self, connection: &Connection, name: &str) -> rusqlite::Result<()> {
         let table = identifier(name);
         self.try_statement(connection, &format!("SELECT * FROM {table}"))?;

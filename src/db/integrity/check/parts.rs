@@ -61,7 +61,8 @@ pub(super) fn check_computed(disk: &dyn Disk, path: &Path) -> Result<Findings, C
     Ok(findings.and(parts.find_missing()?))
 }
 
-/// Checks the file at `path` on background lanes. `permit` is held until they have ended, even if the caller gives up before that.
+/// Checks the file at `path` on background lanes. `permit` is held until they have ended, even if the caller gives up
+/// before that.
 pub async fn check_on_lanes(
     world: &World,
     path: &Path,

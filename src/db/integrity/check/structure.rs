@@ -1,5 +1,5 @@
-//! Checks everything except the content of indexes: pages, records, the types of values, and constraints. SQLite's `quick_check`
-//! does most of it.
+//! Checks everything except the content of indexes: pages, records, the types of values, and constraints. SQLite's
+//! `quick_check` does most of it.
 
 use std::collections::BTreeSet;
 use std::ffi::{c_char, c_int, c_void};

@@ -29,7 +29,8 @@ struct Node {
 }
 
 impl Node {
-    /// Returns a node whose rows are in the WAL. Its data directory is reached through a symbolic link, which SQLite resolves.
+    /// Returns a node whose rows are in the WAL. Its data directory is reached through a symbolic link, which SQLite
+    /// resolves.
     fn new() -> Self {
         testing::initialize();
         let directory = TempDir::new().unwrap();

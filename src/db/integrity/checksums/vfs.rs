@@ -37,7 +37,8 @@ pub(super) fn announce(vfs: &str, path: &Path, checksums: &Arc<Checksums>) -> io
     let name = CString::new(vfs)?;
     let path = CString::new(path.as_os_str().as_encoded_bytes())?;
     // SQLite opens the file by its full path, in which symbolic links are resolved.
-    // SAFETY: a registered VFS stays where it is, both texts end with a zero byte, and `full` has the length that is passed.
+    // SAFETY: a registered VFS stays where it is, both texts end with a zero byte, and `full` has the length that is
+    // passed.
     let (code, full) = unsafe {
         let vfs = ffi::sqlite3_vfs_find(name.as_ptr());
         assert!(!vfs.is_null(), "a disk's VFS is registered");
@@ -68,8 +69,8 @@ pub unsafe fn attach(
     if name.is_null() || flags & (ffi::SQLITE_OPEN_MAIN_DB | ffi::SQLITE_OPEN_WAL) == 0 {
         return;
     }
-    // SAFETY: SQLite knows the database for the name of each main file and WAL. The file is open, so `pMethods` points to a table that
-    // outlives it.
+    // SAFETY: SQLite knows the database for the name of each main file and WAL. The file is open, so `pMethods` points
+    // to a table that outlives it.
     unsafe {
         let key = (CStr::from_ptr((*vfs).zName).into(), CStr::from_ptr(ffi::sqlite3_filename_database(name)).into());
         let Some(checksums) = ANNOUNCED.lock().get(&key).and_then(Weak::upgrade) else { return };
@@ -120,7 +121,8 @@ unsafe extern "C" fn close(file: *mut ffi::sqlite3_file) -> c_int {
 }
 
 unsafe extern "C" fn read(file: *mut ffi::sqlite3_file, out: *mut c_void, length: c_int, offset: i64) -> c_int {
-    // SAFETY: SQLite passes an open file, and a buffer of `length` bytes. The base gets that buffer, or one of ours with its length.
+    // SAFETY: SQLite passes an open file, and a buffer of `length` bytes. The base gets that buffer, or one of ours
+    // with its length.
     unsafe {
         let out = slice::from_raw_parts_mut(out.cast::<u8>(), length as usize);
         let offset = offset as u64;

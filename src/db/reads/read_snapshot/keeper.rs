@@ -52,7 +52,8 @@ impl Keeper {
 
     /// Moves the read transactions of all snapshots to the end of the WAL. Nothing may be written meanwhile.
     ///
-    /// If the database can't be opened, the transactions stay where they are. SQLite then refuses the checkpoint, which is tried again.
+    /// If the database can't be opened, the transactions stay where they are. SQLite then refuses the checkpoint, which
+    /// is tried again.
     pub(crate) fn advance(&self) {
         let Some(comparison) = self.compare() else { return };
         self.keep_all(&comparison);

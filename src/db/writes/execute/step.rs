@@ -1,9 +1,9 @@
 //! Runs the steps of an interactive transaction. A *step* is one SQL string that the client has sent, with its
 //! parameters.
 //!
-//! Each step runs at least twice: first in the client's private [overlay](crate::transactions::overlay), and later as a part of
-//! the log entry that commits the transaction. Both runs use this code, so a step returns the same result unless the
-//! data that it depends on has changed.
+//! Each step runs at least twice: first in the client's private [overlay](crate::transactions::overlay), and later as a
+//! part of the log entry that commits the transaction. Both runs use this code, so a step returns the same result
+//! unless the data that it depends on has changed.
 
 use rusqlite::ffi;
 use rusqlite::rowids::choosing;

@@ -63,8 +63,8 @@ struct Summary {
     pages: BTreeSet<u32>,
 }
 
-/// Goes through the tree at `root`, with the pages as they were before the changes if `is_before`. Fails with [`Stop::Unfit`] if it
-/// isn't a valid b-tree.
+/// Goes through the tree at `root`, with the pages as they were before the changes if `is_before`. Fails with
+/// [`Stop::Unfit`] if it isn't a valid b-tree.
 fn summarize(file: &mut File<'_>, touched: &Touched, root: u32, is_before: bool) -> Result<Summary, Stop> {
     let mut traversal = Traversal {
         file,

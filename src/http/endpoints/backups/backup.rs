@@ -51,7 +51,8 @@ parameters! {
 
 parameters! {
     pub(crate) struct Past {
-        /// A recovery point: a time, `TIMELINE/INDEX`, or a name from `/recovery-points` or `/db/open`. Needs the permission `history`.
+        /// A recovery point: a time, `TIMELINE/INDEX`, or a name from `/recovery-points` or `/db/open`. Needs the
+        /// permission `history`.
         at: Option<String>,
         wanted: Wanted,
     }

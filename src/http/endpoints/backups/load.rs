@@ -9,8 +9,8 @@ use crate::responses::render::{Render, Trailer};
 use crate::responses::response;
 use crate::responses::results::served_by;
 
-/// The header that names the line in which a SQL text has failed, or its lines as `FIRST-LAST`. The body has no field for
-/// this, because it is rqlite's.
+/// The header that names the line in which a SQL text has failed, or its lines as `FIRST-LAST`. The body has no field
+/// for this, because it is rqlite's.
 pub(crate) const ERROR_LINES: &str = "x-rqlite-error-lines";
 
 parameters! {
@@ -43,7 +43,8 @@ pub(crate) async fn handle(call: Call, Params(params): Params<Load>, body: Body)
         ..Trailer::default()
     };
     let mut response = response::finished(render.finish(trailer))?;
-    // Quirk: this JSON is sent as text/plain. rqlite sets no Content-Type here, and Go's HTTP server guesses text/plain.
+    // Quirk: this JSON is sent as text/plain. rqlite sets no Content-Type here, and Go's HTTP server guesses
+    // text/plain.
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(response::TEXT));
     if let Some(lines) = executed.error_lines {
         response.headers_mut().insert(ERROR_LINES, lines.to_string().try_into().expect("digits are valid in a header"));

@@ -19,7 +19,8 @@ parameters! {
     pub(crate) struct Table {
         /// The table that gets the rows. Without it, the response is a preview.
         table: Option<String>,
-        /// The columns of the table if it exists, as a JSON array. Each has the name, type, notnull and hidden of `PRAGMA table_xinfo`.
+        /// The columns of the table if it exists, as a JSON array. Each has the name, type, notnull and hidden of
+        /// `PRAGMA table_xinfo`.
         columns: Option<String>,
         /// In place of `columns`: the names of the table's text columns, and an empty string for each other one.
         texts: Option<String>,

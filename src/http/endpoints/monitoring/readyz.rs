@@ -24,7 +24,8 @@ parameters! {
     }
 }
 
-/// Shows the node's [health](health), with a line for each step. Quirk: as in rqlite, a failed step begins with `[+]` too.
+/// Shows the node's [health](health), with a line for each step. Quirk: as in rqlite, a failed step begins with `[+]`
+/// too.
 ///
 /// Source: `docs/reference/server.md`.
 pub(crate) async fn handle(call: Call, Params(params): Params<Readyz>) -> Result<Response, Failure> {

@@ -32,8 +32,8 @@ parameters! {
     pub(crate) struct UndoParams {
         /// The recovery point to go back to: a time, `TIMELINE/INDEX`, or a name from `/recovery-points` or `/db/open`.
         at: Option<String>,
-        /// The write to undo, by its index in `/db/log`. `57.2` is the second of the queued requests in write 57, and `57..90` means
-        /// all writes from 57 to 90.
+        /// The write to undo, by its index in `/db/log`. `57.2` is the second of the queued requests in write 57, and
+        /// `57..90` means all writes from 57 to 90.
         write: Option<String>,
         /// Only this table. May be repeated; without it, the whole database is meant.
         table: Vec<String>,

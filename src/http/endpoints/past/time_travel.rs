@@ -41,7 +41,8 @@ pub(crate) enum At {
 
 parameters! {
     pub(crate) struct Past {
-        /// A recovery point: a time, `TIMELINE/INDEX`, or a name from `/recovery-points` or `/db/open`. Needs the permission `history`.
+        /// A recovery point: a time, `TIMELINE/INDEX`, or a name from `/recovery-points` or `/db/open`. Needs the
+        /// permission `history`.
         at: Option<String>,
         execution: Execution,
     }

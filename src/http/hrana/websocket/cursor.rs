@@ -1,5 +1,5 @@
-//! An open cursor of a WebSocket. It reads the response of `/v3/cursor` only as far as its client fetches, so the statement behind it
-//! runs at the client's pace.
+//! An open cursor of a WebSocket. It reads the response of `/v3/cursor` only as far as its client fetches, so the
+//! statement behind it runs at the client's pace.
 
 use std::sync::Arc;
 

@@ -13,8 +13,8 @@ use super::socket::Writer;
 use crate::hrana::messages::Error;
 use crate::server::connections::{Busy, Idle};
 
-/// How long an idle transaction protects its connection from eviction. After that, the leader drops it anyway. A cursor that isn't
-/// fetched for this long is closed, because it may hold one of the node's readers.
+/// How long an idle transaction protects its connection from eviction. After that, the leader drops it anyway. A cursor
+/// that isn't fetched for this long is closed, because it may hold one of the node's readers.
 const IDLE_MAX: Duration = Duration::from_secs(300);
 
 /// How long a request may keep running after its client has disconnected. It is better to let a short request finish,

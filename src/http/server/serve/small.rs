@@ -29,8 +29,8 @@ const REQUEST_MAX: usize = 8 << 10;
 /// Maximum number of header fields.
 const FIELDS_MAX: usize = 32;
 
-/// How long a request may take to arrive. Slower requests go to hyper, where `src/http/server/pace.rs` enforces a minimum
-/// rate.
+/// How long a request may take to arrive. Slower requests go to hyper, where `src/http/server/pace.rs` enforces a
+/// minimum rate.
 const RECEIVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What happens to a connection after the fast path.

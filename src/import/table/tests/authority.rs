@@ -1,5 +1,5 @@
-//! The order of authority: options, then the declared type, then what the file declares, and only then a guess. Where two
-//! readings remain, the import stops and names the option.
+//! The order of authority: options, then the declared type, then what the file declares, and only then a guess. Where
+//! two readings remain, the import stops and names the option.
 
 use super::read;
 

@@ -74,8 +74,8 @@ pub fn begin(log: &Log, lines: &LogWriter, trace: Option<impl Layer<Registry> + 
     tracing_subscriber::registry().with(trace).with(lines.with_filter(ours)).init();
 }
 
-/// Returns the log target of the module `target`. Operators filter the log by targets, so these don't depend on which crate a module is
-/// in.
+/// Returns the log target of the module `target`. Operators filter the log by targets, so these don't depend on which
+/// crate a module is in.
 fn exported(target: &str) -> String {
     let ungrouped = GROUPS.iter().find_map(|(name, groups)| {
         let module = target.strip_prefix(name)?;
@@ -86,13 +86,14 @@ fn exported(target: &str) -> String {
     renamed.unwrap_or_else(|| target.into())
 }
 
-/// openraft puts the name of an error's type before its message. Returns `text` with the [`exported`] paths of these types.
+/// openraft puts the name of an error's type before its message. Returns `text` with the [`exported`] paths of these
+/// types.
 fn with_exported_types(text: &str) -> String {
     ["rqlite_peer::", "rqlite_raft::"].iter().fold(text.into(), |text, path| text.replace(path, &exported(path)))
 }
 
-/// rqlite's format: `[rqlited] 2026/11/22 21:42:43 message`. The level of a warning or an error comes before its message,
-/// such as `WARN: `.
+/// rqlite's format: `[rqlited] 2026/11/22 21:42:43 message`. The level of a warning or an error comes before its
+/// message, such as `WARN: `.
 struct Text;
 
 impl<S, N> FormatEvent<S, N> for Text

@@ -1,5 +1,6 @@
-//! Writes the log to standard error from a thread of its own. The server never waits for the log's reader, such as a terminal after
-//! Ctrl-S or a log collector that hangs. While the reader is blocked, the newest lines are dropped and counted.
+//! Writes the log to standard error from a thread of its own. The server never waits for the log's reader, such as a
+//! terminal after Ctrl-S or a log collector that hangs. While the reader is blocked, the newest lines are dropped and
+//! counted.
 //!
 //! ```text
 //! any thread ─► text, at most BYTES_MAX ─► thread "log" ─► standard error

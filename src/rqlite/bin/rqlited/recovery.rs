@@ -1,4 +1,5 @@
-//! `-history`, `-prune` and `-restore-from`: list the recovery points of a database, remove old ones, and restore one to a file.
+//! `-history`, `-prune` and `-restore-from`: list the recovery points of a database, remove old ones, and restore one
+//! to a file.
 
 use std::fs::File;
 use std::io::{self, Write};

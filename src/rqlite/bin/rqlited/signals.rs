@@ -23,7 +23,8 @@ use crate::log_writer::LogWriter;
 /// service waits for a minute before it kills the process.
 const STOP_MAX: Duration = Duration::from_secs(50);
 
-/// Signals that would end the process if it didn't handle them. SIGXFSZ comes with a write error, which the node handles.
+/// Signals that would end the process if it didn't handle them. SIGXFSZ comes with a write error, which the node
+/// handles.
 const UNUSED: [libc::c_int; 7] =
     [libc::SIGXFSZ, libc::SIGXCPU, libc::SIGUSR1, libc::SIGUSR2, libc::SIGALRM, libc::SIGVTALRM, libc::SIGIO];
 

@@ -98,7 +98,8 @@ async fn try_data(world: &World, config: &Config, survey: &Survey) -> Result<u64
     Ok(bytes)
 }
 
-/// Fails unless files can be made and removed in `directory`, and in all of its directories `below` that exist. Leaves no trace.
+/// Fails unless files can be made and removed in `directory`, and in all of its directories `below` that exist. Leaves
+/// no trace.
 fn check_writable(directory: &Path, below: &[&str]) -> Result<(), Cause> {
     tempfile::tempfile_in(directory)
         .map_err(|error| format!("cannot write to {}: {}", directory.display(), error.kind()))?;

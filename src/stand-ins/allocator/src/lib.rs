@@ -22,19 +22,19 @@ unsafe extern "C" {
 
 /// Adapts the allocator to a process that may use `memory` bytes.
 ///
-/// mimalloc keeps a freed block for a while, because getting new memory from the system is slow. With little memory, the large blocks
-/// that one request has freed would add up with those of the next request, and exceed the limit.
+/// mimalloc keeps a freed block for a while, because getting new memory from the system is slow. With little memory,
+/// the large blocks that one request has freed would add up with those of the next request, and exceed the limit.
 pub fn adapt_to(memory: u64) {
     let kib = (memory / KEPT_BLOCK_PART).max(KEPT_BLOCK_MIN) >> 10;
     rqlite_return_blocks_from(c_long::try_from(kib).unwrap_or(c_long::MAX));
 }
 
-/// mimalloc as Rust's allocator. Unlike [`mimalloc::MiMalloc`], it calls the slower functions for aligned blocks only if a block
-/// needs them.
+/// mimalloc as Rust's allocator. Unlike [`mimalloc::MiMalloc`], it calls the slower functions for aligned blocks only
+/// if a block needs them.
 pub struct MiMalloc;
 
-// SAFETY: all blocks come from mimalloc, whose plain and aligned functions accept each other's blocks. The plain functions serve
-// only layouts that any block satisfies.
+// SAFETY: all blocks come from mimalloc, whose plain and aligned functions accept each other's blocks. The plain
+// functions serve only layouts that any block satisfies.
 unsafe impl GlobalAlloc for MiMalloc {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {

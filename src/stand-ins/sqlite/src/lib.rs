@@ -1,10 +1,10 @@
 //! rusqlite, with a SQLite that computes the same results on every machine.
 //!
 //! rusqlite brings its own copy of SQLite, whose options come from environment variables and whose mathematical
-//! functions come from the C library. This crate patches that source (`src/stand-ins/sqlite/changes.rs`), adds C code that uses
-//! SQLite's private structures, and compiles it with fixed options (`src/stand-ins/sqlite/sqlite.c`) and with mathematical
-//! functions in Rust (`math`). `docs/design/sqlite.md` lists each change. All crates of the workspace depend on this
-//! one under the name `rusqlite`, so no program links the unpatched copy.
+//! functions come from the C library. This crate patches that source (`src/stand-ins/sqlite/changes.rs`), adds C code
+//! that uses SQLite's private structures, and compiles it with fixed options (`src/stand-ins/sqlite/sqlite.c`) and with
+//! mathematical functions in Rust (`math`). `docs/design/sqlite.md` lists each change. All crates of the workspace
+//! depend on this one under the name `rusqlite`, so no program links the unpatched copy.
 
 mod math;
 pub mod pages;
@@ -41,18 +41,20 @@ pub fn set_changes(connection: &Connection, changes: i64, total: i64) {
     unsafe { rqlite_set_changes(connection.handle(), changes, total) }
 }
 
-/// Makes the result of an SQL function a blob of `length` bytes in SQLite's own memory, and lets `fill` write them. Returns false, and
-/// sets the function's error, if SQLite's allocator refuses the memory.
+/// Makes the result of an SQL function a blob of `length` bytes in SQLite's own memory, and lets `fill` write them.
+/// Returns false, and sets the function's error, if SQLite's allocator refuses the memory.
 ///
 /// # Safety
 ///
-/// `context` must belong to the running function, and `length` must be from 0 to the connection's `SQLITE_LIMIT_LENGTH`.
+/// `context` must belong to the running function, and `length` must be from 0 to the connection's
+/// `SQLITE_LIMIT_LENGTH`.
 pub unsafe fn result_blob_with(
     context: *mut ffi::sqlite3_context,
     length: c_int,
     fill: impl FnOnce(&mut [u8]),
 ) -> bool {
-    // SAFETY: see above. The callee returns NULL, or `length` initialised bytes that nothing else uses until the function returns.
+    // SAFETY: see above. The callee returns NULL, or `length` initialised bytes that nothing else uses until the
+    // function returns.
     unsafe {
         let bytes = rqlite_result_blob_to_fill(context, length);
         if !bytes.is_null() {
@@ -62,16 +64,17 @@ pub unsafe fn result_blob_with(
     }
 }
 
-/// Behaviour that can be turned on for each connection (`src/stand-ins/sqlite/switches.c`). All switches are off on a new
-/// connection.
+/// Behaviour that can be turned on for each connection (`src/stand-ins/sqlite/switches.c`). All switches are off on a
+/// new connection.
 #[derive(Clone, Copy, Debug)]
 pub enum Switch {
-    /// `DROP TABLE` leaves the rows of other tables alone, although foreign keys are enforced. A rename under `legacy_alter_table` leaves their
-    /// definitions alone too.
+    /// `DROP TABLE` leaves the rows of other tables alone, although foreign keys are enforced. A rename under
+    /// `legacy_alter_table` leaves their definitions alone too.
     DropSparesChildren = 1,
     /// The rollback of a savepoint or a statement doesn't restore the content of free pages, as in an unchanged SQLite.
     LeavesFreePages = 2,
-    /// `secure_delete` fills a page with zeros when it is freed, as in an unchanged SQLite, and not when it is used again.
+    /// `secure_delete` fills a page with zeros when it is freed, as in an unchanged SQLite, and not when it is used
+    /// again.
     ClearsFreedPages = 4,
     /// The planner compares the values of parameters with the samples in `sqlite_stat4`, as in an unchanged SQLite.
     SamplesParameters = 8,
@@ -126,8 +129,8 @@ pub fn locked_page(connection: &Connection) -> u32 {
     unsafe { rqlite_locked_page(connection.handle()) }
 }
 
-/// Replaces the content of the page `number` of the main database. `page` has the size of its pages. A write transaction must be
-/// open. SQLite doesn't check what the page contains.
+/// Replaces the content of the page `number` of the main database. `page` has the size of its pages. A write
+/// transaction must be open. SQLite doesn't check what the page contains.
 pub fn write_page(connection: &Connection, number: u32, page: &[u8]) -> Result<()> {
     // SAFETY: the connection is open, and the callee checks the length.
     let code = unsafe { rqlite_write_page(connection.handle(), number, page.as_ptr(), page.len() as c_uint) };
@@ -160,8 +163,8 @@ pub unsafe fn changed_columns(db: *mut ffi::sqlite3) -> impl Iterator<Item = (St
 /// Makes the schema in memory the same as if it had just been read from the file, but without reading it. Returns false
 /// if that isn't possible, and the schema has to be read.
 ///
-/// `src/stand-ins/sqlite/schema.c` says after which schema changes this may be used. `is_disordered` must be true if the changes
-/// may have dropped a table or a view, or have created `sqlite_sequence` or a virtual table.
+/// `src/stand-ins/sqlite/schema.c` says after which schema changes this may be used. `is_disordered` must be true if
+/// the changes may have dropped a table or a view, or have created `sqlite_sequence` or a virtual table.
 pub fn settle_schema(connection: &Connection, is_disordered: bool) -> bool {
     // SAFETY: the connection is open.
     unsafe { rqlite_settle_schema(connection.handle(), is_disordered.into()) != 0 }

@@ -4,8 +4,8 @@ use std::ffi::{c_int, c_uint};
 
 use rusqlite::{Connection, Error, Result, ffi};
 
-/// The file control with which `PRAGMA journal_mode` asks a VFS whether the database behind a file is in WAL mode. Its argument points
-/// to an `int`.
+/// The file control with which `PRAGMA journal_mode` asks a VFS whether the database behind a file is in WAL mode. Its
+/// argument points to an `int`.
 pub const FCNTL_HAS_WAL: c_int = 0x7271_0001;
 
 /// The file control that asks a VFS at which size an in-memory journal moves to a temporary file. Its argument points
@@ -87,7 +87,8 @@ impl PageReader {
         check(unsafe { rqlite_pages_read(self.connection.handle(), page, frame, out.as_mut_ptr()) })
     }
 
-    /// Returns the page that a frame of the WAL holds. Frames are counted from 1. `None`: the transaction sees no such frame.
+    /// Returns the page that a frame of the WAL holds. Frames are counted from 1. `None`: the transaction sees no such
+    /// frame.
     pub fn page_in_frame(&self, frame: u32) -> Option<u32> {
         self.state?;
         // SAFETY: the connection is open, and the callee checks the frame.

@@ -43,7 +43,8 @@ extern "C" fn rqlite_has_rowid_chooser() -> c_int {
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn rqlite_choose_rowid(table: *const c_char, usual: i64, counter: *const i64) -> i64 {
-    // SAFETY: `choosing` has borrowed the chooser, which runs no SQL. SQLite passes a name and NULL or a number, which outlive the call.
+    // SAFETY: `choosing` has borrowed the chooser, which runs no SQL. SQLite passes a name and NULL or a number, which
+    // outlive the call.
     let chosen = CHOOSER.get().and_then(|mut chooser| unsafe {
         chooser.as_mut().choose(CStr::from_ptr(table).to_bytes(), usual, counter.as_ref().copied())
     });

@@ -1,4 +1,5 @@
-//! The functions of `src/stand-ins/sqlite/statements.c`, which let the server keep prepared statements and find out what they do.
+//! The functions of `src/stand-ins/sqlite/statements.c`, which let the server keep prepared statements and find out
+//! what they do.
 
 use std::ffi::{c_int, c_uint};
 
@@ -48,7 +49,8 @@ pub fn pragmas(connection: &Connection) -> Pragmas {
     Pragmas { foreign_keys, defer_foreign_keys, recursive_triggers, legacy_alter_table }
 }
 
-/// Sets the pragmas, also within a transaction. Reads and [kept](rqlite_keep_statement) statements needn't be prepared again afterwards.
+/// Sets the pragmas, also within a transaction. Reads and [kept](rqlite_keep_statement) statements needn't be prepared
+/// again afterwards.
 pub fn set_pragmas(connection: &Connection, pragmas: Pragmas) {
     // SAFETY: the connection is open.
     unsafe { rqlite_set_pragmas(connection.handle(), pragmas.bits().into()) }

@@ -90,7 +90,8 @@ fn generated_columns_are_limited() {
     });
 }
 
-/// SQLite adds a number to names that occur more than once. It must not depend on when a view is used for the first time.
+/// SQLite adds a number to names that occur more than once. It must not depend on when a view is used for the first
+/// time.
 #[test]
 fn columns_of_views_keep_their_names() {
     on_a_lane(|connection| {

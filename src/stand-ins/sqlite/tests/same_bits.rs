@@ -1,7 +1,7 @@
 //! SQL gives the same results, to the last bit, on every processor and with every C library and compiler.
 //!
-//! The snapshot has the bits of each result. If a machine differs, its nodes can't be in a cluster with others. If a change
-//! of SQLite or of a library changes a result, `RULES_VERSION` (`src/db/semantics/rules.rs`) has to be raised.
+//! The snapshot has the bits of each result. If a machine differs, its nodes can't be in a cluster with others. If a
+//! change of SQLite or of a library changes a result, `RULES_VERSION` (`src/db/semantics/rules.rs`) has to be raised.
 
 use std::fmt::Write;
 

@@ -1,5 +1,6 @@
 //! A schema that SQLite has changed in memory must become the same as one that was just read from the file
-//! (`src/stand-ins/sqlite/schema.c`). Otherwise a node that has restarted would choose other query plans than the other nodes.
+//! (`src/stand-ins/sqlite/schema.c`). Otherwise a node that has restarted would choose other query plans than the other
+//! nodes.
 #![allow(clippy::disallowed_methods)]
 
 use sqlite::Connection;

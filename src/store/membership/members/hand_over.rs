@@ -34,7 +34,8 @@ const DRAIN_MAX: Duration = Duration::from_secs(4);
 const SUCCESSOR_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 impl Members {
-    /// Hands leadership to the node `to`, or to a voter that answers and has the whole log. Returns once another node leads.
+    /// Hands leadership to the node `to`, or to a voter that answers and has the whole log. Returns once another node
+    /// leads.
     pub async fn step_down(self: &Arc<Self>, to: Option<&str>, timeout: Duration) -> Result<(), Error> {
         let members = self.list();
         let member = match to {
@@ -134,7 +135,8 @@ impl Members {
         Err(Error::NotLeader)
     }
 
-    /// Gives up leadership at once, and asks `to` to take over. If that doesn't work, the others elect a leader after their timeouts.
+    /// Gives up leadership at once, and asks `to` to take over. If that doesn't work, the others elect a leader after
+    /// their timeouts.
     pub(super) async fn transfer(&self, to: NodeId) -> Result<(), Error> {
         let _suspended = self.leadership.lease.suspend();
         self.leadership.lease.end(self.raft.transfer_leadership(to).await?);

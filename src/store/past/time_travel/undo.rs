@@ -145,8 +145,8 @@ pub struct Undo {
 }
 
 impl Undo {
-    /// Returns what an undo would do now. The inner error is for the client. `permit` is held until the work has ended. Only the leader
-    /// can do this.
+    /// Returns what an undo would do now. The inner error is for the client. `permit` is held until the work has ended.
+    /// Only the leader can do this.
     pub async fn compare(
         self,
         step: &UndoStep,
@@ -219,7 +219,8 @@ impl Undo {
         self.executor.proposer.write_lock.hold_for_node(LOCK_TIMEOUT).await
     }
 
-    /// Sends a plan through the log. If it has a `settler`, it is settled under the write lock just before its entry is proposed.
+    /// Sends a plan through the log. If it has a `settler`, it is settled under the write lock just before its entry is
+    /// proposed.
     async fn write(
         &self,
         step: &UndoStep,
@@ -320,8 +321,9 @@ impl Undo {
         }
     }
 
-    /// Replaces the whole database with the state before `step`, and returns the index of the entry that does it. Once that state is
-    /// being sent through the log, the work goes on if the client gives up. `permit` is held until it has ended.
+    /// Replaces the whole database with the state before `step`, and returns the index of the entry that does it. Once
+    /// that state is being sent through the log, the work goes on if the client gives up. `permit` is held until it has
+    /// ended.
     pub async fn replace_with(self, step: UndoStep, permit: impl Send + Sync + 'static) -> Result<u64, Error> {
         let permit = Arc::new(permit);
         let copy = step.before;

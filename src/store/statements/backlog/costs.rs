@@ -16,8 +16,8 @@ const UNKNOWN_COST_MAX: Duration = Duration::from_millis(25);
 /// statements never repeat is thus slowed down only for its first few hundred writes.
 const UNKNOWN_DECAY: u32 = 32;
 
-/// Identifies writes that probably cost about the same: they begin with the same statement, apart from its values, and have a similar
-/// number of statements.
+/// Identifies writes that probably cost about the same: they begin with the same statement, apart from its values, and
+/// have a similar number of statements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Shape(pub(super) u64);
 

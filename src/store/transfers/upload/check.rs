@@ -1,5 +1,5 @@
-//! Checks a file that is to become a database here, and rebuilds what another SQLite has computed differently. This happens once,
-//! before anything is proposed, so all nodes get the same bytes.
+//! Checks a file that is to become a database here, and rebuilds what another SQLite has computed differently. This
+//! happens once, before anything is proposed, so all nodes get the same bytes.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -13,20 +13,21 @@ use rqlite_db::check::{self, CheckError, Findings};
 
 /// A file that has passed the check.
 pub(crate) struct Checked {
-    /// What was rebuilt, which constraints don't hold in this SQLite, and what the schema lacks here. Each is a sentence for the client.
+    /// What was rebuilt, which constraints don't hold in this SQLite, and what the schema lacks here. Each is a
+    /// sentence for the client.
     pub warnings: Vec<String>,
     was_changed: bool,
 }
 
 impl Uploads {
-    /// Checks whether the temporary file at `path` can become the database, and changes it as a load would. `permit` is held until the
-    /// work has ended, even if the caller gives up before that.
+    /// Checks whether the temporary file at `path` can become the database, and changes it as a load would. `permit` is
+    /// held until the work has ended, even if the caller gives up before that.
     pub async fn check(&self, path: &Path, permit: impl Send + 'static) -> Result<(), Error> {
         self.check_and_rebuild(path, Arc::new(Mutex::new(permit))).await.map(drop)
     }
 
-    /// Does the same as [`Uploads::check`] for a file that goes through the log, and returns the warnings. `received` keeps its SHA-256
-    /// even if the file changes: that is how a cluster recognizes the backup that it was loaded from.
+    /// Does the same as [`Uploads::check`] for a file that goes through the log, and returns the warnings. `received`
+    /// keeps its SHA-256 even if the file changes: that is how a cluster recognizes the backup that it was loaded from.
     pub(crate) async fn check_received(
         &self,
         path: &Path,

@@ -30,8 +30,8 @@ const HEAD: usize = 256;
 pub(super) const LAYERS_MAX: usize = 2;
 
 impl Uploads {
-    /// Unpacks and converts the uploaded `file`. `encoding` is what the client says about a text. `permit` is held until
-    /// the work has ended, even if the caller gives up before that.
+    /// Unpacks and converts the uploaded `file`. `encoding` is what the client says about a text. `permit` is held
+    /// until the work has ended, even if the caller gives up before that.
     pub(crate) async fn convert(
         &self,
         file: TemporaryFile,

@@ -1,6 +1,7 @@
 //! Reads the table in an uploaded file for the console, which needs no reader of its own because of that.
 //!
-//! Nothing is written to the log here. To be imported, the table becomes SQL text, which [`crate::transfers::load::Loads::load`] takes like any other.
+//! Nothing is written to the log here. To be imported, the table becomes SQL text, which
+//! [`crate::transfers::load::Loads::load`] takes like any other.
 
 use std::io::{self, Read, Seek};
 
@@ -61,8 +62,9 @@ pub struct SqlText {
 }
 
 impl Uploads {
-    /// Reads the table in `body`. The inner error is about the file. `announced` is the length of the body, if known. The work takes
-    /// about `memory` bytes at most. `permit` is held until it has ended, even if the client disconnects before that.
+    /// Reads the table in `body`. The inner error is about the file. `announced` is the length of the body, if known.
+    /// The work takes about `memory` bytes at most. `permit` is held until it has ended, even if the client disconnects
+    /// before that.
     pub async fn read_table<S, E>(
         &self,
         body: S,

@@ -13,7 +13,8 @@ use rqlite_base::world::Lane;
 use rqlite_db::checksums::{Scrub, Scrubbed};
 use rqlite_db::database::Fault;
 
-/// After each step, the scrubber pauses this many times as long as the step took, so that it takes a tenth of the disk's time at most.
+/// After each step, the scrubber pauses this many times as long as the step took, so that it takes a tenth of the
+/// disk's time at most.
 const PAUSE_FACTOR: u32 = 9;
 
 /// Average read rate, which determines the rest between two passes. A database of 1 GB is thus scrubbed about every

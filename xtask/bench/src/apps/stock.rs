@@ -41,7 +41,8 @@ impl Library {
             // SAFETY: see above.
             unsafe { std::mem::transmute_copy(&std::ptr::NonNull::new(libc::dlsym(library, name.as_ptr())).unwrap()) }
         }
-        // SAFETY: the library is never unloaded, and the types are those of `sqlite3.h`. `RTLD_DEEPBIND` makes it call its own functions.
+        // SAFETY: the library is never unloaded, and the types are those of `sqlite3.h`. `RTLD_DEEPBIND` makes it call
+        // its own functions.
         unsafe {
             let library = libc::dlopen(c"libsqlite3.so.0".as_ptr(), libc::RTLD_NOW | libc::RTLD_DEEPBIND);
             ensure!(!library.is_null(), "the system has no SQLite (`apt install libsqlite3-0`)");
@@ -114,7 +115,8 @@ impl Connection {
     /// Runs a statement, and fetches all values of its rows.
     fn execute(&mut self, sql: &'static str, arguments: &[i64]) {
         let Library { prepare, bind, step, column_count, column_text, reset, .. } = self.library;
-        // SAFETY: the connection is open, and its statements live until it is dropped. Columns are read only while there is a row.
+        // SAFETY: the connection is open, and its statements live until it is dropped. Columns are read only while
+        // there is a row.
         unsafe {
             let statement = *self.prepared.entry(sql).or_insert_with(|| {
                 let mut statement = null_mut();

@@ -1,4 +1,5 @@
-//! The tables and statements of the benchmark. They are the same for SQLite and PostgreSQL, and all parameters are integers.
+//! The tables and statements of the benchmark. They are the same for SQLite and PostgreSQL, and all parameters are
+//! integers.
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::LazyLock;
@@ -23,7 +24,8 @@ const PAGE_QUERIES: usize = 20;
 /// What an application does in one transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Work {
-    /// TPC-B: three updates, a read and an insert. The branches and tellers are few, so all clients update the same rows.
+    /// TPC-B: three updates, a read and an insert. The branches and tellers are few, so all clients update the same
+    /// rows.
     Transfer,
     /// Like the transaction "new order" of TPC-C: 45 statements, for an order with ten lines.
     NewOrder,
@@ -160,7 +162,8 @@ fn new_order(random: &mut Random) -> Vec<Statement> {
     statements
 }
 
-/// Returns the queries of a page. Each finds two rows through an index, and follows their references through four more tables.
+/// Returns the queries of a page. Each finds two rows through an index, and follows their references through four more
+/// tables.
 fn page_queries() -> &'static [String] {
     static QUERIES: LazyLock<Vec<String>> = LazyLock::new(|| {
         let query = |number: usize| {
