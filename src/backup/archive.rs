@@ -40,7 +40,6 @@ mod garbage;
 pub mod names;
 mod needed;
 pub mod pages;
-mod placeholder;
 mod position;
 mod prefetch;
 pub mod prove;

@@ -11,6 +11,7 @@ use super::config::{self, DAY};
 use super::prefix::BackupPrefix;
 use super::publisher::Publisher;
 use super::requests::Requests;
+use rqlite_base::world::UnixTime;
 use rqlite_store::backup::DatabaseState;
 
 /// How often the leader checks whether a daily backup is due.
@@ -44,8 +45,8 @@ pub struct BackupMemory {
     pub(crate) catalogue: Catalogue,
     /// State that the newest backup holds.
     pub(crate) known: Option<DatabaseState>,
-    /// When the newest backup was made, as Unix time, if that is known.
-    pub(crate) made_at: Option<Duration>,
+    /// When the newest backup was made, if that is known.
+    pub(crate) made_at: Option<UnixTime>,
     /// When the leader last tried to examine the object store (see `src/backup/examine.rs`), successfully or not.
     pub(crate) examined: Option<Instant>,
     /// Whether the daily upload volume was logged.
@@ -81,15 +82,15 @@ impl BackupMemory {
     }
 }
 
-/// Values for /status. Times are since 1970.
+/// Values for /status.
 #[derive(Clone, Default)]
 pub(crate) struct BackupStatus {
     pub index: u64,
     /// The backup prefix. It is empty before the first backup.
     pub name: String,
-    pub uploaded_at: Option<Duration>,
+    pub uploaded_at: Option<UnixTime>,
     pub took: Duration,
-    pub verified_at: Option<Duration>,
+    pub verified_at: Option<UnixTime>,
     /// How long the download and the check took at `verified_at`.
     pub verification_took: Duration,
     /// What was wrong with the last backup that was read back, if it was damaged.
@@ -99,9 +100,9 @@ pub(crate) struct BackupStatus {
 impl AutoBackups {
     /// Whether the backup of the state `there` is recent enough, although the database is in the newer `state`. That is
     /// the case for a daily backup from the last day, because the log archive has the later writes.
-    pub(crate) fn is_recent(&self, there: &DatabaseState, made_at: Option<Duration>, state: &DatabaseState) -> bool {
+    pub(crate) fn is_recent(&self, there: &DatabaseState, made_at: Option<UnixTime>, state: &DatabaseState) -> bool {
         // A backup from the future was made with a wrong clock.
-        let age = made_at.and_then(|made_at| self.world.clock.unix_now().checked_sub(made_at));
+        let age = made_at.and_then(|made_at| self.world.clock.now().checked_since(made_at));
         self.job.settings.is_daily
             && !self.rounds.is_open()
             && there.incarnation == state.incarnation

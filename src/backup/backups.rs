@@ -99,7 +99,7 @@ impl AutoBackups {
     /// Uploads a backup. Returns false if there is nothing new to upload.
     async fn upload(&self, memory: &mut BackupMemory) -> Result<bool, Failure> {
         let uploader = &self.metrics.uploader;
-        let asked_at = self.world.clock.unix_now();
+        let asked_at = self.world.clock.now();
         let state = self.store.backups().state(QUORUM_TIMEOUT).await?.map(|(state, _)| state);
         let known = memory.known.as_ref().filter(|_| !memory.is_damaged);
         let Some(wanted) = state.filter(|state| known != Some(state)) else {
@@ -113,7 +113,7 @@ impl AutoBackups {
         }
         self.test_store(memory).await?;
         let started = Instant::now();
-        let now = self.world.clock.unix_now();
+        let now = self.world.clock.now();
         let bucket = self.background_bucket()?;
         let mut upload = Upload::prepare(self, &*bucket, memory, wanted.cluster_id.clone()).await?;
         let outcome = upload.run().await;
@@ -130,7 +130,7 @@ impl AutoBackups {
         let Some(Current { name, state, made_at, bytes }) = outcome? else { return Ok(false) };
         self.record_in_manifest(&*bucket, &name).await;
         let mut status = self.backup_status();
-        status.index = state.changed.1;
+        status.index = state.changed.index;
         status.name = heartbeat.name.clone();
         if let Some(bytes) = bytes {
             let took = started.elapsed();
@@ -267,7 +267,7 @@ impl AutoBackups {
         let took = began.elapsed();
         uploader.last_verification_ms.set(took.as_millis() as i64);
         let mut status = self.backup_status();
-        status.verified_at = Some(self.world.clock.unix_now());
+        status.verified_at = Some(self.world.clock.now());
         status.verification_took = took;
         status.damaged = None;
         Ok(())

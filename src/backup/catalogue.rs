@@ -5,7 +5,6 @@
 //! labels show which cluster is the newest, and the backups of one cluster are ordered by log index.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use chrono::{DateTime, NaiveDateTime};
 
@@ -13,8 +12,10 @@ use super::config::Keep;
 use super::error::RestoreError;
 use super::identity;
 use super::retention::expired;
+use rqlite_base::world::UnixTime;
 use rqlite_objects::{Bucket, Error, Labels, TIME_DIGITS, has_time, split};
 use rqlite_store::backup::DatabaseState;
+use rqlite_store::points::EntryId;
 
 const TIME_FORMAT: &str = "%Y%m%d%H%M%S";
 
@@ -24,18 +25,18 @@ const RECENT_BACKUPS: usize = 300;
 /// Number of backups whose labels are read in one batch.
 const BATCH_SIZE: usize = 1000;
 
-/// Returns `name` with the time `now` (since 1970) in it.
-pub(crate) fn with_time(name: &str, now: Duration) -> String {
+/// Returns `name` with the time `now` in it.
+pub(crate) fn with_time(name: &str, now: UnixTime) -> String {
     let (directory, last) = split(name);
     let time = DateTime::from_timestamp(now.as_secs() as i64, 0).unwrap_or_default().format(TIME_FORMAT);
     format!("{directory}{time}_{last}")
 }
 
-/// Returns the time in a name (since 1970).
-fn time_of(name: &str) -> Duration {
+/// Returns the time in a name.
+fn time_of(name: &str) -> UnixTime {
     let digits = split(name).1.get(..TIME_DIGITS).unwrap_or_default();
     let time = NaiveDateTime::parse_from_str(digits, TIME_FORMAT).unwrap_or_default().and_utc().timestamp();
-    Duration::from_secs(u64::try_from(time).unwrap_or(0))
+    UnixTime::from_secs(u64::try_from(time).unwrap_or(0))
 }
 
 /// The backups in an object store, according to their names and labels.
@@ -58,14 +59,14 @@ impl Entry {
     /// Returns the sequence number. If the backup has none, the index of its last entry is used instead, because a
     /// number is never lower than that index.
     fn rank(&self) -> u64 {
-        self.number.max(self.state.changed.1)
+        self.number.max(self.state.changed.index)
     }
 }
 
 impl Catalogue {
     /// Reads the labels of the most recent backups of `name` that aren't known yet, and forgets removed backups. The
     /// number of requests hardly depends on the number of backups.
-    pub(crate) async fn refresh(&mut self, bucket: &dyn Bucket, name: &str, now: Duration) -> Result<(), Error> {
+    pub(crate) async fn refresh(&mut self, bucket: &dyn Bucket, name: &str, now: UnixTime) -> Result<(), Error> {
         let there = self.list(bucket, name).await?;
         self.read_labels(bucket, recent(&there, &with_time(name, now))).await
     }
@@ -118,7 +119,11 @@ impl Catalogue {
     }
 
     pub(crate) fn add(&mut self, name: String, labels: &Labels) {
-        let unknown = || DatabaseState { cluster_id: String::new(), incarnation: String::new(), changed: (0, 0) };
+        let unknown = || DatabaseState {
+            cluster_id: String::new(),
+            incarnation: String::new(),
+            changed: EntryId { term: 0, index: 0 },
+        };
         let state = identity::state(labels).unwrap_or_else(unknown);
         self.0.insert(name, Entry { number: identity::number(labels), state });
     }
@@ -183,7 +188,7 @@ impl Catalogue {
     /// Returns the backups that aren't kept, of `clusters` that have followed each other in this order.
     pub(crate) fn expired(&self, clusters: &[&str], keep: Keep) -> Vec<String> {
         let made: Vec<_> = clusters.iter().flat_map(|cluster| self.in_order(Some(cluster))).collect();
-        let times: Vec<Duration> = made.iter().map(|(name, _)| time_of(name)).collect();
+        let times: Vec<UnixTime> = made.iter().map(|(name, _)| time_of(name)).collect();
         let expired = made.iter().zip(expired(&times, keep)).filter(|(_, is_old)| *is_old);
         expired.map(|((name, _), _)| (*name).into()).collect()
     }
@@ -203,11 +208,11 @@ mod tests {
 
     #[test]
     fn a_time_goes_before_the_last_part() {
-        let now = Duration::from_secs(1_795_384_487);
+        let now = UnixTime::from_secs(1_795_384_487);
         assert_eq!(with_time("a/b/db.gz", now), "a/b/20261122215447_db.gz");
         assert_eq!(with_time("db", now), "20261122215447_db");
         assert_eq!(time_of("a/b/20261122215447_db.gz"), now);
-        assert_eq!(time_of("a/b/\u{e9}"), Duration::ZERO);
+        assert_eq!(time_of("a/b/\u{e9}"), UnixTime::EPOCH);
     }
 
     #[test]
@@ -226,8 +231,11 @@ mod tests {
     fn catalogue(backups: &[(&str, &str, u64, u64)]) -> Catalogue {
         let entry = |&(name, log, number, index): &(&str, &str, u64, u64)| {
             let (cluster, incarnation) = log.split_once(' ').unwrap_or((log, ""));
-            let state =
-                DatabaseState { cluster_id: cluster.into(), incarnation: incarnation.into(), changed: (1, index) };
+            let state = DatabaseState {
+                cluster_id: cluster.into(),
+                incarnation: incarnation.into(),
+                changed: EntryId { term: 1, index },
+            };
             (name.into(), Entry { number, state })
         };
         Catalogue(backups.iter().map(entry).collect())

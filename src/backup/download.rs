@@ -1,10 +1,10 @@
 //! Downloads an automatic backup for a client that wants to query it.
 
 use std::io;
-use std::time::Duration;
 
 use super::backup_state::AutoBackups;
 use super::{fetch, identity};
+use rqlite_base::world::UnixTime;
 use rqlite_db::temporary::TemporaryFile;
 use rqlite_objects::has_time;
 
@@ -17,7 +17,7 @@ pub struct Downloaded {
     /// Describes the object and the cluster that has made it.
     pub description: String,
     /// Time up to which the backup has all writes, if its labels say so.
-    pub time: Option<Duration>,
+    pub time: Option<UnixTime>,
 }
 
 impl AutoBackups {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::prefix::Heartbeat;
 use super::publish::Capabilities;
+use rqlite_base::world::UnixTime;
 
 /// Longest wait for a quorum, or for the end of a load.
 pub(crate) const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
@@ -18,15 +19,15 @@ pub enum Duty {
     Removal,
 }
 
-/// The status of a publisher, which has the same fields for full backups and for the log archive. Times are since 1970.
+/// The status of a publisher, which has the same fields for full backups and for the log archive.
 #[derive(Clone, Default)]
 pub(crate) struct PublisherStatus {
     /// When this node began to publish, if it leads now.
-    pub begun: Option<Duration>,
+    pub begun: Option<UnixTime>,
     /// When the object store was last known to have all writes.
-    pub complete_at: Option<Duration>,
+    pub complete_at: Option<UnixTime>,
     /// Why the last upload has failed.
-    pub error: Option<String>,
+    pub error: Option<UploadError>,
     /// Whether the last upload has failed because the object store is full.
     pub is_full: bool,
     /// For each [`Duty`], why it has failed the last time.
@@ -41,6 +42,14 @@ pub(crate) struct PublisherStatus {
     pub newest: Vec<String>,
     /// The ownership heartbeat that this leader renews, if there is one.
     pub heartbeat: Option<Heartbeat>,
+}
+
+/// Why an upload has failed, or doesn't make progress.
+#[derive(Clone)]
+pub(crate) struct UploadError {
+    pub text: String,
+    /// Whether a transfer is waiting for an unavailable object store. Such an error ends with the wait.
+    pub is_outage: bool,
 }
 
 impl PublisherStatus {

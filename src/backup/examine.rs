@@ -5,6 +5,7 @@
 use std::fmt;
 
 use super::publish::{TEST_ATTEMPTS, probe_name, sweep};
+use rqlite_base::world::UnixTime;
 use rqlite_objects::dialect::{ConditionForm, WriteKind};
 use rqlite_objects::rules::{Action, Rule, Rules};
 use rqlite_objects::{Bucket, Condition, Error, Http, Labels, Location, put, split};
@@ -62,7 +63,7 @@ pub(crate) async fn conditions(
 ) -> Result<Vec<Enforcement>, Error> {
     let mut probe = Probe { bucket, http, name: probe_name(location), writes: 0 };
     // A crash may have interrupted the last test.
-    sweep(bucket, &probe.name, std::time::Duration::ZERO).await;
+    sweep(bucket, &probe.name, UnixTime::EPOCH).await;
     let testing = async {
         let mut found = probe.test(false).await?;
         found.extend(probe.test(true).await?);

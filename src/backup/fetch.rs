@@ -35,6 +35,16 @@ pub enum Error {
 }
 
 impl Error {
+    /// Whether both errors report the same failure.
+    pub(crate) fn is_same(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Store(ours), Self::Store(theirs)) => ours == theirs,
+            (Self::Damaged(ours), Self::Damaged(theirs)) => ours == theirs,
+            (Self::Disk(ours), Self::Disk(theirs)) => Arc::ptr_eq(ours, theirs),
+            _ => false,
+        }
+    }
+
     /// Whether the failure concerns only one object, which is missing, damaged, forbidden or in cold storage. Other
     /// objects may still be readable.
     pub(crate) fn affects_one_object(&self) -> bool {

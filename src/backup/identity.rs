@@ -1,15 +1,15 @@
 //! The labels (object metadata) of a full backup, which say which state of which cluster it holds.
 
-use std::fmt;
-use std::time::Duration;
-
 use chrono::DateTime;
 use sha2::{Digest, Sha256};
 
 use rqlite_base::go::time::rfc3339;
+use rqlite_base::world::UnixTime;
 use rqlite_db::backup::BackupDigest;
 use rqlite_objects::{Labels, Location};
 use rqlite_store::backup::DatabaseState;
+pub(crate) use rqlite_store::origin::Origin;
+use rqlite_store::points::EntryId;
 
 pub(crate) const CLUSTER: &str = "rqlite-cluster";
 const INCARNATION: &str = "rqlite-incarnation";
@@ -39,40 +39,15 @@ pub(crate) enum Owner {
     Foreign,
 }
 
-/// What a cluster's database was loaded from. Formatted as a string, it is a part of the replicated state.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Origin {
-    /// SHA-256 of the loaded file. After a recovery from a log archive, it is the SHA-256 of the full backup beside the
-    /// archive, which allows the cluster to replace that backup.
-    pub(crate) sha256: String,
-    /// The timeline and the entry with which that log archive ended.
-    pub end: Option<(String, u64)>,
-}
-
-impl Origin {
-    pub(crate) fn parse(text: &str) -> Self {
-        let (sha256, end) = text.split_once(' ').unwrap_or((text, ""));
-        let end = end.split_once('/').and_then(|(timeline, index)| Some((timeline.into(), index.parse().ok()?)));
-        Self { sha256: sha256.into(), end }
-    }
-}
-
-impl fmt::Display for Origin {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.sha256)?;
-        self.end.iter().try_for_each(|(timeline, index)| write!(f, " {timeline}/{index}"))
-    }
-}
-
 /// Returns the labels for a backup that goes to `location`.
 pub(crate) fn labels(
     location: &Location,
     state: &DatabaseState,
     digest: &BackupDigest,
     number: u64,
-    now: Duration,
+    now: UnixTime,
 ) -> Labels {
-    let (term, index) = state.changed;
+    let EntryId { term, index } = state.changed;
     let labels = [
         (location.index_label(), index.to_string()),
         (CLUSTER, state.cluster_id.clone()),
@@ -116,7 +91,7 @@ pub(crate) fn state(labels: &Labels) -> Option<DatabaseState> {
     Some(DatabaseState {
         cluster_id: cluster_id.clone(),
         incarnation: labels.get(INCARNATION).cloned().unwrap_or_default(),
-        changed: (term.parse().ok()?, index.parse().ok()?),
+        changed: EntryId { term: term.parse().ok()?, index: index.parse().ok()? },
     })
 }
 
@@ -126,9 +101,9 @@ pub(crate) fn number(labels: &Labels) -> u64 {
 }
 
 /// Returns the Unix time up to which the backup has all writes, or `None` if the labels don't say.
-pub(crate) fn time(labels: &Labels) -> Option<Duration> {
+pub(crate) fn time(labels: &Labels) -> Option<UnixTime> {
     let time = DateTime::parse_from_rfc3339(labels.get(TIME)?).ok()?;
-    time.signed_duration_since(DateTime::UNIX_EPOCH).to_std().ok()
+    UnixTime::from_date_time(time)
 }
 
 /// Returns the size and SHA-256 that the decompressed object must have, or `None` if the labels don't say.
@@ -140,7 +115,7 @@ pub(crate) fn digest(labels: &Labels) -> Option<BackupDigest> {
 pub(crate) fn describe(location: &Location, labels: &Labels) -> String {
     let time = labels.get(TIME).map_or_else(String::new, |time| format!(", of {time}"));
     match (state(labels), labels.get(location.index_label())) {
-        (Some(DatabaseState { cluster_id, changed: (_, index), .. }), _) => {
+        (Some(DatabaseState { cluster_id, changed: EntryId { index, .. }, .. }), _) => {
             format!("the state of cluster {cluster_id} after log entry {index}{time}")
         }
         (None, Some(index)) => format!("the state of a cluster of rqlite after log entry {index}"),
@@ -166,13 +141,18 @@ mod tests {
     use std::path::PathBuf;
 
     use super::*;
+    use rqlite_store::points::TimelineEntry;
 
     #[test]
     fn labels_identify_the_owner() {
         let location = Location::Folder { directory: PathBuf::from("/d"), name: "n".into() };
-        let state = DatabaseState { cluster_id: "c".into(), incarnation: String::new(), changed: (2, 17) };
+        let state = DatabaseState {
+            cluster_id: "c".into(),
+            incarnation: String::new(),
+            changed: EntryId { term: 2, index: 17 },
+        };
         let digest = BackupDigest { sha256: "ab".into(), size: 4096 };
-        let labels = labels(&location, &state, &digest, 3, Duration::from_secs(1_795_384_487));
+        let labels = labels(&location, &state, &digest, 3, UnixTime::from_secs(1_795_384_487));
         assert_eq!(labels.get("id").map(String::as_str), Some("17"));
         assert_eq!(super::digest(&labels), Some(digest));
         assert_eq!(number(&labels), 3);
@@ -180,7 +160,7 @@ mod tests {
 
         assert_eq!(owner(&location, &labels, "c", ""), Owner::Ours(state));
         assert_eq!(owner(&location, &labels, "other", "ab"), Owner::Origin);
-        let recovered = Origin { sha256: "ab".into(), end: Some(("line".into(), 20)) };
+        let recovered = Origin { sha256: "ab".into(), end: Some(TimelineEntry { timeline: "line".into(), index: 20 }) };
         assert_eq!(Origin::parse(&recovered.to_string()), recovered);
         assert_eq!(owner(&location, &labels, "other", &recovered.to_string()), Owner::Origin);
         assert_eq!(owner(&location, &labels, "other", "cd"), Owner::Foreign);

@@ -129,7 +129,7 @@ impl AutoBackups {
             .as_ref()
             .filter(|tail| tail.cluster == *id && !tail.timeline.bases.is_empty())
             .and_then(|tail| tail.last.as_ref().ok());
-        let in_archive = last.is_some_and(|last| (last.term, last.index) >= wanted.changed);
+        let in_archive = last.is_some_and(|last| last.id() >= wanted.changed);
         if (in_backup || !is_full) && (in_archive || self.archiver().is_none()) {
             Ok(())
         } else {

@@ -212,7 +212,7 @@ impl BackupPrefix {
         if self.is_claimed {
             return Ok(());
         }
-        sweep(bucket, split(&heartbeat_name(&heartbeat.name)).0, heartbeat.world.clock.unix_now()).await;
+        sweep(bucket, split(&heartbeat_name(&heartbeat.name)).0, heartbeat.world.clock.now()).await;
         let claimed = heartbeat.write(bucket, self.found.clone(), capabilities).await;
         match claimed {
             Err(Error::Changed) => *self = Self::default(),
@@ -275,7 +275,7 @@ impl Heartbeat {
         let labels = [
             (CLUSTER, cluster.clone()),
             (NONCE, heartbeat.clone()),
-            (TIME, go::time::rfc3339(Some(world.clock.unix_now()))),
+            (TIME, go::time::rfc3339(Some(world.clock.now()))),
         ]
         .into_iter()
         .chain(timeline.clone().map(|timeline| (TIMELINE, timeline)));

@@ -11,8 +11,8 @@ use super::config;
 use super::examine::{check_rules, conditions, object_settings};
 use super::publish::probe_name;
 use rqlite_base::go::bytes::friendly;
-use rqlite_base::world::World;
 use rqlite_base::world::net::BoxFuture;
+use rqlite_base::world::{UnixTime, World};
 use rqlite_objects::bandwidth::Bandwidth;
 use rqlite_objects::{Bucket, Condition, Error, Http, Labels, Location, put};
 
@@ -96,7 +96,7 @@ async fn steps(world: &World, path: &Path, on_progress: OnProgress<'_>) -> Resul
         report(on_progress, "list after a name", list_after(&*bucket, location.name()).await, NO_LIST)?;
     }
     if matches!(location.unencrypted(), Location::S3(_)) {
-        let swept = bucket.remove_unfinished(&probe, Duration::ZERO).await;
+        let swept = bucket.remove_unfinished(&probe, UnixTime::EPOCH).await;
         report(on_progress, "list unfinished uploads", swept.map_err(optional), NO_SWEEP)?;
     }
     // A proxy in front of the object store may limit the size of a request.

@@ -6,11 +6,11 @@
 //! ```
 
 use std::pin::pin;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{Stream, TryStreamExt};
 
+use rqlite_base::world::UnixTime;
 use rqlite_objects::{Bucket, Condition, Error, Labels, Location, ObjectInfo, Upload, put};
 
 /// A capability counts as missing only if this many tests say so, because a single test can be disturbed. All nodes use
@@ -160,7 +160,7 @@ async fn is_there(bucket: &dyn Bucket, name: &str, labels: &Labels) -> bool {
 }
 
 /// Removes the unfinished uploads to `name` that crashes have left; see [`Bucket::remove_unfinished`].
-pub(crate) async fn sweep(bucket: &dyn Bucket, name: &str, now: Duration) {
+pub(crate) async fn sweep(bucket: &dyn Bucket, name: &str, now: UnixTime) {
     // Some accounts may not list unfinished uploads, which is no reason to fail.
     if let Err(error) = bucket.remove_unfinished(name, now).await {
         tracing::debug!("unfinished uploads to {name} stay: {error}");

@@ -14,7 +14,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::duties::{Duty, PublisherStatus};
+use super::duties::{Duty, PublisherStatus, UploadError};
 use super::failure::Failure;
 use super::manifest::keeper::Keeper;
 use super::pace::Pace;
@@ -41,9 +41,6 @@ const NEW_LEADER_WAIT: Duration = Duration::from_secs(1);
 /// Maximum pause between rounds while the object store has no backup yet, because losing the nodes would then lose
 /// everything.
 const FIRST_ROUND_WAIT_MAX: Duration = Duration::from_secs(10);
-
-/// The beginning of the error that /status shows while a transfer waits for the object store.
-const UNAVAILABLE: &str = "the store is unavailable";
 
 /// What a [`Publisher`] uploads: full backups, or the log archive.
 pub trait Job {
@@ -157,7 +154,7 @@ impl<T> Publisher<T> {
         Self: Job,
     {
         let health = self.health();
-        let error = health.begun.and(health.error.as_ref())?;
+        let error = health.begun.and(health.error.as_ref().map(|error| &error.text))?;
         Some(format!("{} {}: {error}", Self::FAILURE_PREFIX, self.location))
     }
 
@@ -165,7 +162,7 @@ impl<T> Publisher<T> {
     /// publishing.
     pub fn age(&self) -> Option<Duration> {
         let PublisherStatus { begun, complete_at, .. } = *self.health();
-        Some(self.world.clock.unix_now().saturating_sub(begun?.max(complete_at.unwrap_or_default())))
+        Some(self.world.clock.now().since(begun?.max(complete_at.unwrap_or_default())))
     }
 }
 
@@ -217,7 +214,7 @@ where
             }
             let mut outcome = Ok(());
             if self.store.is_leader() {
-                let now = self.world.clock.unix_now();
+                let now = self.world.clock.now();
                 _ = self.health().begun.get_or_insert(now);
                 let asked = self.rounds.count();
                 outcome = self.round(&mut memory).await;
@@ -240,7 +237,7 @@ where
                     health.heartbeat = None;
                     health.newest.clear();
                     health.duty_errors = Default::default();
-                    health.error.take_if(|error| error.starts_with(UNAVAILABLE));
+                    health.error.take_if(|error| error.is_outage);
                 }
                 Ok(()) if self.duty_error(Duty::Check).or(self.duty_error(Duty::Removal)).is_none() => {}
                 Ok(()) => {
@@ -313,7 +310,7 @@ where
 
     /// Records an error for /status and the log.
     pub(crate) fn report(&self, text: &str) {
-        self.errors().report(text);
+        self.errors().report(UploadError { text: text.into(), is_outage: false });
     }
 
     fn errors(&self) -> ErrorReporter {
@@ -330,11 +327,12 @@ struct ErrorReporter {
 
 impl ErrorReporter {
     /// Records an error for /status. Also logs it, unless the previous error was of the same kind.
-    fn report(&self, text: &str) {
+    fn report(&self, error: UploadError) {
+        let text = &error.text;
         // Digits are ignored in the comparison, because the names of objects contain numbers that differ each time.
         let kind = |text: &str| text.replace(|c: char| c.is_ascii_hexdigit(), "");
-        let before = self.health.lock().error.replace(text.into());
-        if before.is_none_or(|before| kind(&before) != kind(text)) {
+        let before = self.health.lock().error.replace(error.clone());
+        if before.is_none_or(|before| kind(&before.text) != kind(text)) {
             tracing::error!("{}: {text}", self.subject);
         }
     }
@@ -360,12 +358,13 @@ impl RetryPolicy for WhileLeading {
     fn waiting(&self, error: &Error, _is_first: bool) {
         if self.is_wanted() {
             let limit = go::Duration::from_std(self.limit);
-            self.errors.report(&format!("{UNAVAILABLE}: {error}; the transfer waits for up to {limit}"));
+            let text = format!("the store is unavailable: {error}; the transfer waits for up to {limit}");
+            self.errors.report(UploadError { text, is_outage: true });
         }
     }
 
     fn recovered(&self) {
-        if self.errors.health.lock().error.take_if(|error| error.starts_with(UNAVAILABLE)).is_some() {
+        if self.errors.health.lock().error.take_if(|error| error.is_outage).is_some() {
             tracing::info!("the object store is available again, and the transfer continues");
         }
     }
@@ -407,6 +406,7 @@ mod tests {
 
     use super::*;
     use crate::prefix::BackupPrefix;
+    use rqlite_base::world::UnixTime;
     use rqlite_objects::folder::Folder;
     use rqlite_objects::{Condition, Content, Labels, Listing, ObjectInfo, Upload, put};
     use rqlite_os as os;
@@ -454,7 +454,7 @@ mod tests {
             self.folder.remove(name).await
         }
 
-        async fn remove_unfinished(&self, name: &str, now: Duration) -> Result<(), Error> {
+        async fn remove_unfinished(&self, name: &str, now: UnixTime) -> Result<(), Error> {
             self.folder.remove_unfinished(name, now).await
         }
     }

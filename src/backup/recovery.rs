@@ -18,7 +18,6 @@ pub(crate) mod tail;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::TryFutureExt;
 use futures::TryStreamExt;
@@ -39,10 +38,11 @@ pub use super::target::{RecoverySource, Target};
 use full_backup::FullBackup;
 use newest::Newest;
 use rqlite_base::go::time::rfc3339;
-use rqlite_base::world::World;
 use rqlite_base::world::disk::remove_all;
+use rqlite_base::world::{UnixTime, World};
 use rqlite_db::past::DatabaseFile;
 use rqlite_objects::{self as objects, Bucket, Http, Location};
+use rqlite_store::points::{DatedEntry, TimelineEntry};
 use tail::TimelineEnd;
 
 /// A database that was recovered.
@@ -55,7 +55,7 @@ pub struct Recovered {
     /// Describes the state for operators.
     pub state: String,
     /// Unix time up to which the database has all writes. `None` for a backup made by rqlite.
-    pub until: Option<Duration>,
+    pub until: Option<UnixTime>,
     /// The origin to record for a cluster that starts with this database. If `None`, the checksum of the file is used.
     pub(crate) origin: Option<Origin>,
     /// Warnings for the operator: why the object store may have a newer state after all, and damage that the recovery
@@ -141,7 +141,10 @@ fn recover_with<'a>(
             },
         };
         let sha256 = backup.as_ref().and_then(FullBackup::sha256).unwrap_or_default();
-        let origin = tail.as_ref().map(|tail| Origin { sha256, end: Some((tail.timeline.name.clone(), tail.end())) });
+        let origin = tail.as_ref().map(|tail| Origin {
+            sha256,
+            end: Some(TimelineEntry { timeline: tail.timeline.name.clone(), index: tail.end() }),
+        });
         Ok(Recovered { origin, warnings: [newest.warnings, recovered.warnings].concat(), ..recovered })
     };
     Box::pin(recovering.map_err(|error| store_errors::explain(world, &settings.location, error)))
@@ -196,7 +199,7 @@ pub fn alternatives<'a>(world: &'a World, http: &'a Http, settings: &'a Restore)
             && let Ok(Some(backup)) = full_backup::find(&*bucket, settings).await
             && backup.labels.is_some()
         {
-            let index = backup.state().map_or(0, |state| state.changed.1);
+            let index = backup.state().map_or(0, |state| state.changed.index);
             let state = backup.describe(&settings.location);
             let target = Target::Only(RecoverySource::Backup);
             found.push((index, Alternative { target, at: "backup".into(), state }));
@@ -208,7 +211,7 @@ pub fn alternatives<'a>(world: &'a World, http: &'a Http, settings: &'a Restore)
         };
         if let Some(tail) = &tail
             && let Ok(restorable) = Restorable::find(world, &bucket, &tail.timeline).await
-            && let Some((index, time)) = restorable.stretches.last().map(|stretch| stretch.last)
+            && let Some(DatedEntry { index, time }) = restorable.stretches.last().map(|stretch| stretch.last)
             && (is_end_wanted || index < tail.highest)
         {
             let timeline = tail.timeline.name.clone();
@@ -292,7 +295,10 @@ async fn from_point(
     point: &RecoveryPoint,
 ) -> Result<Recovered, RestoreError> {
     let restored = recovery.restore(location, point).await?;
-    let origin = Origin { sha256: String::new(), end: Some((restored.timeline.clone(), restored.index)) };
+    let origin = Origin {
+        sha256: String::new(),
+        end: Some(TimelineEntry { timeline: restored.timeline.clone(), index: restored.index }),
+    };
     Ok(Recovered { origin: Some(origin), ..from_archive(restored) })
 }
 

@@ -6,12 +6,13 @@
 use std::time::Duration;
 
 use super::config::Keep;
+use rqlite_base::world::UnixTime;
 
 /// Adds up the time that has passed between objects.
 struct Elapsed {
     /// The cap for the interval between two consecutive objects.
     step_max: Duration,
-    last: Option<Duration>,
+    last: Option<UnixTime>,
     total: Duration,
 }
 
@@ -21,15 +22,15 @@ impl Elapsed {
     }
 
     /// Adds an object of this `time`, and returns how much time has passed since the first object.
-    fn until(&mut self, time: Duration) -> Duration {
-        let since = self.last.replace(time).map_or(Duration::ZERO, |last| time.saturating_sub(last));
+    fn until(&mut self, time: UnixTime) -> Duration {
+        let since = self.last.replace(time).map_or(Duration::ZERO, |last| time.since(last));
         self.total += since.min(self.step_max);
         self.total
     }
 }
 
 /// Returns for each backup whether to remove it. `times` has the oldest backup first, even if the clock says otherwise.
-pub(crate) fn expired(times: &[Duration], keep: Keep) -> Vec<bool> {
+pub(crate) fn expired(times: &[UnixTime], keep: Keep) -> Vec<bool> {
     let mut elapsed = Elapsed::new(if let Keep::For(time) = keep { time / 4 } else { Duration::MAX });
     let until: Vec<Duration> = times.iter().map(|time| elapsed.until(*time)).collect();
     let is_old = |at: usize| match keep {
@@ -56,7 +57,7 @@ mod tests {
         ] {
             let mut elapsed = Elapsed::new(Duration::from_secs(10));
             let until: Vec<u64> =
-                times.iter().map(|time| elapsed.until(Duration::from_secs(*time)).as_secs()).collect();
+                times.iter().map(|time| elapsed.until(UnixTime::from_secs(*time)).as_secs()).collect();
             assert_eq!(until, wanted);
         }
     }
@@ -65,9 +66,9 @@ mod tests {
     #[test]
     fn the_newest_backups_are_kept_although_a_clock_was_ahead() {
         let day = |day: u64| Duration::from_secs(day * 24 * 3600);
-        let right: Vec<Duration> = (0..30).map(|at| day(1000 + at)).collect();
-        let ahead: Vec<Duration> =
-            (0..30).map(|at| day(1000 + at + if (10..13).contains(&at) { 365 } else { 0 })).collect();
+        let right: Vec<UnixTime> = (0..30).map(|at| UnixTime::EPOCH + day(1000 + at)).collect();
+        let ahead: Vec<UnixTime> =
+            (0..30).map(|at| UnixTime::EPOCH + day(1000 + at + if (10..13).contains(&at) { 365 } else { 0 })).collect();
         for (times, keep, removed) in [
             (&right, Keep::All, 0),
             (&right, Keep::Newest(7), 23),

@@ -10,6 +10,7 @@ use super::manifest::Standing;
 use super::publish::Capabilities;
 use rqlite_base::go;
 use rqlite_base::go::time::rfc3339;
+use rqlite_base::world::UnixTime;
 
 const OVERRUN_REPORTED: Duration = Duration::from_secs(60);
 
@@ -29,7 +30,7 @@ impl AutoBackups {
             "last_upload_age": age(uploaded_at),
             "last_verified_age": age(verified_at),
             "last_verification_duration": go::Duration::from_std(verification_took).to_string(),
-            "last_error": health.error.or(self.duty_error(Duty::Check)).unwrap_or_default(),
+            "last_error": health.error.map(|error| error.text).or(self.duty_error(Duty::Check)).unwrap_or_default(),
             "last_check_error": self.duty_error(Duty::Check).unwrap_or_default(),
             "last_removal_error": self.duty_error(Duty::Removal).unwrap_or_default(),
         });
@@ -101,7 +102,7 @@ impl AutoBackups {
         self.metrics.uploader.last_verified_age_s.set(age(verified_at));
     }
 
-    fn since(&self, at: Option<Duration>) -> Option<Duration> {
-        at.map(|at| self.world.clock.unix_now().saturating_sub(at))
+    fn since(&self, at: Option<UnixTime>) -> Option<Duration> {
+        at.map(|at| self.world.clock.now().since(at))
     }
 }

@@ -28,8 +28,9 @@ use rqlite_base::world::{World, spawn};
 use rqlite_db::temporary::TemporaryDirectory;
 use rqlite_objects::{Bucket, Location};
 use rqlite_store::Store;
+use rqlite_store::points::DatedEntry;
 use rqlite_store::replay::PartOfEntry;
-use rqlite_store::time_travel::{self, DatabaseCopy, FILE, RECENT};
+use rqlite_store::time_travel::{self, DatabaseCopy, RECENT, Source};
 use rqlite_store::writes::AppliedEnd;
 
 /// Maximum number of open recovery points. Opened files have a separate limit of the same size, because a file that was
@@ -196,7 +197,7 @@ fn used(cached: &mut [CachedCopy], point: &Key) -> Option<watch::Receiver<CopySt
 /// Adds a copy. If there are too many of its kind (recovery points or files), evicts the least recently used one of
 /// that kind.
 fn add(cached: &mut Vec<CachedCopy>, point: &Key, state: CopyState) -> Result<watch::Sender<CopyState>, Error> {
-    let is_file = |(point, _): &Key| matches!(point, RecoveryPoint::Entry { timeline, .. } if timeline == FILE);
+    let is_file = |(point, _): &Key| matches!(point, RecoveryPoint::Entry { timeline, .. } if Source::of(timeline) == Source::File);
     let alike = || cached.iter().enumerate().filter(|(_, copy)| is_file(&copy.point) == is_file(point));
     if alike().count() >= COPIES_MAX {
         let done = alike().filter(|(_, copy)| matches!(&*copy.state.borrow(), CopyState::Done(_)));
@@ -246,9 +247,11 @@ impl CopySource {
         self.store.free_space().ensure_space_for_layer().map_err(failed)?;
         let AppliedEnd { timeline, .. } = self.store.log().applied_end();
         let own_name = own_timeline(&timeline);
-        let is_own = |name: &str| name == own_name || name == RECENT;
+        let is_own = |name: &str| Source::of(name).is_own_log(own_name);
         let index = match point {
-            RecoveryPoint::Time { timeline: wanted, time } if wanted.as_deref().is_none_or(|name| name == RECENT) => {
+            RecoveryPoint::Time { timeline: wanted, time }
+                if wanted.as_deref().is_none_or(|name| Source::of(name) == Source::Recent) =>
+            {
                 self.store.log().entry_at(*time).await.map_err(failed)?
             }
             RecoveryPoint::Entry { timeline: wanted, index } if is_own(wanted) => Some(*index),
@@ -292,18 +295,18 @@ impl CopySource {
     /// Returns the error of a node without a log archive for a recovery point that isn't in its recent past.
     fn not_recent(&self, point: &RecoveryPoint) -> Error {
         let begins = self.store.time_travel().recent_past_begins();
-        let is_recent = |(index, time): &(u64, Duration)| match point {
+        let is_recent = |DatedEntry { index, time }: &DatedEntry| match point {
             RecoveryPoint::Entry { index: wanted, .. } => wanted >= index,
             RecoveryPoint::Time { time: wanted, .. } => *index > 0 && wanted >= time,
         };
         if let RecoveryPoint::Entry { timeline, .. } | RecoveryPoint::Time { timeline: Some(timeline), .. } = point
-            && timeline != RECENT
+            && Source::of(timeline) != Source::Recent
         {
             return Error::Unknown(format!(
                 "{PITR_OFF}, to reach timeline {timeline}. Without it, name a time or {RECENT}/INDEX"
             ));
         }
-        let Some((index, time)) = begins.filter(|begins| !is_recent(begins)) else {
+        let Some(DatedEntry { index, time }) = begins.filter(|begins| !is_recent(begins)) else {
             return Error::Preparing("this node is busy with a checkpoint, or isn't ready".into());
         };
         if index == 0 {
@@ -347,9 +350,9 @@ impl CopySource {
             // the state after each entry since its last change.
             if let RecoveryPoint::Entry { timeline, index } = candidate
                 && let Some(range) = own.iter().find(|range| range.timeline.name == *timeline)
-                && (range.base.changed..range.first.0).contains(index)
+                && (range.base.changed..range.first.index).contains(index)
             {
-                let first = RecoveryPoint::Entry { timeline: timeline.clone(), index: range.first.0 };
+                let first = RecoveryPoint::Entry { timeline: timeline.clone(), index: range.first.index };
                 return Ok((bucket.into(), (*range).clone(), first));
             }
         }
@@ -374,7 +377,7 @@ fn own<'a>(ranges: &'a [Range], name: &str) -> Vec<&'a Range> {
         && own.len() < ranges.len()
     {
         own.push(range);
-        name = &range.base.previous.0;
+        name = &range.base.previous.timeline;
     }
     own
 }

@@ -6,8 +6,6 @@
 //!           └► same state: nothing to do
 //! ```
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use futures::{Stream, stream};
 use tokio::time::sleep_until;
@@ -20,6 +18,7 @@ use super::failure::Failure;
 use super::identity::{self, Owner};
 use super::prefix::{self, Heartbeat};
 use super::publish::{Capabilities, publish, sweep};
+use rqlite_base::world::UnixTime;
 use rqlite_db::backup::Format;
 use rqlite_objects::{Bucket, Error, Labels, ObjectInfo};
 use rqlite_store::backup::{Backup, DatabaseState, Options, SealedBackup};
@@ -35,8 +34,8 @@ const COPY_ROUNDS: u32 = 3;
 pub(crate) struct Current {
     pub name: String,
     pub state: DatabaseState,
-    /// When it was made, as Unix time, if that is known.
-    pub(crate) made_at: Option<Duration>,
+    /// When it was made, if that is known.
+    pub(crate) made_at: Option<UnixTime>,
     /// Compressed size of the upload. `None` if the backup was there already.
     pub bytes: Option<u64>,
 }
@@ -51,7 +50,7 @@ pub(crate) struct Upload<'a> {
     /// Whether this attempt could read the old backup's metadata.
     pub has_read: bool,
     /// Current time since 1970.
-    now: Duration,
+    now: UnixTime,
 }
 
 /// The state of the cluster, and the newest backup in the object store.
@@ -79,7 +78,7 @@ impl<'a> Upload<'a> {
         let process = backups.store.members().identity().hello().run;
         let name = memory.prefix.find(bucket, name, &cluster).await.map_err(Failure::Head)?.ok_or(Failure::Early)?;
         backups.health().has_seen_owner = memory.prefix.has_seen_owner;
-        let now = world.clock.unix_now();
+        let now = world.clock.now();
         Ok(Self {
             backups,
             bucket,
@@ -139,7 +138,7 @@ impl<'a> Upload<'a> {
         let replaced = found.as_ref().map_or(0, |found| identity::number(&found.labels));
         // An account that may not list objects doesn't know the numbers of other backups. The log index is therefore a
         // lower bound: within one cluster, it exceeds the earlier numbers.
-        let number = self.memory.catalogue.next_number().max(replaced + 1).max(sealed.state.changed.1);
+        let number = self.memory.catalogue.next_number().max(replaced + 1).max(sealed.state.changed.index);
         let mut labels = identity::labels(&settings.location, &sealed.state, &sealed.seal, number, self.now);
         labels.extend(settings_labels);
         let name = &self.heartbeat.name;
@@ -309,7 +308,7 @@ fn content(backup: Backup, labels: Labels) -> impl Stream<Item = Result<Bytes, F
 /// log.
 fn is_ahead(there: &DatabaseState, other: &DatabaseState) -> bool {
     let is_same_log = there.cluster_id == other.cluster_id && there.incarnation == other.incarnation;
-    is_same_log && (there.changed.0 > other.changed.0 || there.changed.1 > other.changed.1)
+    is_same_log && (there.changed.term > other.changed.term || there.changed.index > other.changed.index)
 }
 
 /// Whether the object with the labels `there` holds a newer state than `other`, in the same log.
@@ -327,11 +326,16 @@ fn is_older_copy(there: &Labels, new: &Labels) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rqlite_store::points::EntryId;
 
     /// A node that runs from an old disk has a higher term after some restarts.
     #[test]
     fn a_restart_brings_no_lost_change_back() {
-        let state = |changed| DatabaseState { cluster_id: "c".into(), incarnation: String::new(), changed };
+        let state = |(term, index)| DatabaseState {
+            cluster_id: "c".into(),
+            incarnation: String::new(),
+            changed: EntryId { term, index },
+        };
         for (there, ours, is_newer) in [((3, 9), (3, 9), false), ((3, 9), (5, 7), true), ((3, 9), (5, 12), false)] {
             assert_eq!(is_ahead(&state(there), &state(ours)), is_newer, "{there:?} {ours:?}");
         }

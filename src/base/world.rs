@@ -24,7 +24,7 @@ pub mod stack;
 use std::sync::Arc;
 
 pub use chaos::{Chaos, LeaseTerm, Look, Origin};
-pub use clock::Clock;
+pub use clock::{Clock, UnixTime};
 pub use disk::{Disk, File, Open, Stat};
 pub use entropy::Entropy;
 pub use host::Host;

@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde::Deserialize;
@@ -16,8 +15,8 @@ use super::registry::{ConfigError, Leader, Registry};
 use rqlite_base::go;
 use rqlite_base::go::json::parse;
 use rqlite_base::secret::Secret;
-use rqlite_base::world::World;
 use rqlite_base::world::disk::read_small;
+use rqlite_base::world::{UnixTime, World};
 
 /// Environment variable with a comma-separated list of `host:port`. If set, the list replaces the DNS look-up.
 const HOSTS_VARIABLE: &str = "RQLITE_DISCO_DNS_HOSTS";
@@ -78,8 +77,8 @@ enum AddressSource {
 #[derive(Debug, Default)]
 struct LastLookup {
     error: Option<String>,
-    /// When DNS was last asked, as time since 1970.
-    time: Option<Duration>,
+    /// When DNS was last asked.
+    time: Option<UnixTime>,
     addresses: Option<Vec<String>>,
 }
 
@@ -186,7 +185,7 @@ impl Discovery {
         });
         let mut last_lookup = self.last_lookup.lock();
         if used_dns {
-            last_lookup.time = Some(world.clock.unix_now());
+            last_lookup.time = Some(world.clock.now());
         }
         last_lookup.error = found.as_ref().err().map(ToString::to_string);
         if let Ok(addresses) = &found
@@ -270,6 +269,7 @@ fn parse_hosts(hosts: &str) -> io::Result<Vec<String>> {
 
 #[cfg(test)]
 mod tests {
+
     use super::*;
 
     #[test]
@@ -287,7 +287,7 @@ mod tests {
             last_lookup,
             json!({"last_addresses": ["127.0.0.1:1"], "mode": "dns", "name": "foo.local", "port": 1234}),
         );
-        let last_lookup = LastLookup { error: Some("no".into()), time: Some(Duration::from_secs(1)), addresses: None };
+        let last_lookup = LastLookup { error: Some("no".into()), time: Some(UnixTime::from_secs(1)), addresses: None };
         check(
             AddressSource::DnsSrv { name: "n".into(), service: "s".into() },
             last_lookup,

@@ -23,6 +23,7 @@ use rqlite_peer::{Connection, Error};
 use rqlite_store::Store;
 use rqlite_store::members;
 use rqlite_store::members::join::{Joined, Joiner};
+use rqlite_store::points::DatedEntry;
 
 /// How long a membership change may take. Meanwhile the caller gets keep-alives.
 const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(600);
@@ -120,7 +121,7 @@ impl ClusterService {
                         && !self.store.consistency().was_written()
                         && !self.store.consistency().awaits_backup(),
                     recent_past: begins
-                        .map(|(index, time)| proto::RecentPast { index, time_ms: time.as_millis() as u64 }),
+                        .map(|DatedEntry { index, time }| proto::RecentPast { index, time_ms: time.as_millis() }),
                 })
             }
             Kind::Join(join) => self.join(join).await,

@@ -27,6 +27,7 @@ use super::state::Api;
 use problem::Problem;
 pub use problem::{KINDS, Kind};
 use rqlite_base::go::time::rfc3339;
+use rqlite_base::world::UnixTime;
 use rqlite_cluster::client::Error;
 use rqlite_store::Store;
 
@@ -43,7 +44,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A node's health at one moment.
 pub(crate) struct Judgement {
-    problems: Vec<(Problem, Duration)>,
+    problems: Vec<(Problem, UnixTime)>,
     /// Number of times that this process has seen a leader begin a term, not counting the first leader.
     pub leader_changes: u64,
     /// How long this node has been the leader, if it is the leader.
@@ -62,12 +63,12 @@ impl Judgement {
 
     /// Returns the value of the key `health` in `/status`.
     pub(crate) fn status(&self) -> Value {
-        let problem = |(problem, since): &(Problem, Duration)| {
+        let problem = |(problem, since): &(Problem, UnixTime)| {
             json!({
                 "kind": problem.kind.name,
                 "severity": problem.kind.severity.as_str(),
                 "text": problem.text,
-                "since": rfc3339(Some(Duration::from_secs(since.as_secs()))),
+                "since": rfc3339(Some(UnixTime::from_secs(since.as_secs()))),
                 "help": problem.kind.help,
             })
         };
@@ -84,7 +85,7 @@ pub(crate) fn judge(api: &Api) -> Judgement {
     if has_stepped_down && !has_said_why {
         tracing::info!("this node is no longer the leader");
     }
-    let now = api.world.clock.unix_now();
+    let now = api.world.clock.now();
     let since =
         |problem: &Problem| memory.problems.iter().find(|(known, _)| known.is_same(problem)).map(|known| known.1);
     let times: Vec<_> = found.iter().map(|problem| since(problem).unwrap_or(now)).collect();

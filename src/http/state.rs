@@ -3,7 +3,6 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::time::Duration;
 
 use hyper::header::HeaderValue;
 use parking_lot::Mutex;
@@ -16,7 +15,7 @@ use rqlite_auth::Auth;
 use rqlite_backup::backups::AutoBackups;
 use rqlite_backup::time_travel::TimeTravelCache;
 use rqlite_base::metrics::Metrics;
-use rqlite_base::world::World;
+use rqlite_base::world::{UnixTime, World};
 use rqlite_cluster as cluster;
 use rqlite_cluster::cdc::Delivery;
 use rqlite_cluster::discovery::Discovery;
@@ -29,7 +28,7 @@ pub struct Api {
     pub world: World,
     pub config: Config,
     /// Unix time at which the node started.
-    pub started: Duration,
+    pub started: UnixTime,
     /// The address on which HTTP listens.
     pub bound: String,
     /// The advertised HTTP address, as the value of the header `x-rqlite-served-by`.
@@ -46,7 +45,7 @@ pub struct Api {
     /// The samples for `/metrics/hour`, oldest first.
     pub hour: Mutex<VecDeque<Vec<f64>>>,
     /// Unix time at which the last backup started.
-    pub last_backup: Mutex<Option<Duration>>,
+    pub last_backup: Mutex<Option<UnixTime>>,
     /// Restored copies of the database, for time-travel queries.
     pub time_travel: Arc<TimeTravelCache>,
     /// Node discovery, if it is configured.

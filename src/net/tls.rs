@@ -77,7 +77,8 @@ pub fn read(world: &World, options: &Options) -> Result<Reloaded<Configs>, Error
     let options = options.clone();
     let clock = world.clock.clone();
     let parse = move |contents: &[Vec<u8>]| {
-        configs(&options, contents, &system, UnixTime::since_unix_epoch(clock.unix_now())).map_err(Error::Invalid)
+        configs(&options, contents, &system, UnixTime::since_unix_epoch(clock.now().since_epoch()))
+            .map_err(Error::Invalid)
     };
     let configs = Reloaded::read(&*world.disk, files, parse)?;
     spawn(configs.clone().watch(world.clone()));

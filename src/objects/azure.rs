@@ -7,7 +7,6 @@ mod upload;
 use std::any::Any;
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -25,6 +24,7 @@ use super::http::{encoded, header, read_body, stream_of};
 use super::retry::AttemptError;
 use super::{Bucket, Condition, Content, Error, Http, Labels, ListedObject, Listing, ObjectInfo, Upload, cut};
 use client::{Client, LABEL_PREFIX};
+use rqlite_base::world::UnixTime;
 use upload::BlobUpload;
 
 pub use client::Settings;
@@ -83,7 +83,7 @@ impl Page {
                 Some(ListedObject {
                     name,
                     size: properties.size,
-                    written: Duration::from_secs(written.try_into().unwrap_or(0)),
+                    written: UnixTime::from_secs(written.try_into().unwrap_or(0)),
                     is_cold: properties.access_tier == "Archive",
                 })
             }
@@ -230,7 +230,7 @@ impl Bucket for Azure {
     }
 
     /// Does nothing, because Azure discards uncommitted blocks after a week.
-    async fn remove_unfinished(&self, _name: &str, _now: Duration) -> Result<(), Error> {
+    async fn remove_unfinished(&self, _name: &str, _now: UnixTime) -> Result<(), Error> {
         Ok(())
     }
 }
@@ -257,7 +257,7 @@ mod tests {
             let text = format!("<EnumerationResults><Prefix/>{blobs}<NextMarker/></EnumerationResults>");
             quick_xml::de::from_str::<Page>(&text).unwrap().objects().collect::<Vec<_>>()
         };
-        let written = Duration::from_secs(1_797_861_780);
+        let written = UnixTime::from_secs(1_797_861_780);
         let listed = |name: &str, is_cold| ListedObject { name: name.into(), size: 3, written, is_cold };
         assert_eq!(list(&format!("<Blobs>{}</Blobs>", entries.concat())), [listed("a", false), listed("d", true)]);
         assert_eq!(list("<Blobs/>"), []);

@@ -9,7 +9,6 @@ use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::time::Duration;
 
 use age::stream::StreamWriter;
 use age::x25519::{Identity, Recipient};
@@ -22,8 +21,8 @@ use parking_lot::Mutex;
 
 use super::rules::Rules;
 use super::{Bucket, Condition, Content, Error, Labels, Listing, ObjectInfo, Upload};
-use rqlite_base::world::Disk;
 use rqlite_base::world::disk::read_small;
+use rqlite_base::world::{Disk, UnixTime};
 
 /// First bytes of an encrypted object.
 const MAGIC: &[u8] = b"age-encryption.org/";
@@ -248,7 +247,7 @@ impl Bucket for Encrypted {
         self.bucket.remove(name).await
     }
 
-    async fn remove_unfinished(&self, name: &str, now: Duration) -> Result<(), Error> {
+    async fn remove_unfinished(&self, name: &str, now: UnixTime) -> Result<(), Error> {
         self.bucket.remove_unfinished(name, now).await
     }
 }

@@ -22,7 +22,7 @@ use super::metadata::{Entry, METADATA, Metadata};
 use super::{
     ABANDONED_AFTER, Bucket, Condition, Content, Error, Labels, ListedObject, Listing, ObjectInfo, Upload, split,
 };
-use rqlite_base::world::{Disk, File, Lane, Open, Stat, World};
+use rqlite_base::world::{Disk, File, Lane, Open, Stat, UnixTime, World};
 
 /// The file that a writer locks. It is never removed, because another program could still hold a lock on the removed
 /// file.
@@ -336,7 +336,7 @@ impl Bucket for Folder {
     }
 
     /// Removes only old temporary files, because their names don't tell which object they belong to.
-    async fn remove_unfinished(&self, name: &str, now: Duration) -> Result<(), Error> {
+    async fn remove_unfinished(&self, name: &str, now: UnixTime) -> Result<(), Error> {
         let (folder, _) = self.find(&format!("{name}_"))?;
         let is_deep = name.ends_with('/');
         let swept = folder.on_disk(move |disk, path| {
@@ -351,7 +351,7 @@ impl Bucket for Folder {
                         Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                         stat => stat?,
                     };
-                    let written = Duration::from_nanos(u64::try_from(stat.mtime_ns).unwrap_or(0));
+                    let written = UnixTime::from_nanos(u64::try_from(stat.mtime_ns).unwrap_or(0));
                     if stat.is_dir {
                         directories.push(path);
                     } else if is_upload(&name) && written + ABANDONED_AFTER < now {
@@ -383,7 +383,7 @@ fn list_some(
             stat => stat?,
         };
         if !stat.is_dir {
-            let written = Duration::from_nanos(u64::try_from(stat.mtime_ns).unwrap_or(0));
+            let written = UnixTime::from_nanos(u64::try_from(stat.mtime_ns).unwrap_or(0));
             listed.push(ListedObject { name, size: stat.size, written, is_cold: false });
             continue;
         }
@@ -433,7 +433,7 @@ impl Upload for FileUpload {
         let temporary = self.temporary.clone();
         let condition = self.condition.clone();
         let labels = self.labels.clone();
-        let now = self.folder.world.clock.unix_now();
+        let now = self.folder.world.clock.now();
         let lock = self.folder.lock().await?;
         let placed = self.folder.on_disk(move |disk, path| {
             let disk = &**disk;
@@ -460,7 +460,7 @@ impl Upload for FileUpload {
             metadata.objects.insert(name.clone(), entries);
             if let Some(id) = labels.get("id") {
                 metadata.id.clone_from(id);
-                metadata.timestamp = now.as_millis() as u64;
+                metadata.timestamp = now.as_millis();
                 metadata.name = path.join(&name).display().to_string();
             }
             metadata.write(disk, path)?;

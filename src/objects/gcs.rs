@@ -30,6 +30,7 @@ use super::{
     with_scheme,
 };
 use rqlite_base::secret::Secret;
+use rqlite_base::world::UnixTime;
 use rqlite_base::world::disk::read_small;
 
 const GOOGLE: &str = "https://storage.googleapis.com";
@@ -224,7 +225,7 @@ impl Gcs {
         let listed = pages.try_flatten().map_ok(|object: Object| ListedObject {
             name: object.name,
             size: object.size.parse().unwrap_or(0),
-            written: object.time_created.signed_duration_since(DateTime::UNIX_EPOCH).to_std().unwrap_or_default(),
+            written: UnixTime::from_date_time(object.time_created).unwrap_or_default(),
             // None of Google's storage classes needs a restore before it can be read.
             is_cold: false,
         });
@@ -374,7 +375,7 @@ impl Bucket for Gcs {
     }
 
     /// Does nothing, because the object store removes unfinished uploads itself.
-    async fn remove_unfinished(&self, _name: &str, _now: Duration) -> Result<(), Error> {
+    async fn remove_unfinished(&self, _name: &str, _now: UnixTime) -> Result<(), Error> {
         Ok(())
     }
 }

@@ -50,6 +50,7 @@ pub use location::Location;
 use rules::Rules;
 
 use rqlite_base::secret;
+use rqlite_base::world::UnixTime;
 
 /// The labels of an object: its user-defined metadata, by name.
 pub type Labels = BTreeMap<String, String>;
@@ -119,8 +120,8 @@ pub struct ObjectInfo {
 pub struct ListedObject {
     pub name: String,
     pub size: u64,
-    /// When the object was written, by the object store's clock, as time since 1970.
-    pub written: Duration,
+    /// When the object was written, by the object store's clock.
+    pub written: UnixTime,
     /// Whether the object is in a storage class that can't be read without restoring it first; see [`Error::Cold`].
     pub is_cold: bool,
 }
@@ -243,7 +244,7 @@ pub trait Bucket: Send + Sync {
     /// Removes the unfinished uploads to `name`. Unfinished uploads to timestamped variants of `name` are removed if
     /// they are older than a day. If `name` ends with a slash, all unfinished uploads below it are removed that are
     /// older than a day. `now` is the time since 1970.
-    async fn remove_unfinished(&self, name: &str, now: Duration) -> Result<(), Error>;
+    async fn remove_unfinished(&self, name: &str, now: UnixTime) -> Result<(), Error>;
 }
 
 /// Returns the bytes of `content` that are in `range`.

@@ -35,6 +35,7 @@ use super::{
     has_time, split, with_scheme,
 };
 use rqlite_base::secret::Secret;
+use rqlite_base::world::UnixTime;
 
 /// The values of `server_side_encryption`.
 const SSE_S3: &str = "AES256";
@@ -260,7 +261,7 @@ impl S3 {
     async fn is_locked(&self, name: &str) -> bool {
         let Ok(response) = self.describe_object(name).await else { return false };
         let until = DateTime::parse_from_rfc3339(header(&response, "x-amz-object-lock-retain-until-date"));
-        let now = DateTime::UNIX_EPOCH + self.http.world().clock.unix_now();
+        let now = self.http.world().clock.now().to_date_time();
         header(&response, "x-amz-object-lock-legal-hold") == "ON" || until.is_ok_and(|until| until > now)
     }
 
@@ -314,7 +315,7 @@ impl S3 {
         let listed = pages.try_flatten().map_ok(|object: ListEntry| ListedObject {
             name: object.key,
             size: object.size,
-            written: object.last_modified.signed_duration_since(DateTime::UNIX_EPOCH).to_std().unwrap_or_default(),
+            written: UnixTime::from_date_time(object.last_modified).unwrap_or_default(),
             is_cold: is_cold(&object.storage_class),
         });
         listed.boxed()
@@ -517,7 +518,7 @@ impl Bucket for S3 {
         }
     }
 
-    async fn remove_unfinished(&self, name: &str, now: Duration) -> Result<(), Error> {
+    async fn remove_unfinished(&self, name: &str, now: UnixTime) -> Result<(), Error> {
         let prefix = encoded(split(name).0);
         let Unfinished { uploads } = self.list(&format!("prefix={prefix}&uploads=")).await?;
         for UnfinishedUpload { key, upload_id, initiated } in uploads {

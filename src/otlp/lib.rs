@@ -34,7 +34,7 @@ use rqlite_base::go;
 use rqlite_base::metrics::{Metrics, is_gauge};
 use rqlite_base::trust;
 use rqlite_base::version::RQLITE_VERSION;
-use rqlite_base::world::World;
+use rqlite_base::world::{UnixTime, World};
 use rqlite_net::log_limit::LogLimiter;
 use rqlite_net::web::response::RETRY_AFTER_MAX;
 use rqlite_net::{tls, web};
@@ -79,7 +79,7 @@ pub struct Reporter {
     client: web::Client<Full<Bytes>>,
     node_id: String,
     metrics: Arc<Metrics>,
-    started: Duration,
+    started: UnixTime,
 }
 
 impl Reporter {
@@ -110,7 +110,7 @@ impl Reporter {
             client: web::http2_client(world, tls),
             node_id: node_id.into(),
             metrics: metrics.clone(),
-            started: world.clock.unix_now(),
+            started: world.clock.now(),
         })
     }
 
@@ -202,13 +202,13 @@ impl Reporter {
         let (head, body) = response.into_parts();
         let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await.map_err(web::Error::Body)?;
         let trailers = body.trailers().cloned().unwrap_or_default();
-        let now = self.world.clock.unix_now();
+        let now = self.world.clock.now();
         self::response::read(head.status.as_u16(), &head.headers, &trailers, &body.to_bytes(), now)
     }
 
     fn message(&self) -> ExportMetricsServiceRequest {
-        let now = self.world.clock.unix_now().as_nanos() as u64;
-        let start = self.started.as_nanos() as u64;
+        let now = self.world.clock.now().since_epoch().as_nanos() as u64;
+        let start = self.started.since_epoch().as_nanos() as u64;
         let metrics = self.metrics.tree().into_iter().flat_map(|(map, counters)| {
             counters.into_iter().map(move |(key, value)| metric(map, key, value, start, now))
         });

@@ -12,6 +12,7 @@ use percent_encoding::percent_decode_str;
 use prost::Message;
 
 use super::proto::{ExportMetricsServiceResponse, RetryInfo, Status};
+use rqlite_base::world::UnixTime;
 use rqlite_net::web::{self, response::retry_after};
 
 /// The names of gRPC's status codes, indexed by code.
@@ -94,7 +95,7 @@ pub(crate) fn read(
     headers: &HeaderMap,
     trailers: &HeaderMap,
     body: &[u8],
-    now: Duration,
+    now: UnixTime,
 ) -> Result<Rejected, Error> {
     // The gRPC status is usually in the trailers. But an error response may have no body, and then has its status in
     // the headers.
@@ -175,7 +176,7 @@ mod tests {
         #[track_caller]
         fn check(headers: &[(&'static str, &str)], message: &str, retry: Retry) {
             let headers = headers.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect();
-            let got = read(503, &headers, &HeaderMap::new(), b"", Duration::ZERO).unwrap_err();
+            let got = read(503, &headers, &HeaderMap::new(), b"", UnixTime::EPOCH).unwrap_err();
             assert_eq!((got.to_string().as_str(), got.retry()), (message, retry));
         }
     }
@@ -183,7 +184,7 @@ mod tests {
     #[test]
     fn a_success_may_leave_something_out() {
         let trailers = HeaderMap::from_iter([("grpc-status".parse().unwrap(), "0".parse().unwrap())]);
-        let read = |body: &[u8]| read(200, &HeaderMap::new(), &trailers, body, Duration::ZERO).unwrap();
+        let read = |body: &[u8]| read(200, &HeaderMap::new(), &trailers, body, UnixTime::EPOCH).unwrap();
         assert_eq!(read(&[0; 5]), Rejected::default());
         let partial = ExportMetricsPartialSuccess { rejected_data_points: 3, error_message: "too old".into() };
         let message = ExportMetricsServiceResponse { partial_success: Some(partial) }.encode_to_vec();

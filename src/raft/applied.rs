@@ -45,7 +45,7 @@ pub struct Applied {
     /// may not have been reached yet.
     pub skipped: Vec<u64>,
     /// SHA-256 of the file that was loaded last, in hexadecimal digits. The checksum identifies the backup from which
-    /// the database was restored.
+    /// the database was restored. A recovery and a takeover store other forms, which `rqlite_store::origin` lists.
     pub loaded_sha256: String,
     /// Whether changes of rows are recorded ([`rqlite_db::changes`]).
     pub captures: bool,

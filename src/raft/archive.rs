@@ -5,7 +5,6 @@
 //! command.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use openraft::EntryPayload;
@@ -14,6 +13,7 @@ use prost::Message;
 use super::convert::log_id;
 use super::outcomes::Outcome;
 use super::types::{Entry, LogId, Payload, proto};
+use rqlite_base::world::UnixTime;
 use rqlite_db::command::writes;
 
 /// An applied entry.
@@ -51,8 +51,8 @@ impl Archived {
         Entry { log_id: log_id(self.term, self.index), payload }
     }
 
-    /// When the command was proposed, as time since 1970.
-    pub fn time(&self) -> Option<Duration> {
+    /// When the command was proposed.
+    pub fn time(&self) -> Option<UnixTime> {
         self.command.as_deref().map(writes::time)
     }
 

@@ -43,7 +43,7 @@ use batch::Undone;
 use passed_over::PassedOver;
 use rqlite_base::metrics::Metrics;
 use rqlite_base::sql::dump::TextEncoding;
-use rqlite_base::world::{Look, Origin, World};
+use rqlite_base::world::{Look, Origin, UnixTime, World};
 use rqlite_db::SqlError;
 use rqlite_db::capture::Capture;
 use rqlite_db::changes::{self, Queue};
@@ -285,7 +285,7 @@ impl Machine {
     pub fn keep_past(&mut self, keep: Duration) -> Arc<RecentPast> {
         self.database.keep_past(keep, |applied| {
             let applied = Applied::decode(applied).expect("a node can read what it writes");
-            (applied.last_applied.map_or(0, |id| id.index + 1), Duration::from_millis(applied.time_ms))
+            (applied.last_applied.map_or(0, |id| id.index + 1), UnixTime::from_millis(applied.time_ms))
         })
     }
 
@@ -611,7 +611,7 @@ impl Machine {
 
     /// Updates what [`Machine::observed`] shows. `command` is the last entry that held a command, and the time when it
     /// was proposed.
-    fn observe(&mut self, command: Option<(LogId, Duration)>) {
+    fn observe(&mut self, command: Option<(LogId, UnixTime)>) {
         let database_bytes = self.database.writer().size();
         self.current.set_schema_changes(self.database.writer().schema_changes());
         let mut observed = self.observed.lock();
@@ -620,7 +620,7 @@ impl Machine {
         observed.command_bytes = self.command_bytes;
         if let Some((log_id, proposed_at)) = command {
             observed.last_command = Some(log_id);
-            observed.applied_at = Some(self.world.clock.unix_now());
+            observed.applied_at = Some(self.world.clock.now());
             observed.proposed_at = Some(proposed_at);
         }
         observed.is_waiting = self.passed_over.is_some() || self.abandoned.is_some();

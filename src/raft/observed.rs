@@ -1,9 +1,8 @@
 //! A copy of the state machine's state for `/status` and other readers. The copy can be read while the writer's lane is
 //! busy.
 
-use std::time::Duration;
-
 use super::types::LogId;
+use rqlite_base::world::UnixTime;
 
 /// State as of the last applied entry. This struct isn't replicated, and includes values that are local to this node,
 /// such as times.
@@ -11,10 +10,10 @@ use super::types::LogId;
 pub struct Observed {
     /// The last entry that held a command; after a start, the last entry of the checkpoint.
     pub last_command: Option<LogId>,
-    /// When `last_command` was applied here, as time since 1970.
-    pub applied_at: Option<Duration>,
-    /// When `last_command` was proposed, as time since 1970.
-    pub proposed_at: Option<Duration>,
+    /// When `last_command` was applied here.
+    pub applied_at: Option<UnixTime>,
+    /// When `last_command` was proposed.
+    pub proposed_at: Option<UnixTime>,
     /// The last entry that changed the database.
     pub last_change: Option<LogId>,
     /// Bytes of the database, including what is still in the WAL; 0 if not known yet.

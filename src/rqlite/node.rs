@@ -22,7 +22,7 @@ use inputs::Inputs;
 pub use inputs::{check_inputs, check_ports};
 
 use crate::auth::{Auth, Credentials};
-use crate::backup::restore::Restore;
+use crate::backup::restore::{self, Restore};
 use crate::backup::{self, Auto};
 use crate::cdc::{Cdc, Delivery};
 use crate::cluster;
@@ -139,15 +139,17 @@ pub fn run(
 ) -> BoxFuture<'static, Result<(), Error>> {
     Box::pin(async move {
         let auto = inputs::read_auto(&world, &config)?;
-        run_with(world, config, auto, stop, announce).await
+        run_with(world, config, auto, restore::Error::to_string, stop, announce).await
     })
 }
 
-/// Like [`run`], with the settings for automatic backups and restores in `auto`.
+/// Like [`run`], with the settings for automatic backups and restores in `auto`. If the restore fails,
+/// `describe_failure` writes the message.
 async fn run_with(
     world: World,
     config: Config,
     auto: Option<Auto>,
+    describe_failure: fn(&restore::Error) -> String,
     stop: watch::Receiver<bool>,
     announce: Box<dyn FnOnce(&str) + Send>,
 ) -> Result<(), Error> {
@@ -193,7 +195,7 @@ async fn run_with(
     let api = Arc::new(Api {
         world: world.clone(),
         config: config.clone(),
-        started: world.clock.unix_now(),
+        started: world.clock.now(),
         bound: listener.local_addr().map_or_else(|_| config.http_addr.clone(), |address| address.to_string()),
         served_by: config.http_adv.parse().ok(),
         auth,
@@ -284,7 +286,7 @@ async fn run_with(
         if let Some(restore) = restore
             && let Err(error) = restore.run().await
         {
-            return error.to_string();
+            return describe_failure(&error);
         }
         std::future::pending().await
     };
@@ -548,7 +550,7 @@ async fn open(
     spawn(store::backup::watch(store.clone()));
     let client = cluster::Client::new(store.members().peers().0.clone(), credentials(config, &api.auth));
     let options = config.write_queue.clone();
-    let first = api.started.as_nanos() as i64;
+    let first = api.started.since_epoch().as_nanos() as i64;
     let queue = Queue::start(store.clone(), client.clone(), options, first, api.metrics.clone());
     let cdc = cdc.map(|cdc| Arc::new(Delivery::new(world, &store, cdc, &config.node_id, &api.metrics)));
     let (running, shown) = watch::channel(None);

@@ -3,6 +3,9 @@
 
 pub mod archive;
 pub mod changes;
+pub mod origin;
+pub mod points;
 pub mod replay;
 pub mod time_travel;
+pub mod timeline;
 pub mod writes;

@@ -148,7 +148,7 @@ impl<'a> Pass<'a> {
             // remaining calls, such as those in the defaults of columns, are evaluated again.
             let mut seed = [0; 16];
             self.world.entropy.fill(&mut seed);
-            let time_ms = self.requests.time_ms.unwrap_or_else(|| self.world.clock.unix_now().as_millis() as u64);
+            let time_ms = self.requests.time_ms.unwrap_or_else(|| self.world.clock.now().as_millis());
             let had_attach = self.has_refused_attach();
             let before = (self.commits(), self.replay.changes());
             let errors = self.replay.run(&request, time_ms + self.shift_ms, &seed).map_err(self.failed())?;

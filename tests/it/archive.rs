@@ -76,9 +76,9 @@ fn begin(directory: &TempDir) -> Node {
 pub fn now() -> String {
     let clock = os::world().clock;
     let next = || {
-        let began = clock.unix_now().as_millis();
-        while clock.unix_now().as_millis() == began {}
-        clock.unix_now()
+        let began = clock.now().as_millis();
+        while clock.now().as_millis() == began {}
+        clock.now()
     };
     let now = next();
     next();

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rqlite::go::time::rfc3339;
-use rqlite::world::Clock;
+use rqlite::world::{Clock, UnixTime};
 use tokio::time::sleep;
 
 use super::http::Client;
@@ -61,7 +61,7 @@ pub async fn travel(mut client: Client, mut random: Random, options: &Options, s
             }
             _ => {
                 let Moment(time, first, later) = moments[random.below(moments.len() as u64) as usize];
-                let at = format!("at={}&timeout=5s", rfc3339(Some(time)));
+                let at = format!("at={}&timeout=5s", rfc3339(Some(UnixTime::after_epoch(time))));
                 let Some(result) = reads::rows(&mut client, &at, &query).await else { continue };
                 let mut history = shared.history();
                 let end = history.operations().index_of.range(later..).map(|(_, index)| index - 1).min();

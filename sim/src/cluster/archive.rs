@@ -12,7 +12,7 @@ use rqlite::backup::archive::{prove, timelines};
 use rqlite::backup::config;
 use rqlite::db::past::DatabaseFile;
 use rqlite::db::pin::Pins;
-use rqlite::world::{Lane, Look, World};
+use rqlite::world::{Lane, Look, UnixTime, World};
 
 use super::object_store::{CONFIG, is_own};
 use super::shared::Shared;
@@ -127,13 +127,13 @@ pub async fn check(
     note_gaps(&found, shared);
     // Don't count timelines with a single recovery point. A leader that was deposed during its first base backup leaves
     // such a timeline.
-    if is_unbroken && found.iter().filter(|range| range.first.0 < range.last.0).count() > 1 {
+    if is_unbroken && found.iter().filter(|range| range.first.index < range.last.index).count() > 1 {
         let all: Vec<_> = found.iter().map(Range::describe).collect();
         return shared.history().record_violation(format!("archive: it has a gap without a reason: {all:?}"));
     }
     let mut points = Vec::new();
     for range in found.iter().rev().take(3) {
-        for index in [range.last.0, random.between(range.first.0, range.last.0 + 1)] {
+        for index in [range.last.index, random.between(range.first.index, range.last.index + 1)] {
             points.push((index..=index, RecoveryPoint::Entry { timeline: range.timeline.name.clone(), index }));
         }
     }
@@ -160,7 +160,7 @@ pub async fn check(
         }
     }
     for range in &found {
-        for index in [range.first.0 - 1, range.last.0 + 1] {
+        for index in [range.first.index - 1, range.last.index + 1] {
             let point = RecoveryPoint::Entry { timeline: range.timeline.name.clone(), index };
             let restored = check_point(world, &(index..=index), &point, Path::new("/no-moment"), false, shared).await;
             // The index after the end may have become valid, because the leader may have archived another entry
@@ -190,9 +190,9 @@ async fn wait_until_healed(worlds: &[World; 2], changed: Index, shared: &Shared)
     let mut restored = Ok(());
     for attempt in 0..HEALING_MAX.as_secs() / 10 {
         let (found, _) = find(&worlds[0], changed, shared).await?;
-        let range = found.iter().max_by_key(|range| range.last.0).expect("the change is archived");
+        let range = found.iter().max_by_key(|range| range.last.index).expect("the change is archived");
         let world = &worlds[usize::from(fingerprints::is_upgraded(&range.base.fingerprint))];
-        let index = range.last.0;
+        let index = range.last.index;
         let point = RecoveryPoint::Entry { timeline: range.timeline.name.clone(), index };
         restored =
             check_point(world, &(index..=index), &point, Path::new(&format!("/healed-{attempt}")), false, shared).await;
@@ -226,13 +226,19 @@ async fn has_expired(world: &World, point: &RecoveryPoint, shared: &Shared) -> b
 /// Counts the entries before and after an upgrade of SQLite that can't be restored.
 fn note_gaps(found: &[Range], shared: &Shared) {
     for range in found {
-        let previous = &range.base.previous.0;
+        let previous = &range.base.previous.timeline;
         let changed = range.base.fingerprint_since;
-        let before = found.iter().find(|before| before.timeline.name == *previous && before.first.0 < changed);
+        let before = found.iter().find(|before| before.timeline.name == *previous && before.first.index < changed);
         if let Some(before) = before {
-            shared.trace.line(format_args!("archive {} {changed} {}", before.last.0, range.first.0));
-            shared.history().reached.add("history: entries missing before a change of SQLite", changed - before.last.0);
-            shared.history().reached.add("history: entries missing after a change of SQLite", range.first.0 - changed);
+            shared.trace.line(format_args!("archive {} {changed} {}", before.last.index, range.first.index));
+            shared
+                .history()
+                .reached
+                .add("history: entries missing before a change of SQLite", changed - before.last.index);
+            shared
+                .history()
+                .reached
+                .add("history: entries missing after a change of SQLite", range.first.index - changed);
         }
     }
 }
@@ -243,10 +249,10 @@ async fn find(world: &World, index: Index, shared: &Shared) -> Result<(Vec<Range
     let (bucket, mut ranges, _) = ranges(world, &location).await.map_err(|error| error.to_string())?;
     ranges.retain(|range| is_own(&range.timeline.bases[0].1.name, shared));
     let mut archived = None;
-    for range in ranges.iter().filter(|range| range.last.0 >= index) {
+    for range in ranges.iter().filter(|range| range.last.index >= index) {
         let segment = timelines::segment_at(&mut range.timeline.segments(&*bucket, index), index).await;
         let segment = segment.map_err(|error| error.to_string())?;
-        let written = segment.as_ref().unwrap_or(&range.timeline.bases[0].1).written;
+        let written = segment.as_ref().unwrap_or(&range.timeline.bases[0].1).written.since_epoch();
         archived = Some(archived.map_or(written, |archived: Duration| archived.min(written)));
     }
     Ok((ranges, archived))
@@ -263,13 +269,14 @@ fn draw_time(
     shared: &Shared,
 ) -> Option<(RangeInclusive<Index>, RecoveryPoint)> {
     let newest = found.last()?;
-    let entries = newest.last.0 + 1 - newest.first.0;
-    let from = newest.first.0 + (entries * part + random.below(entries)) / TIMES;
+    let entries = newest.last.index + 1 - newest.first.index;
+    let from = newest.first.index + (entries * part + random.below(entries)) / TIMES;
     let history = shared.history();
     let mut applied = history.applied_at.range(from..).map(|(index, (elapsed, time))| (*index, *elapsed, *time));
     let (index, elapsed, time) = applied.find_map(|(index, elapsed, time)| Some((index, elapsed, time?)))?;
     let late =
         applied.find(|(_, later, _)| *later > elapsed + APPLY_DELAY_MAX).map_or(Index::MAX, |(late, ..)| late - 1);
+    let time = UnixTime::after_epoch(time);
     let point = RecoveryPoint::Time { timeline: (!is_alone).then(|| newest.timeline.name.clone()), time };
     (ranges::meant(found, &point).len() == 1).then_some((index..=late, point))
 }

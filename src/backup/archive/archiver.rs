@@ -25,8 +25,10 @@ use crate::manifest::keeper::OwnTimeline;
 use crate::publisher::{Job, Publisher};
 use crate::requests::Requests;
 use rqlite_base::go::time::rfc3339;
+use rqlite_base::world::UnixTime;
 use rqlite_store::archive::ArchiveProgress;
 pub use rqlite_store::archive::has_begun;
+use rqlite_store::points::{DatedEntry, TimelineEntry};
 
 /// Bytes of entries in a segment, before compression. A segment ends with the entry that reaches this size.
 pub const SEGMENT_BYTES: usize = 8 << 20;
@@ -77,9 +79,9 @@ struct ArchiveStatus {
     lost_names: Vec<String>,
     /// The times of the first and the last recovery point that can be restored, and of the last one that `-prove` has
     /// verified.
-    first: Option<Duration>,
-    last: Option<Duration>,
-    proved: Option<Duration>,
+    first: Option<UnixTime>,
+    last: Option<UnixTime>,
+    proved: Option<UnixTime>,
     gaps: Gaps,
     /// When the running upload of a base backup began. The upload holds the strong reference, so this expires when it
     /// ends.
@@ -88,7 +90,7 @@ struct ArchiveStatus {
 
 impl ArchiveStatus {
     /// Returns the first and the last time between which everything can be restored.
-    fn unbroken(&self) -> [Option<Duration>; 2] {
+    fn unbroken(&self) -> [Option<UnixTime>; 2] {
         let first = self.first.max(self.gaps.unbroken_from);
         [first, self.gaps.open_gap.map_or(self.last, |(_, last)| last.or(first))]
     }
@@ -101,9 +103,9 @@ pub(crate) struct Gaps {
     pub(crate) reasons: Vec<String>,
     /// Set if the last gap comes after the newest base backup, so that no base backup has healed it yet. It has the
     /// index of the newest base backup, and the last time that can be restored.
-    pub(crate) open_gap: Option<(u64, Option<Duration>)>,
+    pub(crate) open_gap: Option<(u64, Option<UnixTime>)>,
     /// The time after which there is no gap, except for `open_gap`.
-    pub(crate) unbroken_from: Option<Duration>,
+    pub(crate) unbroken_from: Option<UnixTime>,
     /// The objects of pages that are lost or damaged.
     pub(crate) unsound: BTreeSet<ObjectId>,
     /// How far the weekly scrub has come; see `Line::scrubbed`.
@@ -144,18 +146,18 @@ pub(crate) struct TimelineCursor {
     pub directory: String,
     /// The first entry that isn't in the archive, and when the entry before it was proposed.
     pub next: u64,
-    pub time: Duration,
+    pub time: UnixTime,
     /// The latest time of an entry since the newest base backup.
-    pub(crate) latest: Duration,
+    pub(crate) latest: UnixTime,
     /// See `Base::previous`.
-    pub previous: (String, u64),
-    /// Index of the newest base backup, and when it was made, as Unix time.
-    pub base: (u64, Duration),
+    pub previous: TimelineEntry,
+    /// Index of the newest base backup, and when it was made.
+    pub base: DatedEntry,
     pub(crate) base_name: String,
     /// How much this process had applied when the newest base backup was made.
     pub(crate) work: Work,
-    /// When the end of the timeline was last compared with this node's log, as Unix time.
-    pub(crate) compared: Duration,
+    /// When the end of the timeline was last compared with this node's log.
+    pub(crate) compared: UnixTime,
     /// First entry of the newest segment, if there is one.
     pub(crate) segment: Option<u64>,
     /// Sequence number of the next segment (see [`super::spans`]).
@@ -238,7 +240,7 @@ impl Archiver {
     /// Notes where the timeline begins.
     pub(super) fn record_range(&self, range: Option<Range>) {
         let mut status = self.archive_status();
-        status.first = range.as_ref().map(|range| range.first.1);
+        status.first = range.as_ref().map(|range| range.first.time);
         status.proved = range.and_then(|range| range.proved);
     }
 
@@ -282,18 +284,18 @@ impl Archiver {
     }
 
     /// Notes that the archive has everything that was written until `time`.
-    pub(super) fn record_complete(&self, at: &TimelineCursor, time: Duration) {
+    pub(super) fn record_complete(&self, at: &TimelineCursor, time: UnixTime) {
         let mut status = self.archive_status();
         if status.timeline != at.timeline {
             status.gaps = Gaps::default();
         }
-        if status.gaps.open_gap.take_if(|(base, _)| *base < at.base.0).is_some() {
+        if status.gaps.open_gap.take_if(|(base, _)| *base < at.base.index).is_some() {
             status.gaps.unbroken_from = Some(at.time);
         }
         status.timeline = at.timeline.clone();
         status.directory = at.directory.clone();
         status.index = at.next - 1;
-        status.base_index = at.base.0;
+        status.base_index = at.base.index;
         status.last = Some(at.time);
         status.base_name.clone_from(&at.base_name);
         let base = at.base_name.clone();
@@ -309,7 +311,7 @@ impl Archiver {
     async fn archive(
         &self,
         progress: &ArchiveProgress,
-        now: Duration,
+        now: UnixTime,
         memory: &mut ArchiveMemory,
     ) -> Result<(), Failure> {
         let bucket = self.bucket()?;
@@ -332,11 +334,13 @@ impl Archiver {
             // Archiving the writes matters more than the manifest, so the round continues if this fails.
             self.keeper.try_update().await;
         }
-        if progress.fingerprint_since > at.base.0 {
+        if progress.fingerprint_since > at.base.index {
             // The SQLite fingerprint has changed. Later entries can't be replayed on the base backups of this timeline,
             // so the timeline is completed up to the change, and a new one begins.
             self.upload_log(&*bucket, &mut at, progress.fingerprint_since).await?;
-            at = self.begin(&*bucket, progress, (at.timeline, at.next - 1), memory).await?;
+            at = self
+                .begin(&*bucket, progress, TimelineEntry { timeline: at.timeline, index: at.next - 1 }, memory)
+                .await?;
         }
         if at.next > progress.changed && progress.archived < progress.changed {
             // The archive has these entries, but the cluster hasn't recorded that, because the response to the last
@@ -372,11 +376,11 @@ impl Archiver {
         }
         // After a change of keys, the newest state must be restorable without the old keys.
         let keys_from = self.keeper.known().and_then(|known| Some(known.line()?.keys.last()?.from));
-        if keys_from.is_some_and(|from| from > at.base.0) {
+        if keys_from.is_some_and(|from| from > at.base.index) {
             return true;
         }
         // The clock may have jumped in either direction. An extra base backup does no harm then.
-        let age = self.world.clock.unix_now().abs_diff(at.base.1);
+        let age = self.world.clock.now().abs_diff(at.base.time);
         let work = self.work();
         let seconds = work.seconds - at.work.seconds;
         let bytes = work.command_bytes - at.work.command_bytes;
@@ -385,7 +389,7 @@ impl Archiver {
         } else {
             age >= WHOLE_AGE_MAX || seconds >= WHOLE_APPLYING_MAX
         };
-        progress.changed > at.base.0 && (is_due || self.world.chaos.should_inject("history: another base"))
+        progress.changed > at.base.index && (is_due || self.world.chaos.should_inject("history: another base"))
     }
 
     pub(super) fn work(&self) -> Work {
@@ -394,7 +398,7 @@ impl Archiver {
 
     /// Returns the Unix times of the first and the last recovery point, and the time up to which `-prove` has verified
     /// the archive. A time is 0 if it isn't known.
-    pub fn restorable(&self) -> [Duration; 3] {
+    pub fn restorable(&self) -> [UnixTime; 3] {
         let status = self.archive_status();
         let [first, last] = status.unbroken();
         [first, last, status.proved].map(Option::unwrap_or_default)
@@ -428,7 +432,7 @@ impl Archiver {
             "restorable_to": rfc3339(last),
             "proved_up_to": rfc3339(status.proved),
             "gaps": ([status.lost_names, status.gaps.reasons].concat()),
-            "last_error": health.error.or(open_gap).unwrap_or_default(),
+            "last_error": health.error.map(|error| error.text).or(open_gap).unwrap_or_default(),
             "last_check_error": self.duty_error(Duty::Check).unwrap_or_default(),
             "last_removal_error": self.duty_error(Duty::Removal).unwrap_or_default(),
         })
@@ -445,7 +449,7 @@ impl Job for Archiver {
             Self::forget(memory);
             return Err(Failure::Early);
         }
-        let now = self.world.clock.unix_now();
+        let now = self.world.clock.now();
         let progress = self.store.archive().archive_progress(QUORUM_TIMEOUT).await?;
         if progress.changed > 0 {
             self.archive(&progress, now, memory).await?;

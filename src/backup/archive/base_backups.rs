@@ -17,7 +17,6 @@ use super::archiver::{
     ArchiveMemory, Archiver, FIRST_BACKOFF_FACTOR, LastPages, PagesMemory, TimelineCursor, backoff_until,
 };
 use super::pages::{PagedBase, Predecessor, ReadPage, Request, Source, Upload};
-use super::placeholder::{placeholder, predecessor};
 use super::timelines::{self, Timeline};
 use crate::duties::QUORUM_TIMEOUT;
 use crate::failure::Failure;
@@ -29,6 +28,8 @@ use rqlite_objects::{Bucket, Labels, Location};
 use rqlite_store::Error;
 use rqlite_store::archive::{ArchiveProgress, BaseBackup, BaseContent, BasePages};
 use rqlite_store::backup::Backup;
+use rqlite_store::points::{DatedEntry, TimelineEntry};
+use rqlite_store::timeline::TimelineState;
 
 /// Label that identifies the upload of a base backup.
 const UPLOAD: &str = "rqlite-upload";
@@ -67,7 +68,7 @@ impl Archiver {
         &self,
         bucket: &dyn Bucket,
         progress: &ArchiveProgress,
-        previous: (String, u64),
+        previous: TimelineEntry,
         memory: &mut ArchiveMemory,
     ) -> Result<TimelineCursor, Failure> {
         self.keeper.forget_timeline();
@@ -87,7 +88,7 @@ impl Archiver {
         tracing::info!("point-in-time recovery is possible from now on, from {directory}");
         self.world.chaos.reached("history: line begun");
         let at = self.position_after(name, object, &base);
-        Ok(TimelineCursor { base: (base.index, at.compared), ..at })
+        Ok(TimelineCursor { base: DatedEntry { index: base.index, time: at.compared }, ..at })
     }
 
     /// Records in the manifest that the `timeline` begins with `base`, whose name is `object`.
@@ -113,10 +114,10 @@ impl Archiver {
     /// Returns the root of another timeline whose pages the first base backup `base` can share.
     async fn inherited(&self, base: &BaseBackup) -> Result<Option<String>, Failure> {
         let Known { manifest, own, .. } = self.keeper.read().await?;
-        let fork = Some(base.previous.clone()).filter(|(name, _)| !name.is_empty());
+        let fork = base.previous.known();
         let fork = fork.or_else(|| Origin::parse(base.origin()).end.filter(|_| own.is_none()));
         let line = match &fork {
-            Some((name, _)) => manifest.lines.iter().find(|line| line.timeline == *name),
+            Some(fork) => manifest.lines.iter().find(|line| line.timeline == fork.timeline),
             // A cluster that has begun empty has nothing in common with the others.
             None => own.map(|own| &manifest.lines[own]).or(manifest.current().filter(|_| !base.origin().is_empty())),
         };
@@ -125,7 +126,7 @@ impl Archiver {
         let Some(line) = line.filter(|line| !line.writer.is_empty()) else { return Ok(None) };
         let timeline = line.recorded(&timelines::root(&self.location));
         let roots = || timeline.kept.iter().chain(&timeline.bases).filter(|(_, root)| timelines::is_paged(&root.name));
-        let before_fork = roots().rfind(|(index, _)| fork.as_ref().is_none_or(|(_, end)| index <= end));
+        let before_fork = roots().rfind(|(index, _)| fork.as_ref().is_none_or(|fork| *index <= fork.index));
         Ok(before_fork.or_else(|| roots().next()).map(|(_, root)| root.name.clone()))
     }
 
@@ -134,7 +135,7 @@ impl Archiver {
         &self,
         bucket: &dyn Bucket,
         progress: &ArchiveProgress,
-        previous: (String, u64),
+        previous: TimelineEntry,
         memory: &mut ArchiveMemory,
     ) -> Result<FirstBase, Failure> {
         let began = Instant::now();
@@ -146,7 +147,8 @@ impl Archiver {
         // fail.
         let keeps_log = !mem::replace(&mut memory.has_tried, true) && may_follow(progress);
         let archived = if keeps_log { progress.archived } else { progress.changed.max(progress.fingerprint_since) };
-        let progress = ArchiveProgress { timeline: placeholder(&previous), archived, ..progress.clone() };
+        let timeline = TimelineState::Beginning { after: previous.clone() }.encode();
+        let progress = ArchiveProgress { timeline, archived, ..progress.clone() };
         self.store.archive().set_archived(Some(progress.timeline.clone()), archived).await?;
         let (mut base, backup) = self.store.archive().base_backup(QUORUM_TIMEOUT).await?;
         if base.timeline != progress.timeline {
@@ -206,7 +208,7 @@ impl Archiver {
         memory: &mut PagesMemory,
     ) -> Result<bool, Failure> {
         let (mut base, backup) = self.store.archive().base_backup(QUORUM_TIMEOUT).await?;
-        if base.timeline != at.timeline || base.fingerprint_since > at.base.0 {
+        if base.timeline != at.timeline || base.fingerprint_since > at.base.index {
             return Ok(false);
         }
         // The base backup must belong to the timeline, so the segments have to reach it first. If a cluster from a copy
@@ -215,7 +217,7 @@ impl Archiver {
         self.upload_log(bucket, at, behind).await?;
         base.previous = at.previous.clone();
         base.latest = base.latest.max(mem::take(&mut at.latest));
-        let began = self.world.clock.unix_now();
+        let began = self.world.clock.now();
         let work = self.work();
         let segment = at.segment;
         at.base_name =
@@ -223,11 +225,11 @@ impl Archiver {
         self.keeper.note_base(own_base(&at.base_name, &base, segment));
         // A recovery also finds a base backup that isn't recorded yet.
         self.keeper.try_update().await;
-        let now = self.world.clock.unix_now();
+        let now = self.world.clock.now();
         // If the upload took more than half of the interval, the next interval counts from its end, so that uploads
         // don't follow each other without a pause.
         let made = if now.abs_diff(began) > self.job.settings.base_every / 2 { now } else { began };
-        at.base = (base.index, made);
+        at.base = DatedEntry { index: base.index, time: made };
         at.work = work;
         Ok(true)
     }
@@ -249,7 +251,7 @@ impl Archiver {
         // A crash may have left an unfinished upload of a base backup, also in the directory of a timeline that was
         // never begun. All timelines of this cluster are therefore swept.
         let all = directory.trim_end_matches('/').rsplit_once('/').map_or(directory, |(all, _)| all);
-        sweep(bucket, &format!("{all}/"), self.world.clock.unix_now()).await;
+        sweep(bucket, &format!("{all}/"), self.world.clock.now()).await;
         match content {
             BaseContent::Whole(backup) => self.upload_whole(bucket, directory, base, *backup, &mut purpose).await,
             BaseContent::Pages(pages) => {
@@ -456,9 +458,9 @@ impl Archiver {
         if !self.store.is_leader() {
             return Err(Error::LeaderNotFound.into());
         }
-        let now = self.world.clock.unix_now();
+        let now = self.world.clock.now();
         let progress = self.store.archive().archive_progress(QUORUM_TIMEOUT).await?;
-        if progress.timeline == at.timeline && progress.fingerprint_since <= at.base.0 {
+        if progress.timeline == at.timeline && progress.fingerprint_since <= at.base.index {
             self.upload_log(bucket, at, progress.changed).await?;
             self.record_complete(at, now);
             self.health().error = None;
@@ -472,7 +474,7 @@ impl Archiver {
             Purpose::First(progress) => self.first_base(bucket, progress).await.is_some(),
             Purpose::Later(at) => {
                 let timeline = Timeline::open(bucket, &at.directory).await;
-                timeline.is_ok_and(|timeline| timeline.bases.last().is_some_and(|(newest, _)| *newest > at.base.0))
+                timeline.is_ok_and(|timeline| timeline.bases.last().is_some_and(|(newest, _)| *newest > at.base.index))
             }
         };
         if is_overtaken || self.has_left(base) { Err(Failure::Early) } else { Ok(()) }
@@ -509,5 +511,5 @@ fn own_base(name: &str, base: &BaseBackup, segment: Option<u64>) -> OwnBase {
 
 /// Whether an earlier attempt has started to upload a first base backup that this attempt could still use.
 fn may_follow(progress: &ArchiveProgress) -> bool {
-    predecessor(&progress.timeline).is_some() && progress.archived >= progress.fingerprint_since
+    TimelineState::decode(&progress.timeline).is_beginning() && progress.archived >= progress.fingerprint_since
 }

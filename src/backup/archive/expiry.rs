@@ -10,13 +10,15 @@
 
 use std::time::Duration;
 
+use rqlite_base::world::UnixTime;
+
 /// What is known of the age of a base backup.
 #[derive(Clone, Copy)]
 pub(super) struct Age {
     /// The time of its last entry, by the clock of a leader.
-    pub time: Duration,
+    pub time: UnixTime,
     /// When it was written, by the clock of the object store. 0 if no listing has shown it yet.
-    pub written: Duration,
+    pub written: UnixTime,
     /// For how long this process has known it.
     pub watched: Duration,
 }
@@ -27,15 +29,15 @@ pub(super) struct Age {
 pub(super) fn first_kept(bases: &[Age], keep: Duration) -> Option<usize> {
     let millis = |time: Duration| time.as_millis() as i128;
     let step_max = millis(keep) / 8;
-    let store_now = bases.iter().rev().map(|base| base.written).find(|written| !written.is_zero()).unwrap_or_default();
+    let store_now = bases.iter().rev().map(|base| base.written).find(|written| !written.is_epoch()).unwrap_or_default();
     let mut elapsed = 0;
     let mut later = None;
     let newest_old = bases.iter().rposition(|base| {
-        let time = millis(base.time);
+        let time = millis(base.time.since_epoch());
         elapsed += later.replace(time).map_or(0, |later| (later - time).clamp(-step_max, step_max));
         // A base backup that was made while the clock was behind seems older by one capped difference, so that much is
         // added as a margin.
-        let is_old_by_times = elapsed >= millis(keep) + step_max && store_now.saturating_sub(base.written) >= keep;
+        let is_old_by_times = elapsed >= millis(keep) + step_max && store_now.since(base.written) >= keep;
         is_old_by_times || base.watched >= keep
     });
     newest_old?.checked_sub(1)
@@ -51,7 +53,7 @@ mod tests {
     /// Returns how many of 20 daily base backups are removed with a `keep` of eight days. The arguments return, for
     /// each day, by how much the node's clock and the object store's clock are wrong.
     fn removed(node_error: impl Fn(i64) -> i64, store_error: impl Fn(i64) -> i64) -> usize {
-        let time = |day, error| Duration::from_secs((50 * YEAR + day * DAY + error) as u64);
+        let time = |day, error| UnixTime::from_secs((50 * YEAR + day * DAY + error) as u64);
         let age = |day| Age {
             time: time(day, node_error(day)),
             written: time(day, store_error(day)),
@@ -85,7 +87,7 @@ mod tests {
     #[test]
     fn base_backups_expire_without_a_later_one() {
         let age =
-            |watched| Age { time: Duration::ZERO, written: Duration::ZERO, watched: Duration::from_secs(watched) };
+            |watched| Age { time: UnixTime::EPOCH, written: UnixTime::EPOCH, watched: Duration::from_secs(watched) };
         assert_eq!(first_kept(&[age(12), age(11), age(10), age(9)], Duration::from_secs(10)), Some(1));
     }
 }

@@ -22,7 +22,9 @@ use crate::duties::Duty;
 use crate::fetch::{Error, fetch};
 use crate::pace::Pace;
 use rqlite_base::go::time::rfc3339;
+use rqlite_base::world::UnixTime;
 use rqlite_objects::{self as objects, Bucket};
+use rqlite_store::points::DatedEntry;
 
 /// The time between two checks is this many upload intervals, but at most `CHECK_INTERVAL_MAX`. The guide promises that
 /// a gap is found within a minute, and this limit leaves some seconds for the check itself.
@@ -57,7 +59,7 @@ struct GapWatch {
     /// The index of the base backup with which the next check of older spans begins.
     tour: u64,
     /// Index and time of the base backup that follows the last gap.
-    unbroken_from: Option<(u64, Duration)>,
+    unbroken_from: Option<DatedEntry>,
     soundness: Soundness,
     /// Why base backups of pages can't be restored, by their indexes.
     faults: BTreeMap<u64, Error>,
@@ -126,7 +128,7 @@ impl Archiver {
         timeline.kept.retain(|(index, _)| *index >= readable_from);
         // Base backups that the listing doesn't show yet are left out. The segments before them may not be listed yet
         // either, which would look like a gap.
-        timeline.bases.retain(|(index, base)| *index >= readable_from && !base.written.is_zero());
+        timeline.bases.retain(|(index, base)| *index >= readable_from && !base.written.is_epoch());
         let has_base = |index: &u64| timeline.bases.iter().any(|(base, _)| base == index);
         if let Some((oldest, checked)) = watch.spans.first_key_value()
             && !has_base(oldest)
@@ -140,7 +142,9 @@ impl Archiver {
             self.http.bandwidth().map_or(u64::MAX, |limit| limit.bytes_per_second().saturating_mul(READING_SECONDS));
         watch.soundness.check(&bucket, &timeline, is_full, bytes_max.min(BYTES_READ_MAX)).await?;
         let before = mem::replace(&mut watch.faults, watch.soundness.faults(&timeline));
-        for (_, (index, time)) in timeline.kept_points().filter(|(_, (index, _))| !before.contains_key(index)) {
+        for (_, DatedEntry { index, time }) in
+            timeline.kept_points().filter(|(_, kept)| !before.contains_key(&kept.index))
+        {
             if let Some(fault) = watch.faults.get(&index) {
                 tracing::error!("the base backup of {} that was kept is lost: {fault}", rfc3339(Some(time)));
             }
@@ -224,7 +228,7 @@ impl Archiver {
             };
             watch.spans.insert(base.0, checked);
         }
-        self.record_gaps(watch.gaps(&**bucket, timeline, self.world.clock.unix_now()).await?);
+        self.record_gaps(watch.gaps(&**bucket, timeline, self.world.clock.now()).await?);
         Ok(next)
     }
 
@@ -275,9 +279,9 @@ impl GapWatch {
         }
     }
 
-    async fn gaps(&mut self, bucket: &dyn Bucket, timeline: &Timeline, now: Duration) -> Result<Gaps, Error> {
+    async fn gaps(&mut self, bucket: &dyn Bucket, timeline: &Timeline, now: UnixTime) -> Result<Gaps, Error> {
         let broken = || self.spans.iter().filter(|(_, span)| span.extent.gap.is_some());
-        let kept = timeline.kept_points().filter_map(|(_, (index, _))| self.faults.get(&index));
+        let kept = timeline.kept_points().filter_map(|(_, kept)| self.faults.get(&kept.index));
         let reasons = kept.chain(broken().filter_map(|(_, span)| span.extent.gap.as_ref()));
         let mut reasons: Vec<String> = reasons.map(Error::to_string).collect();
         reasons.dedup();
@@ -286,19 +290,19 @@ impl GapWatch {
         let open_gap = open_gap.map(|(index, span)| (*index, span.extent.last.map(|last| last.time)));
         let healed = broken().map(|(index, _)| index).rfind(|index| Some(*index) != newest);
         if let Some((index, base)) = timeline.bases.iter().find(|(index, _)| Some(index) > healed)
-            && self.unbroken_from.is_none_or(|(known, _)| known != *index)
+            && self.unbroken_from.is_none_or(|known| known.index != *index)
         {
             self.unbroken_from = match timelines::describe(bucket, &base.name).await {
                 Err(error) if error.affects_one_object() => {
-                    timelines::times(&base.name).map(|(time, _)| (*index, time))
+                    timelines::times(&base.name).map(|(time, _)| DatedEntry { index: *index, time })
                 }
-                base => Some((*index, first_time(&base?, now))),
+                base => Some(DatedEntry { index: *index, time: first_time(&base?, now) }),
             };
         }
         Ok(Gaps {
             reasons,
             open_gap,
-            unbroken_from: self.unbroken_from.map(|(_, time)| time),
+            unbroken_from: self.unbroken_from.map(|base| base.time),
             unsound: self.soundness.unsound(),
             scrubbed: self.soundness.scrubbed(),
         })
@@ -313,7 +317,7 @@ impl Checked {
     }
 
     fn has_gap(&self, why: &Error) -> bool {
-        self.extent.gap.as_ref().is_some_and(|gap| gap.to_string() == why.to_string())
+        self.extent.gap.as_ref().is_some_and(|gap| gap.is_same(why))
     }
 }
 

@@ -35,6 +35,7 @@ use super::tiers::{Dated, Tiers};
 use super::timelines::{self, Indexed, Timeline, list_kind};
 use crate::fetch::Error;
 use crate::manifest::{Line, Manifest, Standing};
+use rqlite_base::world::UnixTime;
 use rqlite_objects::{self as objects, Bucket, Condition, Labels, ListedObject, put, remove_unless_locked, split};
 
 /// The grace period: how long a retired root stays, unless `keep` is shorter. An object that no root has ever referred
@@ -66,7 +67,7 @@ pub(crate) struct Scope<'a> {
     pub keep: Duration,
     pub tiers: Tiers,
     /// This node's clock.
-    pub now: Duration,
+    pub now: UnixTime,
 }
 
 /// Applies the retention settings. Between passes it remembers what it has read, and since when it has known each root.
@@ -98,7 +99,7 @@ struct Watch {
 pub(crate) struct Pass {
     lines: Vec<Surveyed>,
     /// The object store's current time, estimated by the modification time of the newest base backup.
-    store_now: Duration,
+    store_now: UnixTime,
     /// Whether room is needed so urgently that nothing waits for its grace period.
     is_urgent: bool,
     /// Why a root could not be moved.
@@ -175,8 +176,8 @@ impl Collector {
     pub(crate) async fn retire(&mut self, scope: &Scope<'_>, is_full: bool) -> Result<Pass, Error> {
         let mut lines = self.survey(scope).await?;
         let own = lines.iter().find(|surveyed| surveyed.line == scope.manifest.lines[scope.own]);
-        let newest = own.and_then(|own| own.timeline.bases.iter().rev().find(|(_, base)| !base.written.is_zero()));
-        let store_now = newest.map_or(Duration::ZERO, |(_, base)| base.written);
+        let newest = own.and_then(|own| own.timeline.bases.iter().rev().find(|(_, base)| !base.written.is_epoch()));
+        let store_now = newest.map_or(UnixTime::EPOCH, |(_, base)| base.written);
         // Nothing expires until the listing shows a base backup of this cluster's own timeline, which replaces the old
         // ones.
         if newest.is_none() {
@@ -216,7 +217,7 @@ impl Collector {
     /// Whether a root has been in `kept/` or `retired/` for so long that no restore that found it in `base/` is still
     /// running.
     fn has_had_grace(&mut self, scope: &Scope<'_>, root: &ListedObject, pass: &Pass) -> bool {
-        let is_old_by_store = !root.written.is_zero() && root.written + scope.grace() <= pass.store_now;
+        let is_old_by_store = !root.written.is_epoch() && root.written + scope.grace() <= pass.store_now;
         self.watch.elapsed(&root.name) >= scope.grace() || is_old_by_store || pass.is_urgent
     }
 
@@ -290,7 +291,7 @@ impl Collector {
             let is_own = *line == scope.manifest.lines[scope.own];
             let margin = if line.standing == Standing::Former { Duration::ZERO } else { RIVAL_SILENCE };
             let watched = self.watch.elapsed(&format!("{} ended {}", line.path(), line.ended_ms));
-            let ended = Duration::from_millis(line.ended_ms);
+            let ended = UnixTime::from_millis(line.ended_ms);
             let has_ended = !is_own
                 && (watched >= scope.keep + margin || first.is_some_and(|first| ended + margin <= ages[first].time));
             let mut count = 0;
@@ -548,19 +549,19 @@ fn is_retired(root: &str) -> bool {
 }
 
 /// Returns the [identities](identity_of) of those of the `roots` that the `tiers` keep. `now` is this machine's clock.
-pub(super) fn chosen<'a>(tiers: Tiers, now: Duration, roots: impl Iterator<Item = &'a Indexed>) -> BTreeSet<String> {
+pub(super) fn chosen<'a>(tiers: Tiers, now: UnixTime, roots: impl Iterator<Item = &'a Indexed>) -> BTreeSet<String> {
     let mut chosen = BTreeSet::new();
     let mut identities = Vec::new();
     let mut dates = Vec::new();
     for (_, root) in roots {
         let Some((time, _)) = timelines::times(&root.name) else { continue };
-        if root.written.is_zero() {
+        if root.written.is_epoch() {
             // No listing has shown this root yet, so the object store's time for it is unknown. It is kept, but doesn't
             // displace another root from a tier.
             chosen.extend((!tiers.is_empty()).then(|| identity_of(&root.name)));
             continue;
         }
-        let is_after = |clock: Duration| time > clock + CLOCK_SKEW_MAX;
+        let is_after = |clock: UnixTime| time > clock + CLOCK_SKEW_MAX;
         identities.push(identity_of(&root.name));
         dates.push(Dated { time, is_from_future: is_after(now), is_ahead_of_store: is_after(root.written) });
     }

@@ -9,7 +9,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use serde::{Deserialize, Serialize};
@@ -18,6 +17,7 @@ use super::pages::{PagedBase, list_needed};
 use super::recovery_point::RecoveryPoint;
 use super::timelines;
 use crate::fetch::Error;
+use rqlite_base::world::UnixTime;
 use rqlite_base::{point_name, typed_time};
 use rqlite_objects::{self as objects, Bucket, Condition, Http, Labels, Location, put};
 
@@ -60,8 +60,8 @@ impl NamedPoint {
     }
 
     /// Returns the Unix time of its last log entry.
-    pub fn time(&self) -> Duration {
-        timelines::times(&self.root).map_or(Duration::ZERO, |(time, _)| time)
+    pub fn time(&self) -> UnixTime {
+        timelines::times(&self.root).map_or(UnixTime::EPOCH, |(time, _)| time)
     }
 
     /// Returns the directory of its timeline in the `archive`.

@@ -4,13 +4,14 @@
 use futures::StreamExt;
 
 use super::archiver::{ArchiveMemory, Archiver, TimelineCursor};
-use super::placeholder::predecessor;
 use super::timelines::{self, Indexed, SegmentReader, Timeline};
 use crate::failure::Failure;
 use crate::fetch;
 use crate::recovery::tail::TimelineEnd;
 use rqlite_objects::{Bucket, Error, ListedObject};
 use rqlite_store::archive::{ArchiveProgress, BaseBackup};
+use rqlite_store::points::TimelineEntry;
+use rqlite_store::timeline::TimelineState;
 
 /// Returns a sequence number for the segment that begins at `first`, for the case that there is no previous number to
 /// continue from. The number is far from all others, so the search for gaps never mistakes this segment for the
@@ -28,10 +29,11 @@ impl Archiver {
         memory: &mut ArchiveMemory,
     ) -> Result<TimelineCursor, Failure> {
         let ArchiveProgress { cluster_id, timeline, archived, .. } = progress;
-        if let Some(previous) = predecessor(timeline) {
-            return self.begin(bucket, progress, previous, memory).await;
+        let state = TimelineState::decode(timeline);
+        if let TimelineState::Beginning { after } = state {
+            return self.begin(bucket, progress, after, memory).await;
         }
-        if !timeline.is_empty() {
+        if let TimelineState::Begun(_) = state {
             // Read the manifest first, because a listing that lags could hide the whole timeline. An error is ignored,
             // because archiving must go on even if the manifest can't be read.
             drop(self.keeper.read().await);
@@ -50,7 +52,7 @@ impl Archiver {
                  {why}. What was written in between can't be restored"
             );
         }
-        self.begin(bucket, progress, (timeline.clone(), *archived), memory).await
+        self.begin(bucket, progress, TimelineEntry { timeline: timeline.clone(), index: *archived }, memory).await
     }
 
     /// Looks up a timeline of this cluster, with the base backups that the manifest has but the listing may lack.
@@ -75,10 +77,10 @@ impl Archiver {
             time: base.time,
             latest: base.time,
             previous: base.previous.clone(),
-            base: (base.index, base.time),
+            base: base.last_entry(),
             base_name,
             work: self.work(),
-            compared: self.world.clock.unix_now(),
+            compared: self.world.clock.now(),
             segment: None,
             number: first_number(base.index + 1),
         }
@@ -132,7 +134,7 @@ impl Archiver {
     ) -> Result<bool, Failure> {
         // Usually the last segment has the latest time. But if the clock was put back since the newest base backup, any
         // segment since then may have it, so all of them are read.
-        let first = if self.world.clock.unix_now() < at.time { 0 } else { segments.len() - 1 };
+        let first = if self.world.clock.now() < at.time { 0 } else { segments.len() - 1 };
         let mut last = None;
         for (first, segment) in &segments[first..] {
             at.segment = Some(*first);

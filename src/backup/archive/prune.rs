@@ -23,7 +23,7 @@ use crate::manifest::derive::derive;
 use crate::manifest::{self, Line, Manifest, Standing};
 use rqlite_base::go::bytes::friendly;
 use rqlite_base::go::time::rfc3339;
-use rqlite_base::world::World;
+use rqlite_base::world::{UnixTime, World};
 use rqlite_objects::{self as objects, Bucket, Condition, Http, Location, remove_unless_locked};
 
 /// Maximum number of attempts to update the manifest. An attempt fails if a leader has written it meanwhile.
@@ -66,7 +66,7 @@ pub fn prune<'a>(
         let owner: Vec<_> = bucket.list_under(&format!("{}.owner/", location.name()), "").try_collect().await?;
         let store_now =
             owner.iter().map(|object| object.written).chain(dated.iter().map(|(_, written)| *written)).max();
-        let now = world.clock.unix_now().min(store_now.unwrap_or_default());
+        let now = world.clock.now().min(store_now.unwrap_or_default());
         let lineage = dated.iter().filter(|(timeline, _)| line_of(timeline).is_none_or(|line| line.was_current));
         let chosen = chosen(tiers, now, lineage.flat_map(|(timeline, _)| timeline.kept.iter().chain(&timeline.bases)));
         let plain = location.unencrypted().open(&http)?;
@@ -125,7 +125,7 @@ pub fn prune<'a>(
         let clusters: BTreeSet<&str> = manifest.lines.iter().map(|line| &*line.cluster).collect();
         for cluster in clusters {
             let is_over =
-                |line: &Line| is_pruned(line) && reason_to_stay(Some(line), Duration::ZERO, keep, now).is_none();
+                |line: &Line| is_pruned(line) && reason_to_stay(Some(line), UnixTime::EPOCH, keep, now).is_none();
             if manifest.lines.iter().filter(|line| line.cluster == cluster).all(is_over)
                 && let Some((name, bytes)) = find_copy(&*bucket, location.name(), cluster).await?
             {
@@ -146,8 +146,8 @@ pub fn prune<'a>(
 
 /// Returns why a timeline must stay, or `None` if it may be removed. `written` is when its last object was written, and
 /// `line` is its record in the manifest.
-fn reason_to_stay(line: Option<&Line>, written: Duration, keep: Duration, now: Duration) -> Option<String> {
-    let ended = written.max(Duration::from_millis(line.map_or(0, |line| line.ended_ms)));
+fn reason_to_stay(line: Option<&Line>, written: UnixTime, keep: Duration, now: UnixTime) -> Option<String> {
+    let ended = written.max(UnixTime::from_millis(line.map_or(0, |line| line.ended_ms)));
     match line {
         Some(line) if line.standing == Standing::Current => Some("it is the current timeline".into()),
         Some(line) if line.is_claiming() || line.may_be_successor => {

@@ -7,20 +7,21 @@ use super::timelines::{self, Indexed, LastEntry, SegmentReader, Timeline};
 use crate::fetch::Error;
 use crate::manifest;
 use rqlite_base::go::time::rfc3339;
-use rqlite_base::world::World;
+use rqlite_base::world::{UnixTime, World};
 use rqlite_objects::{Bucket, Http, Location};
 use rqlite_store::archive::BaseBackup;
+use rqlite_store::points::DatedEntry;
 
 /// The first and the last recovery point of a timeline that can be restored.
 #[derive(Clone, Debug)]
 pub struct Range {
     pub timeline: Timeline,
-    pub first: (u64, Duration),
-    pub last: (u64, Duration),
+    pub first: DatedEntry,
+    pub last: DatedEntry,
     /// Describes the first base backup.
     pub base: BaseBackup,
     /// The time up to which `-prove` has verified the timeline.
-    pub(crate) proved: Option<Duration>,
+    pub(crate) proved: Option<UnixTime>,
     /// Why the segments after `last` can't be read, if there are any.
     pub(crate) damage: Option<String>,
 }
@@ -34,7 +35,7 @@ const AMBIGUOUS_FOR: Duration = Duration::from_secs(24 * 3600);
 pub struct Unreadable {
     pub(crate) why: String,
     /// When its newest object was written, by the clock of the object store.
-    pub(crate) written: Duration,
+    pub(crate) written: UnixTime,
 }
 
 /// Opens the object store of the backups at `location`, and finds out where each timeline begins and ends. There may be
@@ -70,7 +71,7 @@ pub(crate) async fn ranges_of(
             Err(error) => return Err(error),
         }
     }
-    ranges.sort_by_key(|range| range.first.1);
+    ranges.sort_by_key(|range| range.first.time);
     Ok((ranges, unreadable))
 }
 
@@ -84,7 +85,7 @@ pub(crate) async fn range(bucket: &dyn Bucket, mut timeline: Timeline) -> Result
         timeline.bases.push(last);
     }
     let base = timeline.beginning(bucket).await?;
-    let mut last = (base.index, base.time);
+    let mut last = base.last_entry();
     let mut damage = None;
     let segments = if has_log { timeline.newest_segments(bucket).await? } else { Vec::new() };
     for (_, segment) in segments.iter().rev() {
@@ -92,18 +93,18 @@ pub(crate) async fn range(bucket: &dyn Bucket, mut timeline: Timeline) -> Result
         match async { SegmentReader::open(bucket, &segment.name).await?.last(Some(before)).await }.await {
             Err(error) if error.affects_one_object() => drop(damage.get_or_insert(error.to_string())),
             read => {
-                last = read.map(|end| (end.index, end.time))?.max(last);
+                last = read.map(LastEntry::dated)?.max(last);
                 break;
             }
         }
     }
-    if let Some((_, newest)) = timeline.bases.last().filter(|(index, _)| *index > last.0) {
+    if let Some((_, newest)) = timeline.bases.last().filter(|(index, _)| *index > last.index) {
         match timelines::describe(bucket, &newest.name).await {
             Err(error) if error.affects_one_object() => {}
-            newest => last = newest.map(|newest| (newest.index, newest.time))?,
+            newest => last = newest.map(|newest| newest.last_entry())?,
         }
     }
-    let first = (base.index, first_time(&base, last.1));
+    let first = DatedEntry { index: base.index, time: first_time(&base, last.time) };
     let proved = timeline.proved(bucket).await;
     Ok(Some(Range { timeline, first, last, base, proved, damage }))
 }
@@ -111,7 +112,7 @@ pub(crate) async fn range(bucket: &dyn Bucket, mut timeline: Timeline) -> Result
 /// Returns the first time that can be restored from `base`, in a timeline that reaches to `end`. If the previous
 /// leader's clock was ahead, the base backup contains entries that are dated later than the base backup itself, and the
 /// latest of these times counts. A time after `end` is certainly wrong, and is ignored.
-pub(super) fn first_time(base: &BaseBackup, end: Duration) -> Duration {
+pub(super) fn first_time(base: &BaseBackup, end: UnixTime) -> UnixTime {
     if base.latest <= end { base.time.max(base.latest) } else { base.time }
 }
 
@@ -121,39 +122,34 @@ pub fn meant<'a>(ranges: &'a [Range], point: &RecoveryPoint) -> Vec<&'a Range> {
     let mut found: Vec<&Range> = ranges.iter().filter(|range| range.has(point)).collect();
     if let (RecoveryPoint::Time { timeline: None, time }, [only]) = (point, &found[..]) {
         let only: &Range = only;
-        found.extend(ranges.iter().filter(|other| other.last.1 < *time && other.may_be_meant(*time, only)));
+        found.extend(ranges.iter().filter(|other| other.last.time < *time && other.may_be_meant(*time, only)));
     }
     found
 }
 
 /// Returns the timelines that have no successor.
 pub fn ends(ranges: &[Range]) -> Vec<&Range> {
-    let is_followed = |range: &Range| ranges.iter().any(|next| next.base.previous.0 == range.timeline.name);
+    let is_followed = |range: &Range| ranges.iter().any(|next| next.base.previous.timeline == range.timeline.name);
     ranges.iter().filter(|range| !is_followed(range)).collect()
 }
 
 /// Describes the recovery points of `timeline` from `first` to `last`. `damage` is why there are no more. Scripts match
 /// the layout.
-pub(super) fn describe_points(
-    timeline: &str,
-    first: (u64, Duration),
-    last: (u64, Duration),
-    damage: Option<&str>,
-) -> String {
-    let point = |(index, time): (u64, Duration)| format!("{} (entry {index})", rfc3339(Some(time)));
+pub(super) fn describe_points(timeline: &str, first: DatedEntry, last: DatedEntry, damage: Option<&str>) -> String {
+    let point = |DatedEntry { index, time }: DatedEntry| format!("{} (entry {index})", rfc3339(Some(time)));
     let damage = damage.map_or_else(String::new, |why| format!("\n  what follows is lost: {why}"));
     format!("line {timeline} from {} to {}{damage}", point(first), point(last))
 }
 
 /// Describes a base backup that is kept without its log.
-pub(super) fn describe_kept(timeline: &str, (index, time): (u64, Duration)) -> String {
+pub(super) fn describe_kept(timeline: &str, DatedEntry { index, time }: DatedEntry) -> String {
     format!("  kept: {timeline}/{index}, the state of {}", rfc3339(Some(time)))
 }
 
 impl Range {
     /// Returns the kept base backup, from before [`Range::first`], that is exactly this recovery point.
     pub(crate) fn kept_at(&self, point: &RecoveryPoint) -> Option<&Indexed> {
-        let is_meant = |(index, time): (u64, Duration)| match point {
+        let is_meant = |DatedEntry { index, time }: DatedEntry| match point {
             RecoveryPoint::Time { timeline, time: wanted } => {
                 *wanted == time && timeline.as_ref().is_none_or(|timeline| *timeline == self.timeline.name)
             }
@@ -167,12 +163,12 @@ impl Range {
     }
 
     /// Whether `time`, which is after the end of this timeline, may refer to it instead of `other`.
-    fn may_be_meant(&self, time: Duration, other: &Range) -> bool {
-        let (previous, end) = &other.base.previous;
-        if *previous == self.timeline.name {
-            return self.last.0 > *end;
+    fn may_be_meant(&self, time: UnixTime, other: &Range) -> bool {
+        let previous = &other.base.previous;
+        if previous.timeline == self.timeline.name {
+            return self.last.index > previous.index;
         }
-        self.last.1 > other.first.1 + CLOCK_SKEW_MAX && self.last.1 + AMBIGUOUS_FOR > time
+        self.last.time > other.first.time + CLOCK_SKEW_MAX && self.last.time + AMBIGUOUS_FOR > time
     }
 
     pub fn has(&self, point: &RecoveryPoint) -> bool {
@@ -183,10 +179,10 @@ impl Range {
         match point {
             RecoveryPoint::Time { timeline, time } => {
                 let is_chosen = timeline.as_ref().is_none_or(|timeline| *timeline == self.timeline.name);
-                is_chosen && (self.first.1..=self.last.1).contains(time)
+                is_chosen && (self.first.time..=self.last.time).contains(time)
             }
             RecoveryPoint::Entry { timeline, index } => {
-                *timeline == self.timeline.name && (self.first.0..=self.last.0).contains(index)
+                *timeline == self.timeline.name && (self.first.index..=self.last.index).contains(index)
             }
         }
     }
@@ -209,9 +205,9 @@ mod tests {
     fn a_timeline_begins_at_the_latest_time_in_its_oldest_base_backup() {
         for (latest, want) in [(0, 50), (50, 50), (51, 51), (100, 100), (1_000, 50)] {
             let mut base = BaseBackup::default();
-            base.time = Duration::from_secs(50);
-            base.latest = Duration::from_secs(latest);
-            assert_eq!(first_time(&base, Duration::from_secs(100)).as_secs(), want, "{latest}");
+            base.time = UnixTime::from_secs(50);
+            base.latest = UnixTime::from_secs(latest);
+            assert_eq!(first_time(&base, UnixTime::from_secs(100)).as_secs(), want, "{latest}");
         }
     }
 }

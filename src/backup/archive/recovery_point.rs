@@ -6,6 +6,7 @@ use std::time::Duration;
 use chrono::{DateTime, Utc};
 
 use rqlite_base::typed_time;
+use rqlite_base::world::UnixTime;
 
 /// By how much the clocks of the nodes and of the object store may differ.
 pub(crate) const CLOCK_SKEW_MAX: Duration = Duration::from_secs(3600);
@@ -14,7 +15,7 @@ pub(crate) const CLOCK_SKEW_MAX: Duration = Duration::from_secs(3600);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RecoveryPoint {
     /// The state at this Unix time. If several timelines cover it, one must be named.
-    Time { timeline: Option<String>, time: Duration },
+    Time { timeline: Option<String>, time: UnixTime },
     /// The state after this entry of a timeline.
     Entry { timeline: String, index: u64 },
 }
@@ -30,9 +31,8 @@ impl FromStr for RecoveryPoint {
 
 impl RecoveryPoint {
     /// Parses a recovery point like `from_str`, but also accepts a time of day, and a relative time (how long ago).
-    /// `now` is the Unix time.
-    pub fn parse(text: &str, now: Duration) -> Result<Self, String> {
-        Self::parse_with(text, |time| typed_time::parse(time, &(DateTime::UNIX_EPOCH + now)), typed_time::EXAMPLES)
+    pub fn parse(text: &str, now: UnixTime) -> Result<Self, String> {
+        Self::parse_with(text, |time| typed_time::parse(time, &now.to_date_time()), typed_time::EXAMPLES)
     }
 
     fn parse_with(text: &str, time: impl Fn(&str) -> Option<DateTime<Utc>>, examples: &str) -> Result<Self, String> {
@@ -45,8 +45,8 @@ impl RecoveryPoint {
         };
         let time =
             time(text).ok_or_else(|| format!("{whole} is neither a time such as {examples}, nor TIMELINE/INDEX"))?;
-        let since_1970 = time.signed_duration_since(DateTime::UNIX_EPOCH).to_std();
-        since_1970.map(|time| Self::Time { timeline, time }).map_err(|_| format!("{text} is before 1970"))
+        let time = UnixTime::from_date_time(time).ok_or_else(|| format!("{text} is before 1970"))?;
+        Ok(Self::Time { timeline, time })
     }
 }
 
@@ -56,7 +56,7 @@ mod tests {
 
     #[test]
     fn recovery_points_are_times_or_entries() {
-        let in_timeline = |timeline, millis| Ok(RecoveryPoint::Time { timeline, time: Duration::from_millis(millis) });
+        let in_timeline = |timeline, millis| Ok(RecoveryPoint::Time { timeline, time: UnixTime::from_millis(millis) });
         let time = |millis: u64| in_timeline(None, millis);
         check("2026-12-21T14:03:00Z", time(1_797_861_780_000));
         check("2026-12-21T14:03:00.5", time(1_797_861_780_500));

@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::TryStreamExt;
 use futures::future::ready;
@@ -12,13 +11,14 @@ use futures::future::ready;
 use super::pages::{ObjectId, PagedBase, list_needed, list_objects, verify};
 use super::ranges::{describe_kept, describe_points, first_time};
 use super::spans::{Extent, Spans};
-use super::timelines::{self, Indexed, Timeline, list_kind};
+use super::timelines::{self, Indexed, LastEntry, Timeline, list_kind};
 use crate::fetch::{Error, fetch};
 use rqlite_base::go::bytes::friendly;
 use rqlite_base::go::time::rfc3339;
-use rqlite_base::world::World;
+use rqlite_base::world::{UnixTime, World};
 use rqlite_objects::{Bucket, ListedObject};
 use rqlite_store::archive::BaseBackup;
+use rqlite_store::points::DatedEntry;
 
 /// Up to these sizes, a timeline's segments and a base backup are read completely. Reading more would take minutes,
 /// while an operator waits.
@@ -48,20 +48,20 @@ pub struct Restorable {
 pub struct Stretch {
     timeline: String,
     base: BaseBackup,
-    pub(crate) last: (u64, Duration),
+    pub(crate) last: DatedEntry,
     gap: Option<Error>,
 }
 
 impl Stretch {
     /// Returns the time of the first recovery point.
-    pub fn began(&self) -> Duration {
-        first_time(&self.base, self.last.1)
+    pub fn began(&self) -> UnixTime {
+        first_time(&self.base, self.last.time)
     }
 }
 
 impl fmt::Display for Stretch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let first = (self.base.index, self.began());
+        let first = DatedEntry { index: self.base.index, time: self.began() };
         let gap = self.gap.as_ref().map(Error::to_string);
         f.write_str(&describe_points(&self.timeline, first, self.last, gap.as_deref()))
     }
@@ -91,7 +91,7 @@ impl Restorable {
             if found.stretches.last().is_none_or(|stretch| stretch.gap.is_some()) {
                 match found.read_base(world, bucket, span.base, &mut pages).await {
                     Ok(base) => {
-                        let last = (base.index, base.time);
+                        let last = base.last_entry();
                         found.stretches.push(Stretch { timeline: timeline.name.clone(), base, last, gap: None });
                     }
                     Err(error) if error.affects_one_object() => {
@@ -108,7 +108,7 @@ impl Restorable {
             }
             let Extent { last, gap } = if reads_log { span.read(bucket, 0).await? } else { span.count(bucket).await? };
             let stretch = found.stretches.last_mut().expect("it was there, or has just begun");
-            stretch.last = last.map_or(stretch.last, |last| (last.index, last.time));
+            stretch.last = last.map_or(stretch.last, LastEntry::dated);
             stretch.gap = gap;
         }
         for (base, point) in timeline.kept_points() {
@@ -174,7 +174,7 @@ impl Pages {
     }
 }
 
-fn describe_content(timeline: &Timeline, page_bytes: u64, log_bytes: u64, proved: Option<Duration>) -> String {
+fn describe_content(timeline: &Timeline, page_bytes: u64, log_bytes: u64, proved: Option<UnixTime>) -> String {
     let size =
         friendly(page_bytes + timeline.bases.iter().chain(&timeline.kept).map(|(_, base)| base.size).sum::<u64>());
     let proved = proved.map_or("not verified yet".into(), |time| format!("verified up to {}", rfc3339(Some(time))));

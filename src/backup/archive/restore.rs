@@ -3,7 +3,6 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::future::{join_all, ready};
 use futures::{StreamExt, TryStreamExt, stream};
@@ -19,10 +18,11 @@ use crate::error::RestoreError;
 use crate::fetch::{Error, fetch};
 use crate::{manifest, store_errors};
 use rqlite_base::go::time::rfc3339;
-use rqlite_base::world::World;
+use rqlite_base::world::{UnixTime, World};
 use rqlite_db::past::DatabaseFile;
 use rqlite_objects::{self as objects, Bucket, Http, ListedObject, Location};
 use rqlite_store::archive::{Archived, BaseBackup};
+use rqlite_store::points::DatedEntry;
 use rqlite_store::replay::{self, PartOfEntry, Replay};
 
 /// Maximum number of base backups that are skipped because they need an object that is lost.
@@ -77,9 +77,9 @@ pub struct Restored {
     /// The same file, as SQLite has to open it. After [`Access::OnDemand`], the one at `path` may lack most pages.
     pub file: DatabaseFile,
     pub(crate) timeline: String,
-    /// The last entry that it contains, and when that was proposed, as Unix time.
+    /// The last entry that it contains, and when that was proposed.
     pub index: u64,
-    pub(crate) time: Duration,
+    pub(crate) time: UnixTime,
     /// Why the last base backup before the recovery point was skipped, if it was.
     pub(crate) passed_over: Option<String>,
 }
@@ -185,7 +185,7 @@ impl Replaying<'_> {
         index: u64,
     ) -> Result<Restored, RestoreError> {
         let point = RecoveryPoint::Entry { timeline: timeline.name.clone(), index };
-        self.run(timeline, bases, (index, Duration::MAX), &point).await
+        self.run(timeline, bases, DatedEntry { index, time: UnixTime::MAX }, &point).await
     }
 
     /// Returns those of `bases` that contain nothing from after `point`, and the earliest time of what comes after them
@@ -193,9 +193,9 @@ impl Replaying<'_> {
     async fn bases_before<'a>(
         &mut self,
         bases: &'a [Indexed],
-        end: Duration,
+        end: UnixTime,
         point: &RecoveryPoint,
-    ) -> Result<(Vec<&'a str>, Duration), RestoreError> {
+    ) -> Result<(Vec<&'a str>, UnixTime), RestoreError> {
         let time = match point {
             RecoveryPoint::Time { time, .. } => *time,
             RecoveryPoint::Entry { index, .. } => {
@@ -216,7 +216,7 @@ impl Replaying<'_> {
                 }
             }
         }
-        let later = before(&mut found, (end, self.world.clock.unix_now()), time);
+        let later = before(&mut found, (end, self.world.clock.now()), time);
         match failure {
             Some(why) if found.is_empty() => Err(why),
             _ => Ok((found.into_iter().map(|(_, name)| name).collect(), later)),
@@ -335,10 +335,10 @@ impl Replaying<'_> {
         &mut self,
         timeline: &Timeline,
         bases: &[Indexed],
-        end: (u64, Duration),
+        end: DatedEntry,
         point: &RecoveryPoint,
     ) -> Result<Restored, RestoreError> {
-        let (names, later) = self.bases_before(bases, end.1, point).await?;
+        let (names, later) = self.bases_before(bases, end.time, point).await?;
         let mut tried = Vec::new();
         loop {
             // Each attempt gets a directory of its own, because the lane of a failed attempt may still be using its
@@ -348,7 +348,7 @@ impl Replaying<'_> {
             self.world.disk.create_dir(&directory)?;
             let path = directory.join("base.sqlite");
             let (Opened { base, file, on_demand }, skipped) = self.fetch_base(timeline, &names, &path).await?;
-            if let Some((paged, image)) = on_demand.as_ref().filter(|_| base.index < end.0) {
+            if let Some((paged, image)) = on_demand.as_ref().filter(|_| base.index < end.index) {
                 // The next base backup lists the pages that the replay will change. If there is no next one, this base
                 // backup's own list is the best guess.
                 image.expect_replay(Some(self.base_after(bases, base.index).await.as_ref().unwrap_or(paged)));
@@ -356,8 +356,8 @@ impl Replaying<'_> {
             let replayed = async {
                 let replay =
                     Replay::begin(self.world, &directory, file.clone(), &base).await?.up_to(self.access.part());
-                let mut state = Replayed { replay, timeline, point, later, last: (base.index, base.time), next: None };
-                self.apply_log(&mut state, end.0).await?;
+                let mut state = Replayed { replay, timeline, point, later, last: base.last_entry(), next: None };
+                self.apply_log(&mut state, end.index).await?;
                 self.finish(state).await
             };
             let error = match replayed.await {
@@ -394,10 +394,10 @@ impl Replaying<'_> {
     }
 
     async fn finish(&mut self, state: Replayed<'_>) -> Result<Restored, RestoreError> {
-        let Replayed { replay, timeline, last: (index, time), next, .. } = state;
+        let Replayed { replay, timeline, last: DatedEntry { index, time }, next, .. } = state;
         let file = replay.finish().await?;
         (self.on_progress)(&format!("restored the state after log entry {index}, of {}", rfc3339(Some(time))));
-        if let Some((index, time)) = next {
+        if let Some(DatedEntry { index, time }) = next {
             (self.on_progress)(&format!("the next one, {index}, is of {}", rfc3339(Some(time))));
         }
         Ok(Restored { path: file.path.clone(), file, timeline: timeline.name.clone(), index, time, passed_over: None })
@@ -405,7 +405,7 @@ impl Replaying<'_> {
 
     /// Applies entries until the recovery point is reached, or the entry at `end`.
     async fn apply_log(&mut self, state: &mut Replayed<'_>, end: u64) -> Result<(), RestoreError> {
-        let Replayed { timeline, point, last: (base, _), .. } = *state;
+        let Replayed { timeline, point, last: DatedEntry { index: base, .. }, .. } = *state;
         if base >= end {
             return Ok(());
         }
@@ -424,12 +424,12 @@ impl Replaying<'_> {
             Prefetch::new(self.bucket, stream::iter(first.map(|first| Ok((0, first)))).chain(listing).boxed());
         let mut expected = base + 1;
         let mut listed = None;
-        while state.next.is_none() && state.last.0 < end {
+        while state.next.is_none() && state.last.index < end {
             // If the recovery point is reached exactly, the next segment would only give the time of the next entry. It
             // then doesn't matter if that segment is missing or damaged.
             let has_all = match point {
-                RecoveryPoint::Entry { index, .. } => *index == state.last.0,
-                RecoveryPoint::Time { time, .. } => *time == state.last.1,
+                RecoveryPoint::Entry { index, .. } => *index == state.last.index,
+                RecoveryPoint::Time { time, .. } => *time == state.last.time,
             };
             if listed.is_none() {
                 listed = segments.next().await?;
@@ -465,8 +465,8 @@ impl Replaying<'_> {
                 };
                 expected = entry.index + 1;
                 *self.received += entry.command.as_ref().map_or(0, |command| command.len() as u64);
-                if state.take(entry).await? && state.last.0.is_multiple_of(ENTRIES_PER_REPORT) {
-                    let (index, time) = state.last;
+                if state.take(entry).await? && state.last.index.is_multiple_of(ENTRIES_PER_REPORT) {
+                    let DatedEntry { index, time } = state.last;
                     (self.on_progress)(&format!("applied log entry {index} of {}", rfc3339(Some(time))));
                 }
             }
@@ -481,28 +481,28 @@ struct Replayed<'a> {
     timeline: &'a Timeline,
     point: &'a RecoveryPoint,
     /// The earliest time of what follows the usable base backups; see [`before`].
-    later: Duration,
-    /// Index and time of the last entry that was applied, and of the first one after the recovery point.
-    last: (u64, Duration),
-    next: Option<(u64, Duration)>,
+    later: UnixTime,
+    /// The last entry that was applied, and the first one after the recovery point.
+    last: DatedEntry,
+    next: Option<DatedEntry>,
 }
 
 impl Replayed<'_> {
     /// Applies an entry, unless it is in the base backup or after the recovery point. Returns whether it did.
     async fn take(&mut self, entry: Archived) -> Result<bool, RestoreError> {
-        if entry.index <= self.last.0 || self.next.is_some() {
+        if entry.index <= self.last.index || self.next.is_some() {
             return Ok(false);
         }
-        if entry.index != self.last.0 + 1 {
-            return Err(gap(&format!("log entry {} is missing", self.last.0 + 1)));
+        if entry.index != self.last.index + 1 {
+            return Err(gap(&format!("log entry {} is missing", self.last.index + 1)));
         }
-        let time = entry.time().unwrap_or(self.last.1);
+        let time = entry.time().unwrap_or(self.last.time);
         if !is_after(&entry, time, self.point) {
-            self.last = (entry.index, time);
+            self.last = DatedEntry { index: entry.index, time };
             self.replay.apply(entry).await?;
             return Ok(true);
         }
-        if matches!(self.point, RecoveryPoint::Time { .. }) && time.saturating_sub(self.later) > CLOCK_SKEW_MAX {
+        if matches!(self.point, RecoveryPoint::Time { .. }) && time.since(self.later) > CLOCK_SKEW_MAX {
             return Err(RestoreError::Ambiguous(format!(
                 "the clock of a leader was wrong: log entry {} is of {}, and later ones are of {}. So a time isn't enough here; \
                  choose an entry, from {}/{} on",
@@ -510,10 +510,10 @@ impl Replayed<'_> {
                 rfc3339(Some(time)),
                 rfc3339(Some(self.later)),
                 self.timeline.name,
-                self.last.0
+                self.last.index
             )));
         }
-        self.next = Some((entry.index, time));
+        self.next = Some(DatedEntry { index: entry.index, time });
         Ok(false)
     }
 }
@@ -525,7 +525,7 @@ impl Replayed<'_> {
 /// A leader's clock may have been wrong, so times can go backwards. A time before the timeline's first time or after
 /// its last one is certainly wrong, and is ignored. There is one exception: the leader's clock may still be behind, so
 /// the latest time in a base backup is believed as long as it is before `now`.
-fn before<T>(bases: &mut Vec<((Duration, Duration), T)>, (end, now): (Duration, Duration), time: Duration) -> Duration {
+fn before<T>(bases: &mut Vec<((UnixTime, UnixTime), T)>, (end, now): (UnixTime, UnixTime), time: UnixTime) -> UnixTime {
     let possible = bases.first().map_or(end, |((first, _), _)| *first)..=end;
     let sound =
         bases.iter().position(|((_, latest), _)| *latest > time && *latest <= end.max(now)).unwrap_or(bases.len());
@@ -548,7 +548,7 @@ fn unread(error: Error) -> RestoreError {
     }
 }
 
-fn is_after(entry: &Archived, time: Duration, point: &RecoveryPoint) -> bool {
+fn is_after(entry: &Archived, time: UnixTime, point: &RecoveryPoint) -> bool {
     match point {
         RecoveryPoint::Time { time: wanted, .. } => time > *wanted,
         RecoveryPoint::Entry { index, .. } => entry.index > *index,
@@ -590,7 +590,7 @@ mod tests {
         /// `bases` has the time of each base backup, and the latest time of an entry since the previous base backup.
         #[track_caller]
         fn check(bases: &[(u64, u64)], end: u64, time: u64, (want, later): (&[u64], u64)) {
-            let hours = |hours| Duration::from_secs(hours * 3600);
+            let hours = |hours| UnixTime::from_secs(hours * 3600);
             let base = |&(time, latest)| ((hours(time), hours(latest)), ());
             let mut bases: Vec<_> = bases.iter().map(base).collect();
             assert_eq!(before(&mut bases, (hours(end), hours(200)), hours(time)), hours(later), "{time}");

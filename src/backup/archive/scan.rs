@@ -135,7 +135,7 @@ impl Archiver {
             names: &NamedBases::new(named, &timelines::root(&self.location)),
             keep,
             tiers: self.job.settings.tiers,
-            now: self.world.clock.unix_now(),
+            now: self.world.clock.now(),
         };
         let is_full = self.health().is_full;
         let pass = collector.retire(&scope, is_full).await?;

@@ -2,7 +2,6 @@
 
 use std::io::{self, Write};
 use std::mem;
-use std::time::Duration;
 
 use bytes::Bytes;
 use flate2::write::GzEncoder;
@@ -13,7 +12,7 @@ use super::timelines;
 use crate::duties::QUORUM_TIMEOUT;
 use crate::failure::Failure;
 use crate::publish::PendingObject;
-use rqlite_base::world::Lane;
+use rqlite_base::world::{Lane, UnixTime};
 use rqlite_objects::{self as objects, Bucket, Labels};
 use rqlite_store::archive::Archived;
 
@@ -54,7 +53,7 @@ impl Archiver {
         bucket: &dyn Bucket,
         at: &TimelineCursor,
         upto: u64,
-    ) -> Result<(Archived, Duration), Failure> {
+    ) -> Result<(Archived, UnixTime), Failure> {
         let name = timelines::segment_name(&at.directory, at.next);
         let mut entries = self.store.archive().archived(at.next, upto).await;
         let mut upload = self.create(bucket, &name, Labels::new(), SEGMENT_BYTES as u64).await?;
@@ -63,7 +62,7 @@ impl Archiver {
             let mut buffer = Vec::new();
             let mut bytes = 0;
             let mut last = None;
-            let mut latest = Duration::ZERO;
+            let mut latest = UnixTime::EPOCH;
             // A segment ends only after an entry with a command. Every command has a random seed, so no other log has
             // the same last entry, and a new leader can recognise its own timeline by it.
             let mut is_complete = false;

@@ -15,6 +15,7 @@ use super::pages::{Inventory, ObjectId, list_needed, verify};
 use super::restorable::BYTES_READ_MAX;
 use super::timelines::Timeline;
 use crate::fetch::Error;
+use rqlite_base::world::UnixTime;
 use rqlite_objects::Bucket;
 
 /// Time in which all objects are read once more.
@@ -37,7 +38,7 @@ pub(super) struct Soundness {
 
 struct Seen {
     /// The object's size and time in the listing. `None` if it is missing.
-    listed: Option<(u64, Duration)>,
+    listed: Option<(u64, UnixTime)>,
     is_read: bool,
     fault: Option<Error>,
 }

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use chrono::{DateTime, Datelike};
 
+use rqlite_base::world::UnixTime;
+
 /// The retention tiers. With `daily: N`, for example, the newest base backup of each of the last N days that have a
 /// base backup is kept. The periods are in UTC, and a week begins on Monday.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -19,7 +21,7 @@ pub(crate) struct Tiers {
 /// The date of a base backup.
 #[derive(Clone, Copy)]
 pub(super) struct Dated {
-    pub time: Duration,
+    pub time: UnixTime,
     /// Whether `time` is later than this node's clock is now.
     pub is_from_future: bool,
     /// Whether `time` is later than the object store's clock was when it received the base backup.
@@ -92,8 +94,8 @@ mod tests {
     fn the_newest_base_backup_of_each_period_is_kept() {
         // Twice an hour for a hundred days, up to Wednesday, 2026-12-02, 01:40.
         let end = DateTime::parse_from_rfc3339("2026-12-02T01:40:00Z").unwrap().timestamp() as u64;
-        let times: Vec<Duration> = (0..4800).rev().map(|ago| Duration::from_secs(end - ago * 1800)).collect();
-        let kept = |tiers: Tiers, times: &[Duration]| -> Vec<String> {
+        let times: Vec<UnixTime> = (0..4800).rev().map(|ago| UnixTime::from_secs(end - ago * 1800)).collect();
+        let kept = |tiers: Tiers, times: &[UnixTime]| -> Vec<String> {
             let dates: Vec<Dated> = times
                 .iter()
                 .map(|&time| Dated { time, is_from_future: time.as_secs() > end, is_ahead_of_store: false })
@@ -108,7 +110,7 @@ mod tests {
         assert_eq!(kept(Tiers { weekly: 3, ..none }, &times), ["11-22 23:40", "11-29 23:40", "12-02 01:40"]);
         let mixed = Tiers { daily: 2, monthly: 3, ..none };
         assert_eq!(kept(mixed, &times), ["10-31 23:40", "11-30 23:40", "12-01 23:40", "12-02 01:40"]);
-        let years = [400, 340, 330, 0].map(|days| Duration::from_secs(end - days * 24 * 3600));
+        let years = [400, 340, 330, 0].map(|days| UnixTime::from_secs(end - days * 24 * 3600));
         assert_eq!(kept(Tiers { yearly: 5, ..none }, &years), ["12-27 01:40", "12-02 01:40"]);
         // Days without a base backup don't count, so a pause or a wrong clock removes nothing.
         let paused = [times[0], times[48], times[4799]];
@@ -119,7 +121,7 @@ mod tests {
             let mut spoiled = times.clone();
             for (spell, time) in spoiled[4700..4780].iter_mut().step_by(2).enumerate() {
                 *time =
-                    Duration::from_secs(time.as_secs().strict_add_signed(sign * (spell as i64 + 1) * 366 * 24 * 3600));
+                    UnixTime::from_secs(time.as_secs().strict_add_signed(sign * (spell as i64 + 1) * 366 * 24 * 3600));
             }
             let monthly = Tiers { monthly: 4, ..none };
             let kept_anyway = kept(monthly, &spoiled);

@@ -4,7 +4,6 @@ use std::fmt::Display;
 use std::io::Write;
 use std::mem;
 use std::pin::Pin;
-use std::time::Duration;
 
 use bytes::Bytes;
 use flate2::read::GzDecoder;
@@ -15,9 +14,11 @@ use futures::stream::{BoxStream, Peekable};
 use futures::{StreamExt, TryStreamExt};
 
 use crate::fetch::Error;
+use rqlite_base::world::UnixTime;
 use rqlite_objects::encrypted::{NO_KEY, is_encrypted};
 use rqlite_objects::{self as objects, Bucket, Content, ListedObject, Listing, Location};
 use rqlite_store::archive::{Archived, BaseBackup, Decoder};
+use rqlite_store::points::{DatedEntry, EntryId};
 use rqlite_store::writes::{Outcome, READ_BYTES_MAX};
 
 /// Marks our data in the header of a gzip file.
@@ -41,9 +42,19 @@ pub type Segments = Peekable<BoxStream<'static, Result<Indexed, objects::Error>>
 pub(crate) struct LastEntry {
     pub term: u64,
     pub index: u64,
-    /// When the entry was proposed, as Unix time. An entry without a command has the time of the last entry with a
+    /// When the entry was proposed. An entry without a command has the time of the last entry with a
     /// command.
-    pub time: Duration,
+    pub time: UnixTime,
+}
+
+impl LastEntry {
+    pub(crate) fn id(self) -> EntryId {
+        EntryId { term: self.term, index: self.index }
+    }
+
+    pub(crate) fn dated(self) -> DatedEntry {
+        DatedEntry { index: self.index, time: self.time }
+    }
 }
 
 /// One unbroken sequence of base backups and log segments. It may have millions of segments, so these are listed on
@@ -92,9 +103,9 @@ pub(crate) fn root_name(directory: &str, base: &BaseBackup) -> String {
 
 /// Returns [`BaseBackup::time`] and [`BaseBackup::latest`] from the name of a root, or `None` if `name` isn't the name
 /// of a root.
-pub(crate) fn times(name: &str) -> Option<(Duration, Duration)> {
+pub(crate) fn times(name: &str) -> Option<(UnixTime, UnixTime)> {
     let (time, latest) = objects::split(name).1.strip_suffix(".root.gz")?.split_once('.')?.1.split_once('.')?;
-    Some((Duration::from_millis(time.parse().ok()?), Duration::from_millis(latest.parse().ok()?)))
+    Some((UnixTime::from_millis(time.parse().ok()?), UnixTime::from_millis(latest.parse().ok()?)))
 }
 
 /// Whether the base backup with this name consists of pages.
@@ -248,9 +259,9 @@ impl Timeline {
     }
 
     /// Returns the base backups that are older than all of [`Timeline::bases`], each with its index and its time.
-    pub fn kept_points(&self) -> impl Iterator<Item = (&Indexed, (u64, Duration))> {
+    pub fn kept_points(&self) -> impl Iterator<Item = (&Indexed, DatedEntry)> {
         let older = self.kept.iter().filter(|(index, _)| self.bases.first().is_none_or(|(first, _)| index < first));
-        older.filter_map(|base| Some((base, (base.0, times(&base.1.name)?.0))))
+        older.filter_map(|base| Some((base, DatedEntry { index: base.0, time: times(&base.1.name)?.0 })))
     }
 
     /// Returns the segments that have the entries from `index` on. The stream may begin with some earlier segments.
@@ -282,7 +293,7 @@ impl Timeline {
     }
 
     /// Returns the time up to which `-prove` has verified the timeline.
-    pub(crate) async fn proved(&self, bucket: &dyn Bucket) -> Option<Duration> {
+    pub(crate) async fn proved(&self, bucket: &dyn Bucket) -> Option<UnixTime> {
         let (proved, _) = self.proofs.last()?;
         let (_, base) = self.bases.iter().find(|(base, _)| base == proved)?;
         Some(times_of(bucket, &base.name).await.ok()?.0)
@@ -336,7 +347,7 @@ pub(crate) async fn describe(bucket: &dyn Bucket, name: &str) -> Result<BaseBack
 }
 
 /// Returns the [`times`] of a base backup of either kind.
-pub(crate) async fn times_of(bucket: &dyn Bucket, name: &str) -> Result<(Duration, Duration), Error> {
+pub(crate) async fn times_of(bucket: &dyn Bucket, name: &str) -> Result<(UnixTime, UnixTime), Error> {
     match times(name) {
         Some(times) => Ok(times),
         None => describe(bucket, name).await.map(|base| (base.time, base.latest)),
@@ -500,8 +511,8 @@ mod tests {
         assert_eq!(parse(&proof_name(directory, 17)), Some((directory, "proof", 17)));
         let mut base = BaseBackup::default();
         base.index = 17;
-        base.time = Duration::from_millis(1500);
-        base.latest = Duration::from_millis(2001);
+        base.time = UnixTime::from_millis(1500);
+        base.latest = UnixTime::from_millis(2001);
         let root = root_name(directory, &base);
         assert_eq!(root, "a/db.gz.history/c1/l1/base/00000000000000000017.1500.2001.root.gz");
         assert_eq!((parse(&root), times(&root)), (Some((directory, "base", 17)), Some((base.time, base.latest))));

@@ -10,8 +10,10 @@ use futures::TryStreamExt;
 use super::archiver::Archiver;
 use super::timelines::{self, Indexed, SegmentReader, Timeline};
 use crate::fetch::Error;
+use rqlite_base::world::UnixTime;
 use rqlite_objects::{Bucket, ListedObject, Location};
 use rqlite_store::archive::Archived;
+use rqlite_store::points::TimelineEntry;
 use rqlite_store::writes::Outcome;
 
 /// Number of segment names that are cached, so that one listing serves many segments.
@@ -30,7 +32,7 @@ pub struct ArchiveCursor {
     /// The segments before this entry haven't been returned yet.
     end: u64,
     /// If set, only entries from before this time are wanted.
-    until: Option<Duration>,
+    until: Option<UnixTime>,
     /// The newest segments before `end`, oldest first.
     segments: VecDeque<Indexed>,
 }
@@ -42,7 +44,7 @@ impl ArchiveCursor {
         cluster_id: &str,
         name: &str,
         end: u64,
-        until: Option<Duration>,
+        until: Option<UnixTime>,
     ) -> Result<Self, Error> {
         let bucket = archiver.bucket()?;
         let location = archiver.location.clone();
@@ -75,7 +77,8 @@ impl ArchiveCursor {
                 return Ok(Some(TruncatedEntries::open(&*self.bucket, &segment, end).await?));
             }
             let Some((_, oldest)) = self.timeline.bases.first() else { return Ok(None) };
-            let (name, last) = timelines::describe(&*self.bucket, &oldest.name).await?.previous;
+            let TimelineEntry { timeline: name, index: last } =
+                timelines::describe(&*self.bucket, &oldest.name).await?.previous;
             if name.is_empty() {
                 return Ok(None);
             }
@@ -147,7 +150,7 @@ impl TruncatedEntries {
     }
 
     /// Whether the first command was proposed after `time`.
-    async fn begins_after(mut self, time: Duration) -> Result<bool, Error> {
+    async fn begins_after(mut self, time: UnixTime) -> Result<bool, Error> {
         while let Some(entry) = self.next().await? {
             if let Some(proposed) = entry.time() {
                 return Ok(proposed > time);

@@ -9,7 +9,6 @@
 //! bucket, they only say when each object was copied, which happens in any order.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use futures::TryStreamExt;
 
@@ -23,8 +22,10 @@ use crate::prefix::{self, LOST_AFTER, NONCE, TIMELINE, heartbeat_name};
 use crate::recovery::full_backup::{self, FullBackup};
 use crate::recovery::newest::Newest;
 use crate::recovery::tail::{self, TimelineEnd};
+use rqlite_base::world::UnixTime;
 use rqlite_objects::{self as objects, Bucket, split};
 use rqlite_store::archive::BaseBackup;
+use rqlite_store::points::TimelineEntry;
 
 /// A cluster that has left something in the object store. Its objects may be unreadable.
 struct Cluster {
@@ -151,12 +152,12 @@ impl Cluster {
     }
 
     /// Returns the time of its last entry, or 0 if that can't be read.
-    fn ended(&self) -> Duration {
+    fn ended(&self) -> UnixTime {
         self.ends.iter().map(TimelineEnd::ended).max().unwrap_or_default()
     }
 
     /// Returns when its last object was written, by the object store's clock.
-    fn written(&self) -> Duration {
+    fn written(&self) -> UnixTime {
         self.ends.iter().map(|end| end.written).max().unwrap_or_default()
     }
 
@@ -166,10 +167,12 @@ impl Cluster {
 
     /// Decides whether this cluster may have replaced the `current` one. `alive` is the last time at which the current
     /// cluster is known to have run, and `written` is when its last object was written, by the object store's clock.
-    fn standing(&self, current: &Self, alive: Duration, written: Duration) -> Standing {
+    fn standing(&self, current: &Self, alive: UnixTime, written: UnixTime) -> Standing {
         let ended = self.ended();
         let fork = Origin::parse(current.origin()).end;
-        if let Some((timeline, index)) = fork.filter(|(name, _)| self.timelines.iter().any(|own| own.name == *name)) {
+        if let Some(TimelineEntry { timeline, index }) =
+            fork.filter(|fork| self.timelines.iter().any(|own| own.name == fork.timeline))
+        {
             // This cluster is the predecessor of the current one. It may only have been down temporarily, and have kept
             // running after the cluster that was recovered from it had ended.
             let has_gone_on = self.ends.iter().any(|end| end.timeline.name != timeline || end.highest > index);
@@ -178,7 +181,7 @@ impl Cluster {
         let began_later = match &self.first_base {
             _ if self.has_moved => false,
             Ok(base) => base.time > alive,
-            Err(_) => ended > alive || ended.is_zero() && self.written() >= written,
+            Err(_) => ended > alive || ended.is_epoch() && self.written() >= written,
         };
         match () {
             () if began_later => Standing::Claiming,
@@ -196,7 +199,7 @@ impl Cluster {
             origin: self.origin().into(),
             was_current,
             has_owned,
-            ended_ms: self.ended().as_millis() as u64,
+            ended_ms: self.ended().as_millis(),
             ..Line::default()
         };
         let mut lines = Vec::new();
@@ -227,7 +230,7 @@ pub(crate) struct StoredHeartbeat {
     pub timeline: Option<String>,
     /// Differs each time that the heartbeat is written.
     pub nonce: Option<String>,
-    time: Option<Duration>,
+    time: Option<UnixTime>,
 }
 
 impl StoredHeartbeat {
@@ -254,7 +257,7 @@ impl StoredHeartbeat {
     }
 
     /// Returns when the heartbeat was written, by the object store's clock, if there is one.
-    async fn written(bucket: &dyn Bucket, name: &str) -> Result<Option<Duration>, Error> {
+    async fn written(bucket: &dyn Bucket, name: &str) -> Result<Option<UnixTime>, Error> {
         let heartbeat = heartbeat_name(name);
         let listed: Vec<_> = match bucket.list_under(split(&heartbeat).0, "").try_collect().await {
             // The account may list only the log archive.
@@ -265,7 +268,7 @@ impl StoredHeartbeat {
     }
 
     /// Returns when `cluster` was last known to be running, or 0.
-    fn of(&self, cluster: &str) -> Duration {
+    fn of(&self, cluster: &str) -> UnixTime {
         self.time.filter(|_| self.cluster.as_deref() == Some(cluster)).unwrap_or_default()
     }
 }

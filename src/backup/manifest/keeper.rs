@@ -24,9 +24,11 @@ use crate::identity::Origin;
 use crate::pace::Pace;
 use crate::prefix::LOST_AFTER;
 use crate::recovery::newest::Newest;
-use rqlite_base::world::World;
+use rqlite_base::world::{UnixTime, World};
 use rqlite_objects::{Bucket, Condition, Error, Http};
 use rqlite_store::Store;
+use rqlite_store::points::{EntryId, TimelineEntry};
+use rqlite_store::timeline::TimelineState;
 
 /// Maximum number of attempts at an update. An attempt fails if another cluster has written the manifest meanwhile.
 const ATTEMPTS_MAX: usize = 5;
@@ -77,7 +79,7 @@ pub(crate) struct OwnTimeline {
     /// The first entry that this process has archived in the timeline; 0 if this process has begun the timeline.
     pub from: u64,
     /// The timeline before it, and the last entry that the two share. Empty if there is none.
-    pub previous: (String, u64),
+    pub previous: TimelineEntry,
     /// See [`Line::shares`].
     pub shares: BTreeSet<String>,
     /// The newest base backup that this process has made.
@@ -114,7 +116,7 @@ struct Source {
     watch: Option<OwnerWatch>,
     /// While another line [contests](Manifest::contesting) this one: that line's `ended_ms`, when this node first saw
     /// that value, and this cluster's last change at that time.
-    contest: Option<(u64, Instant, (u64, u64))>,
+    contest: Option<(u64, Instant, EntryId)>,
 }
 
 /// Tracks when the current cluster was last known to be running, by this node's monotonic clock and by its wall clock.
@@ -122,8 +124,8 @@ struct Source {
 struct OwnerWatch {
     nonce: Option<String>,
     has_changed: bool,
-    looked_at: (Instant, Duration),
-    alive_at: (Instant, Duration),
+    looked_at: (Instant, UnixTime),
+    alive_at: (Instant, UnixTime),
     /// When this node has last noticed a new heartbeat or an answer. That may be long after `alive_at`.
     noticed_at: Instant,
 }
@@ -398,7 +400,8 @@ impl Keeper {
     /// Returns the timeline in the `facts`, if the cluster still writes it, or is about to.
     fn verified<'a>(&self, facts: &'a Facts) -> Option<&'a OwnTimeline> {
         let current = self.store.log().applied_end().timeline;
-        let is_beginning = |timeline: &OwnTimeline| timeline.base.is_some() && current.starts_with('-');
+        let is_beginning =
+            |timeline: &OwnTimeline| timeline.base.is_some() && TimelineState::decode(&current).is_beginning();
         facts.timeline.as_ref().filter(|timeline| timeline.name == current || is_beginning(timeline))
     }
 
@@ -426,13 +429,13 @@ impl Keeper {
             return Ok(());
         }
         let process = self.store.members().identity().hello().run;
-        let mut evidence = Evidence { now_ms: self.world.clock.unix_now().as_millis() as u64, ..Evidence::default() };
+        let mut evidence = Evidence { now_ms: self.world.clock.now().as_millis(), ..Evidence::default() };
         manifest.note_running(cluster, &process);
         let without_archive = last.filter(|last| manifest.lines[*last].timeline.is_empty());
         let own = match found.or(without_archive) {
             Some(own) => own,
             None => {
-                let previous = timeline.map(|timeline| timeline.previous.clone()).filter(|(name, _)| !name.is_empty());
+                let previous = timeline.and_then(|timeline| timeline.previous.known());
                 let origin = match (previous, last.map(|last| &manifest.lines[last])) {
                     // A rival that begins a new timeline keeps its origin, because it still diverges from the current
                     // line at the same point.
@@ -541,7 +544,7 @@ impl Keeper {
         let is_foreign = heartbeat.cluster.as_ref().is_some_and(|owner| *owner != line.cluster);
         // The prefix may have been taken over while this cluster couldn't reach the object store.
         evidence.owns_prefix &= !is_foreign;
-        let now = (Instant::now(), self.world.clock.unix_now());
+        let now = (Instant::now(), self.world.clock.now());
         let nonce = heartbeat.nonce;
         let watch = watch.get_or_insert_with(|| OwnerWatch {
             nonce: nonce.clone(),
@@ -561,7 +564,7 @@ impl Keeper {
         watch.nonce = nonce;
         watch.looked_at = now;
         evidence.has_seen_owner = watch.has_changed || self.health.lock().has_seen_owner;
-        evidence.has_outlived = watch.alive_at.0.elapsed().max(now.1.saturating_sub(watch.alive_at.1)) >= LOST_AFTER
+        evidence.has_outlived = watch.alive_at.0.elapsed().max(now.1.since(watch.alive_at.1)) >= LOST_AFTER
             || watch.noticed_at.elapsed() >= SILENCE;
         Ok(heartbeat.cluster.filter(|_| is_foreign).zip(watch.nonce.clone()))
     }
@@ -571,7 +574,7 @@ impl Source {
     /// Resolves the doubt about a contesting line once that line has been silent for a while and clients have written
     /// to the current cluster since. These writes show that the current cluster is production. `changed` is the term
     /// and index of the current cluster's last change.
-    fn settle_contest(&mut self, manifest: &mut Manifest, changed: (u64, u64)) {
+    fn settle_contest(&mut self, manifest: &mut Manifest, changed: EntryId) {
         let is_contesting = |line: &&mut Line| line.may_be_successor && line.standing != Standing::Current;
         let Some(line) = manifest.lines.iter_mut().find(is_contesting) else { return };
         self.contest.take_if(|(ended_ms, ..)| *ended_ms != line.ended_ms);

@@ -12,6 +12,7 @@ use crate::identity::{self, Origin};
 use crate::manifest::derive::{StoredHeartbeat, derive};
 use crate::manifest::{self, Line, Manifest, Standing};
 use rqlite_objects::{self as objects, Bucket};
+use rqlite_store::points::TimelineEntry;
 
 impl Newest {
     /// Finds the state that a recovery with these `settings` takes. Fails unless that is known to be the newest one.
@@ -109,7 +110,7 @@ impl Newest {
         // A line that is current only because it has continued another line may be a test copy, if the original hasn't
         // read the manifest since. The original is then a rival if its timeline goes on beyond the fork.
         let mut successor = line;
-        while let Some((timeline, index)) =
+        while let Some(TimelineEntry { timeline, index }) =
             Origin::parse(&successor.origin).end.filter(|_| !is_chosen && !successor.has_owned)
             && let Some(before) =
                 manifest.lines.iter().take_while(|other| *other != successor).find(|other| other.timeline == timeline)
@@ -141,8 +142,8 @@ impl Newest {
             // The recovery fails with that error, or has warned of it.
             return None;
         }
-        let has = own.as_ref().map(|state| state.changed).max(last.map(|last| (last.term, last.index)));
-        if has.map_or(!line.timeline.is_empty(), |(_, index)| index < line.reached) {
+        let has = own.as_ref().map(|state| state.changed).max(last.map(|last| last.id()));
+        if has.map_or(!line.timeline.is_empty(), |has| has.index < line.reached) {
             let directory = line.directory(archive);
             return Some(match last {
                 Some(last) => timelines::missing(&directory, last.index + 1),

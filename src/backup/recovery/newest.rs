@@ -7,6 +7,7 @@ use crate::identity::{self, Origin};
 use crate::manifest::{Line, Manifest};
 use crate::target::RecoverySource;
 use rqlite_objects::Bucket;
+use rqlite_store::points::TimelineEntry;
 
 /// The end of a line.
 pub(crate) struct Newest {
@@ -41,13 +42,13 @@ impl Newest {
         let Some(state) = backup.state().filter(|state| state.cluster_id == tail.cluster) else { return newest };
         let has_all = match &tail.last {
             Ok(last) => {
-                newest.are_equal = state.changed == (last.term, last.index) || tail.state.as_ref() == Some(&state);
+                newest.are_equal = state.changed == last.id() || tail.state.as_ref() == Some(&state);
                 // As in Raft, the later term wins: indexes may go back in a recovery with `peers.json`.
-                newest.are_equal || state.changed > (last.term, last.index)
+                newest.are_equal || state.changed > last.id()
             }
             // The unreadable object begins before the last entry of the full backup, so it probably has no later
             // writes.
-            Err(why) if tail.highest <= state.changed.1 && why.affects_one_object() => {
+            Err(why) if tail.highest <= state.changed.index && why.affects_one_object() => {
                 if backup.labels.as_ref().and_then(identity::time).unwrap_or_default() < tail.written {
                     newest.warnings.push(format!("a few writes after {} may be lost: {why}", backup.name));
                 }
@@ -66,7 +67,7 @@ impl Newest {
         let Origin { sha256, end } = Origin::parse(origin);
         let has_backup = self.backup.as_ref().and_then(FullBackup::sha256) == Some(sha256);
         match (end, &self.tail) {
-            (Some((timeline, index)), Some(tail)) => {
+            (Some(TimelineEntry { timeline, index }), Some(tail)) => {
                 let is_backup_newer = self.source == RecoverySource::Backup && !self.are_equal;
                 timeline == tail.timeline.name && index >= tail.end() && (has_backup || !is_backup_newer)
             }

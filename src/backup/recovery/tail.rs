@@ -1,13 +1,12 @@
 //! Finds the end of a timeline. For an object store without a manifest, also finds the newest timeline of a cluster.
 
-use std::time::Duration;
-
 use futures::TryStreamExt;
 
 use crate::archive::timelines::{self, Indexed, LastEntry, SegmentReader, Timeline};
 use crate::fetch::Error;
 use crate::manifest::Line;
 use rqlite_base::go::time::rfc3339;
+use rqlite_base::world::UnixTime;
 use rqlite_objects::{Bucket, ListedObject};
 use rqlite_store::archive::BaseBackup;
 use rqlite_store::backup::DatabaseState;
@@ -20,7 +19,7 @@ pub(crate) struct TimelineEnd {
     /// The highest index in the name of an object. The timeline reaches at least that far.
     pub(crate) highest: u64,
     /// When its last object was written, by the object store's clock.
-    pub written: Duration,
+    pub written: UnixTime,
     /// Its last entry, or why that can't be read.
     pub last: Result<LastEntry, Error>,
     /// The state of its last base backup, if no segment follows that.
@@ -114,7 +113,7 @@ impl TimelineEnd {
         let newest = || timeline.bases.last().into_iter().chain(&last_segment);
         let highest = newest().map(|(index, _)| *index).max()?;
         let written = newest().map(|(_, object)| object.written).max().unwrap_or_default();
-        let last = Ok(LastEntry { term: 0, index: highest, time: Duration::ZERO });
+        let last = Ok(LastEntry { term: 0, index: highest, time: UnixTime::EPOCH });
         let timeline = timeline.clone();
         Some(Self { cluster: cluster.into(), timeline, highest, written, last, state: None, last_segment })
     }
@@ -176,8 +175,8 @@ impl TimelineEnd {
     }
 
     /// Returns the time of its last entry, or 0 if that can't be read.
-    pub(crate) fn ended(&self) -> Duration {
-        self.last.as_ref().map_or(Duration::ZERO, |last| last.time)
+    pub(crate) fn ended(&self) -> UnixTime {
+        self.last.as_ref().map_or(UnixTime::EPOCH, |last| last.time)
     }
 
     /// Returns the index of its last entry, as far as that is known.
@@ -191,8 +190,8 @@ impl TimelineEnd {
         match base {
             // If `old` continues beyond the fork, either a node was rolled back to an old disk, or two copies of it
             // have run side by side. `old` is superseded only if it had ended before this timeline began.
-            Some(BaseBackup { previous: (timeline, fork), time, .. }) if *timeline == old.timeline.name => {
-                old.end() <= *fork || ended <= *time
+            Some(BaseBackup { previous, time, .. }) if previous.timeline == old.timeline.name => {
+                old.end() <= previous.index || ended <= *time
             }
             // `old` has only a first base backup: a leader has completed it, but the cluster has adopted the next
             // leader's base backup instead.

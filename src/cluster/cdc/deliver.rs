@@ -249,7 +249,7 @@ impl Delivery {
     async fn send(&self, envelopes: &Lane<Envelopes>, batch: Batch) -> Result<(), Error> {
         if let Sink::Endpoint(address) = &self.settings.sink {
             let time_limit = self.settings.timeout;
-            let now = self.world.clock.unix_now();
+            let now = self.world.clock.now();
             return endpoint::send(&self.client, address.reveal(), envelopes, batch, time_limit, now).await;
         }
         // The process that reads standard output may be slow or stuck. Printing runs on the lane, so that only the lane

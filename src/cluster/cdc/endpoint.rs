@@ -13,7 +13,7 @@ use hyper::{Request, Response};
 use tokio::time::timeout;
 
 use super::envelope::{Batch, Envelopes};
-use rqlite_base::world::Lane;
+use rqlite_base::world::{Lane, UnixTime};
 use rqlite_net::web;
 use rqlite_net::web::address::{Address, RedirectError};
 use rqlite_net::web::response::{self, StatusError};
@@ -72,7 +72,7 @@ pub(crate) async fn send(
     envelopes: &Lane<Envelopes>,
     batch: Batch,
     time_limit: Duration,
-    now: Duration,
+    now: UnixTime,
 ) -> Result<(), Error> {
     let mut address = address.clone();
     for _ in 0..=REDIRECTS_MAX {

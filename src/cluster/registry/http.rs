@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use tokio_rustls::rustls::ClientConfig;
 
 use super::error::ServiceError;
-use rqlite_base::world::World;
+use rqlite_base::world::{UnixTime, World};
 use rqlite_net::web;
 use rqlite_net::web::response::StatusError;
 
@@ -20,8 +20,8 @@ const RESPONSE_BYTES_MAX: usize = 1 << 20;
 pub(crate) struct HttpClient {
     world: World,
     client: web::Client<Full<Bytes>>,
-    /// When the last response came, as time since 1970.
-    last_contact: Mutex<Option<Duration>>,
+    /// When the last response came.
+    last_contact: Mutex<Option<UnixTime>>,
 }
 
 pub(crate) struct Response {
@@ -41,13 +41,13 @@ impl HttpClient {
             let response = self.client.request(request).await?;
             let (head, body) = response.into_parts();
             let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await.map_err(web::Error::Body)?;
-            *self.last_contact.lock() = Some(self.world.clock.unix_now());
+            *self.last_contact.lock() = Some(self.world.clock.now());
             Ok(Response { status: head.status.as_u16(), headers: head.headers, body: body.to_bytes() })
         };
         timeout(REQUEST_TIMEOUT, receiving).await?
     }
 
-    pub(crate) fn last_contact(&self) -> Option<Duration> {
+    pub(crate) fn last_contact(&self) -> Option<UnixTime> {
         *self.last_contact.lock()
     }
 }

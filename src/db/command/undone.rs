@@ -70,6 +70,11 @@ impl Writes {
 }
 
 impl Undone {
+    /// `table_parameters` names the tables as in a query string: `&table=NAME` for each.
+    pub fn new(writes: Writes, table_parameters: &str) -> Self {
+        Self { writes, tables: table_parameters.split('&').skip(1).map(str::to_ascii_lowercase).collect() }
+    }
+
     /// Parses [`Outline::undone`](super::Outline::undone). Returns `None` if the description names a recovery point
     /// instead of writes.
     pub fn parse(description: &str) -> Option<Self> {

@@ -34,11 +34,11 @@ use crate::files::main_file::{self, MainFile};
 use crate::files::page_set::PageSet;
 use crate::semantics::authorizer::Role;
 use image::RecentImage;
-use rqlite_base::world::World;
+use rqlite_base::world::{UnixTime, World};
 
 /// Extracts two things from an encoded replicated state: the index of the next entry, and when the last entry was
-/// proposed, as time since 1970.
-pub type Describe = fn(&[u8]) -> (u64, Duration);
+/// proposed.
+pub type Describe = fn(&[u8]) -> (u64, UnixTime);
 
 /// The recent past of one node.
 pub struct RecentPast {
@@ -57,8 +57,8 @@ pub struct RecentPast {
 pub struct Point {
     /// Index of the first entry that the checkpoint doesn't contain.
     pub next: u64,
-    /// When its last entry was proposed, as time since 1970.
-    pub time: Duration,
+    /// When its last entry was proposed.
+    pub time: UnixTime,
 }
 
 /// The pages that have changed since [`RecentPast::take_changes`] was called last.
@@ -232,7 +232,7 @@ impl RecentPast {
         Ok(Run {
             id,
             previous: state.runs.back().filter(|_| state.end() > state.floor).map_or(0, |kept| kept.run.id),
-            saved_ms: self.world.clock.unix_now().as_millis() as u64,
+            saved_ms: self.world.clock.now().as_millis(),
             applied: state.applied.clone(),
             page_count: main.page_count,
             page_size: main.page_size,
@@ -312,7 +312,7 @@ impl RecentPast {
 
     /// Returns each point with the number of the run that follows it.
     fn numbered_points<'a>(&'a self, state: &'a State) -> impl Iterator<Item = (u64, Point)> + 'a {
-        let now = self.world.clock.unix_now();
+        let now = self.world.clock.now();
         let runs = (state.first..).zip(&state.runs);
         let runs = runs.skip_while(move |(number, kept)| *number < state.floor || self.is_expired(kept, now));
         let current = state.applied.as_ref().filter(|_| state.main.is_some());
@@ -320,10 +320,10 @@ impl RecentPast {
         runs.filter_map(|(number, kept)| Some((number, kept.point?))).chain(current)
     }
 
-    fn is_expired(&self, kept: &Kept, now: Duration) -> bool {
+    fn is_expired(&self, kept: &Kept, now: UnixTime) -> bool {
         // Use the absolute difference. Otherwise, if the clock was set back, the run would be kept longer by that
         // amount.
-        now.abs_diff(Duration::from_millis(kept.run.saved_ms)) >= self.keep
+        now.abs_diff(UnixTime::from_millis(kept.run.saved_ms)) >= self.keep
     }
 
     /// Opens the newest point that has no entry after `index`. Also returns its replicated state.

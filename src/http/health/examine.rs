@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::memory::{ELECTION_WINDOW, Memory};
-use super::problem::{self as kind, Problem};
+use super::problem::{self as kind, Problem, Remedy, Subject, Wait};
 use crate::state::Api;
 use rqlite_backup::backups::{AutoBackups, Duty};
 use rqlite_base::go;
@@ -70,13 +70,16 @@ pub(super) fn examine(api: &Api, memory: &mut Memory, has_stepped_down: bool) ->
         }
     } else {
         found.push(match blocker {
-            Some(why) => Problem::new(&kind::STARTING, &why).about("blocked").logged().refusing(not_open(&why)),
+            Some(why) => Problem::new(&kind::STARTING, &why)
+                .about(Subject::Wait(Wait::Obstacle))
+                .logged()
+                .refusing(not_open(&why)),
             None => Problem::new(&kind::STARTING, "the database is being opened").refusing(NO_LEADER),
         });
     }
     let rejections = api.health.rejections.iter().enumerate();
     let rejected = rejections.filter_map(|(at, rejection)| Some((at, rejection.get()?)));
-    found.extend(rejected.map(|(at, text)| Problem::new(&kind::FILE_REJECTED, text).about(at.to_string()).logged()));
+    found.extend(rejected.map(|(at, text)| Problem::new(&kind::FILE_REJECTED, text).about(Subject::File(at)).logged()));
     let undelivered = api.open.get().and_then(|open| open.cdc.as_ref()?.failure());
     found.extend(undelivered.map(|text| Problem::new(&kind::CHANGES_FAIL, text).logged()));
     found
@@ -131,20 +134,20 @@ fn service(store: &Store, memory: &mut Memory, blocker: Option<String>, has_step
     // counts as ready. While the cluster switches fingerprints, no node can serve the requests. The node then reports
     // that it isn't ready, so that a rolling upgrade waits: at that time only the old nodes have the database.
     let is_forwarding = store.awaits_database() && !store.is_leader();
-    let why = if store.attester().is_distrusted() || store.damage().is_damaged() {
+    let (wait, why) = if store.attester().is_distrusted() || store.damage().is_damaged() {
         return None;
     } else if store.members().is_recovering() {
-        "the recovery from peers.json needs all of its nodes"
+        (Wait::Peers, "the recovery from peers.json needs all of its nodes")
     } else if store.consistency().awaits_backup() {
-        "the backup of -auto-restore is being restored"
+        (Wait::Backup, "the backup of -auto-restore is being restored")
     } else if is_outvoted && !store.applies_all_entries() || store.awaits_database() && !is_forwarding {
-        "the cluster changes its SQLite, and this node waits for the database"
+        (Wait::Database, "the cluster changes its SQLite, and this node waits for the database")
     } else if !store.is_ready() && !is_forwarding {
-        "this node applies its log"
+        (Wait::Log, "this node applies its log")
     } else {
         return None;
     };
-    Some(Problem::new(&kind::STARTING, why).about(why).refusing(NOT_READY))
+    Some(Problem::new(&kind::STARTING, why).about(Subject::Wait(wait)).refusing(NOT_READY))
 }
 
 /// Returns what is known about damage in this node's file.
@@ -161,35 +164,41 @@ fn damage(api: &Api, store: &Store) -> Option<Problem> {
         let text = "the database has no checksums yet, so the node reads all of it to compute them";
         return store.damage().scrub_status().is_computing.then(|| Problem::new(&kind::CHECKING, text));
     };
-    let (next, about) = if store.damage().may_be_repaired() {
-        ("The node waits for the database of a sound one. If there is none, the leader says what to do".into(), "")
+    let (next, remedy) = if store.damage().may_be_repaired() {
+        (
+            "The node waits for the database of a sound one. If there is none, the leader says what to do".into(),
+            Remedy::Repair,
+        )
     } else if store.damage().may_rebuild() {
         (
             "The node checks its main file, and then starts again by itself to rebuild the rest from its log".into(),
-            "rebuilding",
+            Remedy::Rebuild,
         )
     } else {
         remedy(api, store)
     };
-    Some(unready(Problem::new(&kind::DAMAGED, format!("the database is damaged: {finding}. {next}")).about(about)))
+    Some(unready(
+        Problem::new(&kind::DAMAGED, format!("the database is damaged: {finding}. {next}"))
+            .about(Subject::Remedy(remedy)),
+    ))
 }
 
-/// Returns advice on how an operator can recover from damage that no other node can repair. The second string
-/// identifies the kind of advice. It becomes the problem's subject, so that the problem is logged again when the advice
-/// changes.
-fn remedy(api: &Api, store: &Store) -> (String, &'static str) {
+/// Returns advice on how an operator can recover from damage that no other node can repair.
+fn remedy(api: &Api, store: &Store) -> (String, Remedy) {
     const ALONE: &str = "No other node can repair it";
     let Some(config) = &api.config.auto_backup else {
         let text = format!(
             "{ALONE}. Restore your newest backup with .restore in the shell; this node makes no automatic ones"
         );
-        return (text, "for good");
+        return (text, Remedy::Restore);
     };
-    let Some(backups) = api.backups() else { return (format!("{ALONE}, but there are automatic backups"), "starting") };
+    let Some(backups) = api.backups() else {
+        return (format!("{ALONE}, but there are automatic backups"), Remedy::AwaitBackups);
+    };
     if let Some(lacking) = store.archive().lacking().filter(|_| !store.archive().awaits_first_base()) {
         let text =
             format!("{ALONE}. Don't restore a backup yet, or writes are lost: the log archive still lacks {lacking}");
-        return (text, "archiving");
+        return (text, Remedy::AwaitArchive);
     }
     // Nothing can be restored from a timeline without its first base backup, and a damaged node can't make that backup.
     let has_timeline = backups.archiver().is_some() && !store.archive().awaits_first_base();
@@ -201,7 +210,7 @@ fn remedy(api: &Api, store: &Store) -> (String, &'static str) {
     let config = config.display();
     let commands =
         format!("`rqlited -restore-from {config} -at latest good.sqlite`, then `.restore good.sqlite` in the shell");
-    (format!("{ALONE}. Restore {source}: {commands}"), "for good")
+    (format!("{ALONE}. Restore {source}: {commands}"), Remedy::Restore)
 }
 
 /// Reports a repair until an operator has removed the old file.
@@ -222,7 +231,7 @@ fn repair(api: &Api, store: &Store, memory: &mut Memory) -> Option<Problem> {
         Some(at) if at.elapsed() < REPAIR_REPORTED => text.into(),
         _ => return None,
     };
-    Some(Problem::new(&kind::REPAIRED, text).about(repairs.to_string()))
+    Some(Problem::new(&kind::REPAIRED, text).about(Subject::Repair(repairs)))
 }
 
 /// Reports a disk that is too slow for Raft's timeouts. In an election, a node needs two fsyncs within one heartbeat
@@ -246,7 +255,8 @@ fn slow_links(api: &Api, store: &Store) -> Vec<Problem> {
     let problem = |id: String| {
         let round_trip = store.members().round_trips(&id).within(ROUND_TRIP_AGE_MAX)?.sustained();
         let text = format!("the link to node {id} is slow: a round trip takes {} ms", round_trip.as_millis());
-        (round_trip > api.config.raft.heartbeat_timeout / 2).then(|| Problem::new(&kind::LINK_SLOW, text).about(id))
+        (round_trip > api.config.raft.heartbeat_timeout / 2)
+            .then(|| Problem::new(&kind::LINK_SLOW, text).about(Subject::Node(id)))
     };
     store.members().list().into_iter().filter_map(|member| problem(member.id)).collect()
 }
@@ -274,9 +284,12 @@ fn cluster(store: &Store, memory: &Memory) -> Vec<Problem> {
     for Lag { id, entries, silent } in store.members().lags() {
         if silent.unwrap_or(leading) > SILENCE_MAX {
             let text = format!("node {id} doesn't answer the leader");
-            found.push(Problem::new(&kind::NODE_UNREACHABLE, text).about(&id).logged());
+            found.push(Problem::new(&kind::NODE_UNREACHABLE, text).about(Subject::Node(id)).logged());
         } else if entries > LAG_MAX && silent.is_some() {
-            found.push(Problem::new(&kind::NODE_LAGS, format!("node {id} lacks {entries} log entries")).about(&id));
+            found.push(
+                Problem::new(&kind::NODE_LAGS, format!("node {id} lacks {entries} log entries"))
+                    .about(Subject::Node(id)),
+            );
         }
     }
     if store.has_unfinished_vacuum() {
@@ -303,7 +316,7 @@ fn backups(backups: Option<&AutoBackups>) -> Vec<Problem> {
         found.push(Problem::new(&kind::BACKUPS_FAIL, format!("the next backup is overdue by {}", seconds(delay))));
     } else if delay > BEHIND_AFTER.max(backups.job.settings.interval) {
         let text = format!("the next backup is overdue by {}", seconds(delay));
-        found.push(Problem::new(&kind::BACKUPS_BEHIND, text).about("backup"));
+        found.push(Problem::new(&kind::BACKUPS_BEHIND, text).about(Subject::FullBackup));
     }
     // While uploads fail, the other duties usually fail for the same reason, so failed checks aren't reported as well.
     // A failed removal of old backups is the exception: it is always reported, because the removal may help to get
@@ -349,13 +362,13 @@ fn backups(backups: Option<&AutoBackups>) -> Vec<Problem> {
     } else if archiver.base_delay() > BEHIND_AFTER {
         let delay = seconds(archiver.base_delay());
         let text = format!("a base backup is still being uploaded, and the next one is overdue by {delay}");
-        found.push(Problem::new(&kind::BACKUPS_BEHIND, text).about("base"));
+        found.push(Problem::new(&kind::BACKUPS_BEHIND, text).about(Subject::BaseBackup));
     }
     found.extend(backups.overrun_bandwidth().map(|limit| {
         let limit = friendly(limit);
         let text =
             format!("the bandwidth of {limit}/s is too low for the rate of writes, so it delays the log archive");
-        Problem::new(&kind::BACKUPS_BEHIND, text).about("bandwidth")
+        Problem::new(&kind::BACKUPS_BEHIND, text).about(Subject::Bandwidth)
     }));
     if archiver.gaps() > 0 {
         let text = "objects of the log archive are missing or damaged, so some recovery points are lost";

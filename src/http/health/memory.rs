@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use super::problem::{self, Problem};
 use rqlite_base::go;
 use rqlite_base::reload::Rejection;
+use rqlite_base::world::UnixTime;
 use rqlite_cluster::proto::Description;
 use rqlite_store::Store;
 
@@ -31,7 +32,7 @@ pub struct Health {
 #[derive(Default)]
 pub(super) struct Memory {
     /// The problems of the last judgement, each with the Unix time since which it exists.
-    pub(super) problems: Vec<(Problem, Duration)>,
+    pub(super) problems: Vec<(Problem, UnixTime)>,
     /// When the node stopped being ready. `None` if it is ready, or has never been ready.
     unready_since: Option<Instant>,
     was_ready: bool,

@@ -94,13 +94,55 @@ impl Kind {
     }
 }
 
+/// What distinguishes problems of one kind. A problem whose subject changes is logged again.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Subject {
+    /// The node with this id.
+    Node(String),
+    /// The reloaded file at this position.
+    File(usize),
+    /// The repair with this number.
+    Repair(u64),
+    Wait(Wait),
+    Remedy(Remedy),
+    FullBackup,
+    BaseBackup,
+    Bandwidth,
+}
+
+/// What a node that is starting waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Wait {
+    /// The store can't be opened until an obstacle is gone.
+    Obstacle,
+    Peers,
+    Backup,
+    Database,
+    Log,
+}
+
+/// What happens next to a damaged database.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Remedy {
+    /// Another node sends its database.
+    Repair,
+    /// The node rebuilds the database from its log.
+    Rebuild,
+    /// There is no advice until the automatic backups have started.
+    AwaitBackups,
+    /// The log archive has to catch up before a restore.
+    AwaitArchive,
+    /// An operator has to restore a backup.
+    Restore,
+}
+
 /// Something that is wrong now.
 #[derive(Clone, Debug)]
 pub(super) struct Problem {
     pub kind: &'static Kind,
-    /// Distinguishes the problem from others of the same kind, for example by a node's id. `text` can't do that,
-    /// because it may change while the problem lasts.
-    subject: String,
+    /// Distinguishes the problem from others of the same kind. `text` can't do that, because it may change while the
+    /// problem lasts.
+    subject: Option<Subject>,
     pub text: String,
     /// The last lines of `/readyz`, if this problem makes the node unready.
     pub refusal: Option<String>,
@@ -110,11 +152,11 @@ pub(super) struct Problem {
 
 impl Problem {
     pub(super) fn new(kind: &'static Kind, text: impl Into<String>) -> Self {
-        Self { kind, subject: String::new(), text: text.into(), refusal: None, is_logged: false }
+        Self { kind, subject: None, text: text.into(), refusal: None, is_logged: false }
     }
 
-    pub(super) fn about(self, subject: impl Into<String>) -> Self {
-        Self { subject: subject.into(), ..self }
+    pub(super) fn about(self, subject: Subject) -> Self {
+        Self { subject: Some(subject), ..self }
     }
 
     pub(super) fn refusing(self, lines: impl Into<String>) -> Self {

@@ -108,7 +108,7 @@ impl Service<Request> for Guarded {
             if route.is_some_and(|route| route.endpoint == Endpoint::Stream) {
                 refusals::make_readable(&mut response);
             }
-            checks.headers.add(response.headers_mut(), checks.api.world.clock.unix_now());
+            checks.headers.add(response.headers_mut(), checks.api.world.clock.now());
             Ok(response)
         })
     }

@@ -1,13 +1,12 @@
 //! Headers that concern all endpoints: the headers that every response to a client has, and the request headers of a
 //! WebSocket handshake.
 
-use std::time::Duration;
-
 use hyper::Method;
 use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
 use parking_lot::Mutex;
 
 use rqlite_base::version::RQLITE_VERSION;
+use rqlite_base::world::UnixTime;
 
 pub(crate) struct CommonHeaders {
     constant: Vec<(HeaderName, HeaderValue)>,
@@ -33,7 +32,7 @@ impl CommonHeaders {
     }
 
     /// Adds the common headers to a response. `now` is the Unix time.
-    pub(crate) fn add(&self, headers: &mut HeaderMap, now: Duration) {
+    pub(crate) fn add(&self, headers: &mut HeaderMap, now: UnixTime) {
         for (name, value) in &self.constant {
             headers.insert(name, value.clone());
         }

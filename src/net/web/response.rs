@@ -9,6 +9,8 @@ use hyper::body::Body;
 use hyper::header::RETRY_AFTER;
 use tokio::time::timeout;
 
+use rqlite_base::world::UnixTime;
+
 /// Upper limit for `Retry-After`.
 pub const RETRY_AFTER_MAX: Duration = Duration::from_secs(300);
 
@@ -37,13 +39,13 @@ impl StatusError {
 }
 
 /// Returns how long the server asks the client to wait before the next request (`Retry-After`). `now` is the Unix time.
-pub fn retry_after(headers: &HeaderMap, now: Duration) -> Option<Duration> {
+pub fn retry_after(headers: &HeaderMap, now: UnixTime) -> Option<Duration> {
     let value = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
     let wait = match value.parse() {
         Ok(seconds) => Duration::from_secs(seconds),
         Err(_) => {
             let date = DateTime::parse_from_rfc2822(value).ok()?;
-            Duration::from_secs(date.timestamp().try_into().ok()?).saturating_sub(now)
+            UnixTime::from_secs(date.timestamp().try_into().ok()?).since(now)
         }
     };
     Some(wait.min(RETRY_AFTER_MAX))
@@ -82,7 +84,7 @@ mod tests {
         #[track_caller]
         fn check(value: &'static str, seconds: Option<u64>) {
             let headers = HeaderMap::from_iter([(RETRY_AFTER, HeaderValue::from_static(value))]);
-            assert_eq!(retry_after(&headers, Duration::from_secs(3600)), seconds.map(Duration::from_secs));
+            assert_eq!(retry_after(&headers, UnixTime::from_secs(3600)), seconds.map(Duration::from_secs));
         }
     }
 }

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use super::{Machine, Response};
 use crate::attestation::{Digest, IndexedDigest, after_entry};
 use crate::types::{Entry, LogId, StoredMembership};
-use rqlite_base::world::Origin;
+use rqlite_base::world::{Origin, UnixTime};
 use rqlite_db::changes::Removed;
 use rqlite_db::checksums;
 use rqlite_db::command::Command;
@@ -58,7 +58,7 @@ struct Batch {
     /// The digest after each entry, if the cluster keeps one.
     marks: Vec<IndexedDigest>,
     /// The last entry that held a command, and when it was proposed.
-    last_command: Option<(LogId, Duration)>,
+    last_command: Option<(LogId, UnixTime)>,
     committed: Committed,
 }
 
@@ -66,7 +66,7 @@ struct Batch {
 #[derive(Clone, Copy, Default)]
 struct Committed {
     responses: usize,
-    last_command: Option<(LogId, Duration)>,
+    last_command: Option<(LogId, UnixTime)>,
     last_applied: Option<LogId>,
     last_change: Option<LogId>,
     time_ms: u64,
@@ -233,7 +233,7 @@ impl Machine {
                 let began = Instant::now();
                 let command = Command::decode(payload.0.clone())
                     .map_err(|error| at(Fault(format!("it can't be decoded ({error}); is this rqlited too old?"))))?;
-                let time = Duration::from_millis(command.time_ms);
+                let time = UnixTime::from_millis(command.time_ms);
                 let Some(response) = self.command(log_id, command, wants_rows, shares).map_err(at)? else {
                     return Ok(None);
                 };

@@ -30,7 +30,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use crate::backup::recovery::{self, Recovered, RecoverySource, Target};
-use crate::backup::restore::DOWNLOAD_FAILED;
+use crate::backup::restore;
 use crate::backup::{Auto, Cause, config};
 use crate::config::{Outcome, parse};
 use crate::db::check::{CheckError, check};
@@ -66,7 +66,7 @@ pub fn run<'a>(
 }
 
 async fn drill(world: &World, path: &Path, directory: &Path, on_check: &mut (dyn FnMut(&Check) + Send)) -> Report {
-    let at = world.clock.unix_now();
+    let at = world.clock.now();
     let settings = match config::recovery_of(world, path) {
         Ok(settings) => settings,
         Err(error) => {
@@ -128,7 +128,7 @@ impl Drill<'_> {
             Err(error) if !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::DirectoryNotEmpty) => {
                 Err(error.to_string())
             }
-            _ => recovered.map_err(|error| error.to_string().rsplit(DOWNLOAD_FAILED).next().unwrap_or_default().into()),
+            _ => recovered.map_err(|error| error.to_string()),
         }
     }
 
@@ -144,7 +144,8 @@ impl Drill<'_> {
         let auto = Auto { http: Http::new(&world)?, backup: None, restore: Some(restore), recovered };
         let (stop, stopped) = watch::channel(false);
         let began = Instant::now();
-        let mut node = pin!(super::run_with(world.clone(), *config, Some(auto), stopped, Box::new(|_| ())));
+        let mut node =
+            pin!(super::run_with(world.clone(), *config, Some(auto), describe_failure, stopped, Box::new(|_| ())));
         let ready = async {
             while !is_ready(&*world.net).await.unwrap_or(false) {
                 sleep(POLL_INTERVAL).await;
@@ -162,6 +163,14 @@ impl Drill<'_> {
         let bytes = inspect(&world, directory).await?;
         let recovery = Recovery { state: recovered.state.clone(), until: recovered.until, took, bytes };
         Ok((recovered, recovery))
+    }
+}
+
+/// Describes a failed restore for the report, without rqlite's words about `-auto-restore`.
+fn describe_failure(error: &restore::Error) -> String {
+    match error {
+        restore::Error::Download(cause) => cause.to_string(),
+        error => error.to_string(),
     }
 }
 

@@ -15,7 +15,7 @@ use crate::membership::members::{Lag, Member};
 use rqlite_base::go;
 use rqlite_base::go::bytes::friendly;
 use rqlite_base::go::time::rfc3339;
-use rqlite_base::world::{Disk, Lane};
+use rqlite_base::world::{Disk, Lane, UnixTime};
 use rqlite_db::{extensions, fingerprint, setup};
 use rqlite_raft::state::Role;
 use rqlite_raft::types::LogId;
@@ -176,7 +176,7 @@ impl Parts {
             "db_size_friendly": friendly(db_size),
             "size": size(disk, &main),
             "wal_size": size(disk, &wal),
-            "last_modified": rfc3339(modified.map(std::time::Duration::from_nanos)),
+            "last_modified": rfc3339(modified.map(UnixTime::from_nanos)),
             "generation": generation,
             "engine": fingerprint,
             "extensions": extensions::names(),

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use crate::origin::Origin;
 use crate::{Error, Options, draw_id};
 use rqlite_base::format_version;
 use rqlite_base::world::World;
@@ -77,11 +78,10 @@ fn first_state(world: &World, options: &Options, Replayed { index, incarnation, 
         membership: StoredMembership::new(last, membership),
         cluster_id: draw_id(world),
         incarnation: incarnation.clone(),
-        // Set as if a file had been loaded, so that a recovery doesn't mistake this cluster for one that began empty.
-        loaded_sha256: incarnation.clone(),
+        loaded_sha256: Origin::takeover(incarnation).to_string(),
         foreign_keys: options.foreign_keys,
         foreign_keys_default: options.foreign_keys,
-        time_ms: world.clock.unix_now().as_millis() as u64,
+        time_ms: world.clock.now().as_millis(),
         format_version,
         digest: (format_version >= attestation::FORMAT_VERSION_MIN).then_some(INITIAL_DIGEST),
         ..Applied::default()

@@ -16,6 +16,8 @@ use prost::Message;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
+use super::points::{DatedEntry, TimelineEntry};
+use super::timeline::TimelineState;
 use crate::Error;
 use crate::leadership::role::Leadership;
 use crate::membership::format_version::FormatVersion;
@@ -23,6 +25,7 @@ use crate::statements::consistency::Consistency;
 use crate::statements::proposer::Proposer;
 use crate::transfers::backup::{self, Backup, Backups, DatabaseState, Options};
 use rqlite_base::version;
+use rqlite_base::world::UnixTime;
 use rqlite_db::backup::Format;
 use rqlite_db::command::{Kind, Settings};
 use rqlite_db::image::Image;
@@ -54,10 +57,9 @@ const PAGES_FORMAT_VERSION: u32 = 6;
 /// manifest.
 const MANIFEST_FORMAT_VERSION: u32 = 8;
 
-/// Whether `timeline` names a timeline that exists in the archive. While the first base backup is being uploaded, the
-/// cluster's timeline is a placeholder, which begins with a dash.
+/// Whether the stored [`TimelineState`] names a timeline that exists in the archive.
 pub fn has_begun(timeline: &str) -> bool {
-    !timeline.is_empty() && !timeline.starts_with('-')
+    matches!(TimelineState::decode(timeline), TimelineState::Begun(_))
 }
 
 /// The database for a base backup.
@@ -105,9 +107,9 @@ pub struct BaseBackup {
     pub changed: u64,
     /// The timeline that this database continues.
     pub timeline: String,
-    /// When the entry at `index` was proposed, as time since 1970. If that entry has no command, this is the time of
+    /// When the entry at `index` was proposed. If that entry has no command, this is the time of
     /// the last earlier entry that has one.
-    pub time: Duration,
+    pub time: UnixTime,
     /// Fingerprint of the SQLite that applies the entries after this base backup.
     pub fingerprint: String,
     /// See [`ArchiveProgress::fingerprint_since`].
@@ -116,10 +118,10 @@ pub struct BaseBackup {
     pub version: String,
     /// The previous timeline, and the index of the last entry that both timelines share. Empty if there is no previous
     /// timeline.
-    pub previous: (String, u64),
+    pub previous: TimelineEntry,
     /// The highest timestamp of any entry since the previous base backup. It can be later than `time`, because
     /// timestamps go backwards after a clock was wrong.
-    pub latest: Duration,
+    pub latest: UnixTime,
     pub(crate) applied: Applied,
 }
 
@@ -142,9 +144,9 @@ impl BaseBackup {
         let message = proto::Base {
             applied: Some((&self.applied).into()),
             version: self.version.clone(),
-            previous: self.previous.0.clone(),
-            previous_end: self.previous.1,
-            latest_ms: self.latest.as_millis() as u64,
+            previous: self.previous.timeline.clone(),
+            previous_end: self.previous.index,
+            latest_ms: self.latest.as_millis(),
         };
         message.encode_to_vec()
     }
@@ -154,8 +156,14 @@ impl BaseBackup {
         let message = proto::Base::decode(bytes)?;
         let applied = Applied::try_from(message.applied.ok_or(InvalidDescription::NoState)?)?;
         let base = Self::new(applied, message.version).ok_or(InvalidDescription::NothingApplied)?;
-        let latest = base.latest.max(Duration::from_millis(message.latest_ms));
-        Ok(Self { previous: (message.previous, message.previous_end), latest, ..base })
+        let latest = base.latest.max(UnixTime::from_millis(message.latest_ms));
+        let previous = TimelineEntry { timeline: message.previous, index: message.previous_end };
+        Ok(Self { previous, latest, ..base })
+    }
+
+    /// Returns the last entry that the file contains.
+    pub fn last_entry(&self) -> DatedEntry {
+        DatedEntry { index: self.index, time: self.time }
     }
 
     /// Returns which state of which cluster the file holds.
@@ -182,12 +190,12 @@ impl BaseBackup {
             index: last.index,
             changed: applied.last_change.map_or(0, |id| id.index),
             timeline: applied.timeline.clone(),
-            time: Duration::from_millis(applied.time_ms),
+            time: UnixTime::from_millis(applied.time_ms),
             fingerprint: applied.fingerprint.clone(),
             fingerprint_since: applied.fingerprint_since,
             version,
             previous: Default::default(),
-            latest: Duration::from_millis(applied.time_ms),
+            latest: UnixTime::from_millis(applied.time_ms),
             applied,
         })
     }

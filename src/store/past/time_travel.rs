@@ -5,7 +5,6 @@ mod recent;
 pub mod undo;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::time::Instant;
 
@@ -18,7 +17,7 @@ use crate::transfers::backup::{Backup, Backups};
 use crate::transfers::temporaries::Temporaries;
 use crate::transfers::upload::Uploads;
 use rqlite_base::metrics::Metrics;
-use rqlite_base::world::World;
+use rqlite_base::world::{UnixTime, World};
 use rqlite_db::backup::Format;
 use rqlite_db::current::CurrentDatabase;
 use rqlite_db::database::Paths;
@@ -38,6 +37,32 @@ pub const FILE: &str = "file";
 /// Used in place of a timeline's name for a copy that comes from the cluster's own log, and needs no log archive.
 pub const RECENT: &str = "recent";
 
+/// What the timeline's name in a recovery point refers to. Clients send these names, so they are part of the API.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Source<'a> {
+    /// A file that a client has opened ([`FILE`]).
+    File,
+    /// The cluster's own log ([`RECENT`]).
+    Recent,
+    /// The timeline with this name in the log archive.
+    Timeline(&'a str),
+}
+
+impl<'a> Source<'a> {
+    pub fn of(name: &'a str) -> Self {
+        match name {
+            FILE => Self::File,
+            RECENT => Self::Recent,
+            name => Self::Timeline(name),
+        }
+    }
+
+    /// Whether the indexes are those of the cluster's own log, whose timeline is `own`.
+    pub fn is_own_log(self, own: &str) -> bool {
+        self == Self::Recent || self == Source::of(own)
+    }
+}
+
 /// A copy of the database as it was. Its files are removed when it is dropped.
 pub struct DatabaseCopy {
     pub point: RestoredPoint,
@@ -52,10 +77,10 @@ pub struct DatabaseCopy {
 pub struct RestoredPoint {
     /// The timeline that the copy comes from, or [`RECENT`] or [`FILE`].
     pub timeline: String,
-    /// Index of the last entry that the copy contains, and when that entry was proposed, as time since 1970. A copy
+    /// Index of the last entry that the copy contains, and when that entry was proposed. A copy
     /// from a file has a random number as its index, and may have no time.
     pub index: u64,
-    pub time: Option<Duration>,
+    pub time: Option<UnixTime>,
 }
 
 impl RestoredPoint {

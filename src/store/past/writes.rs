@@ -1,12 +1,12 @@
 //! Reads the node's log backwards, for the list of writes, time-travel queries and the outcomes of transactions.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use parking_lot::Mutex;
 
 use crate::Error;
 use crate::membership::members::Members;
+use rqlite_base::world::UnixTime;
 use rqlite_db::command::writes;
 use rqlite_db::past::RecentPast;
 use rqlite_raft::Raft;
@@ -25,9 +25,9 @@ pub struct AppliedEnd {
     pub cluster_id: String,
     /// The timeline that the database continues; empty if there is none.
     pub timeline: String,
-    /// The index after the last entry with a command, and when that was proposed, as time since 1970.
+    /// The index after the last entry with a command, and when that was proposed.
     pub next: u64,
-    pub time: Option<Duration>,
+    pub time: Option<UnixTime>,
 }
 
 /// Reads the entries that this node has applied.
@@ -90,7 +90,7 @@ impl AppliedLog {
 
     /// Whether an entry from the index `from` on belongs to this request of a stream. Entries that this process hasn't
     /// applied itself are searched only if they are still in the log, and were proposed after `time`.
-    pub(crate) async fn has_request(&self, request: u64, from: u64, time: Duration) -> Result<bool, Error> {
+    pub(crate) async fn has_request(&self, request: u64, from: u64, time: UnixTime) -> Result<bool, Error> {
         let (is_found, first) = {
             let outcomes = self.outcomes.lock();
             (outcomes.has_request(request, from), outcomes.first())
@@ -109,7 +109,7 @@ impl AppliedLog {
 
     /// Returns the index of the last entry that was proposed at or before `time`, which is a time since 1970. Returns
     /// `None` if neither the log nor the recent past reaches back that far.
-    pub async fn entry_at(&self, time: Duration) -> Result<Option<u64>, Error> {
+    pub async fn entry_at(&self, time: UnixTime) -> Result<Option<u64>, Error> {
         let mut end = self.applied_end().next;
         // Only the entries between the two points of the recent past that surround `time` have to be read.
         let points = self.past.points();
@@ -120,7 +120,7 @@ impl AppliedLog {
             let entries = self.before(least.unwrap_or(u64::MAX), end).await?;
             let Some(first) = entries.first() else { return Ok(None) };
             end = first.index;
-            let is_found = |proposed: Duration| proposed <= time;
+            let is_found = |proposed: UnixTime| proposed <= time;
             if let Some(found) = entries.iter().rev().find(|entry| entry.time().is_some_and(is_found)) {
                 return Ok(Some(found.index.max(least.unwrap_or(0).saturating_sub(1))));
             }

@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use super::consistency::Consistency;
+use rqlite_base::world::UnixTime;
 
 /// The maximum staleness that a client accepts, from its parameters `freshness` and `freshness_strict`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,8 +23,8 @@ pub(crate) struct Age {
     pub is_behind: bool,
     /// When the last entry was proposed, by the leader's clock, and when it was applied, by this node's clock. Both
     /// count from 1970.
-    pub proposed_at: Option<Duration>,
-    pub applied_at: Option<Duration>,
+    pub proposed_at: Option<UnixTime>,
+    pub applied_at: Option<UnixTime>,
 }
 
 impl Age {
@@ -33,7 +34,7 @@ impl Age {
             return true;
         }
         match (freshness.is_strict && self.is_behind, self.proposed_at, self.applied_at) {
-            (true, Some(proposed), Some(applied)) => applied.saturating_sub(proposed) > freshness.max_age,
+            (true, Some(proposed), Some(applied)) => applied.since(proposed) > freshness.max_age,
             _ => false,
         }
     }
@@ -71,8 +72,9 @@ mod tests {
     #[test]
     fn a_read_is_as_fresh_as_was_asked_for() {
         let ms = Duration::from_millis;
+        let at = UnixTime::from_millis;
         let near = Age { silent: Some(ms(50)), ..Age::default() };
-        let behind = Age { is_behind: true, proposed_at: Some(ms(1_000)), applied_at: Some(ms(1_300)), ..near };
+        let behind = Age { is_behind: true, proposed_at: Some(at(1_000)), applied_at: Some(at(1_300)), ..near };
         check(Age::default(), 1_000_000, false, true);
         check(near, 100, false, false);
         check(near, 50, false, false);
@@ -83,7 +85,7 @@ mod tests {
         check(behind, 300, true, false);
         check(Age { is_behind: false, ..behind }, 100, true, false);
         // This node's clock is behind the leader's.
-        check(Age { applied_at: Some(ms(900)), ..behind }, 100, true, false);
+        check(Age { applied_at: Some(at(900)), ..behind }, 100, true, false);
 
         #[track_caller]
         fn check(age: Age, most_ms: u64, is_strict: bool, want: bool) {

@@ -140,7 +140,7 @@ impl Proposer {
     pub(crate) fn command(&self, author: Option<&Author>, kind: Kind) -> Command {
         let mut seed = [0; 16];
         self.world.entropy.fill(&mut seed);
-        let time_ms = self.world.clock.unix_now().as_millis() as u64;
+        let time_ms = self.world.clock.now().as_millis();
         Command {
             time_ms,
             seed: seed.to_vec().into(),

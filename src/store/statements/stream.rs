@@ -55,7 +55,7 @@ impl Store {
         let term = parts.leadership.term();
         // After this wait, each entry of an earlier term is either applied here, or never will be.
         parts.consistency.wait_until_readable(ConsistencyLevel::Weak, READ_TIMEOUT).await?;
-        let since = parts.world.clock.unix_now().saturating_sub(REPEAT_WINDOW);
+        let since = parts.world.clock.now().saturating_sub(REPEAT_WINDOW);
         Ok((!parts.log.has_request(request, from, since).await?).then_some(term))
     }
 

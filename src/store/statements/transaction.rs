@@ -202,7 +202,7 @@ impl Transactions {
     }
 
     fn now_ms(&self) -> u64 {
-        self.world.clock.unix_now().as_millis() as u64
+        self.world.clock.now().as_millis()
     }
 
     /// Looks up the outcome of a transaction that isn't open on this node. Only the leader can do this.

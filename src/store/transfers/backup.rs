@@ -16,6 +16,7 @@ use self::gzip::Gzip;
 use super::temporaries::Temporaries;
 use crate::leadership::role::Leadership;
 use crate::lifecycle::fatal::Fatal;
+use crate::points::EntryId;
 use crate::statements::consistency::{Consistency, is_too_new};
 use crate::upkeep::checkpoint::Checkpointer;
 use crate::upkeep::free_space::FreeSpace;
@@ -77,8 +78,8 @@ pub struct Options {
 pub struct DatabaseState {
     pub cluster_id: String,
     pub incarnation: String,
-    /// Term and index of the last entry that changed the database.
-    pub changed: (u64, u64),
+    /// The last entry that changed the database.
+    pub changed: EntryId,
 }
 
 /// A backup whose checksum and size are known before its first byte is sent.
@@ -339,7 +340,7 @@ impl Backups {
 /// Returns `None` if nothing was ever written, or if the cluster has no id yet.
 pub(crate) fn state(applied: &Applied) -> Option<DatabaseState> {
     let changed = applied.last_change.as_ref().filter(|_| !applied.cluster_id.is_empty())?;
-    let changed = (changed.leader_id.term, changed.index);
+    let changed = EntryId { term: changed.leader_id.term, index: changed.index };
     Some(DatabaseState { cluster_id: applied.cluster_id.clone(), incarnation: applied.incarnation.clone(), changed })
 }
 

@@ -177,7 +177,7 @@ impl Uploads {
         let mut seed = [0; 16];
         self.world.entropy.fill(&mut seed);
         let limits = self.proposer.load_limits();
-        let time_ms = self.world.clock.unix_now().as_millis() as u64;
+        let time_ms = self.world.clock.now().as_millis();
         let foreign_keys = self.machine.call(|machine| machine.applied().foreign_keys).await;
         let context = Context { foreign_keys, time_ms, seed, limits };
         let disk = self.world.disk.clone();

@@ -26,7 +26,7 @@ use crate::statements::proposer::Proposer;
 use crate::{Error, Store};
 use rqlite_base::format_version;
 use rqlite_base::go::time::rfc3339;
-use rqlite_base::world::World;
+use rqlite_base::world::{UnixTime, World};
 use rqlite_db::command::{Distrust, Inspect, Kind};
 use rqlite_raft::Raft;
 use rqlite_raft::attestation::{Attestation, Digest, FORMAT_VERSION_MIN, Findings, IndexedDigest};
@@ -216,7 +216,7 @@ impl Attester {
     fn note_inspection(&self, last: u64) -> bool {
         let is_equal = self.attestation().findings().equal_index >= last;
         if is_equal {
-            let now = self.world.clock.unix_now().as_millis() as u64;
+            let now = self.world.clock.now().as_millis();
             self.attestation().update(|findings| (findings.inspected_index, findings.inspected_ms) = (last, now));
         }
         is_equal
@@ -249,7 +249,7 @@ impl Attester {
             Verdict::Wrong(different) => (different, true),
             Verdict::NoMajority(different) => (different, was_loaded),
         };
-        let now = self.world.clock.unix_now().as_millis() as u64;
+        let now = self.world.clock.now().as_millis();
         self.attestation().update(|findings| {
             findings.different.clone_from(different);
             findings.undecided_since =
@@ -328,7 +328,7 @@ impl Attester {
                 // The first inspection is due after a tenth of the interval, not at once, because a cluster that has
                 // just started has other work.
                 0 => since.elapsed() * 10,
-                last => self.world.clock.unix_now().saturating_sub(Duration::from_millis(last)),
+                last => self.world.clock.now().since(UnixTime::from_millis(last)),
             };
             if age < interval && *known == fingerprint {
                 continue;
@@ -351,7 +351,7 @@ impl Attester {
     /// Shows up to which entry the nodes are known to have the same data.
     pub fn attestation_status(&self) -> Value {
         let (findings, last) = self.attested();
-        let time = |ms: u64| rfc3339((ms > 0).then(|| Duration::from_millis(ms)));
+        let time = |ms: u64| rfc3339((ms > 0).then(|| UnixTime::from_millis(ms)));
         json!({
             "index": last.map_or(0, |last| last.index),
             "digest": last.map_or_else(String::new, |last| last.to_string()),

@@ -22,42 +22,58 @@ pub struct Options {
 /// and the checkpoint copies that to the main file.
 const VACUUM_SPACE: f64 = 2.5;
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Task {
+    Optimize,
+    Vacuum,
+}
+
+impl Task {
+    fn sql(self) -> &'static str {
+        match self {
+            Self::Optimize => "PRAGMA optimize",
+            Self::Vacuum => "VACUUM",
+        }
+    }
+}
+
 /// Runs both commands at their intervals.
 pub async fn watch(store: Store) {
     let Options { optimize, vacuum, .. } = store.parts.options.maintenance.clone();
-    tokio::join!(every(&store, optimize, "PRAGMA optimize"), every(&store, vacuum, "VACUUM"));
+    tokio::join!(every(&store, optimize, Task::Optimize), every(&store, vacuum, Task::Vacuum));
 }
 
-async fn every(store: &Store, interval: Duration, sql: &'static str) {
+async fn every(store: &Store, interval: Duration, task: Task) {
     while !interval.is_zero() {
         tokio::time::sleep(interval).await;
         if !store.is_leader() {
             continue;
         }
         let counters = &store.parts.metrics.store;
-        let (done, failed) = match sql {
-            "VACUUM" => (&counters.num_auto_vacuums, &counters.num_auto_vacuums_failed),
-            _ => (&counters.num_auto_optimizes, &counters.num_auto_optimizes_failed),
+        let (done, failed) = match task {
+            Task::Vacuum => (&counters.num_auto_vacuums, &counters.num_auto_vacuums_failed),
+            Task::Optimize => (&counters.num_auto_optimizes, &counters.num_auto_optimizes_failed),
         };
-        match propose(store, sql).await {
+        match propose(store, task).await {
             Ok(()) => done.increment(),
             Err(error) => {
                 failed.increment();
+                let sql = task.sql();
                 tracing::warn!("the periodic {sql} failed; it runs again after its usual interval: {error}");
             }
         }
     }
 }
 
-async fn propose(store: &Store, sql: &str) -> Result<(), Error> {
-    if sql == "VACUUM" && !store.parts.executor.vacuums_in_parts() {
+async fn propose(store: &Store, task: Task) -> Result<(), Error> {
+    if task == Task::Vacuum && !store.parts.executor.vacuums_in_parts() {
         let need = (store.free_space().used().unwrap_or(0) as f64 * VACUUM_SPACE) as u64;
         let free = store.free_space().bytes().unwrap_or(0);
         if free < need {
             return Err(Error::DiskSpace { need, free });
         }
     }
-    let statement = Statement { sql: sql.into(), parameters: Vec::new() };
+    let statement = Statement { sql: task.sql().into(), parameters: Vec::new() };
     let request = Execute { statements: vec![statement].into(), transaction: false };
     store.execute(request, None).await.map(|_| ())
 }

@@ -17,6 +17,7 @@ use std::time::Duration;
 use super::map::{Map, damaged};
 use super::root::{Object, ObjectId, Root};
 use super::tree::{Hash, Link, Packer, Shape, hash};
+use rqlite_base::world::UnixTime;
 use rqlite_db::page_set::PageSet;
 
 /// Bytes that are examined in one job.
@@ -46,7 +47,7 @@ pub(super) struct Plan {
     pub id: ObjectId,
     /// The directory of the timeline that gets the new objects.
     pub directory: Arc<str>,
-    pub now: Duration,
+    pub now: UnixTime,
     /// An object ends with the frame that reaches this size.
     pub object_bytes: usize,
 }

@@ -5,13 +5,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::{Buf, BufMut};
 use flate2::read::GzDecoder;
 
 use super::tree::{Hash, LINK_BYTES, Link, Shape, hash};
 use crate::archive::timelines;
+use rqlite_base::world::UnixTime;
 
 /// Size of the largest root that is read. The root of a database of a terabyte has about 10 MB.
 pub(super) const ROOT_BYTES_MAX: u64 = 256 << 20;
@@ -52,8 +52,8 @@ pub(crate) struct Object {
     pub size: u32,
     /// How many bytes of the object this root still uses: the total size of the frames that its links lead to.
     pub(super) live: u32,
-    /// When it was made, as Unix time.
-    pub(super) made: Duration,
+    /// When it was made.
+    pub(super) made: UnixTime,
     pub(super) hash: Hash,
 }
 
@@ -171,7 +171,7 @@ fn decode_object(body: &mut &[u8], directories: &[Arc<str>]) -> Option<(u32, Obj
     let level = number()? as usize;
     let size = number()?;
     let live = number()?;
-    let made = Duration::from_secs(body.try_get_u64_le().ok()?);
+    let made = UnixTime::from_secs(body.try_get_u64_le().ok()?);
     let mut hash = Hash::default();
     body.try_copy_to_slice(&mut hash).ok()?;
     let home = if directories.len() > 1 { body.try_get_u32_le().ok()? } else { 0 };

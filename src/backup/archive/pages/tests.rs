@@ -190,7 +190,7 @@ impl Site {
             Line { cluster: "cluster".into(), timeline: "line".into(), standing: Standing::Current, ..Line::default() };
         let manifest = &Manifest { lines: vec![line], ..Manifest::default() };
         let bucket = &self.bucket;
-        let now = self.world.clock.unix_now();
+        let now = self.world.clock.now();
         let plain = &**bucket;
         let names = &Default::default();
         let scope =

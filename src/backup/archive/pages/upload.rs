@@ -123,7 +123,7 @@ impl Upload {
         let is_unsound = |object: &Object| object.check_listed(&listed).is_err() || unsound.contains(&object.id);
         let evacuated = root.objects.iter().filter(|(_, object)| is_unsound(object)).map(|(key, _)| *key).collect();
         let id = ObjectId { index, random: world.entropy.next_u64() };
-        let now = world.clock.unix_now();
+        let now = world.clock.now();
         let mut plan =
             Plan { page_count, changed, reads_all, evacuated, id, directory: directory.into(), now, object_bytes };
         plan.compact(&root, renew_after);

@@ -63,7 +63,7 @@ impl RecentPast {
         }
         // If the free space isn't known, runs are saved until a write fails.
         let free = self.world.disk.free_space(self.directory.parent().unwrap_or(&self.directory)).unwrap_or(u64::MAX);
-        let now = self.world.clock.unix_now();
+        let now = self.world.clock.now();
         let mut state = self.state.lock();
         let mut usage = Usage::of(&state);
         let room = free.saturating_add(usage.bytes).saturating_sub(COPY_FREE_MIN);

@@ -87,7 +87,7 @@ pub(crate) async fn present(call: Call, Params(wanted): Params<Wanted>) -> Resul
     };
     let index = HeaderValue::from(backup.index);
     let mut response = send(&call, wanted.fmt, backup, transfer).await?;
-    *call.api.last_backup.lock() = Some(call.api.world.clock.unix_now());
+    *call.api.last_backup.lock() = Some(call.api.world.clock.now());
     response.headers_mut().insert(RAFT_INDEX, index);
     Ok(response)
 }

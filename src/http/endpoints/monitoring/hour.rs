@@ -43,7 +43,7 @@ async fn sample(api: &Api) -> [f64; COLUMNS.len()] {
     let (writes, write_seconds) = requests(&api.metrics, &["/db/execute", "/db/execute/queued", "/db/request"]);
     let syncs = &api.metrics.times.log_sync.times;
     [
-        api.world.clock.unix_now().as_secs_f64(),
+        api.world.clock.now().since_epoch().as_secs_f64(),
         reads,
         read_seconds,
         writes,

@@ -24,6 +24,7 @@ use crate::responses::response;
 use crate::state::Api;
 use rqlite_base::metrics::is_gauge;
 use rqlite_base::version;
+use rqlite_base::world::UnixTime;
 use rqlite_store::members::Lag;
 
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -156,7 +157,7 @@ fn describe(api: &Api, registry: &mut Registry) {
         };
         let help = "Upper bound on how long writes have been missing from the log archive (the current RPO)";
         register("history_age", help, age);
-        let [first, last, proved] = archiver.restorable();
+        let [first, last, proved] = archiver.restorable().map(UnixTime::since_epoch);
         let help = "Unix time of the oldest recovery point in the log archive, or 0";
         register("history_first_timestamp", help, first);
         let help = "Unix time of the newest recovery point in the log archive, or 0";

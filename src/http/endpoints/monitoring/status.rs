@@ -58,7 +58,7 @@ pub(crate) async fn handle(call: Call, Params(params): Params<Status>) -> Result
 async fn tree(api: &Api) -> Value {
     let facts = api.world.host.facts();
     let config = &api.config;
-    let now = api.world.clock.unix_now();
+    let now = api.world.clock.now();
     let mut tree = json!({
         "build": {
             "build_time": "unknown",
@@ -84,7 +84,7 @@ async fn tree(api: &Api) -> Value {
         "node": {
             "current_time": rfc3339(Some(now)),
             "start_time": rfc3339(Some(api.started)),
-            "uptime": duration(now.saturating_sub(api.started)),
+            "uptime": duration(now.since(api.started)),
         },
         "os": {
             "executable": facts.executable,

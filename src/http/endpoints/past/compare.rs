@@ -18,11 +18,11 @@ use rqlite_backup::archive::restore::RecoveryPoint;
 use rqlite_backup::time_travel::own_timeline;
 use rqlite_base::go::time::rfc3339;
 use rqlite_base::world::disk::is_full;
-use rqlite_db::command::undone::Writes;
+use rqlite_db::command::undone::{Undone, Writes};
 use rqlite_db::undo::{self, Change, Counts, KeptRow, Report, Sample, SchemaChange, TableReport};
 use rqlite_db::value;
 use rqlite_store::replay::PartOfEntry;
-use rqlite_store::time_travel::RECENT;
+use rqlite_store::time_travel::Source;
 use rqlite_store::time_travel::undo::UndoStep;
 
 pub(crate) const NO_BODY: &str = "this endpoint takes no body; its parameters belong in the URL";
@@ -95,14 +95,15 @@ pub(crate) async fn requested_step(call: &Call, params: &UndoParams) -> Result<(
     let (before, after) = join(open(before), OptionFuture::from(after.map(open))).await;
     let before = before?;
     let after = after.transpose()?;
-    let description = match writes {
+    let description = match &writes {
         Some(writes) => format!("write={writes}{}", table_parameters(&tables)),
         None => {
             let beside = beside.as_ref().map(|name| format!("{}&beside={name}", table_parameters(&tables)));
             format!("at={}{}", before.point.name(), beside.unwrap_or_default())
         }
     };
-    Ok((UndoStep { before, after, tables, beside, description }, understood))
+    let undone = writes.map(|writes| Undone::new(writes, &table_parameters(&tables)));
+    Ok((UndoStep { before, after, tables, beside, undone, description }, understood))
 }
 
 /// A recovery point. If several queued requests share the point's log entry, the second value can select a position
@@ -120,7 +121,7 @@ async fn find_writes(call: &Call, text: &str, is_only_before: bool) -> Result<(W
         return refuse("write must be the index of a write, as in /db/log, or a range such as 57..90");
     };
     let end = call.store()?.log().applied_end();
-    writes.timeline.take_if(|timeline| *timeline == end.timeline || timeline == RECENT);
+    writes.timeline.take_if(|timeline| Source::of(timeline).is_own_log(&end.timeline));
     let [first, last] = writes.bounds();
     if first > last {
         return refuse("write: a range begins with its earliest write");

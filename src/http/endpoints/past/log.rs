@@ -48,7 +48,7 @@ pub(crate) async fn handle(call: Call, Params(params): Params<Log>) -> Result<Re
     if !matches!(&Vec::<String>::read("table", &call.query)[..], [] | [_]) || call.query.get("table") == Some("") {
         return Err(Failure::invalid("table must name one table"));
     }
-    let filter = Filter::parse(&params.filter, call.api.world.clock.unix_now())?;
+    let filter = Filter::parse(&params.filter, call.api.world.clock.now())?;
     let _held = call.api.memory.reserve(MEMORY_BYTES)?;
     // The values in old statements need the permission `history`, because they may have been deleted from the database
     // since. The authors of the writes are just as private.
@@ -79,7 +79,7 @@ async fn find(call: &Call, filter: Filter, sees_values: bool) -> Result<Page, Fa
         .time_travel()
         .recent_past_begins()
         .filter(|_| store.time_travel().has_recent_past())
-        .map(|(index, _)| index);
+        .map(|begins| begins.index);
     if page.timeline == timeline {
         page.end = page.end.min(next);
         while page.should_continue(deadline) {

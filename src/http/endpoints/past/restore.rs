@@ -51,7 +51,7 @@ pub(crate) async fn handle(call: Call, Params(params): Params<Restore>, body: Bo
         let index = store.undo().replace_with(step.clone(), permit).await?;
         let timeline = if has_archive { store.log().applied_end().timeline } else { RECENT.into() };
         let begins = store.time_travel().recent_past_begins().filter(|_| store.time_travel().has_recent_past());
-        present.take_if(|_| begins.is_some_and(|(first, _)| first < index));
+        present.take_if(|_| begins.is_some_and(|begins| begins.index < index));
         (Some(index), report, format!("at={timeline}/{}", index - 1))
     } else {
         let held = call.api.memory.reserve(MEMORY_FACTOR * ENTRY_BYTES_MAX as usize)?;

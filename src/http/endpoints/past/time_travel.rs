@@ -19,9 +19,10 @@ use rqlite_backup::archive::restore::RecoveryPoint;
 use rqlite_backup::time_travel::{CopySource, Error, PITR_OFF};
 use rqlite_base::go::time::rfc3339;
 use rqlite_base::point_name;
+use rqlite_base::world::UnixTime;
 use rqlite_store::query::ConsistencyLevel;
 use rqlite_store::replay::PartOfEntry;
-use rqlite_store::time_travel::{DatabaseCopy, FILE, RECENT};
+use rqlite_store::time_travel::{DatabaseCopy, Source};
 
 /// The response header that says how the node has interpreted a time in `at`.
 const AT_HEADER: &str = "x-rqlite-at-time";
@@ -104,7 +105,7 @@ pub(crate) fn needs_leader(call: &Call, at: &At) -> bool {
 }
 
 fn is_file(point: &RecoveryPoint) -> bool {
-    matches!(point, RecoveryPoint::Entry { timeline: line, .. } if line == FILE)
+    matches!(point, RecoveryPoint::Entry { timeline, .. } if Source::of(timeline) == Source::File)
 }
 
 pub(crate) fn has_log_archive(call: &Call) -> bool {
@@ -116,7 +117,7 @@ pub(crate) fn parse_point(call: &Call, at: &str) -> Result<At, Failure> {
     if point_name::is_valid(at) {
         return Ok(At::Name(at.into()));
     }
-    let now = call.api.world.clock.unix_now();
+    let now = call.api.world.clock.now();
     match RecoveryPoint::parse(at, now) {
         Ok(RecoveryPoint::Time { time, .. }) if time > now => {
             Err(Failure::invalid(format!("at: this time is in the future: {}", rfc3339(Some(time)))))
@@ -218,7 +219,7 @@ async fn way_further_back(call: &Call, point: &RecoveryPoint) -> Result<String, 
         let begins = cluster.describe(&member.node.raft_addr, DESCRIBE_TIMEOUT).await.ok()?.recent_past?;
         let has_it = match point {
             RecoveryPoint::Entry { index, .. } => begins.index <= *index,
-            RecoveryPoint::Time { time, .. } => Duration::from_millis(begins.time_ms) <= *time,
+            RecoveryPoint::Time { time, .. } => UnixTime::from_millis(begins.time_ms) <= *time,
         };
         has_it.then_some(&member.id)
     });
@@ -238,7 +239,7 @@ async fn ensure_applied(call: &Call, timeline: &str, index: u64, timeout: Durati
     catch_up(call, timeout).await?;
     let store = call.store()?;
     let end = store.log().applied_end();
-    if timeline != end.timeline && timeline != RECENT || index < end.next {
+    if !Source::of(timeline).is_own_log(&end.timeline) || index < end.next {
         return Ok(());
     }
     let last = store.consistency().acknowledged_index();

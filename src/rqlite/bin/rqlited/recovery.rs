@@ -142,7 +142,7 @@ async fn show_restorable(world: &World, location: &Location) -> Result<(), Resto
             report(&format!("warning: {why}; restores begin with an older base backup instead"));
         }
         let first_kept =
-            timeline.kept_points().next().filter(|_| !restorable.kept.is_empty()).map(|(_, (_, time))| time);
+            timeline.kept_points().next().filter(|_| !restorable.kept.is_empty()).map(|(_, kept)| kept.time);
         match restorable.stretches.first().map(|first| first.began()).or(first_kept) {
             Some(began) => found.push((began, restorable, notes)),
             // The notes may name the missing encryption key.

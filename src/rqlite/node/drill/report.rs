@@ -11,14 +11,15 @@ use serde_json::{Value, json};
 use crate::go;
 use crate::go::bytes::friendly;
 use crate::go::time::rfc3339;
+use crate::world::UnixTime;
 
-/// The result of a drill. Times are since 1970.
+/// The result of a drill.
 #[derive(Clone, Debug)]
 pub struct Report {
     /// The location in the object store, or the path of the configuration file if that can't be read.
     pub place: String,
     /// When the drill began.
-    pub at: Duration,
+    pub at: UnixTime,
     /// The result that `-auto-restore` would have with the same configuration file, or why it would fail.
     pub recovery: Result<Recovery, String>,
     pub checks: Vec<Check>,
@@ -41,7 +42,7 @@ pub struct Recovery {
     /// Describes the state for operators.
     pub state: String,
     /// Time up to which the database has all writes. `None` for a backup made by rqlite.
-    pub until: Option<Duration>,
+    pub until: Option<UnixTime>,
     /// Time from the start of the node until it answered requests.
     pub took: Duration,
     /// Size of the database.
@@ -81,7 +82,7 @@ impl Report {
 
     /// Returns how old the newest state was when the drill began.
     fn lost(&self) -> Option<Duration> {
-        Some(self.at.saturating_sub(self.newest()?.until?))
+        Some(self.at.since(self.newest()?.until?))
     }
 
     /// Summarizes the drill for an operator, in one sentence.
@@ -146,7 +147,7 @@ impl Report {
         let help = "1 if everything in the store of the automatic backups could be recovered";
         registry.register("success", help, ConstGauge::new(i64::from(self.is_ok())));
         let times = [
-            ("timestamp", "When the last drill began, as time since 1970", Some(self.at)),
+            ("timestamp", "When the last drill began, as time since 1970", Some(self.at.since_epoch())),
             (
                 "recovery",
                 "Time until a new node answers with the newest state in the store",
@@ -177,14 +178,14 @@ mod tests {
     fn report() -> Report {
         let recovery = |state: &str, until, took| Recovery {
             state: state.into(),
-            until: Some(Duration::from_secs(until)),
+            until: Some(UnixTime::from_secs(until)),
             took: Duration::from_millis(took),
             bytes: 4_200_000,
         };
         let backup = Check { name: "backup", recovery: Some(recovery("db.gz", 600, 1500)), problem: None };
         let history = Check { name: "history", recovery: Some(recovery("timeline x", 892, 2250)), problem: None };
         let recovery = Ok(recovery("timeline x", 892, 2250));
-        Report { place: "s3://b/db.gz".into(), at: Duration::from_secs(900), recovery, checks: vec![backup, history] }
+        Report { place: "s3://b/db.gz".into(), at: UnixTime::from_secs(900), recovery, checks: vec![backup, history] }
     }
 
     #[test]

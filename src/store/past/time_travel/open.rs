@@ -1,7 +1,6 @@
 //! Opens a file read-only instead of loading it. It can then be queried, compared and restored like a recovery point.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::Stream;
@@ -9,7 +8,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::{DatabaseCopy, FILE, RestoredPoint, TimeTravel};
 use crate::Error;
-use rqlite_base::world::Lane;
+use rqlite_base::world::{Lane, UnixTime};
 use rqlite_db::check;
 use rqlite_db::command::LoadContent;
 use rqlite_db::temporary::TemporaryFile;
@@ -49,7 +48,7 @@ impl TimeTravel {
 
     /// Opens a copy of the database as it is now. Only the leader can do this.
     pub async fn open_present(&self) -> Result<DatabaseCopy, Error> {
-        let time = self.world.clock.unix_now();
+        let time = self.world.clock.now();
         let (directory, file) = self.present().await?;
         self.open_copy(directory, &file, self.name_file(Some(time)))
     }
@@ -59,7 +58,7 @@ impl TimeTravel {
     pub async fn open_file(
         &self,
         file: TemporaryFile,
-        time: Option<Duration>,
+        time: Option<UnixTime>,
         permit: impl Clone + Send + 'static,
     ) -> Result<(DatabaseCopy, Vec<String>), Error> {
         let warnings = self.uploads.check_and_rebuild(file.path(), permit.clone()).await?.warnings;
@@ -75,7 +74,7 @@ impl TimeTravel {
         Ok((copy, warnings))
     }
 
-    fn name_file(&self, time: Option<Duration>) -> RestoredPoint {
+    fn name_file(&self, time: Option<UnixTime>) -> RestoredPoint {
         RestoredPoint { timeline: FILE.into(), index: self.world.entropy.next_u64() % NUMBERS, time }
     }
 }

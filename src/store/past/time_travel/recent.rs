@@ -11,6 +11,8 @@ use super::{DatabaseCopy, RestoredPoint, TimeTravel};
 use crate::Error;
 use crate::past::archive::BaseBackup;
 use crate::past::replay::{PartOfEntry, Replay};
+use crate::points::DatedEntry;
+use rqlite_base::world::UnixTime;
 use rqlite_db::image::Image;
 use rqlite_db::past::DatabaseFile;
 use rqlite_db::temporary::TemporaryDirectory;
@@ -28,15 +30,14 @@ impl TimeTravel {
 
     /// Returns the oldest recovery point of the recent past: the index of its last entry, and when that entry was
     /// proposed. `None` if the recent past is empty.
-    pub fn recent_past_begins(&self) -> Option<(u64, Duration)> {
-        self.past.points().first().map(|oldest| (oldest.next.saturating_sub(1), oldest.time))
+    pub fn recent_past_begins(&self) -> Option<DatedEntry> {
+        self.past.points().first().map(|oldest| DatedEntry { index: oldest.next.saturating_sub(1), time: oldest.time })
     }
 
     /// Returns the time back to which the recent past reaches, if the node keeps one. The time is 0 if it reaches back
     /// before the cluster's first write.
-    pub(crate) fn recent_past_time(&self) -> Option<Duration> {
-        let (_, time) = self.recent_past_begins().filter(|_| self.has_recent_past())?;
-        Some(time)
+    pub(crate) fn recent_past_time(&self) -> Option<UnixTime> {
+        self.recent_past_begins().filter(|_| self.has_recent_past()).map(|begins| begins.time)
     }
 
     /// Returns the database as it was after the entry at `index`, or after a `part` of that entry. The copy is labelled
@@ -62,7 +63,7 @@ impl TimeTravel {
         let (directory, file) = self.layer_over(image)?;
         let (replay, mut next, mut time) = match BaseBackup::new(applied, String::new()) {
             Some(base) => (Replay::begin(&self.world, directory.path(), file, &base).await?, base.index + 1, base.time),
-            None => (Replay::begin_empty(&self.world, directory.path()).await?, 0, Duration::ZERO),
+            None => (Replay::begin_empty(&self.world, directory.path()).await?, 0, UnixTime::EPOCH),
         };
         let mut replay = replay.up_to(part);
         while next <= last {

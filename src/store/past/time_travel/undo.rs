@@ -25,6 +25,7 @@ use crate::transfers::temporaries::Temporaries;
 use crate::transfers::upload::{Received, Uploads, measure};
 use planning::{Planned, Settlement, Settler, read_up_to};
 use rqlite_base::world::{Lane, World, spawn};
+use rqlite_db::command::undone::Undone;
 use rqlite_db::command::{self, Kind, LoadCommit, LoadContent, Outline};
 use rqlite_db::execute::Executed;
 use rqlite_db::past::DatabaseFile;
@@ -105,6 +106,8 @@ pub struct UndoStep {
     pub tables: Vec<String>,
     /// If set, the single table is restored under this name, beside the present table.
     pub beside: Option<String>,
+    /// The writes that the undo reverts. `None` if the client has named a recovery point instead.
+    pub undone: Option<Undone>,
     /// How the undo is described in the list of writes (`/db/log`).
     pub description: String,
 }

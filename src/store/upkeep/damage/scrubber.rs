@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::Damage;
-use rqlite_base::world::Lane;
+use rqlite_base::world::{Lane, UnixTime};
 use rqlite_db::checksums::{Scrub, Scrubbed};
 use rqlite_db::database::Fault;
 
@@ -33,8 +33,8 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// What operators are told about the scrubber.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ScrubStatus {
-    /// When a pass of this process last found all pages intact, as time since 1970.
-    pub sound_at: Option<Duration>,
+    /// When a pass of this process last found all pages intact.
+    pub sound_at: Option<UnixTime>,
     /// Whether some pages have no checksums yet, because an earlier release has written them.
     pub is_computing: bool,
     /// Whether a pass has examined the known corruption, and has found that the node can't repair it by itself.
@@ -114,7 +114,7 @@ impl Damage {
         if scrubbed != Some(Scrubbed::All) || !is_complete {
             return;
         }
-        self.scrubbing.lock().sound_at = Some(self.world.clock.unix_now());
+        self.scrubbing.lock().sound_at = Some(self.world.clock.now());
         if let Some(before) = before {
             self.recover(generation, &before.text, started).await;
         }

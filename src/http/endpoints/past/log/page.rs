@@ -1,7 +1,5 @@
 //! Filters the writes for a page of `/db/log`, and limits their number and size.
 
-use std::time::Duration;
-
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Map, Value, json};
 use tokio::time::Instant;
@@ -16,6 +14,7 @@ use rqlite_backup::time_travel::own_timeline;
 use rqlite_base::go::time::rfc3339;
 use rqlite_base::sql::{self, Class, Verb, classify};
 use rqlite_base::typed_time;
+use rqlite_base::world::UnixTime;
 use rqlite_db::command::writes::{self, Origin, Write, Written};
 use rqlite_db::command::{self, Author, Outline, Parameter};
 use rqlite_store::archive::Archived;
@@ -56,8 +55,8 @@ parameters! {
 /// Which writes the client wants.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Filter {
-    from: Option<Duration>,
-    pub until: Option<Duration>,
+    from: Option<UnixTime>,
+    pub until: Option<UnixTime>,
     /// The string to search for in the SQL, in lower case.
     text: Option<String>,
     table: Option<String>,
@@ -71,7 +70,7 @@ pub(crate) struct Filter {
 
 impl Filter {
     /// Parses the parameters of a request. `now` is the Unix time.
-    pub(crate) fn parse(params: &Wanted, now: Duration) -> Result<Self, Failure> {
+    pub(crate) fn parse(params: &Wanted, now: UnixTime) -> Result<Self, Failure> {
         let zone = typed_time::offset(params.zone.as_deref().unwrap_or("Z"));
         let zone = zone.ok_or_else(|| Failure::invalid("zone must be an offset from UTC, such as +01:00"))?;
         let time =
@@ -173,7 +172,7 @@ pub(crate) struct Page {
     writes: Vec<Value>,
     bytes: usize,
     /// When the oldest known command was proposed.
-    since: Option<Duration>,
+    since: Option<UnixTime>,
     progress: Progress,
 }
 
@@ -194,7 +193,7 @@ impl Page {
         mut filter: Filter,
         sees_values: bool,
         (timeline, end): (&str, u64),
-        time: Option<Duration>,
+        time: Option<UnixTime>,
     ) -> Self {
         let since = time.filter(|_| filter.next.is_none());
         let (timeline, end) = filter.next.take().unwrap_or_else(|| (timeline.into(), end));
@@ -266,7 +265,7 @@ impl Page {
 
     /// Records that all entries from index `first` on were searched. The first command among them was proposed at
     /// `time`.
-    pub(crate) fn advance(&mut self, first: u64, time: Option<Duration>) {
+    pub(crate) fn advance(&mut self, first: u64, time: Option<UnixTime>) {
         if self.progress != Progress::Searching {
             return;
         }

@@ -1,19 +1,18 @@
 //! Times in the query string.
 
-use std::time::Duration;
-
-use chrono::{DateTime, FixedOffset};
+use chrono::FixedOffset;
 
 use crate::responses::error::Failure;
 use rqlite_base::typed_time;
+use rqlite_base::world::UnixTime;
 
 /// Parses the time in the parameter `name`. A time that doesn't specify its own time zone is in `zone`. `now` and the
 /// result are Unix times.
-pub(crate) fn parse(name: &str, text: &str, now: Duration, zone: FixedOffset) -> Result<Duration, Failure> {
-    let time = typed_time::parse(text, &(DateTime::UNIX_EPOCH + now).with_timezone(&zone));
+pub(crate) fn parse(name: &str, text: &str, now: UnixTime, zone: FixedOffset) -> Result<UnixTime, Failure> {
+    let time = typed_time::parse(text, &now.to_date_time().with_timezone(&zone));
     let time =
         time.ok_or_else(|| Failure::invalid(format!("{name} must be a time such as {}", typed_time::EXAMPLES)))?;
-    Ok(time.signed_duration_since(DateTime::UNIX_EPOCH).to_std().unwrap_or_default())
+    Ok(UnixTime::from_date_time(time).unwrap_or_default())
 }
 
 #[cfg(test)]
@@ -33,8 +32,8 @@ mod tests {
 
         #[track_caller]
         fn check(text: &str, want: Result<u64, String>) {
-            let parsed = parse("from", text, Duration::from_secs(3600), FixedOffset::east_opt(0).unwrap());
-            assert_eq!(parsed.map_err(|error| error.to_string()), want.map(Duration::from_secs), "{text}");
+            let parsed = parse("from", text, UnixTime::from_secs(3600), FixedOffset::east_opt(0).unwrap());
+            assert_eq!(parsed.map_err(|error| error.to_string()), want.map(UnixTime::from_secs), "{text}");
         }
     }
 }

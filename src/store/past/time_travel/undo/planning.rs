@@ -8,10 +8,9 @@ use bytes::Bytes;
 
 use super::{Undo, UndoStep};
 use crate::Error;
-use crate::past::time_travel::RECENT;
+use crate::past::time_travel::Source;
 use rqlite_base::world::{Disk, Lane, Open, World};
 use rqlite_db::SqlError;
-use rqlite_db::command::undone::Undone;
 use rqlite_db::past::DatabaseFile;
 use rqlite_db::table_set::TableSet;
 use rqlite_db::temporary::{TemporaryDirectory, TemporaryFile};
@@ -78,7 +77,7 @@ impl Undo {
             room: self.executor.free_space.bytes().unwrap_or(u64::MAX) / SCRATCH_PART,
             deletions: self.deletions(&step),
         };
-        let undone_by = Undone::parse(&step.description).and_then(|it| self.log.outcomes.lock().undone_by(&it));
+        let undone_by = step.undone.as_ref().and_then(|it| self.log.outcomes.lock().undone_by(it));
         let stop = StopGuard::default();
         let handle = stop.handle();
         let settler = Settler { lane: Lane::background(&*lanes, "compare", None), _stop: stop };
@@ -143,7 +142,7 @@ impl Undo {
 
     fn deletions(&self, step: &UndoStep) -> Deletions {
         let before = &step.before.point;
-        if before.timeline != RECENT && before.timeline != self.log.applied_end().timeline {
+        if !Source::of(&before.timeline).is_own_log(&self.log.applied_end().timeline) {
             return Deletions { in_step: TableSet::ALL, since: TableSet::ALL };
         }
         let outcomes = self.log.outcomes.lock();
@@ -151,8 +150,8 @@ impl Undo {
         let first = (before.index + 1).min(after);
         // Queued requests share entries. The first and the last entry of the step may therefore also contain requests
         // that come before or after it.
-        let is_shared = Undone::parse(&step.description).is_some_and(|it| it.writes.last.request.is_some());
-        let begins_within = Undone::parse(&step.description).is_some_and(|it| it.writes.first.request.is_some());
+        let is_shared = step.undone.as_ref().is_some_and(|it| it.writes.last.request.is_some());
+        let begins_within = step.undone.as_ref().is_some_and(|it| it.writes.first.request.is_some());
         let first = if begins_within { before.index } else { first };
         Deletions {
             in_step: if outcomes.may_have_deleted(first..=after) {
