@@ -31,10 +31,13 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause before a failed download is tried again. It doubles after each failure.
 const BACKOFF_MIN: Duration = Duration::from_millis(500);
 
+/// The beginning of the error message if the backup can't be downloaded. The wording is rqlite's.
+pub const DOWNLOAD_FAILED: &str = "failed to download auto-restore file: ";
+
 /// Why the cluster can't start from its backup. The messages begin like rqlite's.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("failed to download auto-restore file: {0}")]
+    #[error("{DOWNLOAD_FAILED}{0}")]
     Download(#[source] RestoreError),
     #[error("failed to preload auto-restore data: {from} is not a valid SQLite file: {why}")]
     InvalidData { from: String, why: String },

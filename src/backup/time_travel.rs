@@ -197,7 +197,10 @@ fn used(cached: &mut [CachedCopy], point: &Key) -> Option<watch::Receiver<CopySt
 /// Adds a copy. If there are too many of its kind (recovery points or files), evicts the least recently used one of
 /// that kind.
 fn add(cached: &mut Vec<CachedCopy>, point: &Key, state: CopyState) -> Result<watch::Sender<CopyState>, Error> {
-    let is_file = |(point, _): &Key| matches!(point, RecoveryPoint::Entry { timeline, .. } if Source::of(timeline) == Source::File);
+    let is_file = |(point, _): &Key| match point {
+        RecoveryPoint::Entry { timeline, .. } => Source::of(timeline) == Source::File,
+        RecoveryPoint::Time { .. } => false,
+    };
     let alike = || cached.iter().enumerate().filter(|(_, copy)| is_file(&copy.point) == is_file(point));
     if alike().count() >= COPIES_MAX {
         let done = alike().filter(|(_, copy)| matches!(&*copy.state.borrow(), CopyState::Done(_)));
@@ -272,7 +275,7 @@ impl CopySource {
         let Some(location) = &self.location else { return Err(self.not_recent(point)) };
         let _replaying = cache.archive_lock.lock().await;
         let (bucket, range, point) = self.find(location, point, &timeline, index).await?;
-        if !range.timeline.bases.iter().all(|(_, base)| is_paged(&base.name)) {
+        if !range.timeline.bases.iter().all(|base| is_paged(&base.object.name)) {
             self.store.free_space().ensure_space_for_copy().map_err(failed)?;
         }
         let directory = TemporaryDirectory::new(self.world.disk.clone(), self.store.temporary("restore"));

@@ -11,6 +11,8 @@
 //! go on, such as an I/O error. After a fault, `last_applied` doesn't advance any more, and the node stops. Corruption
 //! in the database is handled differently: see [`abandoned`].
 
+use crate::service::PeerRefusal;
+
 mod abandoned;
 mod attempt;
 mod batch;
@@ -338,10 +340,10 @@ impl Machine {
         &mut self,
         incarnation: &str,
         skipped: &[u64],
-    ) -> Result<Result<(), &'static str>, Fault> {
+    ) -> Result<Result<(), PeerRefusal>, Fault> {
         let is_other = !incarnation.is_empty() && self.applied.incarnation != incarnation;
         if is_other && (self.applied.last_applied.is_some() || !self.applied.incarnation.is_empty()) {
-            return Ok(Err("this node has data from before a recovery or boot; let it join with an empty directory"));
+            return Ok(Err(PeerRefusal::OtherIncarnation));
         }
         if self.applied.last_applied.is_none() {
             self.skip(skipped)?;

@@ -33,9 +33,15 @@ const STAGE_STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// with a full disk would delay every load by the full timeout.
 const STAGE_STALLED_AGAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Why a node without data refuses to vote for a candidate that was recovered with `raft/peers.json`.
-const NO_DATA: &str =
-    "this node has no data. If its old data is lost, recover the others without it, and let it join then";
+/// Why this node refuses to vote for another node, or to follow it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum PeerRefusal {
+    /// The candidate was recovered with `raft/peers.json`, and this node is empty.
+    #[error("this node has no data. If its old data is lost, recover the others without it, and let it join then")]
+    NoData,
+    #[error("this node has data from before a recovery or boot; let it join with an empty directory")]
+    OtherIncarnation,
+}
 
 /// Maximum size of a request in bytes, without the commands in its entries.
 const STRUCTURE_MAX: usize = 256 << 10;
@@ -54,7 +60,7 @@ pub struct RaftService {
     /// Called with the reason if this node can't go on.
     pub on_fatal: OnFatal,
     /// Why this node can't follow the leader, as it was last logged.
-    pub refusal: Mutex<&'static str>,
+    pub refusal: Mutex<Option<PeerRefusal>>,
     /// The last applied entry at the time when staging a load last timed out. The outer `None` means that staging has
     /// never timed out.
     pub stalled_at: Mutex<Option<Option<LogId>>>,
@@ -82,7 +88,7 @@ impl Service for RaftService {
                     }
                     Ok(Request::Stage(request)) => self.stage(&mut connection, &request).await?,
                     Ok(Request::Vote(_) | Request::PreVote(_)) if self.lacks_data(&connection.peer) => {
-                        Err(NO_DATA.into())
+                        Err(PeerRefusal::NoData.to_string())
                     }
                     Ok(request) => {
                         let adopts = !is_adopted && matches!(request, Request::Append(_));
@@ -104,8 +110,8 @@ impl RaftService {
     /// back empty has lost such writes, so its vote must not count.
     fn lacks_data(&self, candidate: &Hello) -> bool {
         let lacks = !candidate.incarnation.is_empty() && is_new(&self.raft.network.client.identity().hello());
-        if lacks && std::mem::replace(&mut *self.refusal.lock(), NO_DATA) != NO_DATA {
-            tracing::warn!("this node can't vote for node {}: {NO_DATA}", candidate.node_id);
+        if lacks && self.refusal.lock().replace(PeerRefusal::NoData) != Some(PeerRefusal::NoData) {
+            tracing::warn!("this node can't vote for node {}: {}", candidate.node_id, PeerRefusal::NoData);
         }
         lacks
     }
@@ -130,7 +136,7 @@ impl RaftService {
             })?
             .map_err(|reason| {
                 // Log the reason only once, because the leader retries several times a second.
-                if std::mem::replace(&mut *self.refusal.lock(), reason) != reason {
+                if self.refusal.lock().replace(reason) != Some(reason) {
                     tracing::warn!("this node can't follow node {}, which leads: {reason}", leader.node_id);
                 }
                 reason.to_string()

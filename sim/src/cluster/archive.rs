@@ -247,12 +247,12 @@ fn note_gaps(found: &[Range], shared: &Shared) {
 async fn find(world: &World, index: Index, shared: &Shared) -> Result<(Vec<Range>, Option<Duration>), String> {
     let location = config::backup(world, Path::new(CONFIG)).map_err(|error| error.to_string())?.location;
     let (bucket, mut ranges, _) = ranges(world, &location).await.map_err(|error| error.to_string())?;
-    ranges.retain(|range| is_own(&range.timeline.bases[0].1.name, shared));
+    ranges.retain(|range| is_own(&range.timeline.bases[0].object.name, shared));
     let mut archived = None;
     for range in ranges.iter().filter(|range| range.last.index >= index) {
         let segment = timelines::segment_at(&mut range.timeline.segments(&*bucket, index), index).await;
         let segment = segment.map_err(|error| error.to_string())?;
-        let written = segment.as_ref().unwrap_or(&range.timeline.bases[0].1).written.since_epoch();
+        let written = segment.as_ref().unwrap_or(&range.timeline.bases[0].object).written.since_epoch();
         archived = Some(archived.map_or(written, |archived: Duration| archived.min(written)));
     }
     Ok((ranges, archived))

@@ -17,7 +17,7 @@ use super::archiver::{
     ArchiveMemory, Archiver, FIRST_BACKOFF_FACTOR, LastPages, PagesMemory, TimelineCursor, backoff_until,
 };
 use super::pages::{PagedBase, Predecessor, ReadPage, Request, Source, Upload};
-use super::timelines::{self, Timeline};
+use super::timelines::{self, Indexed, Timeline};
 use crate::duties::QUORUM_TIMEOUT;
 use crate::failure::Failure;
 use crate::identity::Origin;
@@ -125,9 +125,10 @@ impl Archiver {
         // releases would remove them.
         let Some(line) = line.filter(|line| !line.writer.is_empty()) else { return Ok(None) };
         let timeline = line.recorded(&timelines::root(&self.location));
-        let roots = || timeline.kept.iter().chain(&timeline.bases).filter(|(_, root)| timelines::is_paged(&root.name));
-        let before_fork = roots().rfind(|(index, _)| fork.as_ref().is_none_or(|fork| *index <= fork.index));
-        Ok(before_fork.or_else(|| roots().next()).map(|(_, root)| root.name.clone()))
+        let roots =
+            || timeline.kept.iter().chain(&timeline.bases).filter(|root| timelines::is_paged(&root.object.name));
+        let before_fork = roots().rfind(|root| fork.as_ref().is_none_or(|fork| root.index <= fork.index));
+        Ok(before_fork.or_else(|| roots().next()).map(|root| root.object.name.clone()))
     }
 
     /// Uploads the first base backup of a new timeline.
@@ -186,7 +187,7 @@ impl Archiver {
             .ok()?;
         let applied = self.store.log().applied_end().next;
         for timeline in all {
-            if let [(index, object)] = &timeline.bases[..]
+            if let [Indexed { index, object }] = &timeline.bases[..]
                 && (progress.archived..applied).contains(index)
                 && self.name_after(*index).await.as_ref() == Some(&timeline.name)
                 && let base = timelines::describe(bucket, &object.name).await.ok()?
@@ -474,7 +475,7 @@ impl Archiver {
             Purpose::First(progress) => self.first_base(bucket, progress).await.is_some(),
             Purpose::Later(at) => {
                 let timeline = Timeline::open(bucket, &at.directory).await;
-                timeline.is_ok_and(|timeline| timeline.bases.last().is_some_and(|(newest, _)| *newest > at.base.index))
+                timeline.is_ok_and(|timeline| timeline.bases.last().is_some_and(|base| base.index > at.base.index))
             }
         };
         if is_overtaken || self.has_left(base) { Err(Failure::Early) } else { Ok(()) }

@@ -125,17 +125,20 @@ impl Archiver {
         let bucket: Arc<dyn Bucket> = self.background_bucket()?.into();
         let mut timeline = self.open_timeline(&*bucket, &watch.directory).await?;
         let readable_from = self.readable_from();
-        timeline.kept.retain(|(index, _)| *index >= readable_from);
+        timeline.kept.retain(|base| base.index >= readable_from);
         // Base backups that the listing doesn't show yet are left out. The segments before them may not be listed yet
         // either, which would look like a gap.
-        timeline.bases.retain(|(index, base)| *index >= readable_from && !base.written.is_epoch());
-        let has_base = |index: &u64| timeline.bases.iter().any(|(base, _)| base == index);
+        timeline.bases.retain(|base| base.index >= readable_from && !base.object.written.is_epoch());
+        let has_base = |index: &u64| timeline.bases.iter().any(|base| base.index == *index);
         if let Some((oldest, checked)) = watch.spans.first_key_value()
             && !has_base(oldest)
             && *oldest >= readable_from
             && self.job.settings.keep.is_none()
         {
-            tracing::error!("somebody has removed {}, so the oldest recovery points are lost", checked.base.1.name);
+            tracing::error!(
+                "somebody has removed {}, so the oldest recovery points are lost",
+                checked.base.object.name
+            );
         }
         watch.spans.retain(|index, _| has_base(index));
         let bytes_max =
@@ -152,7 +155,7 @@ impl Archiver {
         // The newest span comes first, so that a long timeline doesn't delay its healing.
         self.check_spans(&bucket, &timeline, timeline.bases.len().saturating_sub(1), watch).await?;
         if timeline.bases.len() > 1 && is_full {
-            let from = timeline.bases.iter().position(|(index, _)| *index >= watch.tour).unwrap_or(0);
+            let from = timeline.bases.iter().position(|base| base.index >= watch.tour).unwrap_or(0);
             watch.tour = self.check_spans(&bucket, &timeline, from, watch).await?.unwrap_or(0);
         }
         if is_full {
@@ -178,8 +181,8 @@ impl Archiver {
         {
             listed += span.segments.len();
             next = span.end;
-            let before = watch.spans.get(&span.base.0);
-            let fault = watch.faults.get(&span.base.0).cloned();
+            let before = watch.spans.get(&span.base.index);
+            let fault = watch.faults.get(&span.base.index).cloned();
             // Many base backups may share one lost object, which is reported only once.
             let is_known = |fault: &Error| watch.spans.values().any(|other| other.has_gap(fault));
             let is_faulty = fault.is_some();
@@ -201,10 +204,10 @@ impl Archiver {
             {
                 // Retention removes a base backup first, and then its segments. If the base backup is gone too, the
                 // span has just expired, and this is no gap.
-                if bucket.head(&span.base.1.name).await?.is_none() {
+                if bucket.head(&span.base.object.name).await?.is_none() {
                     continue;
                 }
-                let last = extent.last.map_or(span.base.0, |last| last.index);
+                let last = extent.last.map_or(span.base.index, |last| last.index);
                 let until =
                     span.end.map_or("the next base backup, which follows now".into(), |end| format!("entry {end}"));
                 let lost = if is_faulty {
@@ -226,7 +229,7 @@ impl Archiver {
                 extent,
                 is_faulty,
             };
-            watch.spans.insert(base.0, checked);
+            watch.spans.insert(base.index, checked);
         }
         self.record_gaps(watch.gaps(&**bucket, timeline, self.world.clock.now()).await?);
         Ok(next)
@@ -240,7 +243,7 @@ impl Archiver {
         span: &Span<'_>,
         before: Option<&Checked>,
     ) -> Result<Extent, Error> {
-        let (_, base) = span.base;
+        let base = &span.base.object;
         let is_newest = span.end.is_none();
         let reads_base = before.map_or(is_newest && base.size <= BYTES_READ_MAX, |before| before.base != *span.base);
         if reads_base && !timelines::is_paged(&base.name) {
@@ -285,11 +288,11 @@ impl GapWatch {
         let reasons = kept.chain(broken().filter_map(|(_, span)| span.extent.gap.as_ref()));
         let mut reasons: Vec<String> = reasons.map(Error::to_string).collect();
         reasons.dedup();
-        let newest = timeline.bases.last().map(|(index, _)| index);
+        let newest = timeline.bases.last().map(|base| &base.index);
         let open_gap = broken().find(|(index, _)| Some(*index) == newest);
         let open_gap = open_gap.map(|(index, span)| (*index, span.extent.last.map(|last| last.time)));
         let healed = broken().map(|(index, _)| index).rfind(|index| Some(*index) != newest);
-        if let Some((index, base)) = timeline.bases.iter().find(|(index, _)| Some(index) > healed)
+        if let Some(Indexed { index, object: base }) = timeline.bases.iter().find(|base| Some(&base.index) > healed)
             && self.unbroken_from.is_none_or(|known| known.index != *index)
         {
             self.unbroken_from = match timelines::describe(bucket, &base.name).await {
@@ -324,6 +327,8 @@ impl Checked {
 /// Returns a number that changes if one of the segments is removed or replaced.
 fn fingerprint(segments: &[Indexed]) -> u64 {
     let mut hasher = DefaultHasher::new();
-    segments.iter().for_each(|(first, segment)| (first, segment.size, segment.written).hash(&mut hasher));
+    segments
+        .iter()
+        .for_each(|Indexed { index: first, object: segment }| (first, segment.size, segment.written).hash(&mut hasher));
     hasher.finish()
 }

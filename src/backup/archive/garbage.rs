@@ -164,7 +164,7 @@ impl Pass {
             let directory = &surveyed.timeline.directory;
             // Roots that were recorded since the survey stay.
             roots.retain(|root| !surveyed.line.roots.contains(root));
-            roots.extend(surveyed.missing.iter().map(|(_, root)| root.name[directory.len()..].to_string()));
+            roots.extend(surveyed.missing.iter().map(|root| root.object.name[directory.len()..].to_string()));
             roots.extend(surveyed.timeline.root_names());
         }
     }
@@ -176,8 +176,8 @@ impl Collector {
     pub(crate) async fn retire(&mut self, scope: &Scope<'_>, is_full: bool) -> Result<Pass, Error> {
         let mut lines = self.survey(scope).await?;
         let own = lines.iter().find(|surveyed| surveyed.line == scope.manifest.lines[scope.own]);
-        let newest = own.and_then(|own| own.timeline.bases.iter().rev().find(|(_, base)| !base.written.is_epoch()));
-        let store_now = newest.map_or(UnixTime::EPOCH, |(_, base)| base.written);
+        let newest = own.and_then(|own| own.timeline.bases.iter().rev().find(|base| !base.object.written.is_epoch()));
+        let store_now = newest.map_or(UnixTime::EPOCH, |base| base.object.written);
         // Nothing expires until the listing shows a base backup of this cluster's own timeline, which replaces the old
         // ones.
         if newest.is_none() {
@@ -191,7 +191,7 @@ impl Collector {
         for mut surveyed in lines {
             if surveyed.is_tended {
                 self.move_roots(scope, &mut surveyed, &chosen, &mut pass).await;
-                let is_due = |(_, root): &mut Indexed| self.has_had_grace(scope, root, &pass);
+                let is_due = |root: &mut Indexed| self.has_had_grace(scope, &root.object, &pass);
                 let due: Vec<Indexed> = surveyed.timeline.retired.extract_if(.., is_due).collect();
                 surveyed.due.extend(due);
             }
@@ -245,18 +245,18 @@ impl Collector {
             };
             self.listings.insert(directory, (line.roots.clone(), timeline.clone()));
             let mut missing = Vec::new();
-            for (index, root) in line.recorded(scope.archive).roots() {
-                if timeline.roots().any(|(_, listed)| listed.name == root.name) {
+            for Indexed { index, object: root } in line.recorded(scope.archive).roots() {
+                if timeline.roots().any(|listed| listed.object.name == root.name) {
                     continue;
                 }
                 match scope.bucket.head(&root.name).await? {
                     Some(found) => timeline.add(ListedObject { size: found.size, ..root.clone() }),
                     None if removed.contains(&root.name) => _ = self.removed.insert(root.name.clone()),
-                    None => missing.push((*index, root.clone())),
+                    None => missing.push(Indexed { index: *index, object: root.clone() }),
                 }
             }
-            missing.retain(|(index, root)| {
-                let is_moved = timeline.roots().any(|(other, _)| other == index);
+            missing.retain(|Indexed { index, object: root }| {
+                let is_moved = timeline.roots().any(|other| other.index == *index);
                 !is_moved && self.watch.elapsed(&format!("missing {}", root.name)) < scope.grace()
             });
             let (moved, due, named) = Default::default();
@@ -279,7 +279,7 @@ impl Collector {
     fn find_expired(&mut self, scope: &Scope<'_>, lines: &mut [Surveyed]) {
         let mut ages = Vec::new();
         for surveyed in lines.iter().filter(|surveyed| surveyed.is_in_lineage(scope)) {
-            for (_, base) in &surveyed.timeline.bases {
+            for Indexed { object: base, .. } in &surveyed.timeline.bases {
                 let time = timelines::times(&base.name).map_or(base.written, |(time, _)| time);
                 ages.push(Age { time, written: base.written, watched: self.watch.elapsed(&base.name) });
             }
@@ -302,7 +302,7 @@ impl Collector {
                 expired = expired.saturating_sub(timeline.bases.len());
             }
             surveyed.first_kept =
-                if has_ended { u64::MAX } else { timeline.bases.get(count).map_or(0, |(index, _)| *index) };
+                if has_ended { u64::MAX } else { timeline.bases.get(count).map_or(0, |base| base.index) };
             surveyed.has_ended = has_ended;
         }
     }
@@ -315,34 +315,38 @@ impl Collector {
         let directory = timeline.directory.clone();
         let has_name = |index: u64| scope.names.has(&directory, index);
         let is_chosen = |index: u64, root: &ListedObject| has_name(index) || chosen.contains(&identity_of(&root.name));
-        let mut leaving: Vec<Indexed> = timeline.bases.extract_if(.., |(index, _)| index < first_kept).collect();
+        let mut leaving: Vec<Indexed> = timeline.bases.extract_if(.., |base| base.index < *first_kept).collect();
         let may_leave = |index: &u64| has_tiers || line.named.contains(index);
-        leaving.extend(timeline.kept.extract_if(.., |(index, root)| may_leave(index) && !is_chosen(*index, root)));
+        leaving.extend(
+            timeline
+                .kept
+                .extract_if(.., |Indexed { index, object: root }| may_leave(index) && !is_chosen(*index, root)),
+        );
         // A retired root with a name is brought back. An earlier pass has missed the name, because a listing lagged.
-        leaving.extend(timeline.retired.extract_if(.., |(index, _)| has_name(*index)));
-        for (index, root) in leaving {
+        leaving.extend(timeline.retired.extract_if(.., |listed| has_name(listed.index)));
+        for Indexed { index, object: root } in leaving {
             let is_kept = is_chosen(index, &root);
             let name =
                 format!("{}{}/{}", timeline.directory, if is_kept { "kept" } else { "retired" }, split(&root.name).1);
-            if timeline.roots().any(|(_, other)| other.name == name) {
-                moved.push((index, root));
+            if timeline.roots().any(|other| other.object.name == name) {
+                moved.push(Indexed { index, object: root });
                 continue;
             }
             if !is_kept && (pass.is_urgent || !timelines::is_paged(&root.name)) {
-                due.push((index, root));
+                due.push(Indexed { index, object: root });
                 continue;
             }
             match copy(scope.plain, &root.name, &name).await {
                 Ok(()) => {
                     timeline.add(ListedObject { name, size: root.size, ..ListedObject::default() });
-                    moved.push((index, root));
+                    moved.push(Indexed { index, object: root });
                 }
                 // A listing that lags has shown a root that was moved before.
                 Err(objects::Error::Missing(_)) => {}
-                Err(objects::Error::Cold(_)) if !is_kept => due.push((index, root)),
+                Err(objects::Error::Cold(_)) if !is_kept => due.push(Indexed { index, object: root }),
                 Err(error) if !is_kept && (matches!(error, objects::Error::Full(_)) || self.is_stuck(scope)) => {
                     pass.is_urgent = true;
-                    due.push((index, root));
+                    due.push(Indexed { index, object: root });
                 }
                 Err(error) => {
                     pass.failure.get_or_insert(Error::from(error).naming(&root.name));
@@ -352,7 +356,7 @@ impl Collector {
         }
         // The removal of a root from `kept/` may fail because it is locked. Its index therefore stays in `named` for as
         // long as any copy of the root exists.
-        let indexes = timeline.roots().chain(&*due).map(|(index, _)| *index);
+        let indexes = timeline.roots().chain(&*due).map(|root| root.index);
         *named = indexes.filter(|index| has_name(*index) || line.named.contains(index)).collect();
     }
 
@@ -372,18 +376,19 @@ impl Collector {
             let mut inventory = Inventory::default();
             inventory.update(scope.bucket, &surveyed.due).await?;
             released.push(inventory);
-            for offered in surveyed.moved.iter().chain(surveyed.due.iter().filter(|(_, root)| !is_retired(&root.name)))
+            for offered in
+                surveyed.moved.iter().chain(surveyed.due.iter().filter(|root| !is_retired(&root.object.name)))
             {
-                if !remove_unless_locked(bucket, &offered.1.name).await? {
+                if !remove_unless_locked(bucket, &offered.object.name).await? {
                     locked.push(offered.clone());
                 }
             }
-            self.removed.extend(surveyed.due.iter().map(|(_, root)| root.name.clone()));
+            self.removed.extend(surveyed.due.iter().map(|root| root.object.name.clone()));
         }
         let locked_in = |timeline: &Timeline| -> Vec<Indexed> {
             locked
                 .iter()
-                .filter(|(_, root)| timelines::directory_of(&root.name) == timeline.directory)
+                .filter(|root| timelines::directory_of(&root.object.name) == timeline.directory)
                 .cloned()
                 .collect()
         };
@@ -397,8 +402,8 @@ impl Collector {
         for (surveyed, released) in tended().zip(released) {
             let locked = locked_in(&surveyed.timeline);
             unfinished.extend(locked.first().map(|_| &surveyed.line.timeline));
-            let with_log = locked.iter().filter(|(_, root)| split(&root.name).0.ends_with("/base/"));
-            let first_offered = with_log.map(|(index, _)| *index).fold(surveyed.first_kept, u64::min);
+            let with_log = locked.iter().filter(|root| split(&root.object.name).0.ends_with("/base/"));
+            let first_offered = with_log.map(|listed| listed.index).fold(surveyed.first_kept, u64::min);
             self.expire_log(scope, surveyed, first_offered, pass).await?;
             for (object, _) in released.objects() {
                 // The roots of a timeline that wasn't surveyed may need the object.
@@ -407,7 +412,7 @@ impl Collector {
                     remove_unless_locked(bucket, &object.name()).await?;
                 }
             }
-            for (_, retired) in surveyed.due.iter().filter(|(_, root)| is_retired(&root.name)) {
+            for Indexed { object: retired, .. } in surveyed.due.iter().filter(|root| is_retired(&root.object.name)) {
                 if !remove_unless_locked(bucket, &retired.name).await? {
                     unfinished.insert(&surveyed.line.timeline);
                 }
@@ -441,20 +446,20 @@ impl Collector {
         let timeline = &surveyed.timeline;
         // Base backups expire in order. If one has had its grace period, so have all older ones, so only the newest
         // such base backup matters.
-        let kept = timeline.kept.iter().filter(|(_, root)| self.has_had_grace(scope, root, pass));
-        let Some(newest) = kept.chain(&surveyed.due).map(|(index, _)| *index).max() else { return Ok(()) };
-        let next = timeline.roots().map(|(index, _)| *index).filter(|index| *index > newest).min();
+        let kept = timeline.kept.iter().filter(|root| self.has_had_grace(scope, &root.object, pass));
+        let Some(newest) = kept.chain(&surveyed.due).map(|base| base.index).max() else { return Ok(()) };
+        let next = timeline.roots().map(|root| root.index).filter(|index| *index > newest).min();
         let first = next.unwrap_or(u64::MAX).min(first_offered);
         if self.log_cuts.get(&timeline.directory) >= Some(&first) {
             return Ok(());
         }
-        for (_, proof) in timeline.proofs.iter().filter(|(index, _)| *index < first) {
+        for Indexed { object: proof, .. } in timeline.proofs.iter().filter(|proof| proof.index < first) {
             remove_unless_locked(bucket, &proof.name).await?;
         }
         // A segment ends where the next one begins, so it is removed only after the next one has been seen.
         let mut segments = timeline.segments(bucket, 0);
         let mut before = None::<ListedObject>;
-        while let Some((begins, segment)) = segments.try_next().await?
+        while let Some(Indexed { index: begins, object: segment }) = segments.try_next().await?
             && begins <= first.saturating_add(1)
         {
             // If a segment is locked, the later segments are locked for even longer, so there is no point in trying
@@ -482,13 +487,13 @@ impl Collector {
             let directory = &timeline.directory;
             // The objects of an upload that is still running have a higher index than all roots. An upload with a lower
             // index has been abandoned.
-            let newest = if *has_ended { u64::MAX } else { timeline.bases.last().map_or(0, |(index, _)| *index) };
+            let newest = if *has_ended { u64::MAX } else { timeline.bases.last().map_or(0, |base| base.index) };
             let mut is_empty = *has_ended && timeline.roots().next().is_none();
             let listed =
                 if line.timeline.is_empty() { BTreeMap::new() } else { list_objects(bucket, directory, 0).await? };
             // A full object store gets no new base backups, so `store_now` doesn't advance, and no object would ever
             // seem old. But an object that is older than all roots in `base/` has expired in any case.
-            let expired_before = timeline.bases.first().filter(|_| pass.is_urgent).map_or(0, |(index, _)| *index);
+            let expired_before = timeline.bases.first().filter(|_| pass.is_urgent).map_or(0, |base| base.index);
             for (id, object) in listed {
                 let is_old = object.written + GRACE <= pass.store_now || id.index < expired_before;
                 let is_garbage = id.index <= newest && is_old && !self.needed.has(directory, &id);
@@ -553,7 +558,7 @@ pub(super) fn chosen<'a>(tiers: Tiers, now: UnixTime, roots: impl Iterator<Item 
     let mut chosen = BTreeSet::new();
     let mut identities = Vec::new();
     let mut dates = Vec::new();
-    for (_, root) in roots {
+    for Indexed { object: root, .. } in roots {
         let Some((time, _)) = timelines::times(&root.name) else { continue };
         if root.written.is_epoch() {
             // No listing has shown this root yet, so the object store's time for it is unknown. It is kept, but doesn't

@@ -93,21 +93,21 @@ impl Archiver {
         found: &Timeline,
         progress: &ArchiveProgress,
     ) -> Result<Option<TimelineCursor>, Failure> {
-        let Some((_, newest)) = found.bases.last() else { return Ok(None) };
+        let Some(Indexed { object: newest, .. }) = found.bases.last() else { return Ok(None) };
         let base = timelines::describe(bucket, &newest.name).await?;
         let mut at = self.position_after(found.name.clone(), newest.name.clone(), &base);
         let mut segments = found.newest_segments(bucket).await?;
         // The listing may lack the newest segments, so look for them by name.
         if let Some(end) = TimelineEnd::after(bucket, &progress.cluster_id, found, segments.last().cloned()).await? {
-            let listed = segments.last().map(|(first, _)| *first);
-            segments.extend(end.last_segment.filter(|(first, _)| Some(*first) > listed));
+            let listed = segments.last().map(|segment| segment.index);
+            segments.extend(end.last_segment.filter(|segment| Some(segment.index) > listed));
         }
         let is_ours = if segments.is_empty() {
             self.store.archive().has_entry(base.term, base.index).await
         } else {
             self.advance(bucket, &segments, &mut at).await?
         };
-        if let Some((_, segment)) = segments.last() {
+        if let Some(Indexed { object: segment, .. }) = segments.last() {
             let number = timelines::number(bucket, &segment.name).await?;
             at.number = number.map_or(first_number(at.next), |number| number.wrapping_add(1));
         }
@@ -119,7 +119,8 @@ impl Archiver {
     pub(super) async fn skip_if_uploaded(&self, bucket: &dyn Bucket, at: &mut TimelineCursor) -> Result<(), Failure> {
         let name = timelines::segment_name(&at.directory, at.next);
         let Some(found) = bucket.head(&name).await? else { return Ok(()) };
-        let segment = (at.next, ListedObject { name, size: found.size, ..ListedObject::default() });
+        let segment =
+            Indexed { index: at.next, object: ListedObject { name, size: found.size, ..ListedObject::default() } };
         at.number = at.number.wrapping_add(1);
         if self.advance(bucket, &[segment], at).await? { Ok(()) } else { Err(Error::Changed.into()) }
     }
@@ -136,7 +137,7 @@ impl Archiver {
         // segment since then may have it, so all of them are read.
         let first = if self.world.clock.now() < at.time { 0 } else { segments.len() - 1 };
         let mut last = None;
-        for (first, segment) in &segments[first..] {
+        for Indexed { index: first, object: segment } in &segments[first..] {
             at.segment = Some(*first);
             let mut segment = SegmentReader::open(bucket, &segment.name).await?;
             while let Some(entry) = segment.next().await? {

@@ -42,24 +42,25 @@ impl Prefetch {
         self.start_downloads().await;
         let Some((segment, download)) = self.downloads.pop_front() else {
             let Some(segment) = self.listing.try_next().await? else { return Ok(None) };
-            let reader = SegmentReader::open(&*self.bucket, &segment.1.name).await;
+            let reader = SegmentReader::open(&*self.bucket, &segment.object.name).await;
             return Ok(Some((segment, reader)));
         };
-        self.bytes -= segment.1.size;
+        self.bytes -= segment.object.size;
         let pieces = download.await.unwrap_or_else(|_| Err(objects::Error::Failed("the node is stopping".into())));
-        let reader = pieces.map(|pieces| SegmentReader::new(&segment.1.name, stream::iter(pieces).map(Ok).boxed()));
-        let reader = reader.map_err(|error| Error::from(error).naming(&segment.1.name));
+        let reader =
+            pieces.map(|pieces| SegmentReader::new(&segment.object.name, stream::iter(pieces).map(Ok).boxed()));
+        let reader = reader.map_err(|error| Error::from(error).naming(&segment.object.name));
         Ok(Some((segment, reader)))
     }
 
     async fn start_downloads(&mut self) {
         while self.downloads.len() < SEGMENTS_MAX {
             let free = BYTES_MAX - self.bytes;
-            let fits = |next: &Result<Indexed, _>| next.as_ref().is_ok_and(|(_, object)| object.size <= free);
+            let fits = |next: &Result<Indexed, _>| next.as_ref().is_ok_and(|listed| listed.object.size <= free);
             let Some(Ok(segment)) = Pin::new(&mut self.listing).next_if(fits).await else { return };
             let bucket = self.bucket.clone();
-            let name = segment.1.name.clone();
-            self.bytes += segment.1.size;
+            let name = segment.object.name.clone();
+            self.bytes += segment.object.size;
             // A spawned task keeps running while the reader is busy. A plain future wouldn't be polled meanwhile, and
             // its request would time out.
             let download = spawn(async move { bucket.read(&name).await?.1.try_collect().await });

@@ -32,17 +32,17 @@ pub fn prove<'a>(
         let mut failed: Vec<String> = unreadable.into_iter().map(|timeline| timeline.why).collect();
         for Range { timeline, .. } in &ranges {
             let name = &timeline.name;
-            let [.., before, (index, newest)] = &timeline.bases[..] else {
+            let [.., before, Indexed { index, object: newest }] = &timeline.bases[..] else {
                 on_progress(&format!("timeline {name} has only one base backup, so there is nothing to compare yet"));
                 continue;
             };
-            if timeline.proofs.iter().any(|(proved, _)| proved == index) {
+            if timeline.proofs.iter().any(|proved| proved.index == *index) {
                 on_progress(&format!("timeline {name} was verified before"));
                 continue;
             }
             let directory = directory.join(name);
             let proving = async {
-                let base = timelines::describe(&*bucket, &before.1.name).await?;
+                let base = timelines::describe(&*bucket, &before.object.name).await?;
                 if let Some(why) =
                     replay::fingerprint_warning(world, &base).unwrap_or_else(|error| Some(error.to_string()))
                 {
@@ -52,7 +52,7 @@ pub fn prove<'a>(
                 // Replay only up to the last change in the newest base backup, because the entries after it may not be
                 // archived yet. A base backup that heals a gap may have no change since the previous one, and then
                 // there is nothing to replay.
-                let end = timelines::describe(&*bucket, &newest.name).await?.changed.max(before.0);
+                let end = timelines::describe(&*bucket, &newest.name).await?.changed.max(before.index);
                 let access = &Access::Whole;
                 let mut replaying =
                     Replaying { world, bucket: &bucket, directory: &directory, access, received: &mut 0, on_progress };
@@ -63,7 +63,7 @@ pub fn prove<'a>(
                     let why = format!("the replay up to entry {index} differs from {}", newest.name);
                     return Err(RestoreError::damaged(why));
                 }
-                let text = format!("A replay from {} up to here had the same result.\n", before.1.name);
+                let text = format!("A replay from {} up to here had the same result.\n", before.object.name);
                 let proof = timelines::proof_name(&timeline.directory, *index);
                 put(&*bucket, &proof, &Labels::new(), Condition::None, text.into()).await?;
                 on_progress(&format!("timeline {name} is verified up to entry {index}"));
@@ -83,7 +83,7 @@ pub fn prove<'a>(
 async fn open_newest(
     world: &World,
     bucket: &Arc<dyn Bucket>,
-    (_, before): &Indexed,
+    Indexed { object: before, .. }: &Indexed,
     name: &str,
     replayed: &Path,
     path: &Path,

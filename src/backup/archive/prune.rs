@@ -15,7 +15,7 @@ use super::needed::{Needed, Staying};
 use super::pages::ObjectId;
 use super::restore::OnProgress;
 use super::scan::find_copy;
-use super::timelines::{self, Timeline, list_kind};
+use super::timelines::{self, Indexed, Timeline, list_kind};
 use crate::config;
 use crate::error::RestoreError;
 use crate::fetch::Error;
@@ -58,7 +58,7 @@ pub fn prune<'a>(
         for manifest::Described { mut timeline, .. } in listed {
             timeline.retired = list_kind(&*bucket, &timeline.directory, "retired").await?;
             let segments = timeline.newest_segments(&*bucket).await?;
-            let written = segments.iter().chain(&timeline.bases).map(|(_, object)| object.written).max();
+            let written = segments.iter().chain(&timeline.bases).map(|listed| listed.object.written).max();
             dated.push((timeline, written.unwrap_or_default()));
         }
         // This machine's clock may be ahead, so the object store's clock has to confirm the age. The latest
@@ -79,10 +79,10 @@ pub fn prune<'a>(
             } else {
                 timeline.retired.clear();
                 let directory = timeline.directory.clone();
-                timeline
-                    .kept
-                    .retain(|(index, root)| names.has(&directory, *index) || !tiers.is_empty() && root.size > 0);
-                for (index, mut root) in mem::take(&mut timeline.bases) {
+                timeline.kept.retain(|Indexed { index, object: root }| {
+                    names.has(&directory, *index) || !tiers.is_empty() && root.size > 0
+                });
+                for Indexed { index, object: mut root } in mem::take(&mut timeline.bases) {
                     if !names.has(&directory, index) && !chosen.contains(&identity_of(&root.name)) {
                         continue;
                     }
@@ -174,7 +174,7 @@ async fn remove(bucket: &dyn Bucket, timeline: &Timeline, needed: &Needed, is_dr
         let stays = match ObjectId::parse(&object.name) {
             Some((directory, id)) => needed.has(directory, &id),
             // Objects with unknown names stay, because somebody else may have put a file there.
-            None => !timelines::is_ours(&object.name) || timeline.roots().any(|(_, root)| root.name == object.name),
+            None => !timelines::is_ours(&object.name) || timeline.roots().any(|root| root.object.name == object.name),
         };
         if stays {
             removed.left += 1;
@@ -209,7 +209,7 @@ async fn record(
             };
             line.roots = timeline.root_names().collect();
             line.named
-                .extend(timeline.kept.iter().map(|(index, _)| *index).filter(|index| names.has(&directory, *index)));
+                .extend(timeline.kept.iter().map(|base| base.index).filter(|index| names.has(&directory, *index)));
             line.is_managed = true;
             !is_gone || line.standing == Standing::Current
         });

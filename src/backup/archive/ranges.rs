@@ -63,8 +63,13 @@ pub(crate) async fn ranges_of(
             Ok(range) => ranges.extend(range),
             Err(why) if why.affects_one_object() => {
                 let segments = timeline.newest_segments(bucket).await?;
-                let written =
-                    timeline.bases.iter().chain(&segments).map(|(_, object)| object.written).max().unwrap_or_default();
+                let written = timeline
+                    .bases
+                    .iter()
+                    .chain(&segments)
+                    .map(|listed| listed.object.written)
+                    .max()
+                    .unwrap_or_default();
                 unreadable
                     .push(Unreadable { why: format!("timeline {} can't be read: {why}", timeline.name), written });
             }
@@ -88,7 +93,7 @@ pub(crate) async fn range(bucket: &dyn Bucket, mut timeline: Timeline) -> Result
     let mut last = base.last_entry();
     let mut damage = None;
     let segments = if has_log { timeline.newest_segments(bucket).await? } else { Vec::new() };
-    for (_, segment) in segments.iter().rev() {
+    for Indexed { object: segment, .. } in segments.iter().rev() {
         let before = LastEntry { term: base.term, index: base.index, time: base.time };
         match async { SegmentReader::open(bucket, &segment.name).await?.last(Some(before)).await }.await {
             Err(error) if error.affects_one_object() => drop(damage.get_or_insert(error.to_string())),
@@ -98,7 +103,7 @@ pub(crate) async fn range(bucket: &dyn Bucket, mut timeline: Timeline) -> Result
             }
         }
     }
-    if let Some((_, newest)) = timeline.bases.last().filter(|(index, _)| *index > last.index) {
+    if let Some(Indexed { object: newest, .. }) = timeline.bases.last().filter(|base| base.index > last.index) {
         match timelines::describe(bucket, &newest.name).await {
             Err(error) if error.affects_one_object() => {}
             newest => last = newest.map(|newest| newest.last_entry())?,

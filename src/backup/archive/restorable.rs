@@ -69,7 +69,7 @@ impl fmt::Display for Stretch {
 
 impl Restorable {
     pub async fn find(world: &World, bucket: &Arc<dyn Bucket>, timeline: &Timeline) -> Result<Self, Error> {
-        let add = |(count, bytes): (usize, u64), (_, segment): Indexed| ready(Ok((count + 1, bytes + segment.size)));
+        let add = |(count, bytes): (usize, u64), segment: Indexed| ready(Ok((count + 1, bytes + segment.object.size)));
         let (count, log_bytes) = timeline.segments(&**bucket, 0).try_fold((0, 0), add).await?;
         let reads_log = count <= SEGMENTS_READ_MAX && log_bytes <= BYTES_READ_MAX;
         let mut pages = Pages { listed: list_objects(&**bucket, &timeline.directory, 0).await?, ..Pages::default() };
@@ -100,8 +100,10 @@ impl Restorable {
                     }
                     Err(error) => return Err(error),
                 }
-            } else if timelines::is_paged(&span.base.1.name) {
-                match async { pages.check(&**bucket, &PagedBase::open(bucket, &span.base.1.name).await?).await }.await {
+            } else if timelines::is_paged(&span.base.object.name) {
+                match async { pages.check(&**bucket, &PagedBase::open(bucket, &span.base.object.name).await?).await }
+                    .await
+                {
                     Err(error) if error.affects_one_object() => found.passed_over.push(error.to_string()),
                     checked => drop(checked?),
                 }
@@ -127,7 +129,7 @@ impl Restorable {
         &mut self,
         world: &World,
         bucket: &Arc<dyn Bucket>,
-        (_, object): &Indexed,
+        Indexed { object, .. }: &Indexed,
         pages: &mut Pages,
     ) -> Result<BaseBackup, Error> {
         if timelines::is_paged(&object.name) {
@@ -176,7 +178,7 @@ impl Pages {
 
 fn describe_content(timeline: &Timeline, page_bytes: u64, log_bytes: u64, proved: Option<UnixTime>) -> String {
     let size =
-        friendly(page_bytes + timeline.bases.iter().chain(&timeline.kept).map(|(_, base)| base.size).sum::<u64>());
+        friendly(page_bytes + timeline.bases.iter().chain(&timeline.kept).map(|base| base.object.size).sum::<u64>());
     let proved = proved.map_or("not verified yet".into(), |time| format!("verified up to {}", rfc3339(Some(time))));
     let log = friendly(log_bytes);
     format!("base backups: {} ({size}); log: {log}; {proved}; in {}", timeline.bases.len(), timeline.directory)

@@ -171,7 +171,7 @@ impl Replaying<'_> {
     /// Restores `point`, which `range` has.
     pub(crate) async fn restore_in(&mut self, range: &Range, point: &RecoveryPoint) -> Result<Restored, RestoreError> {
         match range.kept_at(point) {
-            Some(base) => self.replay(&range.timeline, std::slice::from_ref(base), base.0).await,
+            Some(base) => self.replay(&range.timeline, std::slice::from_ref(base), base.index).await,
             None => self.run(&range.timeline, &range.timeline.bases, range.last, point).await,
         }
     }
@@ -199,16 +199,16 @@ impl Replaying<'_> {
         let time = match point {
             RecoveryPoint::Time { time, .. } => *time,
             RecoveryPoint::Entry { index, .. } => {
-                let before = bases.iter().filter(|(base, _)| base + u64::from(self.access.part().is_some()) <= *index);
-                return Ok((before.map(|(_, base)| &*base.name).collect(), end));
+                let before = bases.iter().filter(|base| base.index + u64::from(self.access.part().is_some()) <= *index);
+                return Ok((before.map(|base| &*base.object.name).collect(), end));
             }
         };
         let mut found = Vec::new();
         let mut failure = None;
         for bases in bases.chunks(BATCH_SIZE) {
             let described =
-                join_all(bases.iter().map(|(_, base)| timelines::times_of(&**self.bucket, &base.name))).await;
-            for ((_, object), base) in bases.iter().zip(described) {
+                join_all(bases.iter().map(|base| timelines::times_of(&**self.bucket, &base.object.name))).await;
+            for (Indexed { object, .. }, base) in bases.iter().zip(described) {
                 match base {
                     Ok(base) => found.push((base, &*object.name)),
                     Err(error) if error.affects_one_object() => failure = Some(unread(error)),
@@ -370,7 +370,7 @@ impl Replaying<'_> {
                 Err(error) => file.failure().map_or(error, |why| objects::Error::Failed(why).into()),
             };
             if let RestoreError::Read(Error::Damaged(why)) = &error
-                && let Some((_, root)) = bases.iter().find(|(index, _)| *index == base.index)
+                && let Some(Indexed { object: root, .. }) = bases.iter().find(|listed| listed.index == base.index)
                 && self.bucket.head(&root.name).await == Ok(None)
             {
                 return Err(RestoreError::Removed(objects::Error::Missing(why.clone())));
@@ -389,8 +389,8 @@ impl Replaying<'_> {
     /// Returns the first base backup of pages among `bases` after the entry at `index`, if it can be read. Its root
     /// lists the pages that have changed since the previous base backup.
     async fn base_after(&mut self, bases: &[Indexed], index: u64) -> Option<PagedBase> {
-        let (_, next) = bases.iter().find(|(next, object)| *next > index && timelines::is_paged(&object.name))?;
-        PagedBase::open(self.bucket, &next.name).await.ok()
+        let next = bases.iter().find(|next| next.index > index && timelines::is_paged(&next.object.name))?;
+        PagedBase::open(self.bucket, &next.object.name).await.ok()
     }
 
     async fn finish(&mut self, state: Replayed<'_>) -> Result<Restored, RestoreError> {
@@ -419,9 +419,11 @@ impl Replaying<'_> {
         }
         // The entry after the recovery point is read too, to report its time.
         let upto = if let RecoveryPoint::Entry { index, .. } = point { end.min(index + 1) } else { end };
-        let listing = listing.try_take_while(move |(first, _)| ready(Ok(*first <= upto)));
-        let mut segments =
-            Prefetch::new(self.bucket, stream::iter(first.map(|first| Ok((0, first)))).chain(listing).boxed());
+        let listing = listing.try_take_while(move |listed| ready(Ok(listed.index <= upto)));
+        let mut segments = Prefetch::new(
+            self.bucket,
+            stream::iter(first.map(|object| Ok(Indexed { index: 0, object }))).chain(listing).boxed(),
+        );
         let mut expected = base + 1;
         let mut listed = None;
         while state.next.is_none() && state.last.index < end {
@@ -434,7 +436,7 @@ impl Replaying<'_> {
             if listed.is_none() {
                 listed = segments.next().await?;
             }
-            let opened = match listed.take_if(|((first, _), _)| *first <= expected) {
+            let opened = match listed.take_if(|(segment, _)| segment.index <= expected) {
                 Some((_, opened)) => opened.map_err(unread),
                 None if has_all => break,
                 // The listing may lag, so request the expected segment by its name.

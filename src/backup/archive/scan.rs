@@ -105,7 +105,8 @@ impl Archiver {
             if progress.timeline == timeline.name && progress.archived >= progress.changed {
                 line.reached = line.reached.max(progress.changed);
             }
-            line.roots.extend(timeline.bases.last().map(|(_, base)| base.name[timeline.directory.len()..].to_string()));
+            line.roots
+                .extend(timeline.bases.last().map(|base| base.object.name[timeline.directory.len()..].to_string()));
             if let Some(scrubbed) = &scrubbed {
                 line.scrubbed.clone_from(scrubbed);
             }

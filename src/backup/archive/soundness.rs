@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::pages::{Inventory, ObjectId, list_needed, verify};
 use super::restorable::BYTES_READ_MAX;
-use super::timelines::Timeline;
+use super::timelines::{Indexed, Timeline};
 use crate::fetch::Error;
 use rqlite_base::world::UnixTime;
 use rqlite_objects::Bucket;
@@ -66,7 +66,7 @@ impl Soundness {
         is_full: bool,
         bytes_max: u64,
     ) -> Result<(), Error> {
-        let Some((newest, _)) = timeline.bases.last() else { return Ok(()) };
+        let Some(Indexed { index: newest, .. }) = timeline.bases.last() else { return Ok(()) };
         self.unreadable = self.inventory.update(bucket, &[&timeline.kept[..], &timeline.bases].concat()).await?;
         self.seen.retain(|id, _| self.inventory.has(id));
         let objects = self.inventory.objects().filter(|(_, users)| is_full || users.contains(newest));
@@ -118,7 +118,7 @@ impl Soundness {
 
     /// Returns why base backups can't be restored, by their indexes.
     pub(super) fn faults(&self, timeline: &Timeline) -> BTreeMap<u64, Error> {
-        let indexes: BTreeSet<u64> = timeline.kept.iter().chain(&timeline.bases).map(|(index, _)| *index).collect();
+        let indexes: BTreeSet<u64> = timeline.kept.iter().chain(&timeline.bases).map(|base| base.index).collect();
         let mut faults: BTreeMap<u64, Error> = self.unreadable.iter().cloned().collect();
         for (object, users) in self.inventory.objects() {
             if let Some(fault) = self.seen.get(&object.id).and_then(|seen| seen.fault.as_ref()) {

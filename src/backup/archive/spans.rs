@@ -44,19 +44,20 @@ pub(crate) struct Extent {
 impl<'a> Spans<'a> {
     /// Begins at the first of `bases`, which are the newest ones of `timeline`.
     pub(crate) fn new(bucket: &dyn Bucket, timeline: &'a Timeline, bases: &'a [Indexed]) -> Self {
-        let first = bases.first().map_or(u64::MAX, |(index, _)| index + 1);
+        let first = bases.first().map_or(u64::MAX, |base| base.index + 1);
         Self { timeline, bases, segments: timeline.segments(bucket, first), shared: None }
     }
 
     pub(crate) async fn next(&mut self) -> Result<Option<Span<'a>>, Error> {
         let Some((base, later)) = self.bases.split_first() else { return Ok(None) };
         self.bases = later;
-        let end = later.first().map(|(index, _)| *index);
+        let end = later.first().map(|base| base.index);
         let mut segments = Vec::from_iter(self.shared.take());
-        let is_behind = |next: &Result<Indexed, _>| matches!((next, end), (Ok((first, _)), Some(end)) if *first > end);
+        let is_behind =
+            |next: &Result<Indexed, _>| matches!((next, end), (Ok(segment), Some(end)) if segment.index > end);
         while let Some(segment) = Pin::new(&mut self.segments).next_if(|next| !is_behind(next)).await {
             let segment = segment?;
-            if segment.0 <= base.0 + 1 {
+            if segment.index <= base.index + 1 {
                 segments.clear();
             }
             segments.push(segment);
@@ -70,7 +71,7 @@ impl Span<'_> {
     /// Finds a missing segment with a few requests, by a binary search over the sequence numbers. Only segments without
     /// numbers, which older releases wrote, are all read.
     pub(crate) async fn count(&self, bucket: &Arc<dyn Bucket>) -> Result<Extent, Error> {
-        let number = async |at: usize| match timelines::number(&**bucket, &self.segments[at].1.name).await {
+        let number = async |at: usize| match timelines::number(&**bucket, &self.segments[at].object.name).await {
             Err(error) if error.affects_one_object() => Ok(None),
             number => number,
         };
@@ -111,14 +112,14 @@ impl Span<'_> {
                 Ok::<_, Error>(missing(first))
             }
         };
-        let mut next = self.base.0 + 1;
-        if self.segments.first().is_some_and(|(first, _)| *first > next) {
+        let mut next = self.base.index + 1;
+        if self.segments.first().is_some_and(|segment| segment.index > next) {
             return Ok(Extent { last: None, gap: unless_there(next).await? });
         }
         let mut segments = Prefetch::new(bucket, stream::iter(self.segments[from..].to_vec()).map(Ok).boxed());
         let mut last = None::<LastEntry>;
-        while let Some(((first, _), segment)) = segments.next().await? {
-            let reached = last.filter(|last| last.index > self.base.0);
+        while let Some((Indexed { index: first, .. }, segment)) = segments.next().await? {
+            let reached = last.filter(|last| last.index > self.base.index);
             if last.is_some() && first > next {
                 return Ok(Extent { last: reached, gap: unless_there(next).await? });
             }
@@ -132,6 +133,6 @@ impl Span<'_> {
             }
         }
         let gap = if self.end.is_some_and(|end| end >= next) { unless_there(next).await? } else { None };
-        Ok(Extent { last: last.filter(|last| last.index > self.base.0), gap })
+        Ok(Extent { last: last.filter(|last| last.index > self.base.index), gap })
     }
 }

@@ -32,7 +32,12 @@ const HEADER_BYTES_MAX: usize = 1 << 20;
 const INFLATE_BYTES: usize = 4 << 10;
 
 /// An object, and the index in its name.
-pub type Indexed = (u64, ListedObject);
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Indexed {
+    /// The last entry of a base backup, or the first entry of a segment.
+    pub index: u64,
+    pub object: ListedObject,
+}
 
 /// Segments, oldest first.
 pub type Segments = Peekable<BoxStream<'static, Result<Indexed, objects::Error>>>;
@@ -165,9 +170,9 @@ pub async fn list(bucket: &dyn Bucket, directory: &str) -> Result<Vec<Timeline>,
 /// Returns the last segment that begins at or before `index`, and consumes all segments up to it.
 pub async fn segment_at(segments: &mut Segments, index: u64) -> Result<Option<ListedObject>, Error> {
     let mut found = None;
-    let is_behind = |next: &Result<Indexed, _>| next.as_ref().is_ok_and(|(first, _)| *first > index);
+    let is_behind = |next: &Result<Indexed, _>| next.as_ref().is_ok_and(|listed| listed.index > index);
     while let Some(next) = Pin::new(&mut *segments).next_if(|next| !is_behind(next)).await {
-        found = Some(next?.1);
+        found = Some(next?.object);
     }
     Ok(found)
 }
@@ -214,7 +219,7 @@ impl Timeline {
 
     /// Returns the names of all its roots, relative to the timeline's directory.
     pub(crate) fn root_names(&self) -> impl Iterator<Item = String> {
-        self.roots().map(|(_, root)| root.name[self.directory.len()..].into())
+        self.roots().map(|root| root.object.name[self.directory.len()..].into())
     }
 
     /// Adds the root with this relative `name`, unless it is there already. Its size and its time are 0.
@@ -233,8 +238,8 @@ impl Timeline {
             "retired" => &mut self.retired,
             _ => return,
         };
-        if let Err(at) = roots.binary_search_by(|(_, other)| other.name.cmp(&root.name)) {
-            roots.insert(at, (index, root));
+        if let Err(at) = roots.binary_search_by(|other| other.object.name.cmp(&root.name)) {
+            roots.insert(at, Indexed { index, object: root });
         }
     }
 
@@ -243,9 +248,9 @@ impl Timeline {
     /// the log from an older base backup.
     pub(crate) async fn add_recorded(&mut self, bucket: &dyn Bucket, recorded: Self) -> Result<(), Error> {
         self.known_segment = recorded.known_segment;
-        let is_listed = |index: &u64| self.bases.iter().chain(&self.kept).any(|(listed, _)| listed == index);
+        let is_listed = |index: &u64| self.bases.iter().chain(&self.kept).any(|listed| listed.index == *index);
         let unlisted = |roots: Vec<Indexed>| -> Vec<String> {
-            roots.into_iter().filter(|(index, _)| !is_listed(index)).map(|(_, root)| root.name).collect()
+            roots.into_iter().filter(|root| !is_listed(&root.index)).map(|root| root.object.name).collect()
         };
         let bases = unlisted(recorded.bases);
         let kept = unlisted(recorded.kept);
@@ -260,8 +265,8 @@ impl Timeline {
 
     /// Returns the base backups that are older than all of [`Timeline::bases`], each with its index and its time.
     pub fn kept_points(&self) -> impl Iterator<Item = (&Indexed, DatedEntry)> {
-        let older = self.kept.iter().filter(|(index, _)| self.bases.first().is_none_or(|(first, _)| index < first));
-        older.filter_map(|base| Some((base, DatedEntry { index: base.0, time: times(&base.1.name)?.0 })))
+        let older = self.kept.iter().filter(|kept| self.bases.first().is_none_or(|first| kept.index < first.index));
+        older.filter_map(|base| Some((base, DatedEntry { index: base.index, time: times(&base.object.name)?.0 })))
     }
 
     /// Returns the segments that have the entries from `index` on. The stream may begin with some earlier segments.
@@ -269,7 +274,7 @@ impl Timeline {
         // The listing starts at the second base backup before `index`. That is early enough: a segment is closed before
         // each base backup is uploaded, so an entry after two base backups is in a segment that begins after the older
         // of the two.
-        let before = self.bases.iter().rev().filter(|(base, _)| *base < index).nth(1).map_or(0, |(base, _)| *base);
+        let before = self.bases.iter().rev().filter(|base| base.index < index).nth(1).map_or(0, |base| base.index);
         let listed = bucket.list_under(&format!("{}log/", self.directory), &segment_name(&self.directory, before));
         indexed(listed).peekable()
     }
@@ -283,7 +288,7 @@ impl Timeline {
     /// opened.
     pub(crate) async fn beginning(&self, bucket: &dyn Bucket) -> Result<BaseBackup, Error> {
         let mut found = Err(Error::Damaged(no_base(&self.directory)));
-        for (_, base) in &self.bases {
+        for Indexed { object: base, .. } in &self.bases {
             found = describe(bucket, &base.name).await;
             if !found.as_ref().is_err_and(Error::affects_one_object) {
                 break;
@@ -294,8 +299,8 @@ impl Timeline {
 
     /// Returns the time up to which `-prove` has verified the timeline.
     pub(crate) async fn proved(&self, bucket: &dyn Bucket) -> Option<UnixTime> {
-        let (proved, _) = self.proofs.last()?;
-        let (_, base) = self.bases.iter().find(|(base, _)| base == proved)?;
+        let Indexed { index: proved, .. } = self.proofs.last()?;
+        let Indexed { object: base, .. } = self.bases.iter().find(|base| base.index == *proved)?;
         Some(times_of(bucket, &base.name).await.ok()?.0)
     }
 }
@@ -313,7 +318,7 @@ pub(crate) async fn list_kind(
 pub(crate) fn indexed(listing: Listing) -> BoxStream<'static, Result<Indexed, objects::Error>> {
     let indexed = |listed: ListedObject| {
         let index = parse(&listed.name).map(|(.., index)| index);
-        ready(Ok(index.map(|index| (index, listed))))
+        ready(Ok(index.map(|index| Indexed { index, object: listed })))
     };
     listing.try_filter_map(indexed).boxed()
 }
@@ -494,7 +499,7 @@ mod tests {
         assert!(names.eq([("h/c1.copy/l1/", "l1", 4, 1), ("h/c1/l1/", "l1", 4, 1), ("h/c1/l2/", "l2", 4, 1)]));
         for (index, begins, found) in [(0, 1, None), (5, 1, Some(1)), (1001, 1, Some(1001)), (2017, 1001, Some(2011))] {
             let segments: Vec<Indexed> = timelines[2].segments(&bucket, index).try_collect().await.unwrap();
-            assert_eq!((segments[0].0, segments.last().unwrap().0), (begins, 3991), "{index}");
+            assert_eq!((segments[0].index, segments.last().unwrap().index), (begins, 3991), "{index}");
             let segment = segment_at(&mut timelines[2].segments(&bucket, index), index).await.unwrap();
             let want = found.map(|first| segment_name("h/c1/l2/", first));
             assert_eq!(segment.map(|segment| segment.name), want, "{index}");

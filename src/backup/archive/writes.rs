@@ -72,11 +72,11 @@ impl ArchiveCursor {
             if self.segments.is_empty() {
                 self.list().await?;
             }
-            if let Some((first, segment)) = self.segments.pop_back() {
+            if let Some(Indexed { index: first, object: segment }) = self.segments.pop_back() {
                 let end = mem::replace(&mut self.end, first);
                 return Ok(Some(TruncatedEntries::open(&*self.bucket, &segment, end).await?));
             }
-            let Some((_, oldest)) = self.timeline.bases.first() else { return Ok(None) };
+            let Some(Indexed { object: oldest, .. }) = self.timeline.bases.first() else { return Ok(None) };
             let TimelineEntry { timeline: name, index: last } =
                 timelines::describe(&*self.bucket, &oldest.name).await?.previous;
             if name.is_empty() {
@@ -92,13 +92,13 @@ impl ArchiveCursor {
     /// Looks up the last segments before `end`.
     async fn list(&mut self) -> Result<(), Error> {
         let mut segments = self.timeline.segments(&*self.bucket, self.end.saturating_sub(1));
-        while let Some((first, segment)) = segments.try_next().await?
+        while let Some(Indexed { index: first, object: segment }) = segments.try_next().await?
             && first < self.end
         {
             if self.segments.len() == SEGMENTS_MAX {
                 self.segments.pop_front();
             }
-            self.segments.push_back((first, segment));
+            self.segments.push_back(Indexed { index: first, object: segment });
         }
         Ok(())
     }
@@ -108,10 +108,10 @@ impl ArchiveCursor {
         let Some(until) = self.until else { return Ok(()) };
         // An object that the object store received before `until` contains only entries from before `until`, so the
         // search starts at the newest such base backup.
-        let is_before = |(_, object): &&Indexed| object.written < until;
-        let base = self.timeline.bases.iter().rev().find(is_before).map_or(0, |(index, _)| *index);
+        let is_before = |listed: &&Indexed| listed.object.written < until;
+        let base = self.timeline.bases.iter().rev().find(is_before).map_or(0, |base| base.index);
         let mut segments = self.timeline.segments(&*self.bucket, base + 1);
-        while let Some((first, segment)) = segments.try_next().await?
+        while let Some(Indexed { index: first, object: segment }) = segments.try_next().await?
             && first < self.end
         {
             if segment.written >= until

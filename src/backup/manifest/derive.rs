@@ -138,7 +138,7 @@ impl Cluster {
         }
         let mut found = Vec::new();
         for (id, mut timelines) in by_cluster {
-            timelines.sort_by_key(|timeline| timeline.bases.first().map_or(u64::MAX, |(index, _)| *index));
+            timelines.sort_by_key(|timeline| timeline.bases.first().map_or(u64::MAX, |base| base.index));
             let first_base = match timelines[0].beginning(bucket).await {
                 Err(error) if !error.affects_one_object() => return Err(error),
                 first_base => first_base,

@@ -124,10 +124,17 @@ struct Source {
 struct OwnerWatch {
     nonce: Option<String>,
     has_changed: bool,
-    looked_at: (Instant, UnixTime),
-    alive_at: (Instant, UnixTime),
+    looked_at: ClockReading,
+    alive_at: ClockReading,
     /// When this node has last noticed a new heartbeat or an answer. That may be long after `alive_at`.
     noticed_at: Instant,
+}
+
+/// One moment, by the monotonic clock and by the wall clock.
+#[derive(Clone, Copy)]
+struct ClockReading {
+    monotonic: Instant,
+    wall: UnixTime,
 }
 
 impl Known {
@@ -544,27 +551,28 @@ impl Keeper {
         let is_foreign = heartbeat.cluster.as_ref().is_some_and(|owner| *owner != line.cluster);
         // The prefix may have been taken over while this cluster couldn't reach the object store.
         evidence.owns_prefix &= !is_foreign;
-        let now = (Instant::now(), self.world.clock.now());
+        let now = ClockReading { monotonic: Instant::now(), wall: self.world.clock.now() };
         let nonce = heartbeat.nonce;
         let watch = watch.get_or_insert_with(|| OwnerWatch {
             nonce: nonce.clone(),
             has_changed: false,
             looked_at: now,
             alive_at: now,
-            noticed_at: now.0,
+            noticed_at: now.monotonic,
         });
         let has_changed = nonce.is_some() && nonce != watch.nonce;
         if has_changed || line.standing == Standing::Answered {
             // The current cluster was running at some time since the previous check, so only that earlier time is
             // certain.
             watch.alive_at = watch.looked_at;
-            watch.noticed_at = now.0;
+            watch.noticed_at = now.monotonic;
         }
         watch.has_changed |= has_changed && is_foreign;
         watch.nonce = nonce;
         watch.looked_at = now;
         evidence.has_seen_owner = watch.has_changed || self.health.lock().has_seen_owner;
-        evidence.has_outlived = watch.alive_at.0.elapsed().max(now.1.since(watch.alive_at.1)) >= LOST_AFTER
+        evidence.has_outlived = watch.alive_at.monotonic.elapsed().max(now.wall.since(watch.alive_at.wall))
+            >= LOST_AFTER
             || watch.noticed_at.elapsed() >= SILENCE;
         Ok(heartbeat.cluster.filter(|_| is_foreign).zip(watch.nonce.clone()))
     }

@@ -81,7 +81,7 @@ impl TimelineEnd {
         }
         let mut timeline = line.recorded(archive);
         let newest = match timeline.bases.last() {
-            Some((_, newest)) if bucket.head(&newest.name).await?.is_some() => newest.name.clone(),
+            Some(Indexed { object: newest, .. }) if bucket.head(&newest.name).await?.is_some() => newest.name.clone(),
             // The manifest's newest base backup doesn't exist, so all base backups are listed instead.
             _ => {
                 timeline.bases.clear();
@@ -111,8 +111,8 @@ impl TimelineEnd {
     /// [`Self::complete`] completes it.
     fn listed(cluster: &str, timeline: &Timeline, last_segment: Option<Indexed>) -> Option<Self> {
         let newest = || timeline.bases.last().into_iter().chain(&last_segment);
-        let highest = newest().map(|(index, _)| *index).max()?;
-        let written = newest().map(|(_, object)| object.written).max().unwrap_or_default();
+        let highest = newest().map(|listed| listed.index).max()?;
+        let written = newest().map(|listed| listed.object.written).max().unwrap_or_default();
         let last = Ok(LastEntry { term: 0, index: highest, time: UnixTime::EPOCH });
         let timeline = timeline.clone();
         Some(Self { cluster: cluster.into(), timeline, highest, written, last, state: None, last_segment })
@@ -134,7 +134,8 @@ impl TimelineEnd {
         let Some(found) = bucket.head(&name).await.map_err(|error| Error::from(error).naming(&name))? else {
             return Ok(false);
         };
-        self.last_segment = Some((first, ListedObject { name, size: found.size, ..ListedObject::default() }));
+        self.last_segment =
+            Some(Indexed { index: first, object: ListedObject { name, size: found.size, ..ListedObject::default() } });
         self.highest = self.highest.max(first);
         Ok(true)
     }
@@ -143,13 +144,13 @@ impl TimelineEnd {
     /// the entry that follows the previous segment, so this requests the next name directly, until there is no such
     /// object.
     async fn read_end(&mut self, bucket: &dyn Bucket) -> Result<LastEntry, Error> {
-        let listed = self.last_segment.as_ref().map(|(first, _)| *first);
+        let listed = self.last_segment.as_ref().map(|segment| segment.index);
         if let Some(known) = self.timeline.known_segment.filter(|known| Some(*known) > listed) {
             self.extend(bucket, known).await?;
         }
-        let base = self.timeline.bases.last().map(|(index, _)| *index);
+        let base = self.timeline.bases.last().map(|base| base.index);
         loop {
-            if let Some((_, segment)) = &self.last_segment {
+            if let Some(Indexed { object: segment, .. }) = &self.last_segment {
                 let last = SegmentReader::open(bucket, &segment.name).await?.last(None).await?;
                 if self.extend(bucket, last.index + 1).await? {
                     continue;
@@ -164,14 +165,15 @@ impl TimelineEnd {
             }
         }
         let newest_base = self.timeline.bases.last();
-        let (_, object) = newest_base.ok_or_else(|| Error::Damaged(timelines::no_base(&self.timeline.directory)))?;
+        let Indexed { object, .. } =
+            newest_base.ok_or_else(|| Error::Damaged(timelines::no_base(&self.timeline.directory)))?;
         let base = timelines::describe(bucket, &object.name).await?;
         self.state = base.state();
         Ok(LastEntry { term: base.term, index: base.index, time: base.time })
     }
 
     fn first(&self) -> Option<u64> {
-        self.timeline.bases.first().map(|(index, _)| *index)
+        self.timeline.bases.first().map(|base| base.index)
     }
 
     /// Returns the time of its last entry, or 0 if that can't be read.

@@ -7,10 +7,10 @@ use rqlite_db::read_memory::Refusal;
 use rqlite_store as store;
 
 /// Tells the client to retry the whole transaction. SQLite's own drivers know this code.
-const RETRYABLE: &str = "SQLITE_BUSY";
+pub(super) const RETRYABLE: &str = "SQLITE_BUSY";
 
 /// Tells the client that its write may or may not have happened.
-const OUTCOME_UNKNOWN: &str = "OUTCOME_UNKNOWN";
+pub(super) const OUTCOME_UNKNOWN: &str = "OUTCOME_UNKNOWN";
 
 /// Tells the client that its write was committed, although the results are lost.
 const ANSWER_LOST: &str = "ANSWER_LOST";

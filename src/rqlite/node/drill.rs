@@ -73,7 +73,13 @@ async fn drill(world: &World, path: &Path, directory: &Path, on_check: &mut (dyn
             let why = error.to_string();
             let check = Check::failed("settings", why.clone());
             on_check(&check);
-            return Report { place: path.display().to_string(), at, recovery: Err(why), checks: vec![check] };
+            return Report {
+                place: path.display().to_string(),
+                at,
+                has_settings: false,
+                recovery: Err(why),
+                checks: vec![check],
+            };
         }
     };
     // Don't retry or ignore a failure, because the first failure is what the operator has to know.
@@ -99,7 +105,13 @@ async fn drill(world: &World, path: &Path, directory: &Path, on_check: &mut (dyn
         on_check(&check);
         checks.push(check);
     }
-    Report { place: drill.settings.location.to_string(), at, recovery: real.map(|(_, recovery)| recovery), checks }
+    Report {
+        place: drill.settings.location.to_string(),
+        at,
+        has_settings: true,
+        recovery: real.map(|(_, recovery)| recovery),
+        checks,
+    }
 }
 
 struct Drill<'a> {

@@ -65,6 +65,12 @@ pub(crate) struct Allowance {
     pub growth_bytes: u64,
 }
 
+/// The size of the WAL, and of all files of the database, in bytes.
+struct FileSizes {
+    wal: u64,
+    all: u64,
+}
+
 impl FreeSpace {
     /// Measures the disk of the data directory behind `paths`.
     pub(crate) fn new(world: &World, paths: &Paths, observed: Arc<Mutex<Observed>>, past: Arc<RecentPast>) -> Self {
@@ -119,7 +125,7 @@ impl FreeSpace {
 
     /// Returns the size of the database's files in bytes.
     pub(crate) fn used(&self) -> std::io::Result<u64> {
-        Ok(self.files()?.1)
+        Ok(self.files()?.all)
     }
 
     /// Returns how many bytes this node can write without using its reserved space; 0 if that can't be measured.
@@ -157,7 +163,7 @@ impl FreeSpace {
             return cached.measurement;
         }
         let measure = || -> std::io::Result<Measurement> {
-            let (wal, all) = self.files()?;
+            let FileSizes { wal, all } = self.files()?;
             // A checkpoint empties the WAL, and the main file grows by the new pages in it.
             let main = all - wal;
             let free = self.bytes_for(FREE_MIN)?;
@@ -171,8 +177,7 @@ impl FreeSpace {
         measurement
     }
 
-    /// Returns the size of the WAL, and of all files of the database, in bytes.
-    fn files(&self) -> std::io::Result<(u64, u64)> {
+    fn files(&self) -> std::io::Result<FileSizes> {
         let disk = &self.world.disk;
         let directory = self.paths.directory();
         let mut wal = 0;
@@ -183,7 +188,7 @@ impl FreeSpace {
             used += size;
             wal += if name.ends_with("-wal") { size } else { 0 };
         }
-        Ok((wal, used))
+        Ok(FileSizes { wal, all: used })
     }
 
     /// Returns the error with which the disk refuses more data; `None` if it accepts data.

@@ -32,13 +32,16 @@ impl Inventory {
         bucket: &Arc<dyn Bucket>,
         bases: &[Indexed],
     ) -> Result<Vec<(u64, Error)>, Error> {
-        let roots: Vec<&Indexed> = bases.iter().filter(|(_, base)| timelines::is_paged(&base.name)).collect();
-        let new: Vec<&Indexed> =
-            roots.iter().copied().filter(|(_, root)| self.roots.get(&root.name) != Some(root)).collect();
+        let roots: Vec<&Indexed> = bases.iter().filter(|base| timelines::is_paged(&base.object.name)).collect();
+        let new: Vec<&Indexed> = roots
+            .iter()
+            .copied()
+            .filter(|Indexed { object: root, .. }| self.roots.get(&root.name) != Some(root))
+            .collect();
         let mut unreadable = Vec::new();
         for new in new.chunks(READS_MAX) {
-            let opened = join_all(new.iter().map(|(_, root)| PagedBase::open(bucket, &root.name))).await;
-            for ((index, root), base) in new.iter().copied().zip(opened) {
+            let opened = join_all(new.iter().map(|root| PagedBase::open(bucket, &root.object.name))).await;
+            for (Indexed { index, object: root }, base) in new.iter().copied().zip(opened) {
                 match base {
                     Ok(base) => self.add(*index, root, &base),
                     Err(error) if error.affects_one_object() => unreadable.push((*index, error)),
@@ -46,7 +49,8 @@ impl Inventory {
                 }
             }
         }
-        let names: BTreeMap<&str, u64> = roots.iter().map(|(index, root)| (&*root.name, *index)).collect();
+        let names: BTreeMap<&str, u64> =
+            roots.iter().map(|Indexed { index, object: root }| (&*root.name, *index)).collect();
         let indexes: BTreeSet<u64> = names.values().copied().collect();
         self.roots.retain(|name, _| names.contains_key(&**name));
         self.objects.retain(|_, (_, users)| indexes.range(users.clone()).next().is_some());

@@ -16,7 +16,7 @@ use super::map::NewPath;
 use super::*;
 use crate::archive::garbage::{Collector, Scope};
 use crate::archive::tiers::Tiers;
-use crate::archive::timelines::{self, Timeline};
+use crate::archive::timelines::{self, Indexed, Timeline};
 use crate::manifest::{Line, Manifest, Standing};
 use rqlite_base::world::{Chaos, Lane, World, runtime};
 use rqlite_db::image::Image;
@@ -360,7 +360,7 @@ fn garbage_goes_when_nobody_can_need_it() {
             let timeline = Timeline::open(&*site.bucket, TIMELINE).await.unwrap();
             if hour % 6 == 0
                 && let Some((index, base)) =
-                    reader.replace((timeline.bases[0].0, site.open(&timeline.bases[0].1.name).await))
+                    reader.replace((timeline.bases[0].index, site.open(&timeline.bases[0].object.name).await))
             {
                 assert!(
                     site.read_on_demand(base, 1, false).await.as_ref() == Ok(&site.bases[index as usize / 10 - 1].1)
@@ -369,11 +369,11 @@ fn garbage_goes_when_nobody_can_need_it() {
         }
         let timeline = Timeline::open(&*site.bucket, TIMELINE).await.unwrap();
         // The base backup at 470 is the last one of the day before.
-        assert_eq!(timeline.kept_points().map(|(base, _)| base.0).collect::<Vec<_>>(), [470]);
+        assert_eq!(timeline.kept_points().map(|(base, _)| base.index).collect::<Vec<_>>(), [470]);
         assert!((10..=12).contains(&timeline.bases.len()), "{}", timeline.bases.len());
         let mut needed = BTreeSet::new();
         let retired = timelines::list_kind(&*site.bucket, TIMELINE, "retired").await.unwrap();
-        for (index, root) in timeline.kept.iter().chain(&timeline.bases).chain(&retired) {
+        for Indexed { index, object: root } in timeline.kept.iter().chain(&timeline.bases).chain(&retired) {
             assert!(
                 site.download(&root.name).await.as_ref() == Ok(&site.bases[*index as usize / 10 - 1].1),
                 "{}",

@@ -18,6 +18,7 @@ use super::cursor::Cursor;
 use super::{Endpoints, messages};
 use crate::api::{Body, Failure, Request};
 use crate::hrana::baton::Baton;
+use crate::hrana::errors::{OUTCOME_UNKNOWN, RETRYABLE};
 use crate::hrana::messages::Error;
 use crate::hrana::responses::RESPONSE_BYTES_MAX;
 use crate::middleware::memory::Reservation;
@@ -144,7 +145,7 @@ impl Pipeline {
 
     fn unknown(&mut self, why: &str) -> Error {
         self.is_in_doubt = self.has_transaction();
-        Error::new("OUTCOME_UNKNOWN", format!("{why}: the outcome is unknown"))
+        Error::new(OUTCOME_UNKNOWN, format!("{why}: the outcome is unknown"))
     }
 }
 
@@ -172,7 +173,7 @@ pub(super) fn unauthorized() -> Error {
 }
 
 pub(super) fn busy(why: &str) -> Error {
-    Error::new("SQLITE_BUSY", format!("{why}; the request has not run"))
+    Error::new(RETRYABLE, format!("{why}; the request has not run"))
 }
 
 /// Converts a failed memory reservation into an error for the client.

@@ -20,6 +20,8 @@ pub struct Report {
     pub place: String,
     /// When the drill began.
     pub at: UnixTime,
+    /// Whether the configuration file could be used. If not, the object store wasn't checked.
+    pub has_settings: bool,
     /// The result that `-auto-restore` would have with the same configuration file, or why it would fail.
     pub recovery: Result<Recovery, String>,
     pub checks: Vec<Check>,
@@ -92,7 +94,7 @@ impl Report {
             Err(why) if self.checks.iter().any(|check| check.recovery.is_some()) => {
                 return format!("result  a recovery fails: {why}");
             }
-            Err(_) if self.checks.iter().any(|check| check.name == "settings") => {
+            Err(_) if !self.has_settings => {
                 return "result  the store was not checked, because the settings can't be used".into();
             }
             // A check has already printed the reason, which is the first line of `why`. Only the advice in the further
@@ -185,7 +187,13 @@ mod tests {
         let backup = Check { name: "backup", recovery: Some(recovery("db.gz", 600, 1500)), problem: None };
         let history = Check { name: "history", recovery: Some(recovery("timeline x", 892, 2250)), problem: None };
         let recovery = Ok(recovery("timeline x", 892, 2250));
-        Report { place: "s3://b/db.gz".into(), at: UnixTime::from_secs(900), recovery, checks: vec![backup, history] }
+        Report {
+            place: "s3://b/db.gz".into(),
+            at: UnixTime::from_secs(900),
+            has_settings: true,
+            recovery,
+            checks: vec![backup, history],
+        }
     }
 
     #[test]
