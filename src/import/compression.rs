@@ -30,7 +30,7 @@ pub enum CompressionFormat {
 }
 
 impl CompressionFormat {
-    /// Detects the format by the first bytes. `None`: it isn't compressed.
+    /// Detects the format by the first bytes of a file. Returns `None` if the file isn't compressed.
     pub fn of(head: &[u8]) -> Option<CompressionFormat> {
         let known: [(&[u8], CompressionFormat); 8] = [
             (&[0x1f, 0x8b], CompressionFormat::Gzip),
@@ -128,7 +128,7 @@ fn unreadable(error: ZipError) -> Error {
     }
 }
 
-/// Copies everything. Unlike with [`io::copy`], it is known whether reading or writing has failed.
+/// Copies all of `from` to `to`. Unlike with [`io::copy`], the error tells whether reading or writing has failed.
 fn copy(from: &mut dyn Read, packing: CompressionFormat, to: &mut dyn Write) -> Result<(), Error> {
     let mut chunk = vec![0; CHUNK_BYTES];
     loop {
@@ -141,7 +141,8 @@ fn copy(from: &mut dyn Read, packing: CompressionFormat, to: &mut dyn Write) -> 
     }
 }
 
-/// Reports damaged data without the library's reason, such as "corrupt deflate stream", which helps nobody.
+/// Returns the error for damaged data. It omits the library's reason, such as "corrupt deflate stream", which wouldn't
+/// help the user.
 fn damaged(packing: CompressionFormat) -> Error {
     Error::unusable(format!("the {} data is damaged or incomplete", packing.name()))
 }

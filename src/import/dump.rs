@@ -1,8 +1,9 @@
-//! Prepares SQL texts that people have exported: with `sqlite3`, with a graphical tool, or from another database.
+//! Prepares SQL dumps for a load. They may come from `sqlite3`, from a graphical tool, or from another database.
 //!
-//! Pragmas that only say how a file is built, or that make a connection faster, are left out, since a cluster decides
-//! these things itself. What would change results stays, and SQLite refuses it by its name. SQL that only MySQL or
-//! PostgreSQL understand is detected, because SQLite's syntax error about it doesn't help anybody.
+//! Pragmas that only configure the database file or tune a connection are removed, because a cluster chooses these
+//! settings itself. A pragma that would change results stays in the text, so that the load either applies it or fails
+//! with its name. SQL that only MySQL or PostgreSQL understand is detected here, because SQLite would report just a
+//! syntax error, which doesn't tell the user what is wrong.
 
 use std::borrow::Cow;
 use std::io::{Read, Write};
@@ -63,19 +64,20 @@ pub struct TextSummary {
     pub skipped: u64,
     /// Whether there are zero bytes between words, where SQLite would stop reading.
     pub has_zeros: bool,
-    /// Whether there are byte-order marks or vertical tabs that would hide the end of a statement when the text is
-    /// applied.
+    /// Whether there are byte-order marks or vertical tabs that would keep the nodes from finding the end of a
+    /// statement when they apply the text.
     pub has_odd_blanks: bool,
-    /// Whether lines end with a bare carriage return, so that SQLite would take the text after a comment for a part of
-    /// it.
+    /// Whether lines end with a bare carriage return. SQLite ends a `--` comment only at a line feed, so it would take
+    /// the rest of the text for a part of the first comment.
     pub has_only_returns: bool,
-    /// Whether the pragma that switches off foreign keys has to come first (see [`super::foreign_keys`]).
+    /// Whether `PRAGMA foreign_keys=OFF` comes too late to have an effect, and has to be moved to the beginning (see
+    /// [`super::foreign_keys`]).
     pub has_late_pragma: bool,
     /// Whether a statement has to be changed, because rqlite has dumped it wrongly (see [`super::rqlite_dump`]).
     pub is_mended: bool,
     /// Whether the text has virtual tables as rqlite dumps them.
     pub has_dumped_virtual_tables: bool,
-    /// The encoding that the text asks for with a pragma. Only a new database can get it.
+    /// The encoding that the text sets with `PRAGMA encoding`. It takes effect only if the load creates a new database.
     pub text_encoding: Option<TextEncoding>,
     /// Whether a value would change in a database with another encoding.
     pub depends_on_encoding: bool,
@@ -96,7 +98,7 @@ impl TextSummary {
 /// How a text is read.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// The results of an earlier pass over the same text.
+    /// This field and the next two repeat the [`TextSummary`] of an earlier pass over the same text.
     pub has_only_returns: bool,
     pub has_late_pragma: bool,
     pub has_dumped_virtual_tables: bool,
@@ -121,9 +123,10 @@ impl Default for Options {
     }
 }
 
-/// Refuses a statement that has too many parts for the memory of a node.
+/// Refuses a statement with so many tokens that SQLite would need more than `preparing_max` bytes to prepare it.
 fn check_memory(statement: &[u8], options: Options) -> Result<(), Error> {
-    // No token is shorter than a byte, so few statements have to be counted.
+    // Each token takes at least one byte, so a short statement can't exceed the limit, and its tokens needn't be
+    // counted.
     let may_exceed = statement.len() > options.preparing_max / TOKEN_BYTES;
     if may_exceed && bytes_to_prepare(&String::from_utf8_lossy(statement)) > options.preparing_max {
         let limit = options.preparing_max >> 20;
@@ -134,8 +137,8 @@ fn check_memory(statement: &[u8], options: Options) -> Result<(), Error> {
     Ok(())
 }
 
-/// Reads a whole text. If there is an `out`, writes the statements that SQLite has to run to it. Each of them stays in
-/// its line, so that the line of an error is that of the user's file.
+/// Reads a whole SQL text, and returns a summary of it. If `out` is given, the statements that SQLite has to run are
+/// written to it. Each statement keeps its line number, so that an error names the right line of the user's file.
 pub fn clean(mut text: impl Read, options: Options, out: Option<&mut dyn Write>) -> Result<TextSummary, Error> {
     let mut splitter = Splitter::for_input();
     let mut lines = 0;
@@ -175,7 +178,7 @@ pub fn clean(mut text: impl Read, options: Options, out: Option<&mut dyn Write>)
             return Err(Error::unusable(format!("the SQL text has a statement of more than {length} MiB")));
         }
     }
-    // If no line ends, a comment hides everything behind it.
+    // If the text has no line feed at all, a `--` comment hides everything after it.
     let comment =
         Some(splitter.rest()).filter(|_| lines == 0).and_then(|rest| Some(&rest[memchr::memmem::find(rest, b"--")?..]));
     let has_only_returns = comment.is_some_and(|comment| comment.contains(&b'\r'));
@@ -210,13 +213,14 @@ struct Cleaner<'a> {
     lines: usize,
     /// The line in which the last statement begins.
     last_line: usize,
-    /// Cuts the output again once there was a shell's setting, which hides the beginning of a trigger from the first
-    /// splitter.
+    /// Splits the output a second time, once the text has had a command of the `sqlite3` shell. Such a command keeps
+    /// the first splitter from recognising a `CREATE TRIGGER` that follows it.
     second_splitter: Option<Splitter>,
     /// The database that the text's first comment names.
     origin: Option<Origin>,
     foreign_keys_check: PragmaCheck,
-    /// Whether the pragma for foreign keys was written already, so that those of the text are left out.
+    /// Whether `PRAGMA foreign_keys=OFF` was already written at the beginning of the output. The text's own pragmas for
+    /// foreign keys are then left out.
     has_late_pragma: bool,
     mender: Mender,
 }
@@ -234,8 +238,8 @@ impl Cleaner<'_> {
         self.add_without_zeros(&cleared)
     }
 
-    /// Makes sure that the nodes will cut the last statement where `splitter` has. Otherwise they would silently skip
-    /// statements.
+    /// Checks that the nodes will find the end of the last statement at the same place as `splitter` did. Otherwise
+    /// they would silently skip statements.
     fn check_split(&mut self, splitter: &Splitter) -> Result<(), Error> {
         self.content.has_odd_blanks = splitter.has_replaced_blanks();
         if splitter.has_misleading_parameter() {
@@ -268,7 +272,8 @@ impl Cleaner<'_> {
                     self.foreign_keys_check.add(line, &text);
                     self.content.statements += 1;
                     self.content.depends_on_encoding |= own_dump::depends_on_encoding(statement);
-                    // Text that isn't UTF-8 would be changed by that, unless it is left out altogether.
+                    // Mending works on the decoded text, in which bytes that aren't UTF-8 were replaced. A statement
+                    // with such bytes is therefore mended only if that removes it altogether.
                     let is_exact = matches!(text, Cow::Borrowed(_));
                     mended = self.mender.mend(&text).filter(|mended| is_exact || mended.trim().is_empty());
                     self.content.is_mended |= mended.is_some();
@@ -326,11 +331,11 @@ pub enum Action {
     /// There is only white space, comments and a semicolon.
     Nothing,
     Run,
-    /// It has no effect on a cluster.
+    /// The statement has no effect on a cluster.
     Skip,
-    /// These lines at the beginning are settings of the `sqlite3` shell.
+    /// This number of lines is skipped at the beginning, because they hold a setting of the `sqlite3` shell.
     SkipLines(usize),
-    /// Another database understands it, but not SQLite.
+    /// The statement is in the dialect of another database, and SQLite can't run it.
     Foreign(Origin),
     /// A command of a shell.
     Command(String),
@@ -341,7 +346,7 @@ pub fn action_for(statement: &str, origin: Option<Origin>) -> Action {
     match classify(statement) {
         Class::Empty => Action::Nothing,
         Class::Pragma(pragma) if SKIPPED_PRAGMAS.contains(&pragma.name.as_str()) => Action::Skip,
-        // A transaction can't contain it, and texts are loaded in one.
+        // `VACUUM` can't run in a transaction, and a SQL text is loaded in one transaction.
         Class::Vacuum => Action::Skip,
         Class::Other if statement[start(statement)..].starts_with('.') => shell_command_action(statement),
         _ => match Origin::of(statement) {

@@ -1,10 +1,12 @@
 //! Detects the encoding of a text, and converts it to UTF-8.
 //!
-//! A byte-order mark decides, then whether the text is valid UTF-8. What is left is a code page of Windows, which can
-//! only be guessed from how often characters follow each other. So the caller has to say what was guessed.
+//! The detection first looks for a byte-order mark or UTF-16, and then checks whether the text is valid UTF-8. Any
+//! other text is assumed to be in a Windows code page. The code page can only be guessed, from how often certain
+//! characters follow each other, so the caller has to tell the user about the guess.
 //!
-//! A dump may have any bytes that its database had. They stay as they are if the dump says so, or if it has the form
-//! that nodes write and can't be in a code page.
+//! SQLite doesn't validate strings, so a dump may contain bytes that aren't valid UTF-8. These bytes are kept unchanged
+//! in two cases: if the dump names its encoding with a pragma, or if it looks like a node's dump and its bytes rule out
+//! a code page.
 
 use std::borrow::Cow;
 use std::io::{self, Read, Seek};
@@ -46,7 +48,8 @@ impl DetectedEncoding {
     }
 }
 
-/// Detects a byte-order mark or UTF-16. `None`: the text has to be read to its end.
+/// Detects a byte-order mark or UTF-16 from the start of a text. Returns `None` if there is neither; only [`detect`],
+/// which reads the whole text, can then tell the encoding.
 pub fn unicode(start: &[u8]) -> Option<DetectedEncoding> {
     let is_marked = start.starts_with(BOM);
     let encoding = utf16(start).ok()?.or(is_marked.then_some(UTF_8))?;
@@ -86,7 +89,8 @@ pub fn detect(mut text: impl Read + Seek) -> Result<DetectedEncoding, Error> {
         kept = left.len();
         chunk.copy_within(left, 0);
     }
-    // By chance, few characters of a code page look like UTF-8.
+    // In a code page, only few byte sequences happen to be valid UTF-8. If most are valid, the text is UTF-8 with some
+    // invalid characters.
     let is_mixed = non_ascii.valid > non_ascii.other;
     let is_binary = non_ascii.control > 4 + non_ascii.other / 16;
     let Some(line) = non_ascii.first_other.filter(|_| !(is_own_dump && (is_mixed || is_binary))) else {
@@ -104,9 +108,9 @@ pub fn detect(mut text: impl Read + Seek) -> Result<DetectedEncoding, Error> {
     Ok(DetectedEncoding { encoding, has_bom: is_marked, guessed_from: Some(line) })
 }
 
-/// Reads a text again, through the buffer `chunk`, and guesses its code page. From the first character outside of ASCII
-/// on, this costs several times as much as loading the text, so it is only done for a text that is known not to be
-/// Unicode.
+/// Reads a text again, through the buffer `chunk`, and guesses its code page. From the first non-ASCII character on,
+/// guessing takes several times as long as loading the text. It is therefore done only for a text that is known not to
+/// be Unicode.
 fn guess_code_page(mut text: impl Read + Seek, chunk: &mut [u8]) -> io::Result<&'static Encoding> {
     text.rewind()?;
     let mut detector = EncodingDetector::new(Iso2022JpDetection::Deny);
@@ -125,7 +129,8 @@ fn utf16(start: &[u8]) -> Result<Option<&'static Encoding>, Error> {
     if start.starts_with(&[0xff, 0xfe, 0, 0]) || start.starts_with(&[0, 0, 0xfe, 0xff]) {
         return Err(Error::unusable("the text is in UTF-32; save it as UTF-8"));
     }
-    // The mark of UTF-8 says nothing about the rest: programs add lines in other encodings.
+    // A UTF-8 byte-order mark doesn't prove that the whole text is UTF-8, because programs append lines in other
+    // encodings.
     if let Some((encoding, _)) = Encoding::for_bom(start).filter(|(encoding, _)| *encoding != UTF_8) {
         return Ok(Some(encoding));
     }
@@ -158,7 +163,8 @@ struct NonAscii {
 }
 
 impl NonAscii {
-    /// Returns the end of `bytes` that may continue in the next chunk.
+    /// Counts the characters in `bytes`. Returns the range at the end that holds an incomplete character, which may
+    /// continue in the next chunk.
     fn count(&mut self, bytes: &[u8], is_end: bool) -> Range<usize> {
         // Nearly all of a text is valid, and this finds that part much faster than the loop below.
         let mut at = Encoding::utf8_valid_up_to(bytes);
@@ -182,7 +188,7 @@ impl NonAscii {
 
     fn count_valid(&mut self, text: &[u8]) {
         self.lines += memchr::memchr_iter(b'\n', text).count() as u64;
-        // With counters of a single byte, the compiler tests many bytes at once.
+        // With one-byte counters, the compiler vectorises the loop.
         for part in text.chunks(128) {
             let count = |test: fn(u8) -> bool| part.iter().fold(0_u8, |sum, byte| sum.wrapping_add(test(*byte).into()));
             self.control += u64::from(count(|byte| (byte < 8) | (14..=25).contains(&byte) | (28..32).contains(&byte)));
@@ -209,18 +215,19 @@ fn read_full(text: &mut impl Read, buffer: &mut [u8]) -> io::Result<usize> {
 pub struct Utf8<R> {
     text: R,
     encoding: &'static Encoding,
-    /// `None`: the text is UTF-8 already. It isn't checked, because databases may hold any bytes as texts.
+    /// `None` if the text is UTF-8 already. It isn't validated then, because SQLite's strings may contain any bytes.
     decoder: Option<Decoder>,
     raw: Vec<u8>,
-    /// What is left of `raw`.
+    /// The part of `raw` that hasn't been consumed yet.
     left: Range<usize>,
-    /// What was decoded, and what of it wasn't read yet. A reader may ask for less than a character.
+    /// The decoded bytes. `ready` is the part of them that hasn't been read yet. The buffer is needed because a reader
+    /// may ask for fewer bytes than one character has.
     decoded: Vec<u8>,
     ready: Range<usize>,
     is_start: bool,
     /// Whether the text has no more bytes than those in `raw`.
     has_ended: bool,
-    /// Whether the decoder has seen the end. It can't be asked again after that.
+    /// Whether the decoder has reached the end of the text. It must not be called again after that.
     is_done: bool,
 }
 
@@ -285,7 +292,7 @@ impl<R: Read> Read for Utf8<R> {
     }
 }
 
-/// Moves the beginning of what is left in `from` to `buffer`, and returns its length.
+/// Copies as much of `from[left]` as fits into `buffer`, advances `left`, and returns the number of bytes copied.
 fn take(from: &[u8], left: &mut Range<usize>, buffer: &mut [u8]) -> usize {
     let length = left.len().min(buffer.len());
     buffer[..length].copy_from_slice(&from[left.start..left.start + length]);

@@ -1,9 +1,10 @@
-//! Makes `PRAGMA foreign_keys=OFF` take effect. A text is loaded in one transaction, where SQLite ignores the pragma
-//! unless the text begins with it. `DROP TABLE` would then silently delete rows of other tables.
+//! Makes `PRAGMA foreign_keys=OFF` take effect in a load. A SQL text is loaded in one transaction, and SQLite ignores
+//! this pragma inside a transaction, so it works only at the beginning of the text. If it were ignored, a `DROP TABLE`
+//! after it would silently delete rows of other tables.
 //!
 //! Migration tools write the pragma before they rebuild a table, often after statements that add a column or an index.
-//! For those, it makes no difference whether foreign keys are enforced, so the pragma can move to the beginning.
-//! Otherwise the text is refused.
+//! Such statements do the same with and without foreign keys, so the pragma can be moved before them. If another
+//! statement of the text may need foreign keys, the text is refused.
 
 use super::Error;
 pub use rqlite_base::sql::flag::{is_on, is_on_in_load, switched_to};
@@ -14,9 +15,9 @@ use rqlite_base::sql::{Class, Pragma, Verb, classify};
 pub(crate) struct PragmaCheck {
     /// Whether the loading transaction enforces foreign keys.
     are_enforced: bool,
-    /// Whether the text wants them enforced at the current statement.
+    /// Whether the text's own pragmas ask for foreign keys at the current statement.
     are_wanted: bool,
-    /// Whether there were only pragmas and `BEGIN`.
+    /// Whether the text has had only pragmas and `BEGIN` so far.
     is_beginning: bool,
     /// The line of the first pragma that comes too late.
     late: Option<usize>,

@@ -1,15 +1,17 @@
 //! Reads files for import: compressed or not, in any common encoding, and from common export tools.
 //!
-//! The server uses this for `/db/load`, and the shell for `.read`, `.restore` and `.import`. What comes out is UTF-8
-//! text that SQLite can run, or a table. All of this happens on the node that receives a file, before anything is
-//! written to the log. So a later version may read files in another way, and the nodes still compute the same.
+//! The server uses this crate for `/db/load`, and the shell for `.read`, `.restore` and `.import`. The result is either
+//! UTF-8 text that SQLite can run, or the rows of a table. On the server, only the node that receives a file converts
+//! it, before anything is written to the log. A later version may therefore read files differently without making the
+//! nodes diverge.
 //!
 //! ```text
-//!   file ─► packing ─► encoding ─┬► dump ──► SQL for the log
-//!           (gzip, zip, ..)      └► table ─► rows for `.import`
+//!   file ─► compression ─► encoding ─┬► dump ──► SQL for the log
+//!           (gzip, zip, ..)          └► table ─► rows for `.import`
 //! ```
 //!
-//! Nothing here opens a file by its name. The caller does, because the server reaches its disk through `World`.
+//! This crate never opens a file by its name. The caller does that, because the server reaches its disk only through
+//! `World`.
 
 pub mod compression;
 pub mod dump;
@@ -25,7 +27,7 @@ mod rqlite_dump;
 
 use std::io;
 
-/// Why a file can't be used. The text is for the person who has the file, and names the remedy if there is one.
+/// Why a file can't be used. The message is written for the user, and names the remedy if there is one.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("{0}")]

@@ -1,4 +1,5 @@
-//! Detects SQL that only another database understands, because SQLite's syntax error about it doesn't help anybody.
+//! Detects SQL in the dialect of another database. SQLite would report just a syntax error, which doesn't tell the user
+//! what is wrong.
 
 use rqlite_base::sql::{Token, words};
 
@@ -53,7 +54,7 @@ impl Origin {
         }
     }
 
-    /// Says what this text is, and what converts it.
+    /// Returns a message that names the dialect, and a way to convert the data.
     pub fn message(self) -> &'static str {
         match self {
             Origin::MySql => "this is SQL of MySQL or MariaDB, which the program mysql2sqlite converts",
@@ -67,8 +68,8 @@ impl Origin {
     }
 }
 
-/// Whether a table is defined with an option of MySQL after its columns, or with one that SQLite doesn't take for a
-/// part of a column's type.
+/// Whether a `CREATE TABLE` has MySQL's `ENGINE` after its columns, or `AUTO_INCREMENT` after `NULL`. Directly after a
+/// column's type, SQLite accepts `AUTO_INCREMENT` as a part of the type's name.
 fn is_mysql_table(statement: &str) -> bool {
     let options = statement.rfind(')').map_or("", |end| &statement[end + 1..]);
     let has_engine = words(options).next().is_some_and(|word| word.is("ENGINE"));
@@ -76,7 +77,8 @@ fn is_mysql_table(statement: &str) -> bool {
     has_engine || pairs.any(|(before, word)| before.is("NULL") && word.is("AUTO_INCREMENT"))
 }
 
-/// Whether a statement is about a table in the schema `public`. SQLite would need another database with this name.
+/// Whether a statement refers to a table in PostgreSQL's schema `public`. SQLite would look for an attached database
+/// with that name.
 fn is_in_public(statement: &str) -> bool {
     let start: Vec<Token<'_>> = words(statement).take(8).collect();
     start.windows(3).any(|words| {

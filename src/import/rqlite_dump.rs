@@ -1,23 +1,25 @@
-//! Mends the dumps that rqlite writes. Three kinds of them load neither in SQLite nor in rqlite itself:
+//! Repairs the dumps that rqlite writes. They can have three defects, with which neither SQLite nor rqlite itself can
+//! load them:
 //!
-//! - Tables are sorted by name, so the counters in `sqlite_sequence` can come before the first table with
-//!   AUTOINCREMENT, which creates that table.
-//! - A virtual table is created and filled, and then so are its shadow tables, which exist by then. Only the shadow
-//!   tables have everything, such as the rowids of a full-text index. So the virtual table becomes a bare row of the
-//!   schema, as in other dumps.
-//! - If the definition of a view or an index ends with a comment, the semicolon behind it is a part of the comment.
+//! - Tables are sorted by name, so the rows of `sqlite_sequence` can come before the first table with AUTOINCREMENT. At
+//!   that point `sqlite_sequence` doesn't exist yet.
+//! - The dump creates and fills a virtual table, and then tries to create its shadow tables, which the virtual table
+//!   has already created. Only the shadow tables have the complete data, such as the rowids of a full-text index. The
+//!   repair therefore keeps them, and inserts the virtual table directly into `sqlite_schema`, as other dumps do.
+//! - If the definition of a view or an index ends with a `--` comment, the semicolon after it becomes a part of the
+//!   comment.
 //!
-//! None of this changes the result of a text that would load as it is.
+//! These repairs don't change the result of a text that would load without them.
 
 use rqlite_base::sql::{TokenKind, VirtualTable, identifier, literal, tokens, words};
 
-/// How the counters begin.
+/// The statement that rqlite writes before the rows of `sqlite_sequence`.
 const CLEAR_COUNTERS: &str = "DELETE FROM \"sqlite_sequence\";";
 
 /// Makes SQLite create `sqlite_sequence`.
 const CREATE_COUNTERS: &str = "CREATE TABLE rqlite_needs_sqlite_sequence(id INTEGER PRIMARY KEY AUTOINCREMENT); DROP TABLE rqlite_needs_sqlite_sequence;";
 
-/// For each known module, how the name of one shadow table ends that it always has.
+/// For each known module, the suffix of one shadow table that the module always creates.
 const SHADOWS: [(&str, &str); 8] = [
     ("fts3", "_segdir"),
     ("fts4", "_segdir"),
@@ -32,11 +34,11 @@ const SHADOWS: [(&str, &str); 8] = [
 /// Modules whose tables only show other data, and take no rows.
 const READ_ONLY: [&str; 4] = ["dbstat", "fts3tokenize", "fts4aux", "fts5vocab"];
 
-/// Is given the statements of a text in their order.
+/// Repairs the statements of a text, which it has to be given in their order.
 #[derive(Default)]
 pub(super) struct Mender {
-    /// Whether virtual tables become bare rows of the schema. That they must shows only after them, so it takes a
-    /// second pass.
+    /// Whether virtual tables are inserted directly into `sqlite_schema`. Only the statements after a virtual table
+    /// show that this is necessary, so it is done in a second pass.
     converts_virtual_tables: bool,
     /// Whether the text has shown that its virtual tables were dumped by rqlite.
     pub has_dumped_virtual_tables: bool,
@@ -46,9 +48,9 @@ pub(super) struct Mender {
 
 /// A virtual table that the text has created.
 struct Created {
-    /// How rqlite begins each of its rows.
+    /// The beginning of the `INSERT` statements that rqlite writes for this table.
     insert: String,
-    /// The name of a shadow table that it has made.
+    /// The name of one of its shadow tables.
     shadow: Option<String>,
     is_read_only: bool,
 }
@@ -58,7 +60,7 @@ impl Mender {
         Self { converts_virtual_tables, ..Self::default() }
     }
 
-    /// Returns the text that has to run instead of `statement`, if that can't stay as it is.
+    /// Returns the SQL that has to run instead of `statement`, or `None` if the statement needs no repair.
     pub(super) fn mend(&mut self, statement: &str) -> Option<String> {
         let sql = statement.trim_start();
         let blank = &statement[..statement.len() - sql.len()];
@@ -80,7 +82,8 @@ impl Mender {
             return Some(format!("{blank}{}", self.virtual_table(sql)?));
         }
         if sql.starts_with("DROP TABLE ") {
-            // No dump has this, and the name of a shadow table may be free again.
+            // A dump never contains this statement. After it, the name of a shadow table may be free for an ordinary
+            // table.
             self.virtual_tables.clear();
         }
         let may_end_in_comment =
@@ -88,8 +91,8 @@ impl Mender {
         may_end_in_comment.then(|| with_hidden_semicolons(statement)).flatten()
     }
 
-    /// Notes the virtual table that `sql` creates. Returns the statements that add it to the schema instead, if that is
-    /// wanted.
+    /// Records the virtual table that `sql` creates. If `converts_virtual_tables` is set, returns the statements that
+    /// insert it directly into `sqlite_schema`.
     fn virtual_table(&mut self, sql: &str) -> Option<String> {
         let name = words(sql).nth(3)?.name()?;
         let module = VirtualTable::of(sql)?.module;
@@ -109,8 +112,8 @@ impl Mender {
     }
 }
 
-/// Repeats each semicolon that ends a comment, if another statement of a dump follows it. Returns `None` if there is
-/// none.
+/// Adds a semicolon wherever a comment has swallowed one and another statement of a dump follows. Returns `None` if
+/// there is no such comment.
 fn with_hidden_semicolons(statement: &str) -> Option<String> {
     let mut mended = String::new();
     let mut is_after_hidden = false;

@@ -7,8 +7,8 @@ use rqlite_base::sql::{TokenKind, words};
 const ESCAPE: char = '\u{1b}';
 const NO_BREAK_SPACE: char = '\u{a0}';
 
-/// Fails if a statement has a character that SQLite would misread. Any zero bytes that pass are between tokens, and may
-/// be replaced by spaces.
+/// Fails if a statement has a character that SQLite would misread. Zero bytes are accepted only between tokens, where
+/// the caller may replace them by spaces.
 pub fn check(statement: &str) -> Result<(), Error> {
     if words(statement).next().is_some_and(|first| first.kind == TokenKind::Word && first.text.contains(NO_BREAK_SPACE))
     {

@@ -1,9 +1,9 @@
-//! Reads a table from a file, as people and spreadsheets save it: a text with separators, JSON, or a workbook.
+//! Reads a table from a file: delimited text such as CSV, JSON, or a workbook.
 //!
-//! The file is read twice, so memory doesn't grow with its size. [`Table::open`] judges each column by all of its
-//! values. [`Table::rows`] then converts the values, and may still find one that can't be stored. Callers therefore
-//! collect the rows in a request or a temporary file, and write to the database only after the last row.
-//! `docs/guide/import.md` has the rules.
+//! The file is read twice instead of being held in memory. In the first pass, [`Table::open`] looks at all values of
+//! each column and chooses the column's type. In the second pass, [`Table::rows`] converts the values, and may still
+//! find one that can't be stored. Callers therefore collect the rows in a request or a temporary file, and write to the
+//! database only after the last row. `docs/guide/import.md` has the rules.
 
 pub mod quoting;
 pub mod sql;
@@ -40,7 +40,7 @@ use self::survey::Survey;
 use self::tally::{Tally, plural, shortened};
 use super::Error;
 
-/// Number of rows in which the names of the columns are searched.
+/// Number of rows at the beginning of a file in which the header row is searched.
 const SAMPLE_ROWS: usize = 200;
 
 const WITHOUT: &str = "by --without";
@@ -50,7 +50,8 @@ pub struct Column {
     pub name: String,
     /// Its type in the database.
     pub kind: String,
-    /// What is converted, with examples. It is known once [`Table::rows`] has read all rows.
+    /// Notes for the user on how the values are converted, with examples. They are filled in once [`Table::rows`] has
+    /// read all rows.
     pub notes: Vec<String>,
     /// The column's index in the file.
     at: usize,
@@ -64,10 +65,10 @@ impl Column {
     }
 }
 
-/// Gets the line and the values of each row, and returns whether it wants more.
+/// A callback that gets the line number and the values of each row, and returns whether to continue.
 pub type TakeValues<'a> = &'a mut dyn FnMut(u64, &[Option<Value>]) -> Result<bool, Error>;
 
-/// A table in a file, with the report on it.
+/// A table in a file, with a report that tells the user how the file is read.
 pub struct Table<R> {
     source: Source<R>,
     options: Options,
@@ -77,18 +78,18 @@ pub struct Table<R> {
     pub count: u64,
     /// Number of bytes in all values, as the file has them.
     pub bytes: u64,
-    /// The format, in one line.
+    /// A one-line description of the file's format.
     pub description: String,
-    /// How many lines were read, and what has become of them.
+    /// Lines of the report that say how many lines of the file were read, and which were left out.
     pub lines: Vec<String>,
-    /// What may mean something else than what is stored.
+    /// Warnings about values that may have been meant differently than they are stored.
     pub warnings: Vec<String>,
     /// Whether the report has the notes on the converted values.
     has_notes: bool,
 }
 
 impl<R: Read + Seek> Table<R> {
-    /// Reads a whole file to learn what is in it.
+    /// Makes the first pass over the whole file, which finds its format, its header row and the types of its columns.
     pub fn open(file: R, options: Options, limits: Limits) -> Result<Table<R>, Error> {
         let (source, description) = Source::open(file, &options, limits)?;
         let mut table = Table {
@@ -118,7 +119,7 @@ impl<R: Read + Seek> Table<R> {
         Ok(table)
     }
 
-    /// Reads all rows, checks their shape, and returns what each column has.
+    /// Reads all rows, checks their shape, and returns statistics on each column.
     fn survey(&mut self) -> Result<Survey, Error> {
         let is_json = self.source.is_json();
         let mut survey = Survey::new(&self.layout, &self.options, self.source.separator(), is_json);
@@ -213,9 +214,9 @@ impl<R: Read + Seek> Table<R> {
         Ok(())
     }
 
-    /// Calls `take` with the line and the values of each row, in the order of `columns`, until it returns false. A
-    /// value is `None` if a JSON object lacks that key. Once all rows were taken, the report has the notes on their
-    /// conversion.
+    /// Calls `take` with the line number and the values of each row, in the order of `columns`, until `take` returns
+    /// false. A value is `None` if a JSON object lacks that key. After the last row, the notes on the conversions are
+    /// added to the report.
     ///
     /// Errors: a value can't be stored, or `take` has failed.
     pub fn rows(&mut self, take: TakeValues<'_>) -> Result<(), Error> {

@@ -1,7 +1,6 @@
-//! The command line of the shell, and the environment variables `RQLITE_HOST`, `RQLITE_USER`
-//! and `RQLITE_PASSWORD`.
+//! The command line of the shell, and the environment variables `RQLITE_HOST`, `RQLITE_USER` and `RQLITE_PASSWORD`.
 //!
-//! Any mistake here ends the shell with exit code 1. In rqlite the code is 0.
+//! An invalid argument ends the shell with exit code 1. rqlite's shell exits with 0 in that case.
 //!
 //! Source: `docs/reference/shell.md`.
 
@@ -158,7 +157,7 @@ pub(crate) fn parse(arguments: &[String], env: impl Fn(&str) -> Option<String>) 
         Ok(given) => given,
         Err(error) if error.use_stderr() => return Err(Error::Arguments(error.render().to_string().trim_end().into())),
         Err(help) => {
-            // In psql, -h is the host.
+            // In psql, -h names the host. A user who means that has to be told that nothing was run.
             let has_more = arguments.iter().any(|argument| !argument.starts_with('-'));
             if has_more {
                 return Err(Error::Arguments("error: -h prints the help, so nothing was run; -H is the host".into()));
@@ -188,7 +187,8 @@ pub(crate) fn parse(arguments: &[String], env: impl Fn(&str) -> Option<String>) 
     let file = |name: Option<String>| name.filter(|name| !name.is_empty()).map(PathBuf::from);
     let identity = file(given.client_cert).zip(file(given.client_key));
     let tls = Tls { insecure: given.insecure, authorities: file(given.ca_cert), identity };
-    // `-c` runs SQL in psql. Without HTTPS, nothing would happen, and nobody would notice.
+    // In psql, `-c` runs SQL, but here it names a certificate file. Without HTTPS that file is never opened, so the SQL
+    // would be silently ignored.
     if let Some(sql) = tls.authorities.as_ref().filter(|path| scheme == "http" && is_sql(path)) {
         return Err(Error::Arguments(format!("error: --ca-cert {} is not a file; -e runs SQL", sql.display())));
     }

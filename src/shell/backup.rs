@@ -50,7 +50,8 @@ pub(crate) async fn backup(session: &mut Session, argument: Option<&str>) -> Res
     session.print("backup file written successfully\n")
 }
 
-/// Checks a backup as a node does before it loads one. An older backup of the same name is still in place.
+/// Checks a backup as a node does before it loads one. This happens before the file gets its name, so a bad backup
+/// doesn't replace an older one.
 async fn verify(file: &TargetFile) -> Result<(), Error> {
     let path =
         file.temporary_path().ok_or_else(|| Error::Usage("only a regular file can be verified".into()))?.to_path_buf();
@@ -81,7 +82,7 @@ pub(crate) async fn dump(session: &mut Session, argument: Option<&str>) -> Resul
         return Ok(());
     }
     session.print("SQL text file written successfully\n")?;
-    // In sqlite3, the argument is a table.
+    // In sqlite3, the argument of `.dump` is a table and not a file, so the user may have meant that.
     let is_bare = session.behaviour.is_interactive && tables.is_empty() && !name.contains(['.', '/']);
     if is_bare && existing_tables(session, vec![name.clone()]).await.is_ok() {
         eprintln!("{name} is also a table; .dump - {name} prints it.");
@@ -89,7 +90,7 @@ pub(crate) async fn dump(session: &mut Session, argument: Option<&str>) -> Resul
     Ok(())
 }
 
-/// Prints a dump to where results go, as sqlite3 does.
+/// Prints a dump to the current output for results, as sqlite3 does.
 async fn show_dump(session: &mut Session) -> Result<(), Error> {
     let failed = |error| Error::file("write a temporary file in", &std::env::temp_dir())(error);
     let mut file = crate::source_file::temporary()?;
@@ -126,7 +127,8 @@ async fn existing_tables(session: &mut Session, tables: Vec<String>) -> Result<V
     tables.iter().map(|table| same(table).ok_or_else(|| Error::Sql(format!("no such table: {table}")))).collect()
 }
 
-/// Passes the backup at `path` to `write`, chunk by chunk. Fails if it is cut short, or is something else.
+/// Downloads the backup at `path`, and passes it to `write` chunk by chunk. Fails if the response is truncated, or
+/// isn't a backup.
 async fn download(
     session: &mut Session,
     path: &str,
@@ -137,7 +139,7 @@ async fn download(
     match response.status {
         StatusCode::OK => {}
         StatusCode::UNAUTHORIZED => return Err(Error::Unauthorized),
-        // These are rqlite's words.
+        // This message is the same as in rqlite's shell.
         _ => return Err(response.into_error("server responded with:", ", ").await),
     }
     let progress = Progress::new(response.length);

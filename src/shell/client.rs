@@ -42,7 +42,7 @@ const FIRST_CHUNK_PAUSE: Duration = Duration::from_millis(100);
 /// Number of redirects that are followed, as in rqlite.
 const REDIRECTS_MAX: usize = 21;
 
-/// A connection that was idle for longer isn't used again: the server may just be closing it.
+/// A connection that was idle for longer isn't reused, because the server may be closing it at that very moment.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Number of bytes that are shown of an error's text.
@@ -168,8 +168,8 @@ impl RequestBody {
     }
 }
 
-/// Waits after the first chunk of a file, so that the server can refuse a file that begins wrong. The server then
-/// closes the connection, and a client that continues sending may never see the response.
+/// Waits after the first chunk of a file, so that the server has time to refuse a file with an invalid beginning. The
+/// server closes the connection after its refusal, and a client that is still sending may never see the response.
 #[derive(Default)]
 pub(crate) struct Pause(Option<Pin<Box<Sleep>>>);
 
@@ -421,8 +421,8 @@ fn invalid(error: impl Into<Cause>) -> Error {
     Error::TlsConfig(error.into())
 }
 
-/// Returns why the TLS handshake failed, if it did. The client doesn't fail over then: another host would hardly do
-/// better.
+/// Returns why the TLS handshake failed, if it did. The client doesn't fail over in that case, because the other hosts
+/// would most likely fail in the same way.
 fn tls_error(error: &(dyn std::error::Error + 'static)) -> Option<rustls::Error> {
     let wrapped = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
     match (error.downcast_ref::<rustls::Error>(), wrapped) {

@@ -30,7 +30,8 @@ pub(crate) enum Line<'a> {
     Command(&'static Command, Option<&'a str>),
     /// A command inside of a statement.
     Misplaced(&'static Command),
-    /// A line that begins as a command, but isn't one. SQL begins neither with a dot nor, as in psql, with a backslash.
+    /// A line that begins with a dot, or with a backslash like psql's commands, but isn't a known command. It can't be
+    /// SQL either.
     Unknown(&'a str),
     Sql,
 }
@@ -133,8 +134,8 @@ const EQUIVALENTS: &[(&str, &str)] = &[
     (".version", "the flag -v of rqlite, and .status build"),
 ];
 
-/// Whether an unknown command is skipped in a script: it asks for what this shell always does, or concerns only
-/// `sqlite3`.
+/// Whether a script may contain this unknown command, which is then skipped. Such a command either asks for what this
+/// shell always does, or concerns only `sqlite3`.
 pub(crate) fn is_ignored_in_scripts(word: &str, line: &str) -> bool {
     matches!(word, ".dbconfig" | ".echo" | ".timeout") || line.split_whitespace().eq([".bail", "on"])
 }
@@ -144,7 +145,8 @@ pub(crate) fn unknown(word: &str) -> String {
     if let Some((_, instead)) = EQUIVALENTS.iter().find(|(known, _)| known.eq_ignore_ascii_case(word)) {
         return format!("unknown command {word}; here it is {instead}");
     }
-    // sqlite3 runs a command if given a prefix of its name. Here that could remove a node by mistake.
+    // sqlite3 accepts a prefix of a command's name. This shell only suggests the command, because a mistyped prefix
+    // could remove a node.
     let candidates: Vec<&str> = COMMANDS.iter().map(|it| it.name).filter(|name| name.starts_with(word)).collect();
     match candidates[..] {
         [name] => format!("unknown command {word}; did you mean {name}?"),
@@ -164,8 +166,8 @@ pub(crate) fn parse<'a>(line: &'a str, before: &Splitter) -> Line<'a> {
     }
 }
 
-/// Parses a line at which a new statement could begin. Upper and lower case are equal in the command's name, but not in
-/// its arguments.
+/// Parses a line at which a new statement could begin. The command's name is case-insensitive, but its arguments are
+/// not.
 fn parse_first(line: &str) -> Line<'_> {
     let line = line.trim();
     let (word, argument) = match line.split_once(' ') {
@@ -192,7 +194,8 @@ fn help(session: &mut Session, _argument: Option<&str>) -> Result<(), Error> {
 /// Returns a line for each command. On a `screen` that is too narrow for that, the descriptions are wrapped between
 /// words.
 fn help_text(screen: Option<usize>) -> String {
-    /// Where wrapped descriptions begin. After a longer usage, they begin in the next line.
+    /// The column at which wrapped descriptions begin. If a command's usage is longer, its description begins on the
+    /// next line.
     const INDENT: usize = 24;
 
     let usages: Vec<String> =

@@ -21,11 +21,11 @@ use super::upload::{Upload, warn};
 use rqlite_base::escape;
 use rqlite_base::sql::identifier;
 
-/// What the user types before data is replaced, and before only a part of it is.
+/// The word that the user types to confirm a restore. `PARTIAL` confirms a restore that leaves some changes in place.
 const CONFIRMATION: &str = "restore";
 const PARTIAL: &str = "partial";
 
-/// Most rows of a table that are shown because they stay.
+/// Maximum number of rows that are listed for a table because they can't be reverted.
 const KEPT_ROWS_MAX: usize = 20;
 
 /// What a restore would change.
@@ -33,7 +33,7 @@ const KEPT_ROWS_MAX: usize = 20;
 struct Comparison {
     /// Estimated duration of the restore.
     seconds: Option<f64>,
-    /// Older nodes don't say.
+    /// Whether everything can be reverted. Older nodes don't send this field.
     complete: Option<bool>,
     refusal: Option<String>,
     kept_schema: Option<KeptSchema>,
@@ -43,7 +43,7 @@ struct Comparison {
     tables: Vec<Table>,
 }
 
-/// Changes of the schema that can't go back.
+/// Changes of the schema that can't be reverted.
 #[derive(Deserialize)]
 struct KeptSchema {
     reason: String,
@@ -84,7 +84,7 @@ struct Sample {
     row: Vec<Value>,
     /// The current row, if it has changed.
     now: Option<Vec<Value>>,
-    /// Why it stays as it is, if it does.
+    /// Why the row can't be reverted. `None` if it can.
     reason: Option<String>,
 }
 
@@ -198,8 +198,9 @@ pub(crate) async fn compare(session: &mut Session, argument: Option<&str>) -> Re
     comparison.refusal.map_or(Ok(()), |why| session.print(&format!("It would be refused: {}\n", for_shell(&why))))
 }
 
-/// Restores earlier data, as one write. It is all or nothing, unless a person agrees that what has changed since stays,
-/// or `--partial` says so. That then also holds for what changes while the person reads.
+/// Restores earlier data, as one write. By default it reverts everything or nothing. With `--partial`, or if the user
+/// confirms it at the prompt, data that was changed again later stays as it is, and the rest is reverted. That consent
+/// also covers changes that are made while the user reads the comparison.
 pub(crate) async fn restore(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     session.refuse_in_transaction(".restore")?;
     let (first, rest) = split_at_option(argument.unwrap_or_default(), "--partial");
@@ -250,13 +251,13 @@ const NODES_COMPARISON: &str = "; /db/compare shows";
 const NODES_WAY_OUT: &str = ". Any table can";
 const WAY_OUT: &str = "Any table can still be restored beside the present one: add TABLE --beside OTHER_NAME";
 
-/// Words the node's way out as the shell's.
+/// Replaces the advice at the end of a node's refusal, which is written for the HTTP API, by the advice for the shell.
 fn for_shell(refusal: &str) -> String {
     let why = refusal.split_once(NODES_WAY_OUT).map_or(refusal, |(why, _)| why);
     format!("{}. {WAY_OUT}", escape::line(why))
 }
 
-/// Says what can't go back, if anything can't.
+/// Describes what can't be reverted. Returns `None` if everything can.
 fn staying(tables: &[Table], has_kept_schema: bool) -> Option<String> {
     let what = match (tables.iter().map(|table| table.kept).sum::<u64>(), has_kept_schema) {
         (0, false) => return None,

@@ -35,9 +35,10 @@ impl Completion {
         Completion { client }
     }
 
-    /// Asks the node for tables and columns that begin with `prefix`. There are none if it doesn't answer soon.
+    /// Asks the node for tables and columns that begin with `prefix`. Returns nothing if the node doesn't answer within
+    /// [`LOOKUP_TIMEOUT`].
     fn names(&self, prefix: &str) -> Vec<String> {
-        // The prefix has only letters, digits and underscores.
+        // The prefix needs no quoting, because it has only letters, digits and underscores.
         let sql = format!(
             "SELECT name FROM sqlite_schema WHERE name LIKE '{prefix}%' AND name NOT LIKE 'sqlite_%' UNION \
              SELECT c.name FROM sqlite_schema t, pragma_table_info(t.name) c \
@@ -48,11 +49,11 @@ impl Completion {
                 self.client.clone().send(Request::get(format!("db/query?level=none&q={}", escape(&sql)))).await?;
             let mut names = Names::default();
             Spool::take(response).await?.parse(&mut names)?;
-            // The editor would print control characters as they are.
+            // Names with control characters are left out, because the editor would print them unescaped.
             let names = names.0.into_iter().filter(|name| rqlite_base::escape::line(name) == name.as_str());
             Ok::<_, super::Error>(names.map(as_typed).collect())
         };
-        // The editor waits on a thread that belongs to the runtime.
+        // The editor calls this synchronously on a thread of the runtime, where `block_on` needs `block_in_place`.
         let answered = block_in_place(|| Handle::current().block_on(tokio::time::timeout(LOOKUP_TIMEOUT, lookup)));
         answered.ok().and_then(Result::ok).unwrap_or_default()
     }
@@ -108,8 +109,8 @@ fn last_word(argument: &str) -> (usize, String) {
     }
 }
 
-/// Returns the files whose paths begin with `prefix`, as commands take them: in quotes, if one of them needs that. A
-/// directory's quote stays open for the rest of the path.
+/// Returns the files whose paths begin with `prefix`, written as arguments of a command. They are quoted if any of them
+/// needs quotes. A directory gets no closing quote, so that the user can type the rest of the path.
 fn files(prefix: &str) -> Vec<Pair> {
     let (directory, begin) = prefix.split_at(prefix.rfind('/').map_or(0, |slash| slash + 1));
     let entries = Path::new(".").join(directory).read_dir().into_iter().flatten().flatten();
@@ -158,7 +159,7 @@ mod tests {
         for name in ["plain.csv", "sales 2026.csv", "it's \"so\".csv", "my files/a.csv"] {
             let path = format!("{root}/{name}");
             std::fs::write(&path, "").unwrap();
-            // The second Tab goes on in a directory.
+            // A second Tab continues inside the directory.
             let complete = |typed: &str| files(&last_word(typed).1).remove(0).replacement;
             let completed = complete(&complete(&format!("--skip 1 {root}/{}", &name[..2])));
             assert_eq!(first(&format!("{completed} table")), (path, "table"));

@@ -124,7 +124,7 @@ impl Highlighter for EditorHelper {
 impl Validator for EditorHelper {}
 
 /// Returns the prompt for the next line of an unfinished statement, which is as wide as the first prompt. If a quote or
-/// a comment is open, it shows how that began.
+/// a comment is open, the prompt shows the characters that opened it.
 fn continuation(prompt: &str, text: &str) -> String {
     let mut splitter = Splitter::for_input();
     splitter.push(text.as_bytes());

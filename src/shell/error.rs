@@ -8,8 +8,8 @@ use tokio_rustls::rustls;
 /// Maximum size in bytes of a line, a statement or a transaction, which the shell keeps in memory.
 pub(crate) const LENGTH_MAX: usize = 64 << 20;
 
-/// The end of a node's error about a transaction that it no longer has. It is cut off: the shell knows whether it sent
-/// a COMMIT.
+/// The advice at the end of a node's error about a transaction that the node no longer has. The shell removes it,
+/// because the shell knows whether it has sent a COMMIT, and states the outcome itself.
 const RETRY_ADVICE: &str = "; run it again, unless you have sent its COMMIT";
 
 pub(crate) type Cause = Box<dyn std::error::Error + Send + Sync>;

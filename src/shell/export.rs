@@ -39,7 +39,7 @@ const FORMATS: &[(&str, Mode)] = &[
 /// What the user has asked for, beside the file and the rows.
 #[derive(Clone, Copy, Default)]
 struct Options {
-    /// Whether texts that a spreadsheet would run as formulas get an apostrophe before them.
+    /// Whether an apostrophe is put before strings that a spreadsheet would run as formulas.
     escapes_formulas: bool,
     /// Whether the file begins with a byte-order mark. Without one, Excel doesn't read a CSV file as UTF-8.
     has_bom: bool,
@@ -63,7 +63,7 @@ pub(crate) async fn export(session: &mut Session, argument: Option<&str>) -> Res
         return Err(Error::Usage("--bom is for .csv files".into()));
     }
     let table = (classify(what) != Class::Select).then(|| names::only(what));
-    // The line break ends a comment.
+    // If the query ends with a `--` comment, the line break keeps the closing parenthesis out of it.
     let source = table.as_deref().map_or_else(|| format!("({}\n)", what.trim_end_matches([';', ' '])), identifier);
     let file = TargetFile::create(path)?;
 
@@ -146,9 +146,9 @@ struct Export<'a> {
     rows: &'a mut Rows,
     interrupts: &'a Interrupts,
     options: Options,
-    /// Whether a BLOB was written as a text.
+    /// Whether a BLOB was written as a hex or base64 string.
     has_blobs: bool,
-    /// Whether a text that isn't UTF-8 was changed.
+    /// Whether a string wasn't valid UTF-8, so that some of its bytes were replaced.
     has_lost_bytes: bool,
 }
 
@@ -207,7 +207,8 @@ impl Export<'_> {
         Ok(count)
     }
 
-    /// Warns if a `BLOB` column has texts or numbers, which the file can't tell from encoded BLOBs.
+    /// Warns if a `BLOB` column has strings or numbers. In the exported file, they can't be distinguished from encoded
+    /// BLOBs.
     fn warn_of_texts_among_blobs(&mut self, columns: &Columns) -> Result<(), Error> {
         let blobs: Vec<usize> = (0..columns.types.len()).filter(|at| is_for_blobs(&columns.types[*at])).collect();
         let mut found = None;
@@ -231,7 +232,7 @@ impl Export<'_> {
         names.iter().map(name).collect()
     }
 
-    /// Calls `take` with each row, in which BLOBs and other bytes have become UTF-8 texts.
+    /// Calls `take` with each row, after encoding its BLOBs as strings and replacing invalid UTF-8.
     fn for_each_as_text(&mut self, mut take: impl FnMut(&[Field]) -> io::Result<()>) -> Result<u64, Error> {
         self.rows.for_each(self.interrupts, |row| {
             for field in row.iter_mut() {

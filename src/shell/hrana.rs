@@ -35,7 +35,7 @@ const FLUSH_BYTES: usize = 64 << 10;
 /// A connection to the database, as the node sees it.
 #[derive(Debug, Default)]
 pub(crate) struct Stream {
-    /// Names the stream in the next request.
+    /// The token from the node's last response, which identifies the stream in the next request.
     baton: Option<String>,
 }
 
@@ -120,7 +120,8 @@ impl Stream {
         let succeeded = |step: usize| json!({"type": "ok", "step": step});
         let step = |(at, stmt)| Step { condition: usize::checked_sub(at, 1).map(succeeded), stmt };
         let mut steps: Vec<Step> = statements.iter().enumerate().map(step).collect();
-        // After an error, this tells whether the transaction is still there. It isn't part of what is committed.
+        // The batch ends with a probe that runs only if a statement has failed and the transaction is still open. The
+        // probe isn't part of what is committed.
         let probe = "EXPLAIN SELECT 1".into();
         let has_failed = json!({"type": "not", "cond": succeeded(statements.len() - 1)});
         let is_in_transaction = json!({"type": "not", "cond": {"type": "is_autocommit"}});
@@ -129,12 +130,13 @@ impl Stream {
         let cursor = Cursor { baton: self.baton.as_deref(), batch: Batch { steps } };
         let body = serde_json::to_vec(&cursor).expect("statements can be written as JSON");
 
-        // Streams have a default of their own, but a statement is to do the same inside and outside of the shell's
-        // transactions. Older nodes ignore the header, and their streams follow the cluster anyway.
+        // Hrana streams have their own default for foreign keys. This header makes the stream use the cluster's
+        // setting, so that a statement does the same inside and outside of a transaction. Older nodes ignore the
+        // header, but their streams use the cluster's setting anyway.
         let header = Some(("x-rqlite-foreign-keys", "cluster"));
         let response = client.send(Request { header, ..Request::post("v3/cursor").body(body) }).await?;
         if matches!(response.status.as_u16(), 401 | 403..=405) && self.baton.is_none() {
-            // The connection can be used again once the text was read.
+            // The connection can be reused only after the body was read.
             response.error_text().await;
             return Ok(BatchOutcome::Unsupported);
         }
@@ -152,7 +154,7 @@ impl Stream {
             let entry: Entry = serde_json::from_slice(line)?;
             at = entry.step.unwrap_or(at);
             match (entry.kind, &mut failure) {
-                // What the probe returns.
+                // A step that begins after a failure is the probe, so the transaction is still open.
                 ("step_begin", Some(Failure { is_open, .. })) => *is_open = true,
                 (_, Some(_)) => {}
                 ("step_begin", None) => results.begin(&entry.cols),
@@ -310,13 +312,13 @@ impl Results {
             "float" => match value.map(str::parse::<f64>).transpose().ok()? {
                 Some(real) if real.is_finite() => {
                     json.real(real);
-                    // It stays a REAL, as in responses to other requests.
+                    // A whole number gets `.0` to show that it is a REAL, as in responses to other requests.
                     if real.fract() == 0.0 && real.abs() < 1e21 {
                         json.literal(".0");
                     }
                 }
                 Some(real) => json.literal(if real > 0.0 { "9.0e+999" } else { "-9.0e+999" }),
-                // JSON has no word for an infinite number, and the node leaves out its sign.
+                // JSON can't represent infinity, so the node sends no number, and the sign is lost.
                 None => json.string("±Infinity".as_bytes()),
             },
             "text" => json.string(serde_json::from_str::<Cow<str>>(value?).ok()?.as_bytes()),

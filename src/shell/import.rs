@@ -1,9 +1,9 @@
 //! The command `.import`, which writes the table in a file to a table of the database. All rows are written, or none.
 //!
 //! [`Table`] reads the file. Nothing is sent before the whole file is parsed. A small table is sent as one transaction
-//! with a statement for each row, which needs no permission to load and can also join the open transaction. A large
-//! table is sent as SQL text, which goes through the log in chunks. Either way, the node's response tells which row has
-//! failed.
+//! with a statement for each row. That doesn't need the permission `load`, and also works inside an open transaction. A
+//! large table is sent to `/db/load` as SQL text, which goes through the log in chunks. Either way, the node's response
+//! tells which row has failed.
 
 use std::fs::File;
 use std::io::{BufWriter, IsTerminal, Seek};
@@ -129,7 +129,7 @@ fn report(name: &str, table: &Table<File>) {
     table.warnings.iter().for_each(|warning| eprint_escaped(&format!("Warning: {name}: {warning}")));
 }
 
-/// Prints a text that may contain values from the file, which must not control a terminal.
+/// Prints a message that may contain values from the file. On a terminal, control characters are escaped.
 fn eprint_escaped(text: &str) {
     eprintln!("{}", if std::io::stderr().is_terminal() { escape::screen(text) } else { text.into() });
 }
@@ -239,7 +239,8 @@ fn write_json(value: &impl serde::Serialize, out: &mut Vec<u8>) {
     serde_json::to_writer(out, value).expect("a vector takes everything");
 }
 
-/// Whether JSON can carry a value exactly. The API takes a text such as `x'00ff'` for a BLOB.
+/// Whether a value arrives unchanged if it is sent as a JSON parameter. A string such as `x'00ff'` doesn't, because the
+/// API takes it for a BLOB.
 fn can_be_parameter(value: &Stored) -> bool {
     match value {
         Stored::Null | Stored::Integer(_) => true,

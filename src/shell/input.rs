@@ -24,8 +24,8 @@ impl Input {
         let (sender, lines) = mpsc::channel(1);
         std::thread::spawn(move || {
             let mut stdin = io::stdin().lock();
-            // PowerShell writes UTF-16. Other encodings aren't detected: that needs the whole input, and the writer may
-            // wait for each result.
+            // PowerShell writes UTF-16, which the first bytes reveal. Code pages aren't detected, because that needs
+            // the whole input, and the program that writes to the pipe may wait for each result before it continues.
             let found = stdin.fill_buf().ok().and_then(encoding::unicode);
             match found {
                 Some(found) => pass_lines(&mut BufReader::new(Utf8::new(stdin, found)), &sender),
@@ -40,7 +40,8 @@ impl Input {
         match self {
             Input::Terminal(editor) => editor.next(prompt),
             Input::Pipe(lines) => Ok(lines.recv().await.transpose()?.map_or(Next::End, Next::Text)),
-            // Each argument ends its last statement. The line break ends a comment before the semicolon.
+            // A semicolon is added, so that a statement never continues in the next argument. The line break before it
+            // ends a possible `--` comment.
             Input::Arguments(texts) => Ok(texts.next().map_or(Next::End, |text| Next::Text(text + "\n;\n"))),
         }
     }
@@ -62,7 +63,7 @@ pub(crate) fn next_line(reader: &mut impl BufRead) -> Result<Option<String>, Err
     match read.map_err(Error::Input)? {
         0 => Ok(None),
         length if length > LENGTH_MAX => Err(Error::TooLong("line")),
-        // Statements are sent as JSON, which would change such a text.
+        // Statements are sent as JSON, which can't carry invalid UTF-8 unchanged.
         _ => String::from_utf8(line).map(Some).map_err(|_| {
             Error::Usage(
                 "a line isn't UTF-8, and the rest wasn't read; .read takes files in other encodings with --encoding"

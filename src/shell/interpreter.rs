@@ -65,7 +65,7 @@ impl Session {
                 Err(error) => Err(error),
             };
             if ran.is_err() {
-                // What follows in the same line may rely on the statement that has failed.
+                // The rest of the line is discarded, because it may rely on the statement that has failed.
                 self.script.drop_statement();
             }
             self.report_failure(ran)?;

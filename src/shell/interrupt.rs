@@ -40,7 +40,8 @@ impl Interrupts {
     }
 }
 
-/// Prints what is known of a write if a signal drops the future that waits for it.
+/// A guard that prints its message when it is dropped without being dismissed. If a signal cancels the wait for a
+/// write, the user thus learns what is known about the write's outcome.
 pub(crate) struct InterruptNotice(pub(crate) Option<&'static str>);
 
 impl InterruptNotice {

@@ -1,8 +1,8 @@
 //! The shell `rqlite`: reads statements and commands, sends HTTP requests, and prints the results.
 //!
-//! It uses only the server's HTTP API. Of the server's modules, it uses those that check database files and write
-//! values as SQL. It never holds a whole database or result in memory, and never leaves an incomplete file under the
-//! name that the user gave.
+//! It talks to the server only through the HTTP API. It shares some code with the server: the crate `db` checks
+//! database files, and `import` decodes input files. It never holds a whole database or result in memory, and never
+//! leaves an incomplete file under the name that the user gave.
 //!
 //! ```text
 //!   input ─► interpreter ─┬► script ─► sql ─┬─────────────────────► client ⇒ server

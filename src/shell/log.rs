@@ -71,7 +71,7 @@ fn parameters(mut argument: &str) -> Result<String, Error> {
     Ok(parameters)
 }
 
-/// Returns a time in the zone in which `.at` reads one.
+/// Converts a time to the local zone, in which `.at` also interprets times.
 fn local(time: &str) -> String {
     let local = DateTime::parse_from_rfc3339(time).map(|time| time.with_timezone(&Local));
     local.map_or_else(|_| time.into(), |time| time.to_rfc3339_opts(SecondsFormat::Millis, true))

@@ -23,8 +23,9 @@ pub(crate) struct Measured {
 }
 
 impl Measured {
-    /// Returns the widths that the columns get in lines of `screen` characters. `None`: the rows are shown as records,
-    /// one value below the other. That happens if the table would be too wide, and if a single row would be cut.
+    /// Returns the widths of the columns on a terminal that is `screen` characters wide. Returns `None` if the rows are
+    /// to be shown as *records*, with one value per line. That happens if the table is too wide even with narrowed
+    /// columns, or if the result has only one row and a value of it would be truncated.
     pub(crate) fn layout(&self, settings: &Settings, screen: Option<usize>) -> Option<Vec<usize>> {
         let set = settings.widths.iter().copied().chain(std::iter::repeat(0));
         let wanted: Vec<usize> =
@@ -51,7 +52,8 @@ impl<'a> Measure<'a> {
         Measure { settings, results: VecDeque::new(), has_convertible: false, is_stored: false }
     }
 
-    /// Whether the results show dates or booleans that may not be in the database.
+    /// Whether an older node may have converted dates or booleans in the results, so that they differ from the stored
+    /// values.
     pub(crate) fn is_converted(&self) -> bool {
         self.has_convertible && !self.is_stored
     }

@@ -33,7 +33,8 @@ pub(crate) async fn point(session: &mut Session, argument: Option<&str>) -> Resu
         }
         (None, "") => list(session).await,
         (None, name) if !name.starts_with('-') => {
-            // The name would be given to a state that the user isn't looking at.
+            // A name always refers to the current committed state. In a transaction or during time travel, the user
+            // sees another state, and would be misled.
             session.refuse_in_transaction(".point")?;
             if session.settings.recovery_point.is_some() {
                 return Err(Error::Usage("only the present state can be named; type .at now first".into()));

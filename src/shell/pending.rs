@@ -20,7 +20,8 @@ pub(crate) struct Transaction {
     bytes: usize,
     /// Number of all statements that may have changed something.
     changes: usize,
-    /// The savepoints, if `SAVEPOINT` has begun the transaction. Its end is the release of the first one.
+    /// The names of the open savepoints, if the transaction began with `SAVEPOINT`. Releasing the first one commits the
+    /// transaction.
     savepoints: Vec<String>,
 }
 
@@ -70,7 +71,8 @@ impl Transaction {
         self.changes += 1;
         self.bytes += statement.len();
         if self.bytes > LENGTH_MAX {
-            // The transaction stays open until its end, so that the rest doesn't run without the beginning.
+            // The transaction is too long, and will fail. It stays open until its end, because its remaining statements
+            // must not run without the earlier ones.
             self.buffered.clear();
         } else {
             self.buffered.push(BufferedStatement { statement, position });
@@ -96,7 +98,7 @@ impl Transaction {
         self.buffered = buffered.map(|(statement, position)| BufferedStatement { statement, position }).collect();
     }
 
-    /// Returns the number of statements that have no effect if the transaction ends here.
+    /// Returns the number of writing statements that are lost if the transaction ends here without a commit.
     pub(crate) fn changes(&self) -> usize {
         if self.stage == Stage::Aborted { 0 } else { self.changes }
     }
@@ -116,7 +118,7 @@ impl Transaction {
             _ => return false,
         };
         let kept = self.savepoints.iter().rposition(|savepoint| savepoint == name).map(|at| at + kept);
-        // Otherwise the node says that there is no such savepoint.
+        // An unknown name changes nothing here. The node reports that there is no such savepoint.
         self.savepoints.truncate(kept.unwrap_or(usize::MAX).max(1));
         kept == Some(0)
     }

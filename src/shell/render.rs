@@ -1,7 +1,7 @@
 //! Prints results as text, in the format that `.mode` sets.
 //!
-//! `column`, `csv`, `json` and `line` are those of rqlite, since scripts read them. What looks wrong but is kept for
-//! that reason is marked as a quirk.
+//! The modes `column`, `csv`, `json` and `line` print the same as in rqlite's shell, because scripts parse their
+//! output. Behaviour that looks wrong but is kept for that reason is marked as a quirk.
 //!
 //! Source: `docs/reference/shell.md`.
 
@@ -40,7 +40,7 @@ struct Column {
 }
 
 impl<'a> Writer<'a> {
-    /// `measure` has seen the same results.
+    /// `measure` must have made its first pass over the same results.
     pub(crate) fn new(out: &'a mut dyn Write, screen: Option<usize>, measure: Measure<'a>) -> Writer<'a> {
         let Measure { settings, results: measured, .. } = measure;
         let widths = Some(Vec::new());
@@ -78,7 +78,7 @@ impl<'a> Writer<'a> {
     fn table_row(&mut self, side: char, cells: &[String]) -> io::Result<()> {
         for (cell, &width) in cells.iter().zip(self.widths.iter().flatten()) {
             let cell = cut(cell, width);
-            // Rust pads texts only up to 65,535 characters.
+            // The padding is added by hand, because Rust's formatting supports widths only up to 65,535.
             write!(self.out, "{side} {cell}{} ", " ".repeat(width.saturating_sub(cell.width())))?;
         }
         writeln!(self.out, "{side}")
@@ -210,7 +210,8 @@ impl Sink for Writer<'_> {
     }
 
     fn written(&mut self, written: Written) -> io::Result<()> {
-        // After a statement that changes no rows, the node repeats the numbers of the one before.
+        // For a statement that doesn't change rows, the node repeats the row count and the rowid of an earlier
+        // statement. These aren't shown.
         let is_own = self.statements.get(self.results).is_none_or(|statement| classify(statement).counts_rows());
         let written = if is_own { written } else { Written { seconds: written.seconds, ..Written::default() } };
         self.results += 1;

@@ -344,7 +344,7 @@ impl<'de> Visitor<'de> for Rows<'_> {
 struct Raw(Box<RawValue>);
 
 fn values(raw: Vec<Raw>) -> Vec<Value> {
-    // In JSON, only a number can end like this.
+    // In JSON, only a number can end with `.0`.
     let value = |json: Box<RawValue>| if json.get().ends_with(".0") { Value::Whole(json) } else { Value::Json(json) };
     raw.into_iter().map(|Raw(json)| value(json)).collect()
 }

@@ -88,7 +88,8 @@ impl Script {
         let refused = |text: &str| Err(Error::Sql(text.to_string()));
         let class = match classify(&statement) {
             Class::Empty => return Ok(None),
-            // No node sees these as they were typed.
+            // The shell handles these statements itself and never sends them as typed, so it has to report their syntax
+            // errors too.
             Class::Begin | Class::Commit | Class::Rollback if let Some(word) = surplus_word(&statement) => {
                 return refused(&format!("near \"{word}\": syntax error"));
             }
@@ -105,7 +106,7 @@ impl Script {
                 Ok(None)
             }
             (Class::Begin, Some(_)) => refused("cannot start a transaction within a transaction"),
-            // As in SQLite, it begins a transaction.
+            // As in SQLite, a `SAVEPOINT` outside of a transaction begins one.
             (Class::Savepoint(name), None) => {
                 let begun = self.transaction.insert(Transaction::of_savepoint(name));
                 Ok(begun.add(statement, position))
@@ -154,12 +155,13 @@ pub(crate) fn is_read(statement: &str) -> bool {
     matches!(classify(statement), Class::Select | Class::Explain)
 }
 
-/// Whether a statement of a script has an effect on a cluster. Dumps begin with pragmas that set up a connection or a
-/// file. Fails if only another database understands it.
+/// Whether a statement of a script has an effect on a cluster. Dumps begin with pragmas that only configure a
+/// connection or a file, and have none. Fails if the statement is in the dialect of another database.
 pub(crate) fn affects_cluster(statement: &str) -> Result<bool, Error> {
     match dump::action_for(statement, None) {
         Action::Skip => Ok(match classify(statement) {
-            // A load skips these too, because it can't run the VACUUM that they belong to. A script can.
+            // A load skips these two pragmas, because it can't run the VACUUM that they belong to. A script can run it,
+            // so they are kept here.
             Class::Pragma(Pragma { name, value: Some(_) }) => name == "auto_vacuum" || name == "incremental_vacuum",
             // Without a value, a pragma is a query.
             _ => true,

@@ -26,7 +26,7 @@ pub(crate) struct Session {
     pub client: Client,
     pub settings: Settings,
     pub target: Target,
-    /// Where only the next result goes.
+    /// The destination of the next result only, as set by `.once`.
     pub(crate) once: Option<Target>,
     pub(crate) behaviour: Behaviour,
     pub interrupts: Arc<Interrupts>,
@@ -132,7 +132,7 @@ impl Session {
 
     pub(crate) fn report_at(&mut self, position: Option<ScriptLine>, error: Error) -> Result<(), Error> {
         self.has_failed = true;
-        // If there is no node, it isn't the line's fault.
+        // If no node is reachable, the error has nothing to do with the line, so the line isn't named.
         let position = position.filter(|_| !error.is_unreachable());
         let position = position.as_ref().map(ScriptLine::to_string).unwrap_or_default();
         // An error may contain names and values from the database.
@@ -206,7 +206,7 @@ impl Session {
             let written = write(&mut out).and_then(|()| Ok(out.flush()?));
             drop(out);
             program.wait()?;
-            // Ctrl-C was for the program.
+            // A Ctrl-C while the program ran was meant for that program, and not for the shell.
             self.interrupts.clear();
             return match written {
                 // The user has quit the pager.
@@ -230,7 +230,8 @@ impl Session {
     }
 }
 
-/// Returns the standard output. If it is a terminal, nothing from the database can control it.
+/// Returns the standard output. On a terminal, control characters are escaped, so that values from the database can't
+/// control the terminal.
 fn stdout() -> Box<dyn Write> {
     let out = io::stdout().lock();
     if out.is_terminal() { Box::new(Screen::new(out)) } else { Box::new(out) }

@@ -75,7 +75,8 @@ fn output_of(command: &str) -> Result<File, Error> {
     }
 }
 
-/// Opens SQL text for reading. What comes out is UTF-8, apart from bytes that were invalid in a text said to be UTF-8.
+/// Opens SQL text for reading, and converts it to UTF-8. A text that is declared as UTF-8 isn't validated, so it may
+/// still have invalid bytes.
 pub(crate) fn open_sql(path: &Path, encoding: Option<&str>) -> Result<BufReader<Utf8<File>>, Error> {
     let mut file = open(path)?;
     if is_database(&mut file, path)? {
@@ -94,7 +95,8 @@ pub(crate) fn open_sql(path: &Path, encoding: Option<&str>) -> Result<BufReader<
         )));
     }
     file.rewind().map_err(Error::file("read", path))?;
-    // A dump of another database begins with DROP TABLE, so nothing of it may run.
+    // The whole text is checked first. A dump of another database begins with DROP TABLE, which would succeed before
+    // the first foreign statement fails.
     if let Err(error @ rqlite_import::Error::Foreign(_)) =
         dump::clean(Utf8::new(&file, found), Options::default(), None)
     {
@@ -141,7 +143,8 @@ fn copy(path: &Path) -> Result<File, Cause> {
     let beside = |suffix: &str| PathBuf::from(format!("{}{suffix}", path.display()));
     let journals: Vec<_> = ["-wal", "-journal"].into_iter().filter(|suffix| beside(suffix).exists()).collect();
     if journals.is_empty() {
-        // SQLite has nothing to write back. Only with write access does it remove the files that it needs for reading.
+        // There is no WAL and no journal, so SQLite won't change the database. It is still opened for writing, because
+        // only then does SQLite remove the auxiliary files that it creates for reading.
         return copy_from(Connection::open_with_flags_and_vfs(&path, WRITABLE, VFS)?);
     }
     let uri = format!("file:{}?readonly_shm=1", percent_encode(path.as_os_str().as_encoded_bytes(), NON_ALPHANUMERIC));
@@ -154,7 +157,8 @@ fn copy(path: &Path) -> Result<File, Cause> {
     if !matches!(code, Some(ErrorCode::CannotOpen | ErrorCode::ReadOnly)) {
         return Err(error);
     }
-    // The application has crashed, and SQLite must write to recover. It does that in copies.
+    // The application has crashed, and SQLite has to write to recover the database. The files are copied first, so that
+    // the originals stay unchanged.
     let directory = tempfile::tempdir()?;
     let suffixes = || journals.iter().copied().chain([""]);
     let stamps = || suffixes().map(|suffix| fs::metadata(beside(suffix))?.modified()).collect::<io::Result<Vec<_>>>();

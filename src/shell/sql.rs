@@ -20,7 +20,8 @@ use super::transaction;
 use rqlite_base::sql::flag::switched_to;
 use rqlite_base::sql::{Class, Verb, classify, literal, words};
 
-/// Limits what is said about a failed transaction that has gone to /db/request.
+/// A caveat for the message that a failed transaction wrote nothing. It is added if the transaction was sent to
+/// /db/request.
 const RQLITE_COMMITS_THE_REST: &str =
     ", unless the node runs rqlite, which commits the other statements if one doesn't compile";
 
@@ -81,8 +82,9 @@ pub(crate) async fn run(session: &mut Session, runnable: Runnable) -> Result<(),
     if !session.sources.is_empty() && statements.iter().any(|statement| switched_to(statement) == Some(false)) {
         note_foreign_keys(session).await?;
     }
-    // In a transaction, rqlite's /db/request passes over a statement that doesn't compile, and commits the others. Its
-    // /db/execute rolls back, but returns no rows of queries.
+    // In a transaction, rqlite's /db/request skips a statement that doesn't compile, and commits the others. Its
+    // /db/execute rolls back instead, but doesn't return the rows of queries. A transaction that only writes is
+    // therefore sent to /db/execute.
     let may_read = |statement: &String| is_read(statement) || matches!(classify(statement), Class::Pragma(_));
     let executes = session.settings.force_writes || (is_transaction && !statements.iter().any(may_read));
     let endpoint = if executes { "db/execute" } else { "db/request" };
@@ -94,7 +96,7 @@ pub(crate) async fn run(session: &mut Session, runnable: Runnable) -> Result<(),
     let body = serde_json::to_string(&statements).expect("a list of strings can be written as JSON");
     let mut response = session.client.send(Request::post(path).body(body.clone())).await?;
     if response.status == StatusCode::UNAUTHORIZED && !is_transaction && is_read(&statements[0]) {
-        // This user may only read.
+        // This user may only have the permission to query, so the statement is tried as a query.
         response =
             session.client.send(Request::post(format!("db/query?{}", query_string.join("&"))).body(body)).await?;
     }
@@ -102,7 +104,7 @@ pub(crate) async fn run(session: &mut Session, runnable: Runnable) -> Result<(),
     session.show(&mut spool, &statements).map_err(|error| match error {
         Error::Sql(text) if is_transaction => {
             let mut before = Count(0);
-            // This pass stops at the same error.
+            // This pass stops at the same error, and thereby counts the statements before it.
             let _ = spool.parse(&mut before);
             let text = format!("{text} in statement {}", before.0 + 1);
             let exception = if executes { "" } else { RQLITE_COMMITS_THE_REST };
@@ -129,7 +131,8 @@ fn without_no_ops(session: &Session, mut statements: Vec<String>) -> Result<Vec<
 }
 
 /// Fails if a statement calls `last_insert_rowid()`, `changes()` or `total_changes()` outside of a transaction. Each
-/// statement is a request of its own, so the value would be 0, and a script would continue with it.
+/// statement is sent as a separate request, so these functions would return 0, and a script would silently continue
+/// with that wrong value.
 fn refuse_counts(statement: &str) -> Result<(), Error> {
     // A trigger calls the function when it fires, not now.
     if matches!(classify(statement), Class::Write(Verb::Create, _)) {
@@ -145,8 +148,8 @@ fn refuse_counts(statement: &str) -> Result<(), Error> {
     }
 }
 
-/// Notes that a script switches off foreign keys. Dumps begin with that, and expect it to end with their session. Here
-/// it holds for the whole cluster, so [`end_source`] switches them on again.
+/// Records that a script switches off foreign keys. Dumps begin with that pragma, and expect its effect to end with
+/// their connection. Here it applies to the whole cluster, so [`end_source`] switches foreign keys on again.
 async fn note_foreign_keys(session: &mut Session) -> Result<(), Error> {
     let settings = session.settings.clone();
     let mut state = Names::default();

@@ -82,7 +82,7 @@ impl Write for TargetFile {
 }
 
 fn standard_output() -> io::Result<Kind> {
-    // Opening the same file again would overwrite what is there.
+    // The descriptor is duplicated, because opening the same file again would overwrite what was already written to it.
     let out = File::from(io::stdout().as_fd().try_clone_to_owned()?);
     Ok(if out.is_terminal() { Kind::Terminal(Screen::new(out)) } else { Kind::Direct(out) })
 }

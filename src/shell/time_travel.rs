@@ -36,7 +36,8 @@ pub(crate) async fn at(session: &mut Session, argument: Option<&str>) -> Result<
     }
     session.refuse_in_transaction(".at")?;
     let point = RecoveryPoint::parse(text.trim_matches(['\'', '"']), &Local::now())?;
-    // An older node would ignore the parameter, and show the present.
+    // An older node would ignore the parameter `at`, and show the present. It is detected by sending an invalid value,
+    // which only such a node accepts.
     let probe = Request::get(format!("db/query?at={}&q=SELECT+1", escape(INVALID_POINT)));
     let probe = session.client.send(probe).await?;
     if probe.status == StatusCode::OK {

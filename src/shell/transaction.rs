@@ -39,7 +39,7 @@ const OUTCOME_UNKNOWN: &str = "the transaction was written as a whole, or not at
 /// request.
 const TOO_LARGE: &str = "the transaction changes too much at once";
 
-/// Runs what was typed in a transaction. From now on, errors don't end it.
+/// Runs the statements that the user has typed in a transaction. From here on, an error doesn't end the transaction.
 pub(crate) async fn run_typed(session: &mut Session) -> Result<(), Error> {
     if begin(session).await? {
         set_stage(session, Stage::Typed);
@@ -66,7 +66,7 @@ pub(crate) async fn run_and_show(session: &mut Session, statement: &str) -> Resu
     session.show(&mut results, &[statement.to_string()])
 }
 
-/// Runs the buffered statements. If one of a script fails, only its error is shown.
+/// Runs the buffered statements. If a statement from a script fails, only its error is shown.
 pub(crate) async fn flush(session: &mut Session) -> Result<(), Error> {
     run_buffered(session, TooLarge::Fails).await
 }
@@ -182,7 +182,7 @@ pub(crate) async fn commit(session: &mut Session) -> Result<(), Error> {
             if is_open {
                 send_rollback(session, open).await;
             }
-            // A refusal of the second request says nothing about the first one.
+            // If the first COMMIT got no response, it may have succeeded even though the retry was refused.
             let is_certain = is_open || (is_refusal && !is_lost);
             Err(Error::Sql(with_outcome(text, if is_certain { NOTHING_WRITTEN } else { OUTCOME_UNKNOWN })))
         }
@@ -198,7 +198,7 @@ pub(crate) async fn roll_back(session: &mut Session) {
     }
 }
 
-/// Sends `ROLLBACK`. If that doesn't arrive, nothing is written either.
+/// Sends `ROLLBACK`. A failure is ignored, because the node writes nothing without a `COMMIT` anyway.
 async fn send_rollback(session: &mut Session, mut open: Transaction) {
     if open.stage.is_on_a_node() {
         let rollback = ["ROLLBACK".into()];
@@ -299,8 +299,8 @@ fn request_error(error: Error, outcome: &'static str) -> Error {
     }
 }
 
-/// Describes why a statement has failed. At a terminal, the transaction continues without it, as in sqlite3. A script
-/// gets all of its transaction or nothing.
+/// Returns the error for a failed statement. At a terminal, the transaction stays open and continues without the
+/// statement, as in sqlite3. In a script, the whole transaction is rolled back.
 async fn statement_error(session: &mut Session, failure: Failure, statement: &str) -> Error {
     let text = explained(failure.text, &[statement.to_string()]);
     if failure.is_open && session.script.stage() == Some(Stage::Typed) {

@@ -75,7 +75,7 @@ pub(crate) async fn loaded(mut response: Response) -> Result<Writes, Error> {
         status => {
             let text = response.error_text().await;
             let bare = || format!("server responded with: {}", status_line(status));
-            // The parameter of the API is an option here.
+            // The node's message names a parameter of the HTTP API. In the shell, the user needs the option instead.
             let text = text.replace("add ?encoding=", "use --encoding ");
             Err(Error::Response(if text.is_empty() { bare() } else { text }))
         }

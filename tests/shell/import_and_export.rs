@@ -19,7 +19,7 @@ fn shown(node: &Node, directory: &Path, commands: &[&str]) -> String {
     format!("── {}\n── {}\n{}{}\n", commands.join("\n── "), ran.code, ran.stdout, ran.stderr)
 }
 
-/// What goes in comes out again.
+/// Imports files in each format, and exports the rows again.
 #[test]
 fn imports_and_exports() {
     let node = Node::start();
@@ -133,7 +133,7 @@ fn long_imports() {
     }
 }
 
-/// The line is that of the user's file, whatever a load leaves out or joins into one statement.
+/// The error names the line of the user's file, even though a load skips some statements and joins others.
 #[test]
 fn a_failed_restore_names_its_line() {
     let node = Node::start();
@@ -142,7 +142,8 @@ fn a_failed_restore_names_its_line() {
     for (constraint, statement, want) in [
         ("", "-- a comment\nINSERT INTO nosuch VALUES(1);", "a.sql:5: no such table: nosuch"),
         ("", rows, "a.sql:7: UNIQUE constraint failed: t.id"),
-        // These rows can't be tried again one by one.
+        // With these conflict clauses, the rows can't be retried one by one to find the failing one, so the error names
+        // a range of lines.
         ("ON CONFLICT ROLLBACK", rows, "a.sql:4-8: UNIQUE constraint failed: t.id"),
         ("ON CONFLICT FAIL", rows, "a.sql:4-8: UNIQUE constraint failed: t.id"),
     ] {
@@ -156,7 +157,8 @@ fn a_failed_restore_names_its_line() {
     }
 }
 
-/// In a transaction, the values come by another protocol than outside of it.
+/// The export is tested inside and outside of a transaction, because a transaction fetches the values by another
+/// protocol.
 #[test]
 fn an_export_has_the_stored_values() {
     let node = Node::start();
@@ -274,7 +276,8 @@ fn an_interrupted_import_says_what_is_known() {
     drop(release);
 }
 
-/// A database's WAL belongs to it in a restore, and would damage a backup.
+/// A restore has to include the changes in a database's WAL. A backup must not be written beside such a WAL, which
+/// would corrupt it.
 #[test]
 fn databases_with_unfinished_changes() {
     let node = Node::start();
@@ -293,7 +296,7 @@ fn databases_with_unfinished_changes() {
         ".backup used.db",
         ".tables"
     ]));
-    // The last connection moves the changes into the database's file.
+    // Closing the last connection checkpoints the WAL into the database file.
     drop(database);
     insta::assert_snapshot!(run(&[".restore used.db", ".backup used.db", ".tables"]));
 }
@@ -341,8 +344,8 @@ fn scripts_for_sqlite3() {
     insta::assert_snapshot!(transcript);
 }
 
-/// A dump of another database begins with DROP TABLE, and nothing of it may run. Texts of `sqlite3` have commands for
-/// that shell.
+/// No statement of another database's dump may run, because such a dump begins with DROP TABLE. Scripts for `sqlite3`
+/// contain commands of that shell.
 #[test]
 fn scripts_of_other_programs() {
     let node = Node::start();

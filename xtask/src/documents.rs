@@ -7,7 +7,7 @@ use std::process::Command;
 
 use crate::step::ROOT;
 
-/// Prefixes of texts that look like source paths, but aren't.
+/// Prefixes of strings that look like source paths, but aren't.
 const NOT_SOURCE: [&[&str]; 5] = [
     // What a build or a node makes.
     &["target/", "raft/vote", "takeover/rqlite"],
@@ -96,7 +96,7 @@ fn cited_sources(line: &str) -> Vec<&str> {
     let is_file = |cited: &str| {
         match Path::new(cited).extension().and_then(|ending| ending.to_str()) {
             Some("rs" | "proto" | "ts" | "tsx") => true,
-            // Without a folder, it is a file of SQLite's.
+            // A C file without a directory is one of SQLite's files, which aren't in this repository.
             Some("c" | "h") => cited.contains('/'),
             _ => cited.ends_with("Cargo.toml") || cited.starts_with(".ci/"),
         }
@@ -149,7 +149,7 @@ fn no_comment_has_a_bare_number() {
         for comment in text.lines().filter(|line| line.trim_start().starts_with("//")) {
             let words = comment.split(|character: char| !(character.is_alphanumeric() || character == '#'));
             let is_number = |word: &&str| {
-                // Amazon's store has the name of a known bug.
+                // Amazon's S3 looks like the number of a known bug.
                 let digits = word.strip_prefix(['H', 'S']).filter(|_| *word != "S3");
                 digits.is_some_and(|digits| !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit()))
             };

@@ -1,5 +1,5 @@
-//! Checks what the compiler doesn't: that the files of a crate form no cycle, that crates and modules stay away from
-//! what they must not know, and that the table of crates in ARCHITECTURE.md is true.
+//! Checks the rules of layering that the compiler doesn't: that the files of a crate form no import cycle, that crates
+//! and modules have no forbidden dependencies, and that the table of crates in ARCHITECTURE.md is true.
 
 mod imports;
 
@@ -23,7 +23,7 @@ const ONLY_FOR: [(&str, &[&str]); 6] = [
     ("os", &["rqlite", "shell"]),
 ];
 
-/// Crates, and what they don't depend on. `sqlite` is our build of `rusqlite`.
+/// Groups of crates, and the crates that they must not depend on. `sqlite` is our build of `rusqlite`.
 const NEVER: [(&[&str], &[&str]); 4] = [
     (&["raft", "store", "cluster", "backup", "http"], &["sqlite", "rusqlite"]),
     (&["auth", "net", "objects", "otlp", "peer"], &["db", "store", "http"]),
@@ -31,7 +31,7 @@ const NEVER: [(&[&str], &[&str]); 4] = [
     (&["shell"], &["peer", "store", "cluster", "backup", "config", "http"]),
 ];
 
-/// The modules of the crates that hold several subjects. Each uses only those after it.
+/// The order of the modules in crates that cover several subjects. A module may use only the modules after it.
 const ORDERS: [(&str, &[&str]); 3] = [
     (
         "base",

@@ -9,7 +9,7 @@ pub enum Notation {
     /// `X'00FF'` (SQL).
     Hex,
     Base64,
-    /// The values aren't encoded, and are stored as texts.
+    /// The values aren't encoded, and are stored as strings.
     Text,
 }
 
@@ -26,7 +26,7 @@ pub(crate) fn read(text: &str, notation: Notation) -> Option<Vec<u8>> {
     }
 }
 
-/// Whether `text` is hexadecimal and says so with a prefix.
+/// Whether `text` is valid hex with a prefix such as `0x`.
 pub(crate) fn is_prefixed_hex(text: &str) -> bool {
     after_prefix(text).is_some() && read(text, Notation::Hex).is_some()
 }

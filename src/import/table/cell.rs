@@ -25,7 +25,7 @@ pub(crate) enum Form {
     Quoted,
     /// A text cell of a sheet.
     Label,
-    /// A string of JSON, or a value in a column whose quotes mark texts.
+    /// A JSON string, or a quoted value in a column where quotes mark strings (see [`super::quoting`]).
     Literal,
     /// A number of JSON or of a sheet. Its decimal separator is always a point.
     Number,
@@ -49,20 +49,21 @@ pub(crate) struct Row {
     /// The position of the row in the file, from 1, counting empty rows too. A row may span several lines.
     pub number: u64,
     pub cells: Vec<Cell>,
-    /// Whether a formula in this row of a sheet sums up the cells above it.
+    /// Whether this row of a sheet has a formula that sums up the cells above it.
     pub has_total: bool,
 }
 
-/// Gets the rows of a file one by one, and returns whether it wants more. It may change the row, which is reused.
+/// A callback that gets the rows of a file one by one, and returns whether to continue. It may change the row, whose
+/// buffers are reused for the next row.
 pub(crate) type TakeRow<'a> = &'a mut dyn FnMut(&mut Row) -> Result<bool, Error>;
 
 impl Form {
-    /// Whether the file leaves it open if the value is a text, a number or a date.
+    /// Whether the file doesn't say if the value is a string, a number or a date.
     pub(crate) fn is_untyped(self) -> bool {
         matches!(self, Form::Plain | Form::Quoted)
     }
 
-    /// Whether the file says that the value is a text.
+    /// Whether the file declares the value as a string.
     pub(crate) fn is_text(self) -> bool {
         matches!(self, Form::Label | Form::Literal)
     }
@@ -84,7 +85,7 @@ impl Cell {
 }
 
 impl Row {
-    /// Whether the row has nothing, not even quotes.
+    /// Whether all cells of the row are blank. A quoted empty string doesn't count as blank.
     pub(crate) fn is_empty(&self) -> bool {
         self.cells.iter().all(|cell| cell.is_blank() && cell.form != Form::Quoted)
     }
@@ -95,8 +96,8 @@ impl Row {
     }
 }
 
-/// Whether quotes around `text` can only mean that it is a text. Quotes around a value with a space don't count,
-/// because some programs quote all such values.
+/// Whether CSV doesn't need quotes around `text`, so that quotes can only be there to mark it as a string. This isn't
+/// so for a value with a space, because some programs quote all such values.
 pub fn are_needless(text: &str) -> bool {
     !text.is_empty()
         && !text.bytes().any(|byte| matches!(byte, b',' | b';' | b'\t' | b'|' | b'"' | b'\r' | b'\n' | b' '))

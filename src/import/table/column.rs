@@ -1,9 +1,10 @@
-//! Decides how a column is stored: as numbers, dates, booleans, BLOBs or texts.
+//! Decides how a column is stored: as numbers, dates, booleans, BLOBs or strings.
 //!
-//! The order of authority is: the user's options, the declared type of an existing column, what the file declares about
-//! its values, and only then a guess. Each decision is made for the whole column. A guess converts values only if no
-//! other reading explains the column; otherwise they stay as they are written, with a warning. If both readings are
-//! conversions, as for `01/02/2024`, the file is refused, and the message names the option that decides.
+//! The order of precedence is: the user's options, the declared type of an existing column, what the file declares
+//! about its values, and only then a guess. Each decision is made for the whole column. A guess converts values only if
+//! the column can't be interpreted in another way; otherwise the values are stored as they are written, with a warning.
+//! If there are two interpretations and both need a conversion, as for `01/02/2024`, the file is refused, and the
+//! message names the option with which the user can choose.
 
 use super::blobs::Notation;
 use super::cell::Form;
@@ -15,7 +16,7 @@ use super::options::{Options, Target};
 use super::stats::{Property, Readings, Sign, Stats};
 use super::tally::Seen;
 
-/// Why a column of texts isn't converted although all of them look like something else.
+/// Explanations for a column that stays text although all of its values look like something else.
 const HINTS: [(Property, &str); 4] = [
     (Property::PrefixedHex, "its values may be BLOBs; --blobs hex decodes them"),
     (Property::Unit, "its numbers have a unit"),
@@ -23,18 +24,18 @@ const HINTS: [(Property, &str); 4] = [
     (Property::NumberAsText, "the file has its numbers as texts"),
 ];
 
-/// The file around the column `at`.
+/// What is known about the whole file while the column with the index `at` is judged.
 pub(super) struct File<'a> {
     pub layout: &'a Layout,
     pub separator: Option<u8>,
     pub is_json: bool,
-    /// Whether the file writes NULL as `\N`, so that an empty value is the empty text.
+    /// Whether the file writes NULL as `\N`. An empty value then stands for the empty string.
     pub spells_null: bool,
     pub columns: &'a [Readings],
     pub at: usize,
 }
 
-/// A value that can't be read without the user, and why.
+/// An ambiguous value on which the user has to decide, and the explanation for the error message.
 pub(super) struct Question(Seen, &'static str);
 
 /// A decision about a column, and a warning about all of its values.
@@ -46,7 +47,8 @@ impl Question {
     }
 }
 
-/// Decides how the values of a column are stored, in `target` or in a new column. Also returns a warning about them.
+/// Decides how the values of a column are stored. `target` is the existing column that gets them, or `None` for a new
+/// column. Also returns a warning about the values, if there is one.
 pub(super) fn judge(
     options: &Options,
     target: Option<&Target>,
@@ -90,17 +92,19 @@ pub(super) fn judge(
     Ok((plan, doubt))
 }
 
-/// Whether `--decimal` or the declared type makes numbers of values that the file calls texts.
+/// Whether `--decimal` or the column's declared type turns values into numbers although the file marks them as strings.
 fn overrides_marks(readings: &Readings, options: &Options, affinity: Affinity, file: &File<'_>) -> bool {
     if !readings.has_marks() || !readings.open.has(Sign::Number) || affinity == Affinity::Text {
         return false;
     }
     if options.decimal.is_some() {
-        // The option says what separators mean, so it says nothing about a column of postal codes.
+        // The option only says what the separators in a number mean. It doesn't apply to a column without separators,
+        // such as one of postal codes.
         return affinity.is_for_numbers() || readings.open.has_separators();
     }
-    // SQLite keeps a text such as '1,2' in a column for numbers, and an export of that column has to come back
-    // unchanged. But no export has a text there that SQLite would have turned into a number.
+    // SQLite keeps a string such as '1,2' even in a numeric column, and an export of that column must be imported
+    // unchanged. But if the column has a string that SQLite would have converted to a number, the file can't be such an
+    // export.
     let may_be_export =
         (file.is_json || file.separator == Some(b',')) && !readings.declared().has(Sign::NumberForSqlite);
     affinity.is_for_numbers() && !may_be_export
@@ -121,7 +125,7 @@ impl Stats {
         self.signs.get(sign).map(|seen| stays(seen, why))
     }
 
-    /// Number of values that the file doesn't allow to be numbers.
+    /// Number of values that can't be numbers, because the file declares them as strings or dates.
     fn texts(&self) -> u64 {
         [Form::Label, Form::Literal, Form::Date].into_iter().map(|form| self.count(Sign::Filled(form))).sum()
     }
@@ -137,7 +141,7 @@ impl Stats {
         match plan.decimal {
             _ if plan.is_as_written => "TEXT",
             _ if plan.blobs.is_some() => "BLOB",
-            // A column without a type keeps whatever it gets.
+            // A column without a declared type never converts the values that are written to it later.
             _ if self.values() == 0 => "",
             None if bools == self.values() => "INTEGER",
             None if bools == 0 => "TEXT",
@@ -149,20 +153,21 @@ impl Stats {
         }
     }
 
-    /// Decides whether spaces around values are dropped, and whether an empty value is NULL or the empty text.
+    /// Decides whether values are trimmed, and whether an empty value is NULL or the empty string.
     fn plan_empty_values(&self, plan: &mut Plan, options: &Options, target: Option<&Target>, file: &File<'_>) {
         let is_numeric = plan.decimal.is_some() || plan.affinity.is_for_numbers() || plan.has_truth_words;
         let keeps_texts = options.as_text || options.is_literal();
         plan.trims = is_numeric || plan.date.is_some() || plan.blobs.is_some() || !(self.may_merge() || keeps_texts);
-        // NULL and the empty text are told apart wherever the file does that. But Python writes `""` for a missing
-        // number if it quotes all texts, or if the line would be empty otherwise.
+        // If the file distinguishes NULL from the empty string, so does the import. The exception is Python, which
+        // writes `""` for a missing number if it quotes all strings, or if the line would otherwise be empty.
         let Layout { marks_texts, quoted_names, .. } = file.layout;
         let quotes_nulls = !marks_texts
             || (is_numeric && self.texts() == 0 && quoted_names.contains(&file.at) != (file.columns.len() == 1));
         let is_required = target.is_some_and(|target| target.is_not_null) && plan.affinity == Affinity::Text;
         plan.keeps_quotes =
             is_required || (!is_numeric && keeps_texts) || self.has(Sign::Empty(Form::Plain)) || !quotes_nulls;
-        // In CSV, one `\N` may be an ordinary text, so it says nothing about the other columns.
+        // In a CSV file, `\N` may be an ordinary string, so finding it in one column says nothing about the other
+        // columns.
         let is_affected = options.escapes.is_some() || file.separator == Some(b'\t') || self.has(Sign::SpelledNull);
         plan.keeps_nothing = (!is_numeric && file.spells_null && is_affected) || (is_required && options.is_exact);
     }
@@ -171,7 +176,8 @@ impl Stats {
     fn blobs(&self, options: &Options, affinity: Option<Affinity>) -> Decision<Notation> {
         let Some(first) = &self.values else { return Ok((None, None)) };
         if affinity != Some(Affinity::Blob) {
-            // Without a declared type, only a prefix tells which columns the option is meant for.
+            // Without a declared type, `--blobs` applies only to the columns whose values all have a prefix such as
+            // `0x`.
             let is_meant =
                 affinity.is_none_or(|affinity| affinity == Affinity::None) && self.all_have(Property::PrefixedHex);
             return Ok((options.blobs.filter(|notation| *notation == Notation::Hex && is_meant), None));
@@ -222,8 +228,8 @@ impl Stats {
             .iter()
             .any(|format| self.first_date(*format, true).is_some());
         let is_declared = matches!(affinity, Affinity::Date | Affinity::Time);
-        // A column for dates prescribes no spelling in SQLite, so an export of it may have any, and has to come back
-        // unchanged.
+        // SQLite doesn't enforce a format in a date column. An export of such a column may therefore have dates in any
+        // format, and must be imported unchanged.
         let are_texts = self.has(Sign::Filled(Form::Literal)) || (self.has(Sign::Filled(Form::Label)) && !is_declared);
         let text = |sign, why| Ok((None, self.stays(sign, why)));
         match (options.dates, &self.date_formats()[..]) {
@@ -247,7 +253,7 @@ impl Stats {
     }
 
     /// Returns the decimal separator if the column has numbers. `open` is the number of values that the file doesn't
-    /// call texts.
+    /// declare as strings.
     fn decimal(&self, options: &Options, affinity: Affinity, open: u64, file: &File<'_>) -> Decision<Decimal> {
         use Decimal::{Comma, Point};
         let is_declared = affinity.is_for_numbers() || affinity == Affinity::Boolean;
@@ -258,7 +264,8 @@ impl Stats {
         if self.has(Sign::Filled(Form::Number)) && !has_untyped {
             return Ok((Some(Point), None));
         }
-        // A few words among numbers don't make them texts. Codes do: 007 would lose its zeros.
+        // A column stays numeric if it has a few words among its numbers. It becomes text if it has codes, because 007
+        // would lose its zeros as a number.
         let is_minority = (numbers + self.count(Sign::NoNumber)) * 2 <= open;
         let doubtful = (!has_fractions && !self.has(Sign::Negative)).then_some(Sign::Doubtful);
         match [Sign::Code].into_iter().chain(doubtful).find(|sign| self.has(*sign)) {
@@ -291,7 +298,8 @@ impl Stats {
                 return self.ask(Sign::Only(Comma), "but other numbers there have a decimal point");
             }
             (_, true, true) => return text(Sign::Only(Comma), "it has decimal points and commas"),
-            // Beside decimal commas, 10.2020 is more likely a month than a number, which would lose its last zero.
+            // In a file with decimal commas, 10.2020 is more likely a month than a number. As a number, it would lose
+            // its last zero.
             (_, true, false) if others_prove_commas && !is_declared && self.has(Sign::LastZero(Point)) => {
                 return text(Sign::LastZero(Point), "other columns have decimal commas, so its values may be codes");
             }
@@ -300,12 +308,13 @@ impl Stats {
             (_, false, true) => {
                 return text(Sign::Only(Comma), "its values may be lists or codes; --decimal comma makes numbers");
             }
-            // Other columns never cause a conversion, but may cast doubt on the plain reading.
+            // All values are valid with both separators. Other columns never decide for a conversion here, but they can
+            // make the default, the decimal point, so doubtful that the user is asked.
             _ => match self.signs.get(Sign::Ambiguous).map(|seen| seen.example.contains(',')) {
                 Some(has_comma)
                     if has_comma
                         || (affinity == Affinity::Integer && (file.separator != Some(b',') || self.has(Sign::LastZero(Point))))
-                        // No program writes both 1.000 and 950 with a decimal point.
+                        // A program that uses a decimal point wouldn't write both 1.000 and 950 in one column.
                         || (self.has(Sign::LastZero(Point)) && self.has(Sign::Integer(Point)))
                         || (is_european && !others_have(Point))
                         || others_prove_commas
@@ -337,7 +346,7 @@ impl Stats {
         Ok((Some(decimal), None))
     }
 
-    /// Returns a warning if a column with the name of a date has numbers that may be days.
+    /// Returns a warning if the column's name suggests dates, and all its values are integers that may stand for dates.
     pub(super) fn doubt_days(&self, name: &str) -> Option<String> {
         let words = "date datum fecha day birth created updated joined since until start end";
         let is_for_dates = words.split(' ').any(|word| name.to_lowercase().contains(word)) || name.ends_with("_at");

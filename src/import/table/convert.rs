@@ -1,5 +1,5 @@
-//! Converts a cell by the plan for its column. The result is what the database has afterwards: a value that SQLite's
-//! affinity would change is refused.
+//! Converts a cell according to the plan for its column. The result is exactly the value that the database will store:
+//! a value that SQLite's type affinity would change is refused.
 
 use super::blobs::{self, Notation};
 use super::cell::{Cell, Form, Value};
@@ -7,10 +7,10 @@ use super::dates::{self, DateFormat};
 use super::numbers::{self, Decimal};
 use super::tally::Tally;
 
-/// What a column of the database does with a value.
+/// SQLite's type affinity of a column, refined by what the name of the declared type suggests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Affinity {
-    /// It is new, or has no type.
+    /// The column is new, or has no declared type.
     #[default]
     None,
     Blob,
@@ -18,7 +18,8 @@ pub(crate) enum Affinity {
     Integer,
     Real,
     Numeric,
-    /// The remaining types aren't for numbers, but SQLite turns texts that look like numbers into numbers there too.
+    /// This type and those below aren't meant for numbers. SQLite still gives them numeric affinity, so it converts
+    /// strings that look like numbers.
     Boolean,
     Date,
     /// A time, with or without a date.
@@ -26,16 +27,16 @@ pub(crate) enum Affinity {
     Other,
 }
 
-/// What happens to some values of a column.
+/// A remark in the report on how some values of a column are converted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Note {
     Change(&'static str),
-    /// The user may not expect this.
+    /// A conversion that the user may not expect.
     Doubt(&'static str),
 }
 
-/// Whether a date of a sheet is stored with the time 00:00:00. All dates of a column get the same form, because a
-/// comparison of texts would otherwise put `2024-02-01` before `2024-02-01 00:00:00`.
+/// Whether a date of a sheet is stored with the time 00:00:00. All dates of a column get the same form, because dates
+/// are compared as strings, and `2024-02-01` would sort before `2024-02-01 00:00:00`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Midnight {
     #[default]
@@ -49,22 +50,24 @@ pub(crate) struct Plan {
     /// The type for a new column.
     pub kind: &'static str,
     pub affinity: Affinity,
-    /// `None`: numbers stay texts. The same for dates.
+    /// The decimal separator; `None` if numbers stay strings. Likewise, `date` is `None` if dates stay as they are
+    /// written.
     pub decimal: Option<Decimal>,
     pub date: Option<DateFormat>,
     /// Whether `true` and `false` become 1 and 0.
     pub has_bools: bool,
-    /// Whether words such as `t` and `no` do so too.
+    /// Whether words such as `t` and `no` also become 1 and 0.
     pub has_truth_words: bool,
     pub blobs: Option<Notation>,
     pub midnight: Midnight,
-    /// Whether every value in quotes is a text.
+    /// Whether every quoted value is a string.
     pub quotes_mark_texts: bool,
-    /// Whether an option or the column's type makes numbers even of values that the file calls texts.
+    /// Whether an option or the column's type turns values into numbers although the file marks them as strings.
     pub reads_texts_as_numbers: bool,
     pub is_as_written: bool,
     pub trims: bool,
-    /// Whether `""` is the empty text instead of NULL, and whether nothing at all is.
+    /// Whether `""` is stored as the empty string instead of NULL. `keeps_nothing` says the same about an empty value
+    /// without quotes.
     pub keeps_quotes: bool,
     pub keeps_nothing: bool,
 }
@@ -94,14 +97,15 @@ impl Affinity {
         matches!(self, Self::Integer | Self::Real | Self::Numeric)
     }
 
-    /// Whether SQLite turns a text that looks like a number into one.
+    /// Whether SQLite converts a string that looks like a number to a number.
     fn converts_texts(self) -> bool {
         !matches!(self, Self::None | Self::Blob | Self::Text)
     }
 }
 
 impl Plan {
-    /// Returns the value of `cell`, and adds what has happened to it to `notes`. The error says why it can't be stored.
+    /// Returns the value to store for `cell`, and records any conversion in `notes`. The error says why the value can't
+    /// be stored.
     pub(crate) fn convert(&self, cell: &Cell, line: u64, notes: &mut Tally<Note>) -> Result<Value, &'static str> {
         let form = if self.quotes_mark_texts && cell.form == Form::Quoted && !cell.text.is_empty() {
             Form::Literal
@@ -146,7 +150,8 @@ impl Plan {
                 TRUTH_WORDS.iter().position(|words| words.iter().any(|word| word.eq_ignore_ascii_case(text)))
         {
             let what = "true and false become 1 and 0";
-            // An export marks a text in this way if the column has it as a text.
+            // If the file marks the word as a string, it may be an export of a column that really has this string, so
+            // the user is warned.
             let note = if form == Form::Literal { Note::Doubt(what) } else { Note::Change(what) };
             return Ok((Value::Integer(truth as i64), Some(note)));
         }
@@ -175,7 +180,8 @@ impl Plan {
         }
     }
 
-    /// Fails if the column contradicts `value`, or would change it. Returns why the user may not expect it there.
+    /// Fails if `value` doesn't fit the column's type, or if SQLite would change it there. Returns a warning if the
+    /// value can be stored, but is unusual for the type.
     fn check(&self, form: Form, value: &Value) -> Result<Option<&'static str>, &'static str> {
         let text = match (value, self.affinity) {
             (Value::Integer(integer), Affinity::Real) if *integer as f64 as i128 != i128::from(*integer) => {

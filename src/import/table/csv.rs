@@ -1,7 +1,7 @@
-//! Reads the rows of a text with separators: CSV, TSV, and what spreadsheets make of it.
+//! Reads the rows of delimited text: CSV, TSV, and the variants that spreadsheets write.
 //!
-//! The crate `csv` follows RFC 4180, but real files don't: they have spaces around quotes and all kinds of line ends.
-//! Also, a message has to name the line that an editor shows.
+//! The crate `csv` isn't used. It follows RFC 4180, but real files don't: they have spaces around quotes and all kinds
+//! of line ends. Also, our messages have to name the line number that an editor shows.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read};
@@ -13,17 +13,18 @@ use crate::encoding::{DetectedEncoding, Utf8};
 
 const UTF_8: DetectedEncoding = DetectedEncoding { encoding: encoding_rs::UTF_8, has_bom: false, guessed_from: None };
 
-/// Spreadsheets have no more columns.
+/// The maximum number of columns in a spreadsheet.
 pub(crate) const COLUMNS_MAX: usize = 16_384;
 
-/// Bytes of memory that a cell keeps for the value in the next row.
+/// Number of bytes of capacity that a cell keeps, to reuse them for the next row.
 const KEPT_BYTES: usize = 256;
 
-/// The separator of sqlite3's `--ascii`. With it, the byte before it ends a row, and quotes mean nothing.
+/// ASCII's unit separator, which sqlite3's `--ascii` puts between values. In that format, the byte 0x1e ends a row, and
+/// quotes are ordinary characters.
 pub(crate) const UNIT: u8 = 0x1f;
 
-/// Characters that separate values, with the words for a message. If two of them fit equally, the first one counts: a
-/// comma also occurs in numbers and sentences.
+/// The separators that are detected, with their names for messages. If two fit equally well, the earlier one wins. The
+/// comma is last, because it also occurs in numbers and sentences.
 pub(crate) const SEPARATORS: &[(u8, &str)] = &[(b'\t', "tabs"), (b';', "semicolons"), (b'|', "bars"), (b',', "commas")];
 
 /// Reads rows one by one.
@@ -149,7 +150,7 @@ impl<R: Read> Rows<R> {
             self.value.push(b'"');
             from += 1;
         }
-        // If more than spaces follows, as in `"Big" Bob`, the quotes belong to the value.
+        // If anything but spaces follows the closing quote, as in `"Big" Bob`, the quotes belong to the value.
         let end = self.end(from);
         match self.row[from..end].trim_ascii() {
             [] => Ok((Form::Quoted, &self.value, end)),
@@ -175,7 +176,8 @@ impl<R: Read> Rows<R> {
         Ok(at + 1)
     }
 
-    /// Most values are short, and for these a plain loop is faster than `memchr`.
+    /// Returns the position of the next separator, or the end of the row. Most values are short, and for these a plain
+    /// loop is faster than `memchr`.
     fn end(&self, from: usize) -> usize {
         let length = self.row[from..].iter().position(|byte| *byte == self.separator);
         length.map_or(self.row.len(), |length| from + length)
@@ -222,7 +224,8 @@ impl<R: Read> Rows<R> {
     }
 }
 
-/// Returns why the quotes in `cell` may be ordinary characters, as in what PostgreSQL and many scripts write.
+/// Returns a warning if the quotes in `cell` may be ordinary characters instead of CSV's quoting, as in the output of
+/// PostgreSQL and of many scripts.
 pub(crate) fn doubt_quotes(cell: &Cell, separator: u8, columns: usize) -> Option<&'static str> {
     let count = |byte| memchr::memchr_iter(byte, cell.text.as_bytes()).count();
     match cell.form {
@@ -242,14 +245,15 @@ pub(crate) fn separator(start: &str) -> Option<u8> {
         let mut rows = Rows::new(text, *separator, usize::MAX);
         let mut widths = BTreeMap::new();
         let mut separates = false;
-        // The last row may be cut, so an error there says nothing.
+        // The sample may end in the middle of a row, so an error just ends the loop.
         let mut row = Row::default();
         while rows.next(&mut row).unwrap_or(false) {
-            // A wrong separator cuts values in quotes apart.
+            // A wrong separator splits quoted values, which leaves their quotes in a cell.
             let is_cut =
                 |cell: &Cell| cell.form == Form::Plain && cell.text.starts_with('"') && cell.text.contains("\",\"");
             if !row.is_empty() && !row.cells.iter().any(is_cut) {
-                // A sign that only ends values below the first line belongs to them.
+                // A character that occurs only at the end of lines after the first one is a part of the values, not a
+                // separator.
                 separates |= row.width() > 1 || (widths.is_empty() && row.cells.len() > 1);
                 *widths.entry(row.cells.len()).or_insert(0) += 1;
             }

@@ -45,7 +45,7 @@ const NAMED: [&str; 5] = ["%d %B %Y", "%d. %B %Y", "%d-%B-%Y", "%B %d, %Y", "%B 
 const MONTHS: [&[u8; 3]; 12] =
     [b"jan", b"feb", b"mar", b"apr", b"may", b"jun", b"jul", b"aug", b"sep", b"oct", b"nov", b"dec"];
 
-/// Whether SQLite's functions understand `text` as it is. This is asked about every value, so it allocates nothing.
+/// Whether SQLite's date functions understand `text` as it is. This is called for every value, so it allocates nothing.
 pub(crate) fn is_readable(text: &str) -> bool {
     match after_iso_date(text) {
         Some("") => true,
@@ -124,7 +124,7 @@ pub(crate) fn read(text: &str, format: DateFormat) -> Option<String> {
             None => (text, None),
         },
     };
-    // Other years are more likely the last part of a version, such as 6.1.7601.
+    // A number outside of these years is more likely the last part of a version, such as 6.1.7601.
     let date = read_date(date, format).filter(|date| (1000..2300).contains(&date.year()) || date.year() == 9999)?;
     match time {
         Some(time) => Some(format!("{date} {}", read_time(time)?)),
@@ -134,7 +134,7 @@ pub(crate) fn read(text: &str, format: DateFormat) -> Option<String> {
 
 fn read_date(text: &str, format: DateFormat) -> Option<NaiveDate> {
     if format == DateFormat::Name {
-        // chrono is slow, so it only gets texts whose first word begins like a month.
+        // chrono is slow, so it is called only if the first word begins like the name of a month.
         let start = text.find(|sign: char| sign.is_ascii_alphabetic())?;
         let mut formats = NAMED.iter().filter(|_| starts_with_month(&text[start..]));
         return formats.find_map(|format| NaiveDate::parse_from_str(text, format).ok());
@@ -179,7 +179,7 @@ fn read_time(text: &str) -> Option<String> {
 
 /// Returns the formats in which a text is a date or a time, with one [bit](DateFormat::bit) for each.
 pub(crate) fn formats_of(text: &str) -> u8 {
-    // Most values are neither, so a cheap test comes first.
+    // Most values are neither a date nor a time, so a cheap test comes first.
     let may_be_one = text.starts_with(|first: char| first.is_ascii_digit()) || starts_with_month(text);
     if !may_be_one || !(4..=48).contains(&text.len()) {
         return 0;
@@ -196,8 +196,8 @@ fn starts_with_month(text: &str) -> bool {
         .is_some_and(|start: &[u8; 3]| MONTHS.contains(&&start.map(|byte| byte.to_ascii_lowercase())))
 }
 
-/// Whether a text is only an hour and a minute, such as `3:16`. It may as well be a score, a verse or minutes and
-/// seconds.
+/// Whether a string is only an hour and a minute, such as `3:16`. It could also be a score, a Bible verse, or minutes
+/// and seconds.
 pub(crate) fn is_bare_clock(text: &str) -> bool {
     fits(text, "0:00")
 }

@@ -1,7 +1,7 @@
 //! Backslash escapes, as PostgreSQL's `COPY` and MySQL write them: `\N` is NULL, `\n` a line break, `\\` a backslash.
 //!
-//! Nothing in such a file says that it has escapes, and `C:\new` is also a path. [`Evidence`] only finds out whether
-//! both readings are possible. The user then decides with an option.
+//! Such a file doesn't declare that it has escapes, and `C:\new` could be a path as well as two lines. [`Evidence`]
+//! only finds out whether both interpretations are possible. The user then chooses one with an option.
 
 use super::cell::{Cell, Form};
 use super::tally::Seen;
@@ -12,7 +12,7 @@ pub(crate) const NULL: &str = r"\N";
 /// The line with which `COPY` may end its rows.
 pub(crate) const END: &str = r"\.";
 
-/// Returns the byte that `letter` stands for after a backslash, if one of the two programs writes that escape.
+/// Returns the byte that `letter` stands for after a backslash, if PostgreSQL or MySQL writes that escape.
 fn meaning(letter: u8) -> Option<u8> {
     Some(match letter {
         b'0' => 0,
@@ -33,7 +33,7 @@ pub(crate) fn decode(letter: u8) -> u8 {
     meaning(letter).unwrap_or(letter)
 }
 
-/// What the backslashes of a file show, if it is read without escapes.
+/// Evidence for and against escapes, collected while the file is read without decoding them.
 #[derive(Default)]
 pub(crate) struct Evidence {
     has_null: bool,
@@ -62,7 +62,7 @@ impl Evidence {
         self.first_escape.get_or_insert_with(|| Seen::new(line, &cell.text));
     }
 
-    /// Whether the file writes NULL as `\N`, and can therefore tell it from the empty text.
+    /// Whether the file writes NULL as `\N`, and can therefore distinguish NULL from the empty string.
     pub(crate) fn has_null(&self) -> bool {
         self.has_null
     }

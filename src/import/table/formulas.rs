@@ -1,5 +1,5 @@
-//! Recognises the formulas with which a sheet computes a row of totals. They show a total in any language, unlike the
-//! label beside them.
+//! Recognises the formulas with which a sheet computes a row of totals. Unlike a label such as "Total", a formula
+//! identifies such a row in any language.
 
 /// Functions that reduce a range to one number. Files have the English names in every locale.
 const TOTALS: [&str; 4] = ["SUM(", "SUBTOTAL(", "AGGREGATE(", "AVERAGE("];

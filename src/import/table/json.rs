@@ -1,4 +1,4 @@
-//! Reads the objects of a JSON file: an array, or one after the other.
+//! Reads the objects of a JSON file, which is either an array of objects or a sequence of them, as in JSON Lines.
 
 use std::cell::Cell as Counter;
 use std::io::{self, BufReader, Read};
@@ -25,7 +25,8 @@ struct ParserProgress {
     object_line: Counter<Option<u64>>,
 }
 
-/// Counts what is read. The parser reads single bytes.
+/// A reader that keeps [`ParserProgress`] up to date. The position is exact, because the parser reads one byte at a
+/// time.
 struct Counted<'a, R> {
     text: R,
     position: &'a ParserProgress,
@@ -68,7 +69,8 @@ pub(crate) fn for_each_row(
     let position = ParserProgress::default();
     let counted = Counted { text: BufReader::new(text), position: &position, object_max };
     let mut deserializer = serde_json::Deserializer::from_reader(counted);
-    // The last result of `take`. Only an error can stop the parser, so `pass` makes one up.
+    // The last result of `take`. Only an error can stop the parser, so `pass` returns a dummy error when `take` wants
+    // to stop, and the real result is kept here.
     let mut taken = Ok(true);
     let mut number = 0;
     let mut pass = |object| {
@@ -162,7 +164,8 @@ fn cells(object: Object, names: &mut Vec<String>) -> Result<Vec<Cell>, String> {
     Ok(cells)
 }
 
-/// Returns JSON without white space between its tokens, and without needless escapes. `None`: a text isn't Unicode.
+/// Returns JSON without white space between its tokens, and without needless escapes. Returns `None` if a string isn't
+/// valid Unicode.
 fn compact(mut json: &str) -> Option<String> {
     let mut result = String::new();
     while let Some(at) = json.find('"') {

@@ -1,5 +1,5 @@
-//! Finds the header row of a sheet or a text. There may be titles above it, units below it, and totals at the end. A
-//! line is taken for a title only if it can't be a part of the table.
+//! Finds the header row of a sheet or a text, which has the names of the columns. There may be titles above it, units
+//! below it, and totals at the end. A line is treated as a title only if it can't be a part of the table.
 
 use std::collections::BTreeSet;
 
@@ -15,25 +15,27 @@ const TOTALS: &[&str] =
 /// The shape of a table.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Layout {
-    /// The line with the names. 0: there is none.
+    /// The line of the header row, or 0 if there is none.
     pub line: u64,
     pub has_names: bool,
-    /// One for each column; empty where the file has none.
+    /// The name of each column. It is empty if the file has no name for the column.
     pub names: Vec<String>,
-    /// Whether quotes say anything: not all values have them.
+    /// Whether quotes can mark a value as a string. They can't in a file that quotes every value.
     pub marks_texts: bool,
-    /// The columns whose names have quotes without a need. Their values in quotes are texts, even if these need them.
+    /// The columns whose names are quoted although CSV doesn't require it. In these columns every quoted value is a
+    /// string, even a value that needs its quotes anyway.
     pub quoted_names: BTreeSet<usize>,
-    /// Whether a row without values is a row of NULLs. Spreadsheets write such rows around and between those of the
-    /// table.
+    /// Whether a row without values is imported as a row of NULLs. By default it is skipped, because spreadsheets write
+    /// such rows around and within a table.
     pub has_empty_rows: bool,
-    /// A warning that the line with the names may be the first row instead.
+    /// A warning that the presumed header row may be the first row of data.
     pub doubt: Option<String>,
-    /// The argument of `--skip` that leads to a wider table further down, as below the summary of a bank.
+    /// If a wider table begins further down, as below the summary in a bank statement: the argument of `--skip` that
+    /// selects it.
     pub wider_after: Option<u64>,
 }
 
-/// Finds the names in the first `rows` of a file that aren't empty.
+/// Finds the header row among `rows`, which are the first rows of a file that aren't empty.
 pub(crate) fn find(mut rows: Vec<Row>, options: &Options, separator: Option<u8>) -> Result<Layout, Error> {
     let is_plain = |cell: &Cell| cell.form == Form::Plain && !cell.is_blank();
     let marks_texts = rows.iter().any(|row| row.cells.iter().any(is_plain))
@@ -41,7 +43,7 @@ pub(crate) fn find(mut rows: Vec<Row>, options: &Options, separator: Option<u8>)
     let mut layout = Layout { marks_texts, has_empty_rows: options.all || options.is_literal(), ..Layout::default() };
     rows.iter_mut().for_each(|row| layout.interpret(row, options));
     let Some(first) = rows.first() else { return Ok(layout) };
-    // For sqlite3, all rows that go to an existing table have values.
+    // When sqlite3 imports into an existing table, it takes every row for data and expects no header.
     let is_as_in_sqlite3 = options.knows_table() && (options.skip.is_some() || options.is_exact);
     let known = first.cells.iter().filter(|cell| options.target(cell.bare()).is_some()).count();
     if options.lacks_names || (is_as_in_sqlite3 && known * 2 <= first.count()) {
@@ -79,7 +81,8 @@ fn usual(numbers: impl Iterator<Item = usize>) -> usize {
 fn guess(rows: &[Row], options: &Options) -> Result<usize, Error> {
     let count = usual(rows.iter().map(Row::count));
     let full = rows.iter().position(|row| row.count() >= count).expect("a row has the usual number of values");
-    // An empty line sets off what is narrower than the names below it.
+    // If an empty line precedes a possible header row, and all rows above it are titles or narrower, these rows aren't
+    // a part of the table.
     let is_set_off = |at: &usize| {
         let is_above = |row: &Row| row.is_title() || row.width() < rows[*at].width();
         rows[*at].number > rows[at - 1].number + 1 && rows[*at].are_names() && rows[..*at].iter().all(is_above)
@@ -101,7 +104,7 @@ fn guess(rows: &[Row], options: &Options) -> Result<usize, Error> {
     if at > start && !rows[at - 1].is_comment() && !heads_numbers(&rows[at..], options) {
         return Err(ambiguous(at - 1));
     }
-    // The row may have the names of groups of columns.
+    // The row may only name groups of columns, with the real header row below it.
     if at < full
         && rows[at + 1].count() > rows[at].count()
         && heads_numbers(&rows[at + 1..], options)
@@ -130,28 +133,28 @@ fn has_numbers(rows: &[Row], column: usize) -> bool {
     share(rows, column, Cell::is_number) == 1.0
 }
 
-/// Returns which share of a column's values passes the `test`, or 0 if the column has none.
+/// Returns the fraction of a column's values that pass `test`, or 0 if the column has no values.
 fn share(rows: &[Row], column: usize, test: impl Fn(&Cell) -> bool) -> f64 {
     let cells = rows.iter().filter_map(|row| row.cells.get(column));
     let values = cells.filter(|cell| !cell.is_blank() && cell.form != Form::Null);
     values.clone().filter(|cell| test(cell)).count() as f64 / values.count().max(1) as f64
 }
 
-/// Fails if the row that should have the names has a number, a date or NULL, and may therefore be the first row of
-/// values.
+/// Fails if the presumed header row has a number, a date or NULL, and may therefore be the first row of data.
 fn check_names(names: &Row, below: &[Row], options: &Options) -> Result<(), Error> {
     let are_known = names.cells.iter().all(|cell| cell.is_blank() || options.target(cell.bare()).is_some());
     let mut values = names.cells.iter().filter(|cell| cell.is_value() || cell.text == escapes::NULL).peekable();
     if are_known || values.peek().is_none() {
         return Ok(());
     }
-    // Columns are often named after years, as in `country,2023,2024,total`. Then another name has to show it.
+    // Columns are often named after years, as in `country,2023,2024,total`. Such a row is accepted if another of its
+    // cells shows that it is a header.
     let are_labels = values.all(|cell| cell.bare().bytes().all(|byte| byte.is_ascii_digit()));
     if are_labels && stands_out(names, below) { Ok(()) } else { Err(names_or_values(names)) }
 }
 
-/// Returns a warning if nothing shows that a row of words has the names. Fails if the file is probably from a program
-/// that writes no names.
+/// Returns a warning if the presumed header row looks like the rows below it. Fails instead if the file has `\N`,
+/// because the programs that write NULL this way write no header by default.
 fn doubt_names(names: &Row, below: &[Row]) -> Result<Option<String>, Error> {
     if below.is_empty() || stands_out(names, below) {
         return Ok(None);
@@ -184,7 +187,7 @@ fn names_or_values(names: &Row) -> Error {
     ))
 }
 
-/// Fails if there are units below the names.
+/// Fails if the row below the header seems to have the units of the columns.
 fn check_units(names: &Row, below: &[Row]) -> Result<(), Error> {
     let [first, others @ ..] = below else { return Ok(()) };
     let is_word = |cell: &Cell| !cell.is_number() && matches!(cell.form, Form::Plain | Form::Label);
@@ -218,7 +221,7 @@ pub(crate) fn is_total(text: &str) -> bool {
     let text = text.strip_suffix(':').unwrap_or(text);
     match text.as_bytes() {
         _ if text.len() > 11 => false,
-        // This is asked about every row, and the first letter rules out most of them.
+        // This is called for every row, and the first letter rules out most rows.
         [b'a' | b'A' | b'g' | b'G' | b's' | b'S' | b't' | b'T', ..] => {
             TOTALS.iter().any(|total| total.eq_ignore_ascii_case(text))
         }
@@ -228,7 +231,7 @@ pub(crate) fn is_total(text: &str) -> bool {
 }
 
 impl Layout {
-    /// Finds the texts that quotes mark, and the words for NULL.
+    /// Updates the form of each cell: recognises the quoted values that are strings, and the words that stand for NULL.
     pub(crate) fn interpret(&self, row: &mut Row, options: &Options) {
         let guesses_escapes = options.guesses_escapes();
         let has_own_nulls = !options.null.is_empty() || !options.nulls.is_empty();

@@ -51,7 +51,8 @@ impl Number<'_> {
     }
 }
 
-/// Reads a number. `None`: this isn't one, or would lose something as one: `007`, or more digits than SQLite keeps.
+/// Parses a number. Returns `None` if `text` isn't a number, or would lose information as a number, like `007` or a
+/// value with more digits than SQLite keeps.
 #[inline]
 pub(crate) fn read(text: &str, decimal: Decimal) -> Option<Number<'_>> {
     if !text.starts_with(|first| matches!(first, '0'..='9' | '-' | '+' | '.' | '(' | '\u{2212}')) {
@@ -60,8 +61,8 @@ pub(crate) fn read(text: &str, decimal: Decimal) -> Option<Number<'_>> {
     read_plain(text, decimal).unwrap_or_else(|| read_any(text, decimal))
 }
 
-/// Decides about the spellings that nearly all numbers have, such as `-12` and `3.50`, without allocating memory.
-/// Returns `None` if [`read_any`] has to decide.
+/// The fast path of [`read`], for the formats that nearly all numbers have, such as `-12` and `3.50`. It allocates no
+/// memory. Returns `None` if [`read_any`] has to decide, and `Some(None)` if `text` certainly isn't a number.
 fn read_plain(text: &str, decimal: Decimal) -> Option<Option<Number<'_>>> {
     let bare = text.strip_prefix('-').unwrap_or(text);
     let (whole, rest) = bare.split_at(bare.bytes().take_while(u8::is_ascii_digit).count());
@@ -72,7 +73,8 @@ fn read_plain(text: &str, decimal: Decimal) -> Option<Option<Number<'_>>> {
     match (rest.as_bytes(), decimal) {
         ([], _) => plain(Value::Integer(text.parse().ok()?), ""),
         ([b'.', ..], Decimal::Point) if are_digits(&rest[1..]) => plain(Value::Real(text.parse().ok()?), &rest[1..]),
-        // A point separates thousands only before three digits. The other cases are dates and times.
+        // Neither is a number: a point separates thousands only before three digits, and the second pattern matches
+        // dates and times.
         ([b'.', _] | [b'.', _, _], Decimal::Comma) | ([b'-' | b'/' | b':', _, ..], _) => Some(None),
         _ => None,
     }
@@ -110,7 +112,7 @@ fn read_any(text: &str, decimal: Decimal) -> Option<Number<'_>> {
     })
 }
 
-/// Whether a program that writes `real` may write these significant `digits`.
+/// Whether a program could have printed `real` with these significant `digits`. If so, storing `real` loses nothing.
 fn is_exact(real: f64, digits: &str) -> bool {
     let significant = |written: String| written.split('e').next().unwrap_or_default().replace(['-', '.'], "");
     // SQLite rounds twice: to 18 digits, and then to 17.
@@ -143,15 +145,15 @@ fn are_digits(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// Whether SQLite makes a number of this text in a column for numbers.
+/// Whether SQLite converts this string to a number in a numeric column.
 pub(crate) fn is_number_for_sqlite(text: &str) -> bool {
     let text = text.trim_matches(|it: char| it.is_ascii_whitespace() || it == '\x0b');
     let is_digit = |sign: char| sign.is_ascii_digit() || sign == '.';
     text.trim_start_matches(['+', '-']).starts_with(is_digit) && text.ends_with(is_digit) && text.parse::<f64>().is_ok()
 }
 
-/// Whether a text that is no number has only digits and punctuation: a postal code, a phone number, an address, a list
-/// or a long id.
+/// Whether a string that [`read`] has rejected consists of digits and punctuation, like a postal code, a phone number,
+/// an IP address, a list or a long id.
 pub(crate) fn is_code(text: &str) -> bool {
     let is_part = |it: char| matches!(it, '0'..='9' | '+' | '-' | ' ' | '/' | '(' | ')' | '.' | ',');
     let is_footnote = text.starts_with('(') && text.len() <= 5;

@@ -35,29 +35,30 @@ pub struct Target {
 pub struct Options {
     pub encoding: Option<DetectedEncoding>,
     pub separator: Option<u8>,
-    /// Whether the file is read as sqlite3 reads it: spaces and empty rows count.
+    /// Whether the file is read as sqlite3 reads it, which keeps spaces and empty rows.
     pub is_exact: bool,
     /// The name of a workbook's sheet.
     pub sheet: Option<String>,
-    /// Whether the file lacks the names of the columns.
+    /// Whether the file has no header row.
     pub lacks_names: bool,
-    /// Number of rows before the names.
+    /// Number of rows before the header row.
     pub skip: Option<u64>,
     /// Lines that don't belong to the table.
     pub without: BTreeSet<u64>,
-    /// Whether units, totals and rows without values are rows like others.
+    /// Whether rows of units, rows of totals and empty rows are imported like any other row.
     pub all: bool,
     pub decimal: Option<Decimal>,
     pub dates: Option<DateFormat>,
     /// Whether all values are stored as they are written.
     pub as_text: bool,
-    /// The text that stands for NULL beside an empty one, as `.export` writes it. JSON has its own.
+    /// The string that stands for NULL in addition to an empty value, as `.export` writes it. It doesn't apply to JSON,
+    /// which has `null`.
     pub null: String,
-    /// More such texts, also for JSON.
+    /// Further strings that stand for NULL. These apply to JSON too.
     pub nulls: Vec<String>,
-    /// Whether quotes are characters like others.
+    /// Whether quotes are ordinary characters.
     pub lacks_quotes: bool,
-    /// Whether a backslash escapes the next character. `None`: the user hasn't said so.
+    /// Whether a backslash escapes the next character. `None` if the user hasn't specified it.
     pub escapes: Option<bool>,
     /// Whether rows may have fewer or more values than there are names.
     pub is_uneven: bool,
@@ -77,12 +78,14 @@ impl Options {
         !self.table.is_empty() && self.table.iter().all(|target| !target.name.is_empty())
     }
 
-    /// Whether spaces, empty rows and empty texts are data. They are if a database has written the file.
+    /// Whether spaces, empty rows and empty strings are data that must be kept. That is so if the options say that a
+    /// database has written the file.
     pub(crate) fn is_literal(&self) -> bool {
         self.is_exact || self.escapes == Some(true)
     }
 
-    /// Whether backslashes are left to the reader, which takes `\N` for NULL and asks about other escapes.
+    /// Whether the user has left it open what backslashes mean. The reader then takes `\N` for NULL, and asks the user
+    /// if it finds other escapes.
     pub(crate) fn guesses_escapes(&self) -> bool {
         self.escapes.is_none() && !self.as_text && !self.is_exact
     }
@@ -91,7 +94,8 @@ impl Options {
         self.table.iter().find(|target| target.name.eq_ignore_ascii_case(name))
     }
 
-    /// Reads the options at the beginning of a text, and returns what follows them. Those of `sqlite3` are known too.
+    /// Parses the options at the beginning of `text`, and returns them with the rest of the text. The options of
+    /// `.import` in `sqlite3` are accepted too.
     pub fn parse(mut self, text: &str) -> Result<(Options, &str), Error> {
         let mut rest = text.trim();
         while rest.starts_with('-') && rest != "-" && !rest.starts_with("- ") {
@@ -153,7 +157,7 @@ impl Options {
                         other => return Err(unknown(other, "dmy, mdy or ymd")),
                     });
                 }
-                // `sqlite3 -v` shows how many rows were imported, which happens anyway.
+                // In `sqlite3`, `-v` prints how many rows were imported. We always print that.
                 "v" => {}
                 _ => {
                     let known = "--separator, --encoding, --sheet, --skip, --no-names, --without, --all, --uneven, --decimal, \

@@ -114,7 +114,8 @@ impl<R: Read + Seek> Source<R> {
         self.names().is_some()
     }
 
-    /// Returns what may be wrong with all values. `non_ascii` is one that depends on the encoding.
+    /// Returns a warning that concerns the whole file, such as a guessed encoding. `non_ascii` is an example of a value
+    /// that depends on the encoding.
     pub(crate) fn doubt(&self, non_ascii: Option<String>) -> Option<String> {
         let found = match self {
             Source::Sheet(sheet) => return sheet.doubt(),
@@ -132,7 +133,7 @@ fn from_start<R: Seek>(file: &mut R) -> Result<&mut R, Error> {
     Ok(file)
 }
 
-/// Whether a text is JSON, and if so, whether it is an array. `None`: it isn't.
+/// Returns `None` if a text isn't JSON, and otherwise whether it is an array.
 fn json_start(start: &str) -> Option<bool> {
     let start = start.trim_start();
     let next = start.get(1..).unwrap_or_default().trim_start();

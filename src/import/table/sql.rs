@@ -16,8 +16,8 @@ const BYTES_MAX: usize = 256 << 10;
 impl<R: Read + Seek> Table<R> {
     /// Writes all rows as statements for the table `target`.
     ///
-    /// Each row is written in the line that it has in the file. When a node names the line of the SQL text that has
-    /// failed, it thus names the line of the file, provided that [`Self::keeps_lines`] holds.
+    /// Each row is written on the same line number that it has in the file. If the load fails, the line that the node
+    /// reports is therefore also the line of the file, provided that [`Self::keeps_lines`] is true.
     pub fn write_sql(&mut self, target: &str, to: &mut dyn Write) -> Result<(), Error> {
         let mut text = self.definition(target).into_bytes();
         let mut inserts = self.inserts(target);
@@ -50,12 +50,14 @@ impl<R: Read + Seek> Table<R> {
         to.write_all(&text).map_err(Error::Write)
     }
 
-    /// Whether the lines of [`Self::write_sql`] are those of the file. SQL has no way to escape a line break in a name.
+    /// Whether [`Self::write_sql`] keeps the line numbers of the file. It can't if a name contains a line break,
+    /// because SQL has no escape for that.
     pub fn keeps_lines(&self, target: &str) -> bool {
         !target.contains('\n') && self.columns.iter().all(|column| !column.name.contains('\n'))
     }
 
-    /// Returns the statement that creates the table `target`. If that was known to exist, the statement does nothing.
+    /// Returns the statement that creates the table `target`. If the table is known to exist, the statement is a no-op
+    /// with a dummy column.
     pub fn definition(&self, target: &str) -> String {
         let columns =
             self.columns.iter().map(|it| format!("{} {}", identifier(&it.name), it.kind).trim_end().to_string());
@@ -71,8 +73,8 @@ impl<R: Read + Seek> Table<R> {
     }
 }
 
-/// Makes the beginning of each row's INSERT. It changes only in JSON, where a row may lack columns, which then get
-/// their defaults.
+/// Builds the part of an INSERT before the values. That part changes between rows only for JSON, where an object may
+/// lack columns, which then get their defaults.
 pub struct Inserts {
     target: String,
     /// The quoted names of the columns. There are none if neither the file nor the caller knows them.
@@ -83,7 +85,7 @@ pub struct Inserts {
 }
 
 impl Inserts {
-    /// Makes [`Self::start`] fit `row`. Returns whether it already did.
+    /// Updates [`Self::start`] to name the columns that `row` has. Returns true if it was already right.
     pub fn prepare(&mut self, row: &[Option<Value>]) -> bool {
         if !self.start.is_empty() && row.iter().map(Option::is_some).eq(self.present.iter().copied()) {
             return true;
@@ -103,7 +105,8 @@ impl Inserts {
     }
 }
 
-/// Appends the values that `row` has in brackets, or nothing if it has none. `write` appends one value.
+/// Appends the values of `row` as a list in parentheses, or nothing if the row has no values. `write` appends one
+/// value.
 pub fn write_list(row: &[Option<Value>], out: &mut Vec<u8>, write: impl Fn(&Value, &mut Vec<u8>)) {
     let mut separator = b'(';
     for value in row.iter().flatten() {

@@ -1,4 +1,4 @@
-//! Collects what the values of a column have in common. [`super::column`] decides from that how they are stored.
+//! Collects statistics on the values of a column. [`super::column`] uses them to decide how the column is stored.
 
 use std::collections::BTreeMap;
 
@@ -12,22 +12,23 @@ use super::tally::{Seen, Tally};
 const NO_NUMBERS: [&str; 15] =
     ["na", "n/a", "#n/a", "nan", "null", "none", "nil", "-", "--", ".", "?", "inf", "-inf", "infinity", "-infinity"];
 
-/// Number of different texts in a file that are remembered, to find those that differ only in their padding.
+/// Maximum number of distinct strings in a file that are remembered, to find strings that differ only in the spaces
+/// around them.
 const REMEMBERED_MAX: usize = 50_000;
 
-/// Something that a single value can show.
+/// An observation about a single value. [`Stats`] counts how many values of a column show each sign.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Sign {
     /// A value of this form that is neither empty nor NULL.
     Filled(Form),
     Empty(Form),
-    /// `\N`, or a text that the user has named for NULL.
+    /// `\N`, or a string that the user has declared to mean NULL.
     SpelledNull,
     /// The number of spaces before the value. `None`: there are spaces after it.
     Padding(Option<u8>),
     /// A number with either decimal separator.
     Number,
-    /// A number only with this decimal separator.
+    /// A value that is a number only if it is read with this decimal separator.
     Only(Decimal),
     /// A number whose value depends on the decimal separator, such as `1,234`.
     Ambiguous,
@@ -35,13 +36,14 @@ pub(super) enum Sign {
     /// way.
     Integer(Decimal),
     Fraction(Decimal),
-    /// 3.0, which a NUMERIC column would turn into an integer.
+    /// A whole number with a fraction, such as 3.0, which a NUMERIC column would turn into an integer.
     Whole(Decimal),
     /// The number of digits after the separator.
     Decimals(Decimal, u8),
     /// The decimals end with a zero. Programs write 3 as 3.0, but never 3.5 as 3.50.
     LastZero(Decimal),
-    /// It has thousands separators. The flag says that its first group is short, unlike in a code with equal parts.
+    /// The number has thousands separators. The flag says that its first group is shorter than the others, which
+    /// distinguishes it from a code with groups of equal length.
     Groups(Decimal, bool),
     /// It has a decimal comma, and can't be a list of integers: `12,05` or `1.234,5`.
     NoList,
@@ -54,7 +56,7 @@ pub(super) enum Sign {
     NoNumber,
     /// See [`numbers::is_code`].
     Code,
-    /// A text that SQLite itself would turn into a number in a column for numbers.
+    /// A string that SQLite itself would convert to a number in a numeric column.
     NumberForSqlite,
     /// A date or a time in any format.
     AnyDate,
@@ -68,7 +70,7 @@ pub(super) enum Sign {
     DateWithTime(bool),
 }
 
-/// Something that matters only if all values of a column have it.
+/// A property of a value that matters only if all values of the column have it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Property {
     Hex,
@@ -85,29 +87,31 @@ pub(super) struct Stats {
     pub signs: Tally<Sign>,
     /// The first value that is neither empty nor NULL, and the number of such values.
     pub values: Option<Seen>,
-    /// What all of these values have. For most columns the list is empty after the first value, so it costs nothing.
+    /// The properties that all values so far have. For most columns the list is empty after the first value, so later
+    /// values needn't be tested.
     common: Vec<Property>,
     /// The sum of the column's numbers, and the number in the last row.
     sum: f64,
     last: f64,
-    /// The checksum of each text without its padding, and the checksum with it.
+    /// Maps the checksum of each trimmed string to the checksum of the string with its spaces.
     texts: BTreeMap<u32, u32>,
-    /// Whether two texts differ only in their padding.
+    /// Whether two strings differ only in the spaces around them.
     has_twins: bool,
-    /// Whether there were too many texts to remember, so that twins may go unnoticed.
+    /// Whether there were too many strings to remember, so that `has_twins` may be false by mistake.
     has_forgotten: bool,
 }
 
-/// The statistics of a column under both readings of its quotes and cell types.
+/// The statistics of a column under two interpretations: one ignores what quotes and cell types declare, and the other
+/// respects it.
 ///
-/// Whether quotes mark texts is decided for the whole column, and therefore only after its last row.
+/// Both are collected because the choice is made for the whole column, and therefore only after its last row.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Readings {
-    /// Any value may be a number, even if the file calls it a text.
+    /// The statistics if any value may be a number, even one that the file marks as a string.
     pub open: Stats,
-    /// Every value in quotes is a text. `None` as long as there is no difference.
+    /// The statistics if every quoted value is a string. `None` as long as they are the same as `open`.
     marked: Option<Box<Stats>>,
-    /// Whether the file calls a value of this column a text.
+    /// Whether the file marks any value of this column as a string.
     has_marks: bool,
 }
 
@@ -213,7 +217,7 @@ impl Stats {
         }
     }
 
-    /// Whether two different values might become equal if the spaces around them were dropped.
+    /// Whether trimming might make two different values equal.
     pub(super) fn may_merge(&self) -> bool {
         let paddings = self.signs.all().filter(|(sign, _)| matches!(sign, Sign::Padding(_))).count();
         let is_even = paddings == 1 && !self.has(Sign::Padding(None));

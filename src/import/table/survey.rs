@@ -21,12 +21,12 @@ pub(super) struct Survey {
     pub rows: u64,
     /// Number of bytes in all values.
     pub bytes: u64,
-    /// The first value that shows whether the guess of the encoding is right.
+    /// The first value with non-ASCII characters. A warning shows it, so that the user can check the guessed encoding.
     pub non_ascii: Option<String>,
     pub escapes: escapes::Evidence,
     /// The number of values that each row must have. `None`: any number is allowed.
     width: Option<usize>,
-    /// Whether `--uneven` has allowed short rows. Long ones are still errors then if the table exists.
+    /// Whether `--uneven` allows rows with too few values. Rows with too many are still errors if the table exists.
     allows_short: bool,
     separator: Option<u8>,
     is_json: bool,
@@ -58,7 +58,8 @@ impl Survey {
         }
     }
 
-    /// Notes a row. Returns false if so many rows are uneven that further ones wouldn't change the message.
+    /// Records a row. Returns false once there are as many uneven rows as the error message names, because reading on
+    /// would be pointless.
     pub(super) fn add(&mut self, row: &Row) -> bool {
         // Empty values after the last column don't count, because spreadsheets write them.
         let count =
@@ -124,8 +125,8 @@ impl Survey {
         Ok(doubts.chain(escapes).collect())
     }
 
-    /// Fails if the file may well be in the text format of PostgreSQL or MySQL, and would mean something else then.
-    /// Both write tabs and `\N` by default. Without either of these, the result is only a warning.
+    /// Fails if the file is probably in the text format of PostgreSQL or MySQL, and its values would be different in
+    /// that format. Both programs write tabs and `\N` by default. If the file has neither, only a warning is returned.
     fn check_escapes(&self) -> Result<Option<String>, Error> {
         let has_tabs = self.separator == Some(b'\t');
         if let Some(seen) = self.escapes.possible_escape() {

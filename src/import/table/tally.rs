@@ -3,7 +3,8 @@
 /// Number of characters of a value that a message shows.
 const EXAMPLE_MAX: usize = 60;
 
-/// The kinds that have occurred, in their order. A column shows only a few, so a list is searched faster than a map.
+/// A count and a first example for each kind that has occurred, sorted by kind. A column has only a few kinds, so a
+/// list is faster to search than a map.
 #[derive(Clone, Debug)]
 pub(crate) struct Tally<K>(Vec<(K, Seen)>);
 
@@ -45,12 +46,12 @@ impl<K: Ord + Copy> Tally<K> {
 }
 
 impl Seen {
-    /// Returns a record of `example` that the caller still has to count.
+    /// Returns a record of `example` with a count of 0, which the caller has to increment.
     pub(crate) fn new(line: u64, example: &str) -> Seen {
         Seen { count: 0, line, example: shortened(example) }
     }
 
-    /// Says where the first one is.
+    /// Returns the line and the value of the first occurrence, for a message.
     pub(crate) fn place(&self) -> String {
         let Seen { count, line, example } = self;
         format!(

@@ -28,7 +28,8 @@ pub(crate) struct Sheet<R> {
     name: String,
     /// The first and the last column with values.
     columns: (usize, usize),
-    /// Number of bytes that the texts of a row may have. Many cells may refer to the same text.
+    /// Maximum number of bytes in the strings of one row. The file's size doesn't bound this, because many cells may
+    /// refer to the same shared string.
     row_max: usize,
 }
 
@@ -72,7 +73,7 @@ impl<R: Read + Seek> Sheet<R> {
                 columns = (columns.0.min(column), columns.1.max(column));
                 Ok(true)
             })?;
-            // Notes often have a single column.
+            // A sheet with several columns is preferred, because one with a single column often has only notes.
             filled.extend((values > 0).then_some((name, columns, (is_visible, columns.1 > columns.0, values))));
         }
         let names = |sheets: &[(String, _, _)]| sheets.iter().map(|it| it.0.clone()).collect::<Vec<_>>().join(", ");
@@ -81,7 +82,7 @@ impl<R: Read + Seek> Sheet<R> {
                 .iter()
                 .position(|it| it.0 == name)
                 .ok_or(format!("has no sheet '{name}' with values, but {}", names(&filled))),
-            // The first sheet counts if two have as many values.
+            // If two sheets rank equally, the first one wins.
             None => (0..filled.len()).rev().max_by_key(|at| filled[*at].2).ok_or("is empty".into()),
         };
         let (name, columns, _) = filled.remove(at.map_err(|why| Error::unusable(format!("the workbook {why}")))?);
@@ -110,7 +111,8 @@ impl<R: Read + Seek> Sheet<R> {
         let mut continues = true;
         self.book.for_each_cell(&self.name, &mut |SheetCell { line, column, cell, is_total }| {
             while row.line < line && continues {
-                // Two cells far apart make millions of rows, for which nothing is read from the file.
+                // Two cells that are far apart produce millions of empty rows without any read from the file, so
+                // cancellation has to be checked here too.
                 check_cancelled().map_err(Error::Read)?;
                 let next = new(row.line + 1);
                 continues = take(&mut std::mem::replace(&mut row, next))?;
@@ -178,8 +180,9 @@ pub(crate) fn uncomputed(line: u64) -> Error {
 }
 
 fn open_whole(bytes: Arc<[u8]>) -> Result<Sheets<Cursor<Arc<[u8]>>>, Error> {
-    // Since Excel 97, texts are Unicode whatever code page the file names. The writers of R and Perl name 1252, and
-    // calamine would then decode each half of a character by itself. Streams of the container begin at multiples of 64.
+    // Since Excel 97, strings are Unicode whatever code page the file names. The libraries of R and Perl name 1252, and
+    // calamine would then decode each byte of a UTF-16 character separately. The BIFF8 record is searched at multiples
+    // of 64 bytes, where the streams of the container begin.
     if bytes.starts_with(OLD_EXCEL) && bytes.chunks(64).any(|chunk| chunk.starts_with(BIFF8)) {
         let mut options = XlsOptions::default();
         options.force_codepage = Some(UTF_16);
@@ -188,8 +191,8 @@ fn open_whole(bytes: Arc<[u8]>) -> Result<Sheets<Cursor<Arc<[u8]>>>, Error> {
     open_workbook_auto_from_rs(Cursor::new(bytes)).map_err(unreadable)
 }
 
-/// Whether a number that calamine has parsed from its digits was a long id, which has lost its last digits that way.
-/// LibreOffice itself writes at most 15 significant digits.
+/// Whether a number was a long id in the file, and lost its last digits when calamine parsed it as a float. A real
+/// float can't have that many digits, because LibreOffice writes at most 15 significant ones.
 fn is_rounded(data: &Data) -> bool {
     let Data::Float(number) = data else { return false };
     number.abs() > (1_u64 << 53) as f64 && format!("{number:.14e}").parse() != Ok(*number)

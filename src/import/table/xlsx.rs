@@ -1,5 +1,5 @@
-//! Reads the cells of an XLSX workbook one by one. `calamine` can do that too, but doesn't tell a cell's format, and
-//! the format `00000` makes a postal code of 1067.
+//! Reads the cells of an XLSX workbook one by one. `calamine` can do that too, but doesn't expose a cell's number
+//! format. We need it: with the format `00000`, for example, the number 1067 is the postal code 01067.
 //!
 //! Source: ECMA-376, part 1, 18.3 and 18.8.
 
@@ -22,14 +22,15 @@ const WORKBOOK: &str = "xl/workbook.xml";
 const LINES_MAX: u64 = 1 << 24;
 const DEPTH_MAX: usize = 100;
 
-/// How much more memory the values of a part may take than its XML.
+/// The values of a *part*, which is an XML file in the workbook's zip archive, may take this many times as much memory
+/// as the XML.
 const MEMORY_FACTOR: u64 = 4;
 
-/// How much more memory one cell may take than its XML, while it is read: the parser, its text and each conversion have
-/// a copy.
+/// While a cell is read, it may take this many times as much memory as its XML, because the parser, the cell's text and
+/// each conversion hold a copy.
 const NODE_FACTOR: u64 = 8;
 
-/// Gets the cells of a sheet one by one, and returns whether it wants more.
+/// A callback that gets the cells of a sheet one by one, and returns whether to continue.
 pub(crate) type Consumer<'a> = &'a mut dyn FnMut(SheetCell) -> Result<bool, Error>;
 
 /// A cell that isn't empty, with its place in the sheet.
@@ -49,7 +50,7 @@ impl SheetCell {
     }
 }
 
-/// Gets the name of an element, and returns whether it wants more.
+/// A callback that gets the name of an XML element and the node, and returns whether to continue.
 type Visitor<'a> = &'a mut dyn FnMut(&[u8], Node<'_>) -> Result<bool, Error>;
 
 pub(crate) struct Xlsx<R> {
@@ -75,7 +76,7 @@ struct Parts<R> {
     node_max: u64,
 }
 
-/// What a number means.
+/// The number format of a cell, which says what its number means.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Format {
     General,
@@ -87,7 +88,7 @@ pub(crate) enum Format {
     Code(u8, u32),
 }
 
-/// An element of XML begins, or ends with the text since the last beginning.
+/// The start tag of an XML element, or its end tag with the text since the last start tag.
 enum Node<'a> {
     Start(&'a BytesStart<'a>),
     End(&'a str),
@@ -198,7 +199,8 @@ impl<R: Read + Seek> Xlsx<R> {
                 (b"c", Node::End(_)) => {
                     let wrong = || unreadable(format!("line {line} has an invalid cell"));
                     let placed = |cell| SheetCell::new(line, next - 1, cell, formula.as_deref().unwrap_or_default());
-                    // A formula whose result is the empty text has the type of a text.
+                    // An empty value counts only with the type `str`, which a formula has if its result is the empty
+                    // string.
                     let value = value.take().filter(|it| !it.is_empty() || kind == "str");
                     let value = value.filter(|it| !(*is_uncomputed && formula.is_some() && it == "0"));
                     let cell = match (kind.as_str(), value) {
@@ -227,8 +229,8 @@ impl<R: Read + Seek> Xlsx<R> {
 }
 
 impl<R: Read + Seek> Parts<R> {
-    /// Calls `visit` with the name and each node of the part, until it returns false. `is_held`: what the part has
-    /// stays in memory.
+    /// Calls `visit` with each node of the part and its name, until `visit` returns false. `is_held` says that the
+    /// caller keeps the part's content in memory, so that it is deducted from the budget.
     fn walk(&mut self, part: &str, is_held: bool, visit: Visitor<'_>) -> Result<(), Error> {
         let Some(at) = self.archive.file_names().position(|name| name.is_ok_and(|name| is_same(&name, part))) else {
             return if is_held { Ok(()) } else { Err(unreadable("a sheet is missing")) };
@@ -246,7 +248,7 @@ impl<R: Read + Seek> Parts<R> {
         let mut buffer = Vec::new();
         let mut text = String::new();
         let mut depth = 0;
-        // A guide to the pronunciation of a text is no part of it.
+        // A string may have a phonetic guide, which isn't a part of its value.
         let mut continues = true;
         let mut is_phonetic = false;
         // The depth of the cell or shared text that is being read. Its pieces add up, so they share one limit.

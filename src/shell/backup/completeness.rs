@@ -1,7 +1,8 @@
-//! Checks by its content that a download is a complete backup, while it arrives.
+//! Checks from its content that a download is a complete backup, while the download arrives.
 //!
-//! HTTP can't always tell. A proxy that speaks HTTP/1.0 takes a broken connection for the end of a response without a
-//! length, another one answers with its login page, and rqlite appends the text of an error to what it has sent.
+//! A successful HTTP response doesn't prove that. A proxy that speaks HTTP/1.0 takes a broken connection for the end of
+//! a response without a length. Another proxy may answer with its login page. And if rqlite fails during a backup, it
+//! appends the error message to the data that it has already sent.
 
 use std::io::{self, Write};
 
@@ -183,7 +184,7 @@ impl SqlScanner {
         }
     }
 
-    /// Notes a byte outside of quotes and comments, and returns what it begins.
+    /// Records a byte that is outside of quotes and comments, and returns the scanner's next state.
     fn code(&mut self, byte: u8) -> Token {
         self.last.copy_within(1.., 0);
         self.last[COMMIT.len() - 1] = byte;

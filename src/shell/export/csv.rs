@@ -1,7 +1,9 @@
 //! Writes the CSV of `.export`, which `.import` reads back unchanged.
 //!
-//! A value has quotes only if CSV needs them, or if its column has a text that would be read as something else.
-//! `docs/guide/import.md` says what such quotes mean.
+//! A value is quoted only if CSV needs that, or to *mark* it as a string. The strings of a column are marked if the
+//! column also has numbers, or has a *misleading* string, which an import would read as something else, such as `123`.
+//! Quotes mark a value only if CSV doesn't need them anyway. For the other values, the column's name is quoted too,
+//! which marks all quoted values of the column. `docs/guide/import.md` has these rules from the reader's side.
 
 use std::io::{self, Write};
 
@@ -14,7 +16,7 @@ pub(super) struct Quotes {
     has_names: bool,
     null: String,
     columns: Vec<Column>,
-    /// Whether all values of a row are NULL.
+    /// Whether the table has a row in which all values are NULL.
     has_empty_row: bool,
 }
 
@@ -23,18 +25,19 @@ struct Column {
     has_numbers: bool,
     has_texts: bool,
     has_misleading: bool,
-    /// Whether quotes alone don't mark some text, or some misleading one.
+    /// Whether the column has a string that its own quotes can't mark, because it would be quoted anyway. The next
+    /// field says whether such a string is also misleading.
     has_unmarked: bool,
     has_unmarked_misleading: bool,
 }
 
 impl Column {
-    /// Whether all its texts get quotes.
+    /// Whether all strings of the column are quoted.
     fn is_marked(&self) -> bool {
         self.has_misleading || (self.has_numbers && self.has_texts)
     }
 
-    /// Whether its name gets quotes, which mark all its values that have them.
+    /// Whether the column's name is quoted, which marks all quoted values of the column as strings.
     fn marks_name(&self) -> bool {
         self.has_unmarked_misleading || (self.has_numbers && self.has_unmarked)
     }
@@ -62,7 +65,8 @@ impl Quotes {
             }
             let text = field.text();
             let misleads = is_misleading(&text) || (!text.is_empty() && text == self.null);
-            // Once the column has such a text, the answer only matters for misleading ones.
+            // Once `has_unmarked` is set, only a misleading string can change anything, so the test is skipped for the
+            // others.
             let is_unmarked =
                 (misleads || !column.has_unmarked) && !are_needless(&text) && (!text.is_empty() || is_single);
             column.has_texts = true;
@@ -86,8 +90,8 @@ impl Quotes {
             out.write_all(if at > 0 { b"," } else { b"" })?;
             write_field(name, is_marked, out)?;
         }
-        // Quotes mark nothing in a file that has them around everything, so such a line gets an empty name without
-        // quotes.
+        // In a file that quotes every field, quotes don't mark strings. If all names are quoted, an empty name without
+        // quotes is therefore added to the header.
         let lacks_plain = are_all_quoted && self.columns.iter().any(Column::is_marked);
         out.write_all(if lacks_plain { b",\n" } else { b"\n" })
     }
@@ -108,7 +112,8 @@ impl Quotes {
     }
 }
 
-/// Values with other separators than the comma get quotes too, because a reader has to guess which one a file has.
+/// Whether `text` has to be quoted in CSV. That includes values with other common separators than the comma, because a
+/// reader has to guess which separator the file uses.
 fn needs_quotes(text: &str) -> bool {
     let is_special = |byte| matches!(byte, b',' | b';' | b'\t' | b'|' | b'"' | b'\r' | b'\n');
     text.is_empty() || text == r"\." || text.trim().len() != text.len() || text.bytes().any(is_special)

@@ -1,9 +1,14 @@
-//! Fetches the rows of an export with their values exactly as they are stored, and reads them as often as needed.
+//! Fetches the rows of an export with their values exactly as they are stored. The response is spooled, so that the
+//! rows can be read several times.
 //!
-//! Normally the node sends the values themselves (`stored` and `blob_array`). That isn't exact in three cases: the node
-//! runs rqlite or an early release, which convert some values; the query runs in a transaction, whose protocol loses
-//! the sign of infinity; or a text isn't UTF-8, which JSON can't hold. Then the query itself [encodes](Rows::encoded)
-//! each value as a string, which takes several times as long.
+//! Normally the node sends the values as plain JSON, with the parameters `stored` and `blob_array`. That isn't exact in
+//! three cases:
+//!
+//! - The node runs rqlite or an early release, which convert some values.
+//! - The query runs in a transaction, whose protocol (Hrana) loses the sign of infinity.
+//! - A string isn't valid UTF-8, which JSON can't represent.
+//!
+//! In these cases the query itself [encodes](Rows::encoded) each value as a string, which takes several times as long.
 
 use std::borrow::Cow;
 use std::io::{self, Read};
@@ -70,8 +75,8 @@ impl Rows {
         Ok(Rows { spool, encoding: None })
     }
 
-    /// Does the same with a query that writes a text as `T` and its bytes in hex, and any other value as an SQL
-    /// literal.
+    /// Does the same as [`Self::stored`], but lets the query encode the values: a string as `T` followed by its bytes
+    /// in hex, and any other value as an SQL literal.
     pub(super) async fn encoded(
         session: &mut Session,
         settings: &Settings,
@@ -94,8 +99,8 @@ impl Rows {
         Ok(Rows { spool: query(session, settings, &sql).await?, encoding: Some(encoding) })
     }
 
-    /// Whether the node has replaced bytes of a text that isn't UTF-8. A text that has `\ufffd` itself gives a false
-    /// alarm, which costs only time.
+    /// Whether the node may have replaced bytes of a string that isn't valid UTF-8. A string that literally contains
+    /// `\ufffd` gives a false positive, which only causes the slower fetch.
     pub(super) fn may_have_lost_bytes(&mut self) -> io::Result<bool> {
         let mut buffer = Buffer::new(self.spool.reader()?);
         while buffer.fill()? {
@@ -132,14 +137,15 @@ impl Rows {
         let may_have_failed = !has_values || buffer.parse(ends_with_error)?;
         drop(buffer);
         if may_have_failed {
-            // The general parser knows what kinds of errors a response can have.
+            // The general parser is run to extract the error, because it knows all kinds of errors that a response can
+            // have.
             self.spool.parse(&mut Names::default())?;
         }
         Ok(count)
     }
 }
 
-/// A window on JSON text that may be larger than the memory.
+/// A sliding window over JSON text that may not fit into memory.
 struct Buffer<R> {
     source: R,
     bytes: Vec<u8>,
@@ -152,7 +158,8 @@ impl<R: Read> Buffer<R> {
         Buffer { source, bytes: Vec::new(), at: 0 }
     }
 
-    /// Runs a `step` of parsing. If it fails, the window may have ended too early, so it runs again on a longer one.
+    /// Runs one `step` of parsing. A failure may only mean that the window ends too early, so the step is retried with
+    /// more data until the source is exhausted.
     fn parse<T>(&mut self, mut step: impl FnMut(&mut Jiter<'_>) -> JiterResult<T>) -> Result<T, Error> {
         loop {
             let mut json = Jiter::new(&self.bytes[self.at..]);

@@ -1,5 +1,5 @@
-//! Receives an uploaded file into `tmp/`, then converts and checks it. Nothing is written to the log here; `load` does
-//! that.
+//! Receives an uploaded file into `tmp/`, then converts and checks it. Nothing is written to the log here;
+//! `src/store/transfers/load.rs` does that.
 
 mod check;
 pub(crate) mod convert;
@@ -38,7 +38,7 @@ pub(crate) const CHUNK_SIZE: usize = 512 << 10;
 /// The free space is checked each time that this many bytes were received.
 const SPACE_CHECK_BYTES: u64 = 1 << 20;
 
-/// Each time this many bytes were received, the disk begins to write them.
+/// Each time this many bytes were received, the operating system is asked to start writing them to the disk.
 const WRITTEN_BYTES: u64 = 4 << 20;
 
 /// Number of bytes that a boot needs to recognize its file, as in rqlite.
@@ -151,8 +151,8 @@ impl Uploads {
             BodyKind::Database => LoadContent::Database,
             BodyKind::Gzip | BodyKind::Text => LoadContent::Sql,
         };
-        // The file isn't synced. A crash ends the load anyway, and a file that becomes the database is synced when it
-        // is staged.
+        // The file needs no fsync, because a crash aborts the load anyway. A file that becomes the database is synced
+        // later, when it is staged.
         let receiver = lane.call(|receiver| receiver.take().expect("opened above")).await;
         Ok(Some(receiver.finish(content)))
     }
@@ -190,7 +190,7 @@ impl Uploads {
             let executed = load_text::build(&*disk, &path, length, &target, &context)?;
             prepare(&*disk, &target)?;
             let received = measure(&*disk, &target)?;
-            // The job owns the file, which is thus removed only after it was closed.
+            // The job owns the temporary file, so that the file is removed only after it was closed.
             Ok::<_, Cause>((file, received, executed))
         });
         built.await.map_err(Error::database("building the database"))

@@ -1,15 +1,16 @@
 //! `cargo xtask bench [--size 256m] [--rounds 5] [NAME...]`: compares the speed of rqlited with what the machine can
 //! do.
 //!
-//! Each comparison has a baseline, such as `cp`. In each round both are measured in turn, and our time is divided by
-//! the baseline's. A line shows the median of these ratios, the smallest, the largest, and the bound. Machines are
-//! noisy, so bounds are printed but not enforced. The times only show the order of magnitude. `apps` also draws the
-//! plot in the README. [`counts`] is different: it measures no time, and enforces its bounds.
+//! Each comparison has a baseline, such as `cp`. Each round measures rqlited and the baseline in turn, and divides our
+//! time by the baseline's. A line of the output shows the median of these ratios, the smallest, the largest, and the
+//! bound that the ratio should keep. Timings are noisy, so the bounds are printed but not enforced, and absolute times
+//! only show the order of magnitude. `apps` also draws the plot in the README. [`counts`] is different: it counts
+//! instructions and allocations instead of measuring time, and enforces its bounds.
 //!
-//! The server is the one that the variable `RQLITED` names, or else that of the same build. `apps` and `speed` have two
-//! more options: `--only PART` runs the lines whose names contain `PART`, and can be repeated; `--against SERVER` takes
-//! another `rqlited` as the baseline. With `--train`, nothing is measured: the server only gets a load, for `cargo
-//! xtask dist`.
+//! The variable `RQLITED` names the server to measure; the default is the one from the same build. `apps` and `speed`
+//! have two more options: `--only PART` runs the lines whose names contain `PART`, and can be repeated; `--against
+//! SERVER` takes another `rqlited` as the baseline. With `--train`, nothing is measured: the server only gets the
+//! workload with which `cargo xtask dist` trains profile-guided optimisation.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod apps;
@@ -31,7 +32,8 @@ use std::path::{self, Path, PathBuf};
 
 use anyhow::{Context, ensure};
 
-/// The allocator of rqlited, so that the baseline of `speed` has the same.
+/// The same allocator as in rqlited. This program is also the baseline server of `speed`, and the comparison should be
+/// fair.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -57,7 +59,8 @@ const BENCHES: &[Bench] = &[
     ("tables", "processor time of an import and an export of a million rows, compared with sqlite3", tables::run),
 ];
 
-/// This benchmark fails with any other build than the recorded one, so it only runs if it is named.
+/// This benchmark fails unless the build is of the same kind as the one whose counts were recorded, so it only runs if
+/// it is named.
 const COUNTS: &str = "counts";
 
 /// This benchmark takes half an hour and 40 GB, so it only runs if it is named.
@@ -70,7 +73,7 @@ pub struct Options {
     pub rounds: usize,
     /// Directory for the benchmark's files. It is removed before and after.
     pub directory: PathBuf,
-    /// Parts of the names of the lines to measure. All are measured if there is none.
+    /// The values of `--only`. A line is measured if its name contains one of them, or if the list is empty.
     pub only: Vec<String>,
     /// Another server, which takes the place of the baseline.
     pub against: Option<PathBuf>,

@@ -1,10 +1,12 @@
-//! Finds out from the text of a crate which of its files use which. It relies on the layout of `rustfmt`.
+//! Finds out from the source text of a crate which of its files import which others. It doesn't parse Rust, and relies
+//! on the formatting of `rustfmt`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
-/// The parts of a path such as `super::log::Log`. For a module, they begin at the crate's root, which has none.
+/// The segments of a path such as `super::log::Log`. The path of a module begins at the crate's root, and the root
+/// itself has the empty path.
 type Parts = Vec<String>;
 
 /// The files of a crate by their modules, without tests.
@@ -37,9 +39,10 @@ impl Crate {
 
     /// Returns the imports that are part of a cycle.
     ///
-    /// A file imports another one if a path in it leads there, in a `use` or in the code, also through re-exports.
-    /// Comments, tests and `mod` declarations don't count. Nor does a path to a module that the file is part of, so
-    /// `machine.rs` and `machine/batch.rs` may use each other. Two files in `machine/` may not.
+    /// A file imports another file if it contains a path that leads there, in a `use` or in the code, directly or
+    /// through re-exports. Comments, tests and `mod` declarations don't count. Nor does a path to one of the file's
+    /// parent modules, so `src/raft/machine.rs` and `src/raft/machine/batch.rs` may use each other. Two files in
+    /// `src/raft/machine` may not.
     pub fn cycles(&self) -> Vec<String> {
         let imports_of = |module: &Parts| -> BTreeSet<Parts> {
             let found = self.0[module].paths.iter().filter_map(|path| self.resolve(module, path));
@@ -86,7 +89,8 @@ impl Crate {
                 ("super", _) => drop(module.pop()),
                 ("self", _) => {}
                 _ if self.0.contains_key(&child) => module = child,
-                // A name that is also its crate's, as in `use clap::clap;`, would be followed for ever.
+                // The guard prevents an endless recursion if an item has the same name as its crate, as in `use
+                // clap::clap;`.
                 (_, Some(named)) if named[0] != *part => {
                     return self.resolve(&module, &[named, &path[at + 1..]].concat());
                 }
@@ -123,7 +127,8 @@ impl File {
         file
     }
 
-    /// Notes the path or the group of paths with which `text` begins, each after `path`. Returns the rest of the text.
+    /// Records the path, or the `{…}` group of paths, with which `text` begins. Each gets `path` as its prefix. Returns
+    /// the rest of the text.
     fn take_path<'a>(&mut self, text: &'a str, mut path: Parts, is_use: bool) -> &'a str {
         if let Some(mut rest) = text.strip_prefix('{') {
             while let Some(at) = rest.find(|letter| is_letter(letter) || letter == '}') {

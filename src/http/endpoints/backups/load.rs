@@ -9,8 +9,8 @@ use crate::responses::render::{Render, Trailer};
 use crate::responses::response;
 use crate::responses::results::served_by;
 
-/// The header that names the line in which a SQL text has failed, or its lines as `FIRST-LAST`. The body has no field
-/// for this, because it is rqlite's.
+/// The response header that names the line on which a SQL text has failed, or a range of lines as `FIRST-LAST`. It is a
+/// header because the body has rqlite's format, which has no field for it.
 pub(crate) const ERROR_LINES: &str = "x-rqlite-error-lines";
 
 parameters! {

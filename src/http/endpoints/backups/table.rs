@@ -1,7 +1,8 @@
 //! POST /console/table: parses a CSV, JSON or Excel file for the console, which has no parser of its own.
 //!
-//! The response is a preview. With `table`, the rows are imported, and the response is that of `/db/load`. This node
-//! converts the file to SQL text, so the leader may run an older version.
+//! Without the parameter `table`, the response is a preview. With it, the rows are imported, and the response is the
+//! same as for `/db/load`. This node converts the file to SQL text and sends an ordinary load, so the import also works
+//! if the leader runs an older version.
 
 use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderValue};
 use hyper::{StatusCode, Uri};
@@ -45,13 +46,14 @@ pub(crate) async fn handle(call: Call, Params(params): Params<Table>, body: Body
             load(call, load::Load { encoding: None, results: params.results, forwarding: params.forwarding }, text)
                 .await
         }
-        // The console offers to restore such a file.
+        // This error has its own status, so that the console can offer to restore the file instead.
         Err(error @ Error::NoTable(_)) => Ok(response::plain(StatusCode::UNSUPPORTED_MEDIA_TYPE, &error.to_string())),
         Err(error) => Err(Failure::invalid(error)),
     }
 }
 
-/// Parses the options. They have the syntax of the shell's `.import`, because error messages name them that way.
+/// Parses the options. They have the same syntax as in the shell's `.import`, because error messages suggest options in
+/// that syntax.
 fn options(text: &str) -> Result<Options, Error> {
     match Options::default().parse(text)? {
         (options, "") => Ok(options),
@@ -59,14 +61,15 @@ fn options(text: &str) -> Result<Options, Error> {
     }
 }
 
-/// Reads the parameter `columns`, or else `texts`.
+/// Returns the columns of the existing table, from the parameter `columns`, or from `texts` if `columns` is missing.
 fn targets(columns: Option<&str>, texts: Option<&str>) -> Result<Vec<Target>, Failure> {
     let Some(columns) = columns else {
         let texts: Vec<String> = serde_json::from_str(texts.unwrap_or("[]"))
             .map_err(|_| Failure::invalid("texts must be a JSON array of names"))?;
         let target =
             |name: String| Target { kind: if name.is_empty() { "" } else { "TEXT" }.into(), name, ..Target::default() };
-        // A column without a name says that the table may have more.
+        // `texts` doesn't describe the whole table. An extra column without a name tells the reader that the table may
+        // have further columns.
         let more = (!texts.is_empty()).then(Target::default);
         return Ok(texts.into_iter().map(target).chain(more).collect());
     };
@@ -93,7 +96,7 @@ fn json(preview: Preview) -> Value {
     json!({"description": description, "lines": lines, "warnings": warnings, "columns": columns, "count": count, "rows": rows})
 }
 
-/// Does what `/db/load` does with the text as its body.
+/// Loads `text` as if it were the body of a request to `/db/load`.
 async fn load(mut call: Call, params: load::Load, text: SqlText) -> Result<Response, Failure> {
     call.route = call.routes.iter().find(|route| route.path == "/db/load").expect("the table has this route");
     call.uri = Uri::from_static("/db/load");

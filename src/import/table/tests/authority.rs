@@ -1,5 +1,5 @@
-//! The order of authority: options, then the declared type, then what the file declares, and only then a guess. Where
-//! two readings remain, the import stops and names the option.
+//! Tests the order of precedence: options, then the declared type, then what the file declares, and only then a guess.
+//! If two interpretations remain, the import fails and names the option that chooses one.
 
 use super::read;
 
@@ -82,7 +82,7 @@ fn quotes_mean_the_same_in_a_whole_column() {
     check("\"n\";\"v\"\n1;\"1.734,56\"\n2;\"724,56\"\n", "", "n INTEGER,v REAL", numbers);
     check("n,zip\n1,\"20095\"\n", "--decimal point", "", "zip TEXT\n1,'20095'\n");
     check("n,v\n1,\"NA\"\n2,5\n", "--null NA", "", "1,NULL\n2,5\n");
-    // This is the export of a text that SQLite has kept in a column for numbers.
+    // This is the export of a string that SQLite has kept in a numeric column.
     check("n,\"v\"\n1,\"1,2\"\n", "", "n INTEGER,v REAL", "\n1,'1,2'\n");
 }
 

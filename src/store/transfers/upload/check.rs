@@ -1,5 +1,5 @@
-//! Checks a file that is to become a database here, and rebuilds what another SQLite has computed differently. This
-//! happens once, before anything is proposed, so all nodes get the same bytes.
+//! Checks an uploaded database file, and rebuilds the data that another version of SQLite has computed differently,
+//! such as indexes. This happens once, before anything is proposed, so all nodes get the same bytes.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -26,8 +26,9 @@ impl Uploads {
         self.check_and_rebuild(path, Arc::new(Mutex::new(permit))).await.map(drop)
     }
 
-    /// Does the same as [`Uploads::check`] for a file that goes through the log, and returns the warnings. `received`
-    /// keeps its SHA-256 even if the file changes: that is how a cluster recognizes the backup that it was loaded from.
+    /// Does the same as [`Uploads::check`] for a file that goes through the log, and returns the warnings. If the file
+    /// is changed, `received` gets the new length and CRC32C, but keeps the original SHA-256, because a cluster uses
+    /// that to recognize the backup that it was loaded from.
     pub(crate) async fn check_received(
         &self,
         path: &Path,

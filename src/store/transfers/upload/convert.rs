@@ -1,6 +1,7 @@
-//! Turns an uploaded file into what the log can take: a database file, or SQL text in UTF-8.
+//! Converts an uploaded file to one of the two forms that a load accepts: a database file, or SQL text in UTF-8.
 //!
-//! This happens only on the node that received the file. The others, which may run another version, get the result.
+//! Only the node that received the file converts it. The other nodes get the result, so they agree even if they run
+//! another version.
 
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
@@ -23,15 +24,16 @@ use rqlite_import::dump::{self, Options, TextSummary};
 use rqlite_import::encoding::{self, DetectedEncoding, Utf8};
 use rqlite_import::{Error as ImportError, own_dump};
 
-/// Number of bytes that show what a file is. A text may begin with a pragma that rqlite refuses.
+/// Number of bytes that are read to find out the type of a file. They are also checked for a pragma that rqlite refuses
+/// at the beginning of a text.
 const HEAD: usize = 256;
 
-/// How often a file may be compressed, such as a zip archive with a .gz file.
+/// Maximum number of compression layers. A zip archive with a .gz file has two.
 pub(super) const LAYERS_MAX: usize = 2;
 
 impl Uploads {
-    /// Unpacks and converts the uploaded `file`. `encoding` is what the client says about a text. `permit` is held
-    /// until the work has ended, even if the caller gives up before that.
+    /// Unpacks and converts the uploaded `file`. `encoding` is the text encoding that the client has specified, if any.
+    /// `permit` is held until the work has ended, even if the caller gives up before that.
     pub(crate) async fn convert(
         &self,
         file: TemporaryFile,
@@ -41,7 +43,7 @@ impl Uploads {
     ) -> Result<(TemporaryFile, Received), Error> {
         let length_max = match self.proposer.statement_bytes() {
             0 => dump::LENGTH_MAX,
-            // A node needs twice as much memory to run it (`src/db/writes/load_text.rs`).
+            // To run a statement, a node needs twice its length in memory (`src/db/writes/load_text.rs`).
             bytes => dump::LENGTH_MAX.min(bytes as usize / 2),
         };
         let has_foreign_keys = self.observed.lock().foreign_keys;
@@ -151,7 +153,8 @@ impl Converter {
         }
         let content = dump::clean(Utf8::new(FileReader::new(&*text)?, found), options, None)?;
         if content.statements == 0 && !content.has_only_returns {
-            // Every statement was skipped. rqlite refuses some of these pragmas.
+            // Every statement was skipped. If the text begins with a pragma that rqlite refuses, the client gets
+            // rqlite's error for it.
             check_pragma(&String::from_utf8_lossy(&head)).map_err(Failure::Other)?;
             let why = "the SQL text has only what a load skips: VACUUM, or settings that have no effect here";
             return Err(ImportError::Unusable(why.into()).into());
@@ -170,7 +173,7 @@ impl Converter {
         Ok((file, Received { text_encoding, depends_on_encoding, ..received }))
     }
 
-    /// Unpacks a file, unless `is_whole` says that it is meant to be compressed.
+    /// Unpacks a file. A zip archive is left as it is if `is_whole` returns true for it, as for a workbook.
     pub(super) fn unpack(
         &mut self,
         mut file: TemporaryFile,
@@ -256,7 +259,7 @@ impl Seek for FileReader<'_> {
 struct CheckedWriter<'a> {
     receiver: UploadWriter,
     space: &'a FreeSpace,
-    /// Length for which there was enough space.
+    /// The file length up to which the free space has been checked.
     checked_length: u64,
     refusal: Option<Error>,
 }
@@ -264,7 +267,7 @@ struct CheckedWriter<'a> {
 impl Write for CheckedWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.receiver.length >= self.checked_length {
-            // The data is written once more, to the log.
+            // The same data will also be written to the log, so there must be space for a second copy.
             if let Err(refusal) = self.space.ensure_free(self.receiver.length + SPACE_CHECK_BYTES) {
                 self.refusal = Some(refusal);
                 return Err(io::ErrorKind::StorageFull.into());

@@ -1,4 +1,5 @@
-//! Sums up a SQL text for the list of writes, which can't show the text itself.
+//! Makes an *outline* of a loaded SQL text, which is a short summary of its statements. The list of writes (`/db/log`)
+//! shows the outline, because it can't show the text itself.
 
 use std::io;
 use std::path::Path;
@@ -9,14 +10,15 @@ use rqlite_base::sql::{Class, Splitter, classify};
 use rqlite_base::world::{File, Lane, Open};
 use rqlite_db::command::{Outline, Statement};
 
-/// Most statements in an outline. With more, it names no tables, so that any of them may be meant.
+/// Maximum number of statements in an outline. If there are more, the outline names no tables, which means that the
+/// load may have changed any table.
 const STATEMENTS_MAX: usize = 64;
 
-/// Bytes of a statement that are looked at, and that are kept.
+/// Number of bytes of a statement that are examined, and number of bytes that are kept in the outline.
 const READ_BYTES: usize = 1024;
 const KEPT_BYTES: usize = 200;
 
-/// A longer statement is left to the load, which may refuse it.
+/// A longer statement isn't outlined. That is no error here; the load itself decides whether to refuse it.
 const STATEMENT_BYTES_MAX: usize = 16 << 20;
 
 impl Uploads {

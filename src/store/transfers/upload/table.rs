@@ -1,7 +1,7 @@
-//! Reads the table in an uploaded file for the console, which needs no reader of its own because of that.
+//! Reads the table in an uploaded file, so that the console needs no parser of its own.
 //!
-//! Nothing is written to the log here. To be imported, the table becomes SQL text, which
-//! [`crate::transfers::load::Loads::load`] takes like any other.
+//! Nothing is written to the log here. For an import, the table is converted to SQL text, which
+//! [`crate::transfers::load::Loads::load`] then loads like any other SQL text.
 
 use std::io::{self, Read, Seek};
 
@@ -20,10 +20,10 @@ use rqlite_import::{Error as ImportError, compression};
 /// Number of rows in a preview.
 const PREVIEW: usize = 20;
 
-/// A preview ends earlier if its texts have this many bytes.
+/// A preview has fewer rows if their strings reach this number of bytes.
 const PREVIEW_BYTES: usize = 1 << 20;
 
-/// How many times as much memory as in the file a row may take. An array of small numbers in JSON takes the most.
+/// In memory, a row may take this many times its size in the file. A JSON array of small numbers is the worst case.
 const ROW_GROWTH: usize = 16;
 
 /// What to do with a table.
@@ -62,9 +62,9 @@ pub struct SqlText {
 }
 
 impl Uploads {
-    /// Reads the table in `body`. The inner error is about the file. `announced` is the length of the body, if known.
-    /// The work takes about `memory` bytes at most. `permit` is held until it has ended, even if the client disconnects
-    /// before that.
+    /// Reads the table in `body`. The inner error says what is wrong with the file, and the outer one why the node
+    /// failed. `announced` is the length of the body, if known. The work takes about `memory` bytes at most. `permit`
+    /// is held until the work has ended, even if the client disconnects before that.
     pub async fn read_table<S, E>(
         &self,
         body: S,
@@ -87,7 +87,7 @@ impl Uploads {
         let lane = Lane::background(&*self.world.lanes, "receive", ());
         let read = lane.call_cancellable(move |()| {
             let _permit = permit;
-            // Whatever is wrong with the file, only this request may fail.
+            // If a damaged file makes a parser panic, only this request must fail, and not the node.
             let read = contain(|| read(converter, file, received, options, limits, request));
             read.unwrap_or_else(|_| Err(ImportError::Unusable("the file is damaged".into()).into()))
         });
@@ -98,7 +98,7 @@ impl Uploads {
         }
     }
 
-    /// Returns the content of a text, which is removed when it was read.
+    /// Streams the content of `text`. Its temporary file is removed when the stream is dropped.
     pub fn read_text(&self, text: SqlText) -> impl Stream<Item = io::Result<Bytes>> + Send + use<> {
         let SqlText { file, opened, length, .. } = text;
         let lane = Lane::background(&*self.world.lanes, "send", opened);
