@@ -1,7 +1,7 @@
 //! The table of a node's counters, named as in rqlite's `/debug/vars`. They are fields, not statics, because the
 //! simulation runs many nodes in one process.
 //!
-//! Counters of features that don't exist yet are always 0.
+//! Some counters describe internals or features of rqlite that this server doesn't have. They are always 0.
 //!
 //! Source: `docs/reference/server.md`.
 

@@ -1,5 +1,5 @@
 //! The queue of change data capture. It keeps the row changes that log entries have made on disk, until they are
-//! delivered ([`rqlite_cluster::cdc`]).
+//! delivered (`src/cluster/cdc.rs`).
 //!
 //! Every node records the changes, whether it leads or not, so that a new leader can continue where the last one
 //! stopped. The changes are numbered. The replicated state has the number of the next change, and the number up to

@@ -5,11 +5,13 @@
 //! *tasks*, in which each statement is a *step*. The *runner* decides where each step runs:
 //!
 //! ```text
-//! POST /v3/pipeline … ─► baton, streams ─► task ─► runner ─┬─ BEGIN … COMMIT in one request ─► whole ───────► a log entry
-//!                                                          ├─ BEGIN … COMMIT step by step ───► transaction ─► an overlay
-//!                                                          ├─ CREATE TEMP … DROP ────────────► temporary ───► an overlay
-//!                                                          ├─ a pragma of the stream ────────► pragmas
-//!                                                          └─ anything else ─────────────────► autocommit ──► a reader, an entry
+//! POST /v3/pipeline … ─► baton, streams ─► task ─► runner
+//!   ┌────────────────────────────────────────────────┘
+//!   ├─ BEGIN … COMMIT in one request ─► whole ───────► a log entry
+//!   ├─ BEGIN … COMMIT step by step ───► transaction ─► an overlay
+//!   ├─ CREATE TEMP … DROP ────────────► temporary ───► an overlay
+//!   ├─ a pragma of the stream ────────► pragmas
+//!   └─ anything else ─────────────────► autocommit ──► a reader, an entry
 //! ```
 //!
 //! The batch of `/v3/cursor` is driven by `src/http/hrana/cursor.rs`, which streams the rows of the batch's reads, and

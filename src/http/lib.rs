@@ -1,8 +1,8 @@
 //! The HTTP API, compatible with rqlite's.
 //!
 //! ```text
-//!  request ─► serve ─► routes ─► checks ─► a module for each endpoint ─► store ─┬─► rows ─► results, render ─► JSON
-//!                                          └ params, receive, body              └─► failure ─► error ─► status and text
+//!  request ─► serve ─► routes ─► checks ─► the endpoint's module ─► store ─┬─► rows ─► results, render ─► JSON
+//!                                          └ params, receive, body         └─► failure ─► error ─► status and text
 //! ```
 //!
 //! To add an endpoint, write its parameters and its handler in an existing or a new module, and add a row to the table

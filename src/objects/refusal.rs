@@ -1,5 +1,6 @@
-//! Classifies the responses with which an object store refuses a request. No other code looks at the statuses and error
-//! codes of refusals.
+//! Classifies the responses with which an object store refuses a request. Other crates see only the resulting
+//! [`Error`]. Within this crate, the clients and the retry loop also test for a few statuses and error codes that have
+//! a special meaning for one kind of request, such as 404 and 416.
 //!
 //! The status 403 has several causes. An error code identifies some of them: the object is in cold storage, the bucket
 //! is full, or the keys are wrong. Without such a code, the account may lack a permission, or the refusal may be

@@ -4,7 +4,8 @@
 //! ```text
 //!  Sender: pin ───► InstallSnapshot ──────────────────────────────► Receiver: wanted?
 //!          read a chunk on a lane ─► chunk, chunk, … end(CRC32C) ─►   tmp/, verified, durable, in WAL mode
-//!                                 ◄── working, working, … ◄            install_full_snapshot ⇒ machine: next generation
+//!                                 ◄── working, working, … ◄            install_full_snapshot
+//!                                                                      ⇒ machine: next generation
 //! ```
 //!
 //! Both sides hold only a few chunks in memory. A slow receiver doesn't block the sender's checkpoints: before the next

@@ -1,7 +1,7 @@
 //! Takes over the data directory of a stopped rqlite. *Knows neither Raft nor HTTP.*
 //!
 //! ```text
-//! survey ─► wait for the other nodes ─► set rqlite's files aside ─┬─ win ────► the store begins with the rebuilt database
+//! survey ─► wait for the other nodes ─► set rqlite's files aside ─┬─ win ────► the store opens the rebuilt database
 //! (reads)   (the voters rebuild and     (and choose a candidate)  └─ follow ─► the store gets it from the winner
 //!            compare their copies)
 //! ```
@@ -28,7 +28,7 @@ mod served;
 mod snapshot;
 mod work;
 
-// The root crate exports this crate, and has always had the type under this name.
+// The crate `rqlite` re-exports this crate, so the type keeps `Position` as its public name.
 pub use entry::{LogPosition as Position, Member};
 pub use error::Error;
 pub use search::Finder;

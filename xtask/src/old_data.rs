@@ -3,12 +3,12 @@
 //!
 //! `fixtures/old-data/COMMIT.tar.xz` contains a directory for each case:
 //!
-//! | | |
-//! |---|---|
-//! | `stopped`, `killed`, `loading`, `changes` | one node: its data directory `data`. `loading` was killed in the middle of a load |
-//! | `cluster/1` to `cluster/3` | three nodes, of which the third one lacks the last entries |
-//! | `history` | the same as for one node; the object store is in `store`, and `moments` has databases that were restored from it |
-//! | `backups` | a backup in each format |
+//! - `stopped`, `killed`, `loading`, `changes`: one node: its data directory `data`. `loading` was killed in the middle
+//!   of a load
+//! - `cluster/1` to `cluster/3`: three nodes, of which the third one lacks the last entries
+//! - `history`: one node, as above; the object store is in `store`, and `moments` has databases that were restored from
+//!   it
+//! - `backups`: a backup in each format
 //!
 //! `content.sqlite` is the database that the older version itself read from the data directory. `users.json` has
 //! passwords as that version hashes them. A case is left out if the older version lacks the feature.

@@ -7,7 +7,7 @@
 //! | [`once`] | every operation is applied once, in the order of the log | at each applied entry |
 //! | [`queued`] | a graceful shutdown flushes queued writes | at a stop after all other faults |
 //! | [`refused`] | a refused or unrequested write never takes effect | at each refusal and applied entry |
-//! | [`proposals`] | no request is in two entries, and a denied request is in none | at each refusal and appended entry |
+//! | [`proposals`] | no request is in two entries, and a denied one is in none | at each refusal and appended entry |
 //! | [`replay`] | an index gives the same state whenever it is applied | at each applied entry |
 //! | [`reads`] | a read shows a state that existed, and none older than what was seen before | at each read |
 //! | [`isolation`] | a backup is the state at its index, and has all writes acknowledged before | at each backup |
@@ -22,7 +22,7 @@
 //! | [`elections`] | a term has at most one leader | at each new leader |
 //! | [`logs`] | entries with the same index and term are equal, and so are all earlier ones | at each appended entry |
 //! | [`leases`] | a node with a read lease has all writes that were seen, and no successor | at each step |
-//! | [`durability`] | a power failure would lose nothing that a node relies on | at each new `db.state`, at some log syncs |
+//! | [`durability`] | a power failure would lose nothing that a node relies on | at each `db.state`, some log syncs |
 //! | [`members`] | promotions, format versions and removals wait for the members | at each applied entry, at stops |
 //! | [`convergence`] | every node reaches the same index | at the end |
 //! | [`fingerprints`] | only a node with the required SQLite changes the database | at each applied entry |

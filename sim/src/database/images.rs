@@ -72,7 +72,7 @@ pub enum Bad {
     Truncated,
     /// The file begins like a gzip file, but isn't one.
     Gzip,
-    /// The file is empty. It is accepted, and changes nothing.
+    /// The file is empty. It is refused like the others.
     Empty,
     /// The second page was overwritten with random bytes.
     Overwritten,

@@ -57,7 +57,8 @@ pub struct Cluster {
 
 impl Cluster {
     pub fn draw(mut random: Random) -> Self {
-        // Runs with a single node are the fastest, and find the bugs that need no second node.
+        // `voters` below is often 1, because runs with a single node are the fastest, and find the bugs that need no
+        // second node.
         let begins_old = random.fork("versions").chance(1, 5);
         let voters = random.one_of([1, 1, 1, 2, 3, 3, 3, 3, 4, 5]);
         if voters == 1 && random.chance(2, 3) {

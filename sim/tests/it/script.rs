@@ -103,7 +103,8 @@ pub struct Pair {
     pub disk: SimDisk,
 }
 
-/// Starts the leader `n1` and `follower`.
+/// Starts `n1` and `follower`. If `follower` is a voter, either node may be elected, although [`Pair`] always calls
+/// `n1` the leader.
 pub fn pair<F: Future<Output = ()> + 'static>(follower: &'static str, script: impl FnOnce(Pair) -> F + 'static) {
     cluster(1, &["n1", follower], &[], |[leader, follower], [_, disk]| script(Pair { leader, follower, disk }));
 }

@@ -11,7 +11,8 @@
 //! alone. The pragma can fail to have an effect in two ways:
 //!
 //! - The client sends the pragma on another stream than the `DROP TABLE`. For a stream, `DROP TABLE` therefore spares
-//!   children unless that same stream has switched foreign keys on.
+//!   children unless that same stream has switched foreign keys on, or has asked to follow the cluster's setting, as
+//!   the shell's streams do.
 //! - The client sends the pragma inside a transaction, where SQLite ignores it. `DROP TABLE` therefore spares children
 //!   for the rest of that transaction. For a stream nothing else changes, because a stream should behave like a
 //!   connection to SQLite. Other clients have no way to send a pragma before the transaction of their request begins.

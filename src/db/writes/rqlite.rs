@@ -189,7 +189,7 @@ impl Replay {
             remove_math_functions(&connection)?;
         }
         connection.set_foreign_keys(rules.foreign_keys);
-        // These are SQLite's defaults, and ours are lower.
+        // These are SQLite's defaults, with which rqlite runs. Our own limit for LIKE patterns is lower.
         for (limit, value) in
             [(ffi::SQLITE_LIMIT_LENGTH, 1_000_000_000), (ffi::SQLITE_LIMIT_LIKE_PATTERN_LENGTH, 50_000)]
         {

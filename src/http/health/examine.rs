@@ -1,4 +1,5 @@
-//! Finds the problems that a node has now. Nothing here waits, so even a node that is stuck can report why.
+//! Finds the problems that a node has now. Nothing here waits for Raft or for the database, so a node that is stuck
+//! there can still report why. The query for free disk space can block if the file system hangs.
 
 use std::time::Duration;
 

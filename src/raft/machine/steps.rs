@@ -2,7 +2,7 @@
 //! no matter how much there is to copy.
 //!
 //! ```text
-//! writer's lane   measure ──► begin ──► measure ──► begin ──► measure ──► copy the rest ──► shorten the WAL, bit by bit
+//! writer's lane   measure ──► begin ──► measure ──► begin ──► measure ──► copy the rest ──► shorten the WAL in steps
 //!                       └ sync ┘   └── copy ──┘ └ sync ┘ └─ copy ─┘
 //! background
 //! ```
