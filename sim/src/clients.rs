@@ -24,6 +24,7 @@ use crate::plan::workload::Workload;
 use crate::random::Random;
 use crate::world::clock;
 use http::Client;
+use rqlite::world::Event;
 
 #[derive(Clone, Copy)]
 enum Call {
@@ -80,7 +81,7 @@ pub async fn run(
         if random.chance(1, 60) {
             give_up_early(&mut client, &mut random, &options, &shared).await;
         }
-        shared.history().reached.note("calls");
+        shared.history().reached.note(Event::Call);
         let since_ms = (clock::elapsed() - began).as_millis() as u64;
         let call = match options.lull_ms {
             _ if shared.lacks_writes() => Call::Write,
@@ -128,6 +129,6 @@ async fn give_up_early(client: &mut Client, random: &mut Random, options: &Workl
     let path = if random.chance(2, 3) || options.keeps_leader { "/snapshot" } else { "/leader?wait&timeout=5s" };
     let call_options = Duration::from_millis(random.below(120));
     if client.post(path, "", call_options).await.is_err() {
-        shared.history().reached.note("operations: given up early");
+        shared.history().reached.note(Event::OperationGivenUpEarly);
     }
 }

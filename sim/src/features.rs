@@ -4,6 +4,8 @@
 //! `xtask sim` prints a table of all pairs. A sweep that is long enough to check its coverage fails if a possible pair
 //! has occurred in none of its runs.
 
+use rqlite::world::Event;
+
 use crate::plan::options::{Options, Origin};
 use crate::reached::Reached;
 
@@ -11,22 +13,22 @@ use crate::reached::Reached;
 type Feature = (&'static str, fn(&Options, &Reached) -> bool);
 
 const ALL: &[Feature] = &[
-    ("transactions", |_, reached| reached.count("transactions: committed") > 0),
-    ("generated schemas", |_, reached| reached.count("generated: writes") > 0),
-    ("shared entries", |_, reached| reached.count("writes: queued, and shared an entry") > 0),
+    ("transactions", |_, reached| reached.count(Event::TransactionCommitted) > 0),
+    ("generated schemas", |_, reached| reached.count(Event::GeneratedWrite) > 0),
+    ("shared entries", |_, reached| reached.count(Event::QueuedWriteSharedEntry) > 0),
     ("manual backups", |options, _| options.workload.backups > 0),
-    ("loads", |_, reached| reached.count("loads") + reached.count("boots") > 0),
-    ("time travel", |_, reached| reached.count("past: queried") > 0),
-    ("undo", |_, reached| reached.count("undo: writes") > 0),
-    ("CDC", |_, reached| reached.count("changes: compared") > 0),
-    ("log archive", |_, reached| reached.count("history: moments restored") > 0),
+    ("loads", |_, reached| reached.count(Event::Load) + reached.count(Event::Boot) > 0),
+    ("time travel", |_, reached| reached.count(Event::TimeTravelQuery) > 0),
+    ("undo", |_, reached| reached.count(Event::WriteUndone) > 0),
+    ("CDC", |_, reached| reached.count(Event::ChangeCompared) > 0),
+    ("log archive", |_, reached| reached.count(Event::RecoveryPointRestored) > 0),
     ("timestamped backups", |options, _| options.storage.is_some_and(|storage| storage.is_timestamped)),
     ("encrypted backups", |options, _| options.storage.is_some_and(|storage| storage.is_encrypted)),
-    ("shared store", |_, reached| reached.count("clusters: neighbours") > 0),
-    ("disaster", |_, reached| reached.count("disasters") > 0),
+    ("shared store", |_, reached| reached.count(Event::NeighbourCluster) > 0),
+    ("disaster", |_, reached| reached.count(Event::Disaster) > 0),
     ("takeover", |options, _| options.origin == Origin::Rqlite),
-    ("upgrade", |_, reached| reached.count("versions: all nodes upgraded") > 0),
-    ("Raft snapshots", |_, reached| reached.count("snapshots: installed") > 0),
+    ("upgrade", |_, reached| reached.count(Event::AllNodesUpgraded) > 0),
+    ("Raft snapshots", |_, reached| reached.count(Event::SnapshotInstalled) > 0),
     ("foreign keys", |options, _| options.has_flag("-fk")),
     ("users", |options, _| options.has_flag("-auth")),
     ("TLS", |options, _| options.cluster.is_encrypted),

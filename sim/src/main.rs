@@ -10,6 +10,7 @@ use std::process::ExitCode;
 use anyhow::ensure;
 use clap::Parser;
 use mimalloc::MiMalloc;
+use rqlite::world::Event;
 use sim::features;
 use sim::plan::options::Options;
 use sim::plan::scenarios::{self, Scenario};
@@ -108,8 +109,8 @@ fn play(arguments: &Arguments) -> anyhow::Result<ExitCode> {
 fn print(seed: u64, options: &Options, report: &Report) -> ExitCode {
     let reached = &report.reached;
     report.parts.iter().filter(|part| !options.left_out.contains(*part)).for_each(|part| println!("part {part}"));
-    for what in reached::ALL {
-        println!("reached {} {what}", reached.count(what));
+    for event in reached::required() {
+        println!("reached {} {event}", reached.count(event));
     }
     let mut faults = BTreeMap::<&str, u64>::new();
     reached.faults().for_each(|kind| *faults.entry(kind).or_default() += 1);
@@ -127,12 +128,12 @@ fn print(seed: u64, options: &Options, report: &Report) -> ExitCode {
     }
     let summary = format!(
         "{seconds} s, {} writes, {} reads, {} backups, {} loads, {} faults, {} stops",
-        reached.count("writes"),
-        reached.count("reads"),
-        reached.count("backups"),
-        reached.count("loads"),
+        reached.count(Event::Write),
+        reached.count(Event::Read),
+        reached.count(Event::Backup),
+        reached.count(Event::Load),
         reached.faults().len(),
-        reached.count("stops")
+        reached.count(Event::Stop)
     );
     match &report.failure {
         None => {

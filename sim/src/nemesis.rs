@@ -18,6 +18,7 @@ use crate::plan::steps::MISTAKES;
 use director::Director;
 use machine::{End, MachineNemesis};
 use network::NetworkNemesis;
+use rqlite::world::Event;
 
 /// Everything that injects faults, on each machine and between them.
 pub struct Nemesis {
@@ -157,7 +158,7 @@ impl Nemesis {
     /// Takes all machines down for good.
     pub fn lose_everything(&mut self, sim: &mut turmoil::Sim<'_>, now: Duration) {
         self.shared.trace.line(format_args!("fault all nodes are lost"));
-        self.shared.history().reached.note("disasters");
+        self.shared.history().reached.note(Event::Disaster);
         self.shared.lose();
         self.heal(sim, now);
         self.machines.iter_mut().for_each(|nemesis| nemesis.put_down(sim, now, End::Kill));
@@ -173,12 +174,12 @@ impl Nemesis {
             others.for_each(|nemesis| nemesis.machine.wipe());
         }
         self.boots = history.booted.len();
-        let loads = history.reached.count("loads: begun");
+        let loads = history.reached.count(Event::LoadBegun);
         if loads > self.loads {
             self.network.inject_soon(now);
         }
         self.loads = loads;
-        let commits = history.reached.count("loads: commit proposed");
+        let commits = history.reached.count(Event::LoadCommitProposed);
         if commits > self.commits {
             self.network.depose_during_round_trip(now);
         }

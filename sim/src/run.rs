@@ -63,7 +63,7 @@ pub fn run(options: &Options, manner: &Manner<'_>) -> anyhow::Result<Report> {
         played.and_then(|()| clusters.judge()).err()
     });
     let (reached, faults, changes) = clusters.totals();
-    let failure = failure.or_else(|| options.scenario?.verdict(|what| reached.count(what)));
+    let failure = failure.or_else(|| options.scenario?.verdict(|event| reached.count(event)));
     failure.iter().for_each(|why| trace.line(format_args!("FAILED: {why}")));
     let mut known = BTreeSet::new();
     let parts = options.parts().into_iter().map(String::from).chain(faults).filter(|part| known.insert(part.clone()));

@@ -46,7 +46,7 @@ use crate::types::{Entry, LogId, TypeConfig, Vote};
 use memory::Memory;
 use rqlite_base::metrics::Timer;
 use rqlite_base::world::disk::FREE_MIN;
-use rqlite_base::world::{Chaos, Disk, Lane, World};
+use rqlite_base::world::{Chaos, Disk, Event, Lane, World};
 use start::{Paths, Started};
 use writer::{Active, Job, Shared, Writer, check};
 
@@ -171,7 +171,7 @@ impl Log {
         let Started { file, segments, last, terms, committed, next, chain, was_torn } =
             start::start(&*world.disk, &paths)?;
         if was_torn {
-            world.chaos.reached("torn tail cut");
+            world.chaos.note(Event::TornTailCut);
         }
         let before = segments.first().map_or(next, |segment| segment.first);
         let first = file.purged.map_or(0, |purged| purged.index + 1).max(before);
@@ -419,7 +419,7 @@ impl RaftLogStorage<TypeConfig> for Log {
         self.durable(|memory, done| {
             let cut = last.next_index().max(memory.first);
             if cut < memory.next {
-                self.chaos.reached("log suffix truncated");
+                self.chaos.note(Event::LogSuffixTruncated);
             }
             memory.truncate(cut);
             memory.pending_truncations += 1;

@@ -45,7 +45,7 @@ use batch::Undone;
 use passed_over::PassedOver;
 use rqlite_base::metrics::Metrics;
 use rqlite_base::sql::dump::TextEncoding;
-use rqlite_base::world::{Look, Origin, UnixTime, World};
+use rqlite_base::world::{Event, Look, Origin, UnixTime, World};
 use rqlite_db::SqlError;
 use rqlite_db::capture::Capture;
 use rqlite_db::changes::{self, Queue};
@@ -350,7 +350,7 @@ impl Machine {
         }
         if is_other {
             self.replace_applied(Applied { incarnation: incarnation.into(), ..self.applied.clone() })?;
-            self.world.chaos.reached("members: incarnation adopted");
+            self.world.chaos.note(Event::IncarnationAdopted);
         }
         Ok(Ok(()))
     }
@@ -553,7 +553,7 @@ impl Machine {
             machine.restart_attestation();
             machine.metrics.store.num_restores.increment();
             machine.show_to_simulation(index, Origin::Restored);
-            machine.world.chaos.reached("snapshots: installed");
+            machine.world.chaos.note(Event::SnapshotInstalled);
             Ok(())
         })
     }

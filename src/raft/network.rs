@@ -39,6 +39,7 @@ use super::rpc::{Answer, Request, check_term, vote_in, vote_of};
 use super::snapshot::{SendError, SnapshotData, SnapshotSender};
 use super::target::{Target, open};
 use super::types::{LogId, Node, NodeId, TypeConfig, Vote, proto};
+use rqlite_base::world::Event;
 use rqlite_peer as peer;
 
 /// How long opening a connection may take. It doesn't count against the timeout of the request.
@@ -423,7 +424,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
                 let text = "it has lost entries that it had acknowledged; remove it, then let it join with an empty data \
                             directory";
                 self.network.client.peers().refused(self.target.id.as_str(), text);
-                self.network.snapshots.world.chaos.reached("members: kept out");
+                self.network.snapshots.world.chaos.note(Event::MemberKeptOut);
                 return Err(RPCError::Unreachable(Unreachable::from_string(text)));
             }
             _ => {}
@@ -472,7 +473,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
         let answer = self.request_vote(Request::PreVote((&request).into())).await?;
         if answer.vote_granted && self.network.elections.has_yielded() {
-            self.network.snapshots.world.chaos.reached("pre-vote yielded");
+            self.network.snapshots.world.chaos.note(Event::PreVoteYielded);
             return Err(RPCError::Unreachable(Unreachable::from_string("this node has yielded to another candidate")));
         }
         Ok(answer)

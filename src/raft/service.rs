@@ -18,6 +18,7 @@ use super::rpc::{Answer, Request, check_term, vote_of};
 use super::snapshot::receiver::Receiver;
 use super::state_machine::OnFatal;
 use super::types::{LogId, Vote, proto};
+use rqlite_base::world::Event;
 use rqlite_base::world::net::BoxFuture;
 use rqlite_db::damage::DamageReport;
 use rqlite_peer::identity::is_new;
@@ -182,7 +183,7 @@ impl RaftService {
                     let ours = (answer.last_log_id, self.raft.core.node_id());
                     self.raft.network.elections.consider_yielding(ours, (rival_log, &rival));
                 } else {
-                    self.receiver.world.chaos.reached("pre-vote refused");
+                    self.receiver.world.chaos.note(Event::PreVoteRefused);
                 }
                 Answer::Vote((&answer).into())
             }

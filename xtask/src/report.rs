@@ -5,7 +5,7 @@ use std::fmt::{self, Write};
 use std::process::Command;
 use std::time::Duration;
 
-/// A sweep with at least this many seeds must reach everything that `sim/src/reached.rs` lists.
+/// A sweep with at least this many seeds must reach everything that `sim/src/reached.rs` requires.
 pub const SWEEP_MIN: u64 = 200;
 
 /// How often each event happened, by the event's name.

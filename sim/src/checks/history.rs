@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use rqlite::world::Event;
 
 use super::invariants;
 use super::invariants::changes::Deliveries;
@@ -146,7 +147,7 @@ impl History {
 
     /// Records something that the model has to confirm at the end.
     pub fn claim(&mut self, claim: Claim) {
-        self.reached.note("model: claims");
+        self.reached.note(Event::ModelClaim);
         self.claims.push(claim);
     }
 
@@ -196,8 +197,8 @@ impl History {
         self.operations.changes.insert(index, file);
         if std::mem::take(&mut self.awaits_data) {
             self.inherited_at = Some(index);
-            self.reached.note("clusters: began with inherited data");
-            self.reached.note("promises: a restore overwrites");
+            self.reached.note(Event::ClusterWithInheritedData);
+            self.reached.note(Event::RestoreOverwriteChecked);
         }
     }
 
@@ -216,7 +217,7 @@ impl History {
             self.record_check(invariants::once::check(index, new, mark, &self.operations));
         }
         self.operations.marks.insert(index, mark);
-        self.reached.add("writes: queued, and shared an entry", new.len().saturating_sub(1) as u64);
+        self.reached.add(Event::QueuedWriteSharedEntry, new.len().saturating_sub(1) as u64);
         for &op in new {
             let operation = self.operations.by_id.get(&op);
             let mut result = invariants::refused::check_applied(op, operation);
@@ -228,9 +229,9 @@ impl History {
                 if *is_boot {
                     self.booted.insert(index, node.into());
                 }
-                self.reached.note("promises: a restore overwrites");
+                self.reached.note(Event::RestoreOverwriteChecked);
                 if self.was_proposed_by_another(index) {
-                    self.reached.note("loads: committed under a new leader");
+                    self.reached.note(Event::LoadCommittedUnderNewLeader);
                 }
             }
             self.record_check(result);
@@ -265,9 +266,9 @@ impl History {
         let is_another = self.leader().is_some_and(|before| before != node);
         let result = invariants::elections::check(term, node, &mut self.leaders);
         self.record_check(result.and_then(|()| self.members.check_election(node)));
-        self.reached.note("terms with a leader");
+        self.reached.note(Event::TermWithLeader);
         if is_another {
-            self.reached.note("terms: another node leads");
+            self.reached.note(Event::LeaderChanged);
         }
     }
 
@@ -300,8 +301,8 @@ impl History {
     /// Records that a node redirected a client to `location`, where the leader should be. `term` is the newest term in
     /// that node's log when it was asked. Returns the name of the node at `location`.
     pub fn redirect(&mut self, location: &str, term: u64) -> Option<String> {
-        self.reached.note("writes: redirected");
-        self.reached.note("promises: followers forward or redirect");
+        self.reached.note(Event::WriteRedirected);
+        self.reached.note(Event::ForwardingChecked);
         self.record_check(invariants::forwarding::check_redirect(location, term, &self.leaders))
     }
 
@@ -349,7 +350,7 @@ impl History {
     }
 
     fn check_read(&mut self, level: &str, baseline: Index, mark: Mark) -> Option<Index> {
-        self.reached.note("reads");
+        self.reached.note(Event::Read);
         self.record_check(invariants::reads::check(level, baseline, mark, &self.operations))
     }
 
@@ -359,9 +360,9 @@ impl History {
     /// its local data. That data may be older than the leader's. It may also be newer: a follower may have applied
     /// entries that the leader hasn't applied yet, and that no client has been told of.
     pub fn backup(&mut self, baseline: Option<Index>, index: Index, form: Form, content: Content) {
-        self.reached.note("backups");
-        self.reached.note("promises: backups are isolated");
-        form.names().into_iter().for_each(|name| self.reached.note(name));
+        self.reached.note(Event::Backup);
+        self.reached.note(Event::BackupIsolationChecked);
+        form.events().into_iter().for_each(|event| self.reached.note(event));
         let state = self.operations.state_at(index);
         self.record_check(invariants::isolation::check(baseline.unwrap_or(0), index, form, content, state));
         if baseline.is_some() {

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use rqlite::world::Event;
+
 use super::http::{CallOptions, Client, Disconnect, Reply};
 use crate::cluster::shared::Shared;
 use crate::database::backup_form::Form;
@@ -20,7 +22,7 @@ pub async fn backup(client: &mut Client, random: &mut Random, shared: &Shared) -
     }
     let result = client.get(&form.path(), options).await;
     if options.disconnect.is_some() {
-        shared.history().reached.note("backups: client vanished");
+        shared.history().reached.note(Event::BackupClientVanished);
     }
     match result {
         Ok(answer) if answer.status == 200 => {
@@ -30,7 +32,7 @@ pub async fn backup(client: &mut Client, random: &mut Random, shared: &Shared) -
             }
             shared.check_backup(baseline, form, answer.index, &answer.body);
             if !options.pause.is_zero() {
-                shared.history().reached.note("backups: of a slow client");
+                shared.history().reached.note(Event::BackupBySlowClient);
             }
             true
         }

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use rqlite::world::Event;
 use tokio::time::{Instant, sleep};
 
 use super::http::Client;
@@ -36,7 +37,7 @@ pub async fn run(mut client: Client, mut random: Random, log: NodeLogs, shared: 
             if health.text().starts_with("[+]") {
                 let is_logged = before.is_unready || log.of(&node).reasons > before.reasons;
                 shared.history().record_check(readiness::check_unready(&node, &health.text(), is_logged));
-                shared.history().reached.note("readiness: refused with a reason");
+                shared.history().reached.note(Event::NotReadyWithReason);
             }
             continue;
         }

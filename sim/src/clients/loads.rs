@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use rqlite::world::Event;
 
 use super::http::{Answer, CallOptions, Client, Disconnect};
 use crate::checks::operations::Work;
@@ -30,14 +31,14 @@ pub async fn load(client: &mut Client, random: &mut Random, workload: &Workload,
     let mut history = shared.history();
     match result {
         Ok(answer) if answer.status == 200 && answer.body == done => {
-            history.reached.note(if done.is_empty() { "boots" } else { "loads" });
+            history.reached.note(if done.is_empty() { Event::Boot } else { Event::Load });
             history.acknowledge(id, None);
             true
         }
         Ok(answer) if is_certain_refusal(&answer) => {
-            history.reached.note("loads: refused");
+            history.reached.note(Event::LoadRefused);
             if answer.body.starts_with(b"load already in progress") {
-                history.reached.note("loads: another was in progress");
+                history.reached.note(Event::LoadAlreadyInProgress);
             }
             history.refuse(id);
             true
@@ -48,7 +49,7 @@ pub async fn load(client: &mut Client, random: &mut Random, workload: &Workload,
             false
         }
         _ => {
-            history.reached.note("loads: unknown");
+            history.reached.note(Event::LoadUnknown);
             false
         }
     }
@@ -96,7 +97,7 @@ pub async fn disconnect_during_load(client: &mut Client, random: &mut Random, sh
     let result =
         client.post("/db/load", body, CallOptions::new(TIMEOUT).disconnecting(Disconnect::Sending(sent))).await;
     let mut history = shared.history();
-    history.reached.note("loads: client vanished");
+    history.reached.note(Event::LoadClientVanished);
     if let Ok(answer) = result
         && answer.status == 200
     {
@@ -113,7 +114,7 @@ pub async fn text(client: &mut Client, random: &mut Random, value_bytes: u64, sh
     let result = client.post("/db/load", text, TIMEOUT).await;
     let mut history = shared.history();
     let Ok(answer) = result else {
-        history.reached.note("loads: unknown");
+        history.reached.note(Event::LoadUnknown);
         return false;
     };
     let parsed = answer.json().filter(|_| answer.status == 200);
@@ -121,20 +122,20 @@ pub async fn text(client: &mut Client, random: &mut Random, value_bytes: u64, sh
     match parsed.as_ref().and_then(|parsed| parsed["results"].get(0)) {
         Some(result) if result["error"].is_null() => {
             if is_good {
-                history.reached.note("texts");
+                history.reached.note(Event::SqlTextLoad);
                 history.acknowledge(id, None);
             } else {
                 history.record_violation(format!("loads: the bad text of operation {id} was loaded"));
             }
         }
         Some(_) => {
-            history.reached.note("texts: refused");
+            history.reached.note(Event::SqlTextLoadRefused);
             history.refuse(id);
         }
         None if answer.status == 503 && is_certain_refusal(&answer) => history.deny(id),
         None if is_certain_refusal(&answer) => history.refuse(id),
         None => {
-            history.reached.note("loads: unknown");
+            history.reached.note(Event::LoadUnknown);
             return false;
         }
     }
@@ -158,6 +159,6 @@ pub async fn bad_load(client: &mut Client, random: &mut Random, shared: &Shared)
             history.record_violation(format!("loads: {bad:?} of operation {id} was answered {status} {text:?}"));
         }
     }
-    history.reached.note("loads: garbage refused");
+    history.reached.note(Event::GarbageLoadRefused);
     true
 }

@@ -17,6 +17,7 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use futures::future::join_all;
+use rqlite::world::Event;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
@@ -102,7 +103,7 @@ pub async fn check(client: &mut Client, random: &mut Random, slowdown: u32, shar
         is_over.set(true);
     };
     futures::join!(join_all(steady), join_all(readers), story);
-    shared.history().reached.note("progress: after an overload");
+    shared.history().reached.note(Event::ProgressAfterOverload);
 }
 
 /// Runs a transaction that takes the write lock, and keeps sending statements for the time `length`. Returns whether

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rqlite::go::time::rfc3339;
-use rqlite::world::{Clock, UnixTime};
+use rqlite::world::{Clock, Event, UnixTime};
 use tokio::time::sleep;
 
 use super::http::Client;
@@ -48,7 +48,7 @@ pub async fn travel(mut client: Client, mut random: Random, options: &Options, s
         let index = last.saturating_sub(random.below(back + 1)).max(moments[0].1);
         let query =
             application.as_ref().map_or(statement(MARK, vec![]), |schema| generated::query(schema, &mut random));
-        shared.history().reached.note("past: asked for");
+        shared.history().reached.note(Event::TimeTravelRequested);
         match random.below(3) {
             0 => back_up(&mut client, Form::draw(&mut random), index, shared).await,
             1 => {
@@ -56,7 +56,7 @@ pub async fn travel(mut client: Client, mut random: Random, options: &Options, s
                 else {
                     continue;
                 };
-                shared.history().reached.note("past: queried");
+                shared.history().reached.note(Event::TimeTravelQuery);
                 shared.history().claim(Claim::of_query("past: a query".into(), index..=index, query, result));
             }
             _ => {
@@ -68,7 +68,7 @@ pub async fn travel(mut client: Client, mut random: Random, options: &Options, s
                 // An entry gets its time from the leader's clock. After a clock has jumped, the client can't tell which
                 // entries come before `time`.
                 if !history.reached.faults().any(|fault| fault == "ClockJump") {
-                    history.reached.note("past: queried by time");
+                    history.reached.note(Event::TimeTravelQueryByTime);
                     let indexes = first..=end.unwrap_or(history.operations().applied());
                     history.claim(Claim::of_query(format!("past: a query with {at}"), indexes, query, result));
                 }
@@ -84,6 +84,6 @@ async fn back_up(client: &mut Client, form: Form, index: Index, shared: &Shared)
     }
     if let Some(answer) = answer.ok().filter(|answer| answer.status == 200) {
         shared.check_backup(None, form, Some(index), &answer.body);
-        shared.history().reached.note("past: read from a node");
+        shared.history().reached.note(Event::TimeTravelReadFromNode);
     }
 }

@@ -12,6 +12,7 @@
 
 use std::time::Duration;
 
+use rqlite::world::Event;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
@@ -110,13 +111,13 @@ pub async fn check(client: &mut Client, machines: &[Machine], options: &Options,
             }
         }
     }
-    shared.history().reached.note("progress: with lasting faults");
+    shared.history().reached.note(Event::ProgressWithLastingFaults);
     LastingFault::end_all(machines, options, shared);
 }
 
 /// Checks that a node flushes its queued writes before it stops.
 async fn check_stop(client: &mut Client, machine: &Machine, shared: &Shared) {
-    let leaders = || shared.history().reached.count("terms with a leader");
+    let leaders = || shared.history().reached.count(Event::TermWithLeader);
     let before = leaders();
     let leads = shared.history().leader() == Some(machine.name());
     client.switch_to_machine(machine.name());
@@ -141,7 +142,7 @@ async fn check_stop(client: &mut Client, machine: &Machine, shared: &Shared) {
     // a write may have been lost with a leader that was replaced, and the result can't be checked.
     if leaders() <= before + u64::from(leads) {
         shared.history().record_check(result);
-        shared.history().reached.note("writes: queued before a stop");
+        shared.history().reached.note(Event::WriteQueuedBeforeStop);
     }
 }
 

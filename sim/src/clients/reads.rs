@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use generator::Schema;
+use rqlite::world::Event;
 use serde_json::{Value, json};
 
 use super::http::{CallOptions, Client, Disconnect};
@@ -50,7 +51,7 @@ pub async fn probe(client: &mut Client, levels: &[&str], random: &mut Random, sh
         let until = clock::elapsed() + Duration::from_millis(random.between(1_000, 8_000));
         while clock::elapsed() < until && shared.phase() == Phase::Chaos {
             client.switch_to_machine(&node);
-            shared.history().reached.note("reads: probes");
+            shared.history().reached.note(Event::ReadProbe);
             let answered = match level {
                 FRESH => read_fresh(client, random, shared).await,
                 IN_SYNC => read_in_sync(client, shared).await,
@@ -72,7 +73,7 @@ pub async fn read(client: &mut Client, random: &mut Random, shared: &Shared) -> 
         0 => {
             let disconnect = Disconnect::Receiving(random.below(1_500_000) as usize);
             read_as(client, level, MANY_MARKS, quick.disconnecting(disconnect), shared).await;
-            shared.history().reached.note("reads: client vanished");
+            shared.history().reached.note(Event::ReadClientVanished);
             true
         }
         1..3 => {
@@ -80,7 +81,7 @@ pub async fn read(client: &mut Client, random: &mut Random, shared: &Shared) -> 
             let slow = CallOptions::new(Duration::from_secs(15)).slow(Duration::from_millis(random.below(longest)));
             let answered = read_as(client, level, MANY_MARKS, slow, shared).await;
             if answered {
-                shared.history().reached.note("reads: of a slow client");
+                shared.history().reached.note(Event::ReadBySlowClient);
             }
             answered
         }
@@ -104,7 +105,7 @@ pub async fn query(client: &mut Client, application: &Schema, random: &mut Rando
     let first = if level == "none" { 0 } else { shared.history().baseline() };
     let Some(result) = rows(client, &format!("level={level}"), &query).await else { return false };
     let mut history = shared.history();
-    history.reached.note("generated: reads");
+    history.reached.note(Event::GeneratedRead);
     let indexes = first..=history.operations().applied();
     history.claim(Claim::of_query(format!("reads: one at the level {level}"), indexes, query, result));
     true
@@ -145,9 +146,9 @@ async fn read_fresh(client: &mut Client, random: &mut Random, shared: &Shared) -
     let mut history = shared.history();
     match mark {
         Some(mark) => {
-            history.reached.note("reads: fresh");
+            history.reached.note(Event::FreshRead);
             if !body_delay.is_zero() {
-                history.reached.note("reads: the body came later");
+                history.reached.note(Event::ReadBodyCameLater);
             }
             let heard = shared.network.heard(&node);
             let result = reads::check_fresh(&node, history.leader(), freshness, began + body_delay, heard);
@@ -161,7 +162,7 @@ async fn read_fresh(client: &mut Client, random: &mut Random, shared: &Shared) -
         }
         None => {
             if answer.text().contains("stale read") {
-                history.reached.note("reads: stale");
+                history.reached.note(Event::StaleRead);
             }
             false
         }

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use rqlite::world::Event;
 use serde_json::{Value, json};
 
 use super::http::Client;
@@ -37,7 +38,7 @@ pub async fn call(client: &mut Client, random: &mut Random, shared: &Shared) -> 
     };
     let results = execute(client, vec![append(op), change], true, TIMEOUT, shared).await;
     let mut history = shared.history();
-    history.reached.note("registers: calls");
+    history.reached.note(Event::RegisterCall);
     history
         .registers
         .extend(results.filter(|results| results.get(1).is_some_and(|it| it["rows_affected"] == 1)).map(|_| (id, op)));
@@ -52,7 +53,7 @@ async fn read(id: u64, level: &str, client: &mut Client, shared: &Shared) -> Opt
     // A result without columns is an error.
     let result: &Value = parsed["results"].get(0).filter(|result| result["columns"].is_array())?;
     let mut history = shared.history();
-    history.reached.note("registers: calls");
+    history.reached.note(Event::RegisterCall);
     history.registers.extend(result["values"][0][0].as_u64().map(|value| (id, value)));
     let seen = Seen::Results {
         statements: vec![statement(sql, vec![json!(id)])],

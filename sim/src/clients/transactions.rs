@@ -11,6 +11,7 @@ mod habits;
 use std::time::Duration;
 
 use generator::Schema;
+use rqlite::world::Event;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
@@ -82,7 +83,7 @@ pub async fn commit_one(client: &mut Client, shared: &Shared) -> Option<()> {
     caller.run("BEGIN IMMEDIATE").await?.ok()?;
     let result = caller.stream.execute(&append(op)).await?.ok()?;
     caller.run("COMMIT").await?.ok()?;
-    caller.committed(op, vec![result], "transactions: committed");
+    caller.committed(op, vec![result], Event::TransactionCommitted);
     Some(())
 }
 
@@ -119,7 +120,7 @@ impl Caller<'_> {
             }
             self.pause().await;
         }
-        self.shared.history().reached.note("transactions: only read");
+        self.shared.history().reached.note(Event::TransactionOnlyRead);
         self.run("COMMIT").await.map(drop)
     }
 
@@ -134,7 +135,7 @@ impl Caller<'_> {
             self.stream.baton.clone_from(&baton);
             match self.stream.batch(statements).await {
                 Some(Ok(results)) => {
-                    self.committed(op, results, "transactions: whole");
+                    self.committed(op, results, Event::WholeTransaction);
                     return true;
                 }
                 // This attempt has failed, but an earlier attempt may still commit. The outcome stays unknown.
@@ -175,7 +176,7 @@ impl Caller<'_> {
     /// whether it has ended with an answer.
     async fn end(&mut self, op: OpId, is_ready: bool, commit: &str, results: Vec<Value>) -> bool {
         if !is_ready || self.random.chance(1, 10) {
-            self.shared.history().reached.note("transactions: not committed");
+            self.shared.history().reached.note(Event::TransactionNotCommitted);
             self.shared.history().refuse(op);
             // Some clients vanish, and leave their transaction open.
             return self.random.chance(7, 8) && self.run("ROLLBACK").await.is_some();
@@ -195,12 +196,12 @@ impl Caller<'_> {
             }
             match self.run(commit).await {
                 Some(Ok(_)) => {
-                    self.committed(op, results, "transactions: committed");
+                    self.committed(op, results, Event::TransactionCommitted);
                     return true;
                 }
                 Some(Err(failed)) if !failed.is_unknown() => {
                     let mut history = self.shared.history();
-                    history.reached.note("transactions: commit refused");
+                    history.reached.note(Event::TransactionCommitRefused);
                     let is_unproposed = earlier == 0 && failed.message.contains("there was an election");
                     if is_unproposed {
                         history.deny(op)
@@ -250,14 +251,14 @@ impl Caller<'_> {
     }
 
     async fn before_another_try(&mut self) {
-        self.shared.history().reached.note("transactions: sent again");
+        self.shared.history().reached.note(Event::TransactionSentAgain);
         sleep(Duration::from_millis(self.random.below(1_500))).await;
     }
 
-    fn committed(&self, op: OpId, results: Vec<Value>, event: &'static str) {
+    fn committed(&self, op: OpId, results: Vec<Value>, event: Event) {
         let mut history = self.shared.history();
         history.reached.note(event);
-        history.reached.note("writes");
+        history.reached.note(Event::Write);
         history.answer(op, Answer { index: None, results });
         history.acknowledge(op, None);
     }

@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use generator::Kind;
+use rqlite::world::Event;
 use tokio::time::sleep;
 
 use super::http::Client;
@@ -85,11 +86,11 @@ fn mistake(operations: &Operations, random: &mut Random) -> Option<(OpId, String
 /// Sends an undo request, and records its outcome. Returns its index if it has written something and is complete.
 async fn restore(client: &mut Client, target: Target, parameters: &str, shared: &Shared) -> Option<Index> {
     let event = match target {
-        Target::Write(_) => "undo: writes",
-        Target::Table(..) => "undo: tables",
-        Target::Database(_) => "undo: databases",
+        Target::Write(_) => Event::WriteUndone,
+        Target::Table(..) => Event::TableUndone,
+        Target::Database(_) => Event::DatabaseUndone,
     };
-    shared.history().reached.note("past: asked for");
+    shared.history().reached.note(Event::TimeTravelRequested);
     let op = shared.history().call(Work::Undo(target));
     let answer =
         client.post(&format!("/db/restore?{parameters}&timeout=5s"), "", Duration::from_secs(10)).await.ok()?;
@@ -99,7 +100,7 @@ async fn restore(client: &mut Client, target: Target, parameters: &str, shared: 
         Some(parsed) => {
             let index = parsed["index"].as_u64();
             history.reached.add(event, index.is_some().into());
-            history.reached.add("undo: rows stayed", (parsed["complete"] == false).into());
+            history.reached.add(Event::UndoLeftRows, (parsed["complete"] == false).into());
             if parameters.ends_with("&complete") && parsed["complete"] == false {
                 history.record_violation(format!("undo: {parameters} was done in part: {parsed}"));
             }
@@ -108,7 +109,7 @@ async fn restore(client: &mut Client, target: Target, parameters: &str, shared: 
             return index.filter(|_| is_complete);
         }
         None if answer.status == 400 => {
-            history.reached.note("undo: refused");
+            history.reached.note(Event::UndoRefused);
             history.refuse(op);
         }
         None => {}

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use generator::Schema;
+use rqlite::world::Event;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -24,7 +25,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The shortest heartbeat timeout of any run. A leader that has lost its quorum must not give up a pending write sooner
 /// than this.
 const PATIENCE_MIN: Duration = Duration::from_millis(600);
-const GIVEN_UP: &str = "writes: pending when the lease expired";
+const GIVEN_UP: Event = Event::WritePendingAtLeaseExpiry;
 
 /// Creates the schema. Returns whether there was an answer.
 pub async fn create_schema(client: &mut Client, workload: &Workload, shared: &Shared) -> bool {
@@ -75,7 +76,7 @@ pub async fn generated(
     shared: &Shared,
 ) -> bool {
     let mut write = || generated::writes(shared.history().next_id(), application, random);
-    shared.history().reached.note("generated: writes");
+    shared.history().reached.note(Event::GeneratedWrite);
     let statements = write();
     let kind = shared.history().next_id() % 6;
     match kind {
@@ -107,7 +108,7 @@ async fn send_truncated(
         CallOptions::new(CALL_TIMEOUT).delaying_body(body_delay).disconnecting(Disconnect::Sending(sent));
     let result = client.post(&path, body, call_options).await;
     let mut history = shared.history();
-    history.reached.note("writes: client vanished");
+    history.reached.note(Event::WriteClientVanished);
     if result.is_ok_and(|answer| answer.status == 200 && answer.body.starts_with(b"{\"results\":[{")) {
         history
             .record_violation(format!("refused: operation {id} was answered, but only {sent} bytes of it were sent"));
@@ -139,11 +140,11 @@ pub async fn push(
     match result {
         Ok(answer) if answer.status == 200 && is_queued(&answer) && !waits => {
             // Without `wait`, the answer doesn't promise that the write will be applied, so its outcome stays unknown.
-            history.reached.note("writes: queued, and not waited for");
+            history.reached.note(Event::WriteQueuedWithoutWait);
             Some(id)
         }
         Ok(answer) if answer.status == 200 && is_queued(&answer) => {
-            history.reached.note("writes: queued");
+            history.reached.note(Event::WriteQueued);
             history.acknowledge(id, None);
             Some(id)
         }
@@ -169,7 +170,7 @@ pub async fn stream(client: &mut Client, random: &mut Random, shared: &Shared) {
             let op = shared.history().next_id();
             let is_last = number == count;
             let pushed = push(client, vec![ops::append(op)], is_last, CALL_TIMEOUT, shared).await;
-            shared.history().reached.note("calls");
+            shared.history().reached.note(Event::Call);
             if pushed.is_none() {
                 tokio::time::sleep(Duration::from_millis(random.between(50, 250))).await;
                 break;
@@ -197,7 +198,7 @@ async fn request(
     let Some(results) = record_reply(id, transaction, result, timeout, shared) else { return false };
     if let Some(read) = results.get(count - 1) {
         let mut history = shared.history();
-        history.reached.note("writes: with a read");
+        history.reached.note(Event::WriteWithRead);
         match ops::mark_in(&read["values"][0]) {
             Some(mark) => history.read("request", baseline, mark),
             None => history.record_violation(format!("reads: the read in a request was answered {read}")),
@@ -258,7 +259,7 @@ async fn execute_with(
         7 => CallOptions::new(timeout).slow(Duration::from_millis(id % 40)),
         _ => CallOptions::new(timeout),
     };
-    let events = || ["terms with a leader", GIVEN_UP].map(|what| shared.history().reached.count(what));
+    let events = || [Event::TermWithLeader, GIVEN_UP].map(|event| shared.history().reached.count(event));
     let began = Instant::now();
     let before = events();
     let mut result = client.post(&path, body.clone(), call_options).await;
@@ -284,15 +285,15 @@ async fn execute_with(
         let mut history = shared.history();
         let has_proposed = history.proposers(index).any(|proposer| *proposer == node);
         history.record_check(forwarding::check(&node, has_proposed, answer.is_forwarded, path.contains("&redirect")));
-        history.reached.add("promises: followers forward or redirect", answer.is_forwarded.into());
+        history.reached.add(Event::ForwardingChecked, answer.is_forwarded.into());
     }
     record_reply(id, transaction, result, timeout, shared)
 }
 
 fn note_unknown(history: &mut History, timeout: Duration) {
-    history.reached.note("writes: unknown");
+    history.reached.note(Event::WriteUnknown);
     if timeout >= CALL_TIMEOUT {
-        history.reached.note("writes: unknown to a patient client");
+        history.reached.note(Event::WriteUnknownToPatientClient);
     }
 }
 
@@ -323,8 +324,8 @@ fn record_reply(id: OpId, transaction: bool, result: Reply, timeout: Duration, s
         && is_refusal(answer)
     {
         match answer.status {
-            503 if answer.body.starts_with(b"leader") => history.reached.note("writes: refused without a leader"),
-            507 => history.reached.note("writes: refused for lack of space"),
+            503 if answer.body.starts_with(b"leader") => history.reached.note(Event::WriteRefusedWithoutLeader),
+            507 => history.reached.note(Event::WriteRefusedForSpace),
             _ => {}
         }
         history.deny(id);
@@ -338,14 +339,14 @@ fn record_reply(id: OpId, transaction: bool, result: Reply, timeout: Duration, s
     };
     let index = parsed.as_ref().and_then(|parsed| parsed["raft_index"].as_u64());
     if results.iter().any(|result| result["error"] == schema::TIMEOUT) {
-        history.reached.note("writes: a statement ran out of time");
+        history.reached.note(Event::WriteTimedOut);
     }
     history.answer(id, operations::Answer { index, results: results.clone() });
     // Without a transaction, only the first statement decides the outcome, because it appends the operation to `ops`.
     let failed = |result: &Value| result.get("error").is_some();
     let is_refused = if transaction { results.iter().any(failed) } else { failed(&results[0]) };
     if is_refused {
-        history.reached.note("writes: refused");
+        history.reached.note(Event::WriteRefused);
         // A failed transaction leaves no row in `ops`, so only the index in its answer tells its position in the log.
         // The model checks its results at that index.
         if let (Some(index), Work::Execute { statements, .. }) = (index, &history.operations().by_id[&id].work) {
@@ -361,7 +362,7 @@ fn record_reply(id: OpId, transaction: bool, result: Reply, timeout: Duration, s
         }
         history.refuse(id);
     } else {
-        history.reached.note("writes");
+        history.reached.note(Event::Write);
         history.acknowledge(id, index);
     }
     Some(results.clone())

@@ -12,7 +12,7 @@ use rqlite::backup::archive::{prove, timelines};
 use rqlite::backup::config;
 use rqlite::db::past::DatabaseFile;
 use rqlite::db::pin::Pins;
-use rqlite::world::{Lane, Look, UnixTime, World};
+use rqlite::world::{Event, Lane, Look, UnixTime, World};
 
 use super::object_store::{CONFIG, is_own};
 use super::shared::Shared;
@@ -55,19 +55,19 @@ impl Observer for RestoreObserver {
         // with the name of that object, so there is nothing to check here.
         let is_unread =
             |error: &rusqlite::Error| error.sqlite_error_code() == Some(rusqlite::ErrorCode::SystemIoFailure);
-        if read.as_ref().is_err_and(is_unread) && self.shared.history().reached.count("history: pages lost") > 0 {
+        if read.as_ref().is_err_and(is_unread) && self.shared.history().reached.count(Event::BaseBackupPagesLost) > 0 {
             return;
         }
         let (content, mark) = read.unwrap_or_else(|error| panic!("the restored database can't be read: {error}"));
         let mut history = self.shared.history();
-        if history.reached.count("history: pages lost") > 0 {
+        if history.reached.count(Event::BaseBackupPagesLost) > 0 {
             // The checksum of a log segment is at its end, so a restore applies the entries of a corrupt segment before
             // it fails. Keep the state, and check it only if the restore succeeds.
             history.restored_so_far.push((entry.index, DatabaseState { content, mark }));
         } else {
             history.apply("archive", entry.index, &[], DatabaseState { content, mark });
         }
-        history.reached.note("history: entries applied again");
+        history.reached.note(Event::ArchiveEntriesReplayed);
     }
 
     fn engine(&self, real: String) -> String {
@@ -122,8 +122,8 @@ pub async fn check(
     {
         return shared.history().record_violation(format!("archive: lost pages aren't healed: {why}"));
     }
-    shared.history().reached.add("history: lines", found.len() as u64);
-    shared.history().reached.add("history: ends", ranges::ends(&found).len() as u64);
+    shared.history().reached.add(Event::Timeline, found.len() as u64);
+    shared.history().reached.add(Event::TimelineEnd, ranges::ends(&found).len() as u64);
     note_gaps(&found, shared);
     // Don't count timelines with a single recovery point. A leader that was deposed during its first base backup leaves
     // such a timeline.
@@ -146,11 +146,8 @@ pub async fn check(
         let directory = format!("/moment-{number}");
         match check_point(world, &wanted, &point, Path::new(&directory), number % 2 == 1, shared).await {
             Err(why) if is_lost(&why) => {}
-            Err(why)
-                if why.starts_with(AMBIGUOUS_TIME)
-                    && shared.history().reached.count("members: clock set wrong") > 0 =>
-            {
-                shared.history().reached.note("history: unclear times");
+            Err(why) if why.starts_with(AMBIGUOUS_TIME) && shared.history().reached.count(Event::ClockSetWrong) > 0 => {
+                shared.history().reached.note(Event::RecoveryTimeUnclear);
             }
             Err(_) if has_expired(world, &point, shared).await => {}
             Err(why) => {
@@ -177,7 +174,7 @@ pub async fn check(
     for world in worlds.iter().filter(|_| is_alone) {
         if found.iter().any(|range| range.timeline.bases.len() > 1) {
             match prove(world, shared).await {
-                Ok(()) => shared.history().reached.note("history: proved"),
+                Ok(()) => shared.history().reached.note(Event::BaseBackupProved),
                 Err(why) if why.lines().all(is_lost) => {}
                 Err(why) => shared.history().record_violation(format!("archive: {why}")),
             }
@@ -197,7 +194,7 @@ async fn wait_until_healed(worlds: &[World; 2], changed: Index, shared: &Shared)
         restored =
             check_point(world, &(index..=index), &point, Path::new(&format!("/healed-{attempt}")), false, shared).await;
         if restored.is_ok() {
-            shared.history().reached.note("history: pages healed");
+            shared.history().reached.note(Event::BaseBackupPagesHealed);
             break;
         }
         tokio::time::sleep(Duration::from_secs(10)).await;
@@ -231,14 +228,8 @@ fn note_gaps(found: &[Range], shared: &Shared) {
         let before = found.iter().find(|before| before.timeline.name == *previous && before.first.index < changed);
         if let Some(before) = before {
             shared.trace.line(format_args!("archive {} {changed} {}", before.last.index, range.first.index));
-            shared
-                .history()
-                .reached
-                .add("history: entries missing before a change of SQLite", changed - before.last.index);
-            shared
-                .history()
-                .reached
-                .add("history: entries missing after a change of SQLite", range.first.index - changed);
+            shared.history().reached.add(Event::ArchiveGapBeforeSqliteUpgrade, changed - before.last.index);
+            shared.history().reached.add(Event::ArchiveGapAfterSqliteUpgrade, range.first.index - changed);
         }
     }
 }
@@ -314,7 +305,7 @@ async fn check_point(
         return Err(format!("the state after entry {} was restored", restored.index));
     }
     if restored.file.is_layer() {
-        shared.history().reached.note("history: moments read on demand");
+        shared.history().reached.note(Event::RecoveryPointReadOnDemand);
     }
     let World { disk, lanes, .. } = DatabaseFile::world(world, [&restored.file]);
     let file = restored.file.clone();
@@ -328,6 +319,10 @@ async fn check_point(
         })
         .await?;
     shared.check_backup(None, Form::PLAIN, Some(restored.index), &bytes);
-    shared.history().reached.note(if is_time { "history: times restored" } else { "history: moments restored" });
+    shared.history().reached.note(if is_time {
+        Event::RecoveryPointRestoredByTime
+    } else {
+        Event::RecoveryPointRestored
+    });
     Ok(())
 }

@@ -16,7 +16,7 @@ use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
-use rqlite::world::Net;
+use rqlite::world::{Event, Net};
 use serde_json::Value;
 
 use super::shared::{Phase, Shared};
@@ -85,7 +85,7 @@ impl Endpoint {
         match body.map(|body| serde_json::from_slice::<Value>(&body.to_bytes())) {
             Ok(Ok(envelope)) if drawn > 1 => {
                 let mut history = self.shared.history();
-                history.reached.note("changes: delivered");
+                history.reached.note(Event::ChangeDelivered);
                 let applied = history.operations().applied();
                 let result = history.deliveries.add(&envelope, applied);
                 history.record_check(result);
@@ -95,11 +95,11 @@ impl Endpoint {
                 if (300..400).contains(&refusal) {
                     response.headers_mut().insert(LOCATION, HeaderValue::from_static("http://cdc:9100/elsewhere"));
                 }
-                self.shared.history().reached.note("changes: refused");
+                self.shared.history().reached.note(Event::ChangeRefused);
             }
         }
         if drawn == 2 {
-            self.shared.history().reached.note("changes: answer lost");
+            self.shared.history().reached.note(Event::ChangeAnswerLost);
             std::future::pending::<()>().await;
         }
         Ok(response)

@@ -15,7 +15,7 @@ use rqlite::db::database::generation_of;
 use rqlite::world::disk::replace_small;
 use rqlite::world::host::{Facts, Host};
 use rqlite::world::runtime::{run_gated, scope};
-use rqlite::world::{Disk, Entropy, LeaseTerm, Open, World};
+use rqlite::world::{Disk, Entropy, Event, LeaseTerm, Open, World};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
@@ -199,7 +199,7 @@ impl Machine {
             let mut history = self.shared.history();
             // A leader that skips entries because it has another SQLite doesn't report what it commits. The history may
             // then not know of the removal.
-            let is_visible = history.reached.count("engines: entries passed over") == 0;
+            let is_visible = history.reached.count(Event::SqliteUpgradeEntriesPassedOver) == 0;
             let left = history.members.check_left(&self.name);
             history.record_check(if is_visible { left } else { Ok(()) });
         }
@@ -236,10 +236,10 @@ impl Machine {
             // The process's remaining tasks would still answer other nodes. Normally the next restart ends them, but
             // nobody restarts the spare machine, so they are paused instead.
             self.gate.close_after(0);
-            history.reached.note("members: a copy refused");
+            history.reached.note(Event::NodeCopyRefused);
             history.record_check(stops::check_copy(copied, &self.shared.raft_addr(copied), &reason));
         } else if std::mem::take(&mut state.is_recovering_alone) {
-            history.reached.note("members: recovery refused");
+            history.reached.note(Event::RecoveryRefused);
             history.record_check(stops::check_refused_recovery(&reason));
             // The operator does what the message says, and removes the file.
             let directory = Path::new(DATA).join("raft");
@@ -248,7 +248,7 @@ impl Machine {
             history.record_check(self.disk.undisturbed(remove).map_err(|error| format!("stops: peers.json: {error}")));
         } else {
             state.was_full |= self.disk.was_full();
-            history.reached.note("stops");
+            history.reached.note(Event::Stop);
             let is_disturbed = state.is_disturbed || history.disturbed.iter().any(|node| stops::blames(&reason, node));
             history.record_check(stops::check(&reason, is_disturbed));
         }
@@ -413,7 +413,7 @@ impl Machine {
 
     /// Prepares the machine for a new process.
     pub fn begin(&self) {
-        self.shared.history().reached.note("restarts");
+        self.shared.history().reached.note(Event::Restart);
         self.gate.open();
         let mut state = self.state();
         if std::mem::take(&mut state.is_to_be_wiped) {
@@ -427,7 +427,7 @@ impl Machine {
         state.log = Default::default();
         state.is_disturbed = self.disk.is_armed() || self.disk.is_limited();
         if self.disk.is_limited() {
-            self.shared.history().reached.note("restarts: on a full disk");
+            self.shared.history().reached.note(Event::RestartOnFullDisk);
         }
     }
 

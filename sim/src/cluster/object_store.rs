@@ -17,8 +17,8 @@ use std::time::Duration;
 use bucket::{Faults, Listings, Objects, Outcome};
 use parking_lot::Mutex;
 use rqlite::backup::archive::archiver::FIRST_BACKOFF_FACTOR;
-use rqlite::world::Net;
 use rqlite::world::disk::replace_small;
+use rqlite::world::{Event, Net};
 use serde_json::{Value, json};
 
 use super::shared::{Phase, Shared};
@@ -151,7 +151,7 @@ impl Faults for StoreFaults {
         let mut burst = self.burst.lock();
         if self.storage.has_bursts && (500..510).contains(&drawn) {
             *burst = random.between(2, 12);
-            shared.history().reached.note("uploads: burst of refusals");
+            shared.history().reached.note(Event::ObjectStoreRefusalBurst);
         }
         let is_in_burst = *burst > 0;
         *burst = burst.saturating_sub(1);
@@ -170,9 +170,9 @@ impl Faults for StoreFaults {
         };
         shared.trace.line(format_args!("{HOST} {what} {key} {fate:?}"));
         let reached = match fate {
-            Outcome::Refused(_) => "uploads: store refuses",
-            Outcome::ReplyLost => "uploads: answer lost",
-            Outcome::Stale => "uploads: old answer",
+            Outcome::Refused(_) => Event::ObjectStoreRefused,
+            Outcome::ReplyLost => Event::ObjectStoreAnswerLost,
+            Outcome::Stale => Event::ObjectStoreAnswerStale,
             Outcome::Never => {
                 // If its first base backup fails, the leader backs off for as long as the attempt took
                 // (`FIRST_BACKOFF_FACTOR`). That pause extends the time for which the node is blocked.
@@ -180,7 +180,7 @@ impl Faults for StoreFaults {
                 let pauses = if is_for_base { FIRST_BACKOFF_FACTOR } else { 0 };
                 let mut until = self.waiting_until.lock();
                 *until = (clock::elapsed() + REQUEST_TIMEOUT * (1 + pauses)).max(*until);
-                "uploads: no answer"
+                Event::ObjectStoreSilent
             }
             Outcome::Done | Outcome::CutShort => return fate,
         };
@@ -276,7 +276,7 @@ impl Store {
             let stored: Vec<_> =
                 self.backups(shared).iter().filter_map(|(_, object)| uploads::read(&object.metadata).ok()).collect();
             let mut history = shared.history();
-            history.reached.note("uploads: reported");
+            history.reached.note(Event::UploadReported);
             history.record_check(uploads::check_reported(&leader, index, &stored));
             history.promised.full = index;
             history.keeps_data = false;
@@ -300,7 +300,7 @@ impl Store {
             let mut body = self.objects.get(BUCKET, name).expect("it was listed").body.to_vec();
             if random.chance(1, 3) {
                 self.objects.make_cold(name);
-                shared.history().reached.note("history: objects cold");
+                shared.history().reached.note(Event::ArchiveObjectsCold);
             } else if random.chance(1, 2) {
                 self.objects.remove(BUCKET, name);
             } else {
@@ -309,7 +309,7 @@ impl Store {
                 self.objects.put(BUCKET, name, body, BTreeMap::new());
             }
             shared.trace.line(format_args!("{HOST} loses {name}"));
-            shared.history().reached.note("history: pages lost");
+            shared.history().reached.note(Event::BaseBackupPagesLost);
             self.lost.lock().push(name.clone());
         }
     }
@@ -319,7 +319,7 @@ impl Store {
     pub async fn lag_and_fill_up(&self, mut random: Random, shared: &Shared) {
         let Storage { lag_ms, cut_after, fills_up, .. } = self.storage;
         self.objects.set_listings(Listings { lag: Duration::from_millis(lag_ms), cut_after });
-        shared.history().reached.add("uploads: listings lag", u64::from(lag_ms > 0));
+        shared.history().reached.add(Event::ObjectStoreListingsLag, u64::from(lag_ms > 0));
         shared.wait_for(Phase::Chaos).await;
         let filling = async {
             tokio::time::sleep(Duration::from_millis(random.between(1_000, 20_000))).await;
@@ -327,7 +327,7 @@ impl Store {
                 self.objects.set_quota(Some(self.objects.size("")));
                 self.has_been_full.store(true, Ordering::Relaxed);
                 shared.trace.line(format_args!("{HOST} is full"));
-                shared.history().reached.note("uploads: store full");
+                shared.history().reached.note(Event::ObjectStoreFull);
                 tokio::time::sleep(Duration::from_millis(random.between(2_000, 15_000))).await;
                 self.objects.set_quota(None);
             }

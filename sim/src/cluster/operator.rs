@@ -9,6 +9,7 @@ use rqlite::cluster::client::Error;
 use rqlite::cluster::proto::Join;
 use rqlite::format_version::LATEST;
 use rqlite::peer::{self, Cluster, Hello, Identity};
+use rqlite::world::Event;
 use serde_json::{Value, json};
 
 use super::machine::Machine;
@@ -35,7 +36,7 @@ pub async fn run_orders(machines: Vec<Machine>, shared: Shared) {
                 Order::Remove(name) => client.remove(&leader, name, CALL_TIMEOUT).await,
                 Order::JoinWithOtherEngine => match client.join(&leader, incompatible_join(), CALL_TIMEOUT).await {
                     Err(Error::Failed(why)) if why.contains("use the same version") => {
-                        shared.history().reached.note("members: refused");
+                        shared.history().reached.note(Event::MemberRefused);
                         Ok(())
                     }
                     other => other.map(|_| ()),
@@ -44,7 +45,7 @@ pub async fn run_orders(machines: Vec<Machine>, shared: Shared) {
             };
             shared.trace.line(format_args!("operator {order:?}: {done:?}"));
             if done.is_ok() {
-                shared.history().reached.note("operations: done");
+                shared.history().reached.note(Event::OperationDone);
                 shared.orders().pop_front();
                 break;
             }
@@ -110,7 +111,7 @@ pub async fn work(mut random: Random, machines: Vec<Machine>, gap_ms: (u64, u64)
                     change(&shared, chosen.name(), other.name());
                     other.ask_to_stop();
                     shared.trace.line(format_args!("operator moves {} to {}", other.name(), other.raft_addr()));
-                    shared.history().reached.note("members: got the address of another node");
+                    shared.history().reached.note(Event::AddressReused);
                 }
                 chosen.ask_to_stop();
                 shared.trace.line(format_args!("operator moves {} to {}", chosen.name(), chosen.raft_addr()));
@@ -120,7 +121,7 @@ pub async fn work(mut random: Random, machines: Vec<Machine>, gap_ms: (u64, u64)
             _ => client.step_down(&leader, None, CALL_TIMEOUT).await,
         };
         match result {
-            Ok(()) => shared.history().reached.note("operations: done"),
+            Ok(()) => shared.history().reached.note(Event::OperationDone),
             Err(error) => shared.trace.line(format_args!("operator: {error}")),
         }
     }

@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use rqlite::world::Event;
+
 use super::machine::Machine;
 use super::shared::{Phase, Shared};
 use crate::random::Random;
@@ -42,6 +44,6 @@ pub async fn work(mut random: Random, machines: Vec<Machine>, shared: Shared) {
         machine.ask_to_stop();
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    shared.history().reached.note("versions: all nodes upgraded");
+    shared.history().reached.note(Event::AllNodesUpgraded);
     shared.finish_client();
 }

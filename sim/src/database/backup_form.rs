@@ -3,6 +3,7 @@
 use std::io::Read;
 
 use flate2::read::MultiGzDecoder;
+use rqlite::world::Event;
 
 use super::scratch::{Database, Scratch};
 use crate::random::Random;
@@ -73,16 +74,16 @@ impl Form {
     }
 
     /// Returns the events in [`crate::reached`] that a backup of this form counts as.
-    pub fn names(self) -> Vec<&'static str> {
-        let mut names = vec![match self.format {
-            Format::Binary => "backups: binary",
-            Format::Delete => "backups: delete",
-            Format::Vacuum => "backups: vacuum",
-            Format::Sql => "backups: sql",
+    pub fn events(self) -> Vec<Event> {
+        let mut events = vec![match self.format {
+            Format::Binary => Event::BinaryBackup,
+            Format::Delete => Event::DeleteModeBackup,
+            Format::Vacuum => Event::VacuumBackup,
+            Format::Sql => Event::SqlBackup,
         }];
-        names.extend(self.is_compressed.then_some("backups: compressed"));
-        names.extend(self.is_noleader.then_some("backups: noleader"));
-        names
+        events.extend(self.is_compressed.then_some(Event::CompressedBackup));
+        events.extend(self.is_noleader.then_some(Event::NoLeaderBackup));
+        events
     }
 
     /// Whether the backup keeps all rowids. VACUUM and SQL text keep them only in tables that have an INTEGER PRIMARY

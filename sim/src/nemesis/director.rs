@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use rqlite::world::Event;
+
 use super::machine::{End, MachineNemesis};
 use super::network::{lose, partition, repair, slow_down};
 use crate::cluster::endpoint;
@@ -55,7 +57,7 @@ impl Director {
     ) -> Option<String> {
         while let Some((step, rest)) = self.steps.split_first() {
             let count = match step {
-                Until(what) => shared.history().reached.count(what),
+                Until(event) => shared.history().reached.count(*event),
                 _ => 0,
             };
             let (began, before) = *self.began.get_or_insert_with(|| {
@@ -227,12 +229,12 @@ fn on_machine(step: Step, sim: &mut turmoil::Sim<'_>, now: Duration, nemesis: &m
         Thaw(_) => drop(machine.gate.open()),
         Jump(_, hours) => {
             machine.clock.jump(hours * 3_600_000);
-            shared.history().reached.note("members: clock set wrong");
+            shared.history().reached.note(Event::ClockSetWrong);
         }
         Keep(_) => machine.disk.keep(),
         Restore(_) => {
             machine.disk.restore();
-            shared.history().reached.note("members: an old copy put back");
+            shared.history().reached.note(Event::OldCopyPutBack);
         }
         Wipe(_) => machine.wipe(),
         Mislead(_) => machine.mislead(),

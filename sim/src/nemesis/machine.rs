@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use rqlite::world::Event;
+
 use super::numbered::Numbered;
 use crate::cluster::machine::Machine;
 use crate::cluster::shared::Shared;
@@ -110,7 +112,7 @@ impl MachineNemesis {
         let is_powered = self.machine.disk.is_powered();
         if !is_powered {
             self.count(Fault::PowerLossMidway);
-            self.shared.history().reached.note("disks: power lost midway");
+            self.shared.history().reached.note(Event::PowerLostMidway);
         }
         if self.machine.has_ended() {
             // The process has ended by itself. The machine may run on, or lose its power.

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use rqlite::world::Event;
+
 use super::numbered::Numbered;
 use crate::cluster::shared::Shared;
 use crate::plan::cluster::Cluster;
@@ -168,7 +170,7 @@ impl NetworkNemesis {
                 self.random.next();
             }
             NetworkFault::Pause => {
-                self.shared.history().reached.note("loads: the nodes paused");
+                self.shared.history().reached.note(Event::NodesPausedDuringLoad);
                 for (a, b) in pairs(&self.nodes) {
                     sim.hold(a.as_str(), b.as_str());
                     self.held.push((a.clone(), b.clone()));

@@ -16,6 +16,8 @@ mod snapshots;
 mod upgrades;
 mod uploads;
 
+use rqlite::world::Event;
+
 use super::cluster::{Cluster, Node};
 use super::steps::Step::{self, *};
 use super::storage::Storage;
@@ -36,9 +38,9 @@ pub struct Scenario {
     pub storage: Option<Storage>,
     pub steps: &'static [Step],
     /// Events that must have happened at the end.
-    pub reaches: &'static [&'static str],
+    pub reaches: &'static [Event],
     /// Events that may have happened at most this often.
-    pub at_most: &'static [(&'static str, u64)],
+    pub at_most: &'static [(Event, u64)],
 }
 
 /// A workload that keeps some writes in flight all the time.
@@ -62,13 +64,13 @@ const BASE: Scenario = Scenario {
     at_most: &[],
 };
 
-const PURGED: Step = Until("log purged past a follower");
+const PURGED: Step = Until(Event::LogPurgedPastFollower);
 /// Follows [`PURGED`], and waits until the entries are really gone. openraft keeps the log entries that it is sending,
 /// so it purges them only after sending to the follower has failed once more.
 const CUT: Step = Wait(3_000);
-const INSTALLED: Step = Until("snapshots: installed");
-const TAKEN_OVER: Step = Until("engines: database taken over");
-const WRITTEN: Step = Until("writes");
+const INSTALLED: Step = Until(Event::SnapshotInstalled);
+const TAKEN_OVER: Step = Until(Event::SqliteUpgradeDatabaseReceived);
+const WRITTEN: Step = Until(Event::Write);
 
 pub fn all() -> impl Iterator<Item = &'static Scenario> {
     [backups::ALL, disks::ALL, upgrades::ALL, members::ALL, requests::ALL, snapshots::ALL, uploads::ALL]
@@ -88,11 +90,11 @@ impl Scenario {
     }
 
     /// Returns an error message if a required event didn't happen, or if an event happened too often.
-    pub fn verdict(&self, count: impl Fn(&'static str) -> u64) -> Option<String> {
-        if let Some(what) = self.reaches.iter().find(|what| count(what) == 0) {
-            return Some(format!("the scenario never reached: {what}"));
+    pub fn verdict(&self, count: impl Fn(Event) -> u64) -> Option<String> {
+        if let Some(event) = self.reaches.iter().find(|event| count(**event) == 0) {
+            return Some(format!("the scenario never reached: {event}"));
         }
-        let (what, most) = self.at_most.iter().find(|(what, most)| count(what) > *most)?;
-        Some(format!("the scenario reached {} times, {most} are allowed: {what}", count(what)))
+        let (event, most) = self.at_most.iter().find(|(event, most)| count(*event) > *most)?;
+        Some(format!("the scenario reached {} times, {most} are allowed: {event}", count(*event)))
     }
 }

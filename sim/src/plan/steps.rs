@@ -5,6 +5,7 @@ use std::time::Duration;
 use crate::world::disk::Error;
 use Step::*;
 use Who::*;
+use rqlite::world::Event;
 
 /// A shortened value for `Options::away_after`: the time after which the leader stops keeping log entries for a
 /// follower that doesn't answer.
@@ -32,7 +33,7 @@ pub enum Step {
     /// scenario with this step, that takes [`SOON_AWAY`] instead of half a minute.
     Away,
     /// Waits until this event has happened once more (see [`crate::reached`]).
-    Until(&'static str),
+    Until(Event),
     /// Waits until the nodes have gone down, because their process ended or their power failed.
     Down(Who),
     /// Cuts the nodes off from all other nodes, in both directions.
@@ -120,9 +121,9 @@ pub enum Step {
 }
 
 /// Waits until a copy of a node was refused.
-pub const REFUSED: Step = Until("members: a copy refused");
+pub const REFUSED: Step = Until(Event::NodeCopyRefused);
 /// Waits until a node has refused to recover while its cluster is running.
-pub const NOT_RECOVERED: Step = Until("members: recovery refused");
+pub const NOT_RECOVERED: Step = Until(Event::RecoveryRefused);
 
 /// Mistakes that an operator may make at any time. Half of the random runs with three or more voters play one of them,
 /// while there are no other faults.

@@ -5,6 +5,7 @@ use std::rc::Rc;
 
 use futures::FutureExt;
 use futures::future::{LocalBoxFuture, join_all};
+use rqlite::world::Event;
 use rqlite::world::runtime::scope;
 
 use super::final_checks;
@@ -148,13 +149,13 @@ impl Clusters {
         for Cluster { shared, machines, options, nemesis, .. } in all.iter() {
             reached.merge(&shared.history().reached);
             faults.extend(nemesis.borrow().names().cloned());
-            reached.add("clusters", u64::from(options.cluster.is_cluster()));
-            reached.add("clusters: encrypted", u64::from(options.cluster.is_encrypted));
-            reached.add("clusters: neighbours", u64::from(options.cluster.is_neighbour));
-            reached.add("disks: nearly full throughout", u64::from(options.disk_bytes.is_some()));
+            reached.add(Event::Cluster, u64::from(options.cluster.is_cluster()));
+            reached.add(Event::EncryptedCluster, u64::from(options.cluster.is_encrypted));
+            reached.add(Event::NeighbourCluster, u64::from(options.cluster.is_neighbour));
+            reached.add(Event::DiskNearlyFullThroughout, u64::from(options.disk_bytes.is_some()));
             for machine in machines {
-                reached.add("backups: kept for a slow client", machine.disk.temporaries("lease"));
-                reached.add("peers.json recovery", u64::from(machine.was_recovered()));
+                reached.add(Event::BackupKeptForSlowClient, machine.disk.temporaries("lease"));
+                reached.add(Event::PeersJsonRecovery, u64::from(machine.was_recovered()));
             }
         }
         (reached, faults, all.first().map_or(0, |first| first.machines[0].disk.changes()))

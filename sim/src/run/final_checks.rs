@@ -8,6 +8,7 @@ use hyper::Method;
 use serde_json::Value;
 
 use rqlite::backup::time_travel::COPIES_MAX;
+use rqlite::world::Event;
 
 use crate::checks::invariants;
 use crate::clients::http::{Answer, CallOptions, Client, Disconnect};
@@ -100,7 +101,7 @@ pub async fn check_everything(
                     && !options.cluster.begins_old
                     && options.cluster.recovery.is_none()
                     && options.disk_bytes.is_none()
-                    && shared.history().reached.count("history: given up on a full disk") == 0
+                    && shared.history().reached.count(Event::ArchiveGivenUpOnFullDisk) == 0
                     && store.lost().is_empty()
                     && shared.history().booted.is_empty();
                 let worlds = [false, true].map(|is_upgraded| machines[0].restorer(&random, is_upgraded));
@@ -159,7 +160,7 @@ async fn check_last_backup(client: &mut Client, shared: &Shared) {
 ///
 /// Source: `docs/design/format-versions.md#when-nobody-has-the-old-sqlite`.
 async fn wait_for_the_end_of_an_upgrade(client: &mut Client, shared: &Shared) {
-    if shared.history().reached.count("engines: entries passed over") > 0 {
+    if shared.history().reached.count(Event::SqliteUpgradeEntriesPassedOver) > 0 {
         let is_done = |answer: &Answer| (answer.status == 200).then_some(());
         let _ = ask_until(client, 0, (Method::GET, STRONG_READ, ""), SHORT_TIMEOUT, is_done).await;
     }
@@ -260,7 +261,7 @@ async fn check_convergence(client: &mut Client, names: &[String], shared: &Share
 async fn check_temporary_files(client: &mut Client, machines: &[Machine], shared: &Shared) {
     // After time-travel queries, a node caches the last few recovery points in `tmp/` for ten minutes. These files
     // don't count as left over.
-    let copies = shared.history().reached.count("past: asked for").min(COPIES_MAX as u64) as usize;
+    let copies = shared.history().reached.count(Event::TimeTravelRequested).min(COPIES_MAX as u64) as usize;
     let without_copies = |machine: &Machine| {
         let mut allowed = 0..copies;
         machine.temporary_files().into_iter().filter(move |name| !name.contains("restore-") || allowed.next().is_none())

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use rqlite::world::Event;
+
 use crate::cluster::shared::{Phase, Shared};
 use crate::driver::Next;
 use crate::nemesis::Nemesis;
@@ -113,7 +115,7 @@ impl Phases {
             // If there are still too few writes long after the planned end, stop new faults and let clients only write.
             // Faults can keep a small cluster without a leader, and slow reads can take up all the time of its clients.
             Phase::Chaos => {
-                let lacks_writes = shared.history().reached.count("writes") < options.writes_min;
+                let lacks_writes = shared.history().reached.count(Event::Write) < options.writes_min;
                 shared.set_lacks_writes(lacks_writes && since > 2 * chaos);
             }
             Phase::Draining if shared.busy_clients() > 0 || main.is_some_and(|main| main < Phase::Healed) => {}
@@ -132,8 +134,8 @@ impl Phases {
 /// Returns an error message if the run has had too few calls, writes or faults to prove anything.
 fn too_little(shared: &Shared, options: &Options) -> Option<String> {
     let reached = &shared.history().reached;
-    let calls = reached.count("calls");
-    let acknowledged = reached.count("writes");
+    let calls = reached.count(Event::Call);
+    let acknowledged = reached.count(Event::Write);
     let faults = reached.faults().len();
     let writes_min = options.writes_min;
     let calls_min = 2 * writes_min;

@@ -5,7 +5,7 @@
 use std::ops::RangeInclusive;
 
 use parking_lot::Mutex;
-use rqlite::world::{Chaos, LeaseTerm, Look};
+use rqlite::world::{Chaos, Event, LeaseTerm, Look};
 use rusqlite::Connection;
 
 use super::trace::Trace;
@@ -25,8 +25,8 @@ pub trait Observer: Send + Sync {
     /// See [`Chaos::opened`].
     fn opened(&self, _lease: LeaseTerm) {}
 
-    /// See [`Chaos::reached`].
-    fn reached(&self, _what: &'static str) {}
+    /// See [`Chaos::note`].
+    fn reached(&self, _event: Event) {}
     /// See [`Chaos::leads`].
     fn leads(&self, _term: u64) {}
     /// See [`Chaos::engine`].
@@ -97,7 +97,7 @@ impl Chaos for SimChaos {
     }
 
     fn reached(&self, what: &'static str) {
-        self.observer.reached(what);
+        self.observer.reached(Event::from_name(what).expect("a node reports only the names of events"));
     }
 
     fn leads(&self, term: u64) {

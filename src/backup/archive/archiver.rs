@@ -25,7 +25,7 @@ use crate::manifest::keeper::OwnTimeline;
 use crate::publisher::{Job, Publisher};
 use crate::requests::Requests;
 use rqlite_base::go::time::rfc3339;
-use rqlite_base::world::UnixTime;
+use rqlite_base::world::{Event, UnixTime};
 use rqlite_store::archive::ArchiveProgress;
 pub use rqlite_store::archive::has_begun;
 use rqlite_store::points::{DatedEntry, TimelineEntry};
@@ -320,7 +320,7 @@ impl Archiver {
             known => {
                 let mut found = self.find(&*bucket, progress, memory).await?;
                 if known.is_none() {
-                    self.world.chaos.reached("history: end of the timeline found");
+                    self.world.chaos.note(Event::TimelineEndFound);
                 }
                 if let Some(known) = known.filter(|at| at.timeline == found.timeline) {
                     found.work = known.work;

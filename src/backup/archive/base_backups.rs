@@ -23,6 +23,7 @@ use crate::failure::Failure;
 use crate::identity::Origin;
 use crate::manifest::keeper::{Known, OwnBase, OwnTimeline};
 use crate::publish::sweep;
+use rqlite_base::world::Event;
 use rqlite_db::page_set::PageSet;
 use rqlite_objects::{Bucket, Labels, Location};
 use rqlite_store::Error;
@@ -86,7 +87,7 @@ impl Archiver {
         recording.await.inspect_err(|_| self.keeper.forget_timeline())?;
         let directory = timelines::directory(&self.location, &progress.cluster_id, &name);
         tracing::info!("point-in-time recovery is possible from now on, from {directory}");
-        self.world.chaos.reached("history: line begun");
+        self.world.chaos.note(Event::TimelineBegun);
         let at = self.position_after(name, object, &base);
         Ok(TimelineCursor { base: DatedEntry { index: base.index, time: at.compared }, ..at })
     }
@@ -343,7 +344,7 @@ impl Archiver {
             (None, None) => None,
         };
         if predecessor.is_some() {
-            self.world.chaos.reached("history: pages shared");
+            self.world.chaos.note(Event::BaseBackupPagesShared);
         }
         let renew_after = self.job.settings.renew_after;
         let encrypt_to = if let Location::Encrypted(_, keys) = &self.location { &keys.encrypt_to[..] } else { &[] };

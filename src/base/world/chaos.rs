@@ -3,6 +3,8 @@
 
 use std::ops::RangeInclusive;
 
+use super::Event;
+
 /// A callback that returns the term in which the node would now answer a weak read from its lease; `None` if it has no
 /// valid lease.
 pub type LeaseTerm = Box<dyn Fn() -> Option<u64> + Send + Sync>;
@@ -51,9 +53,14 @@ pub trait Chaos: Send + Sync {
     /// Called at each start, with a callback that reports the read lease.
     fn opened(&self, _lease: LeaseTerm) {}
 
-    /// Called when a rare event has just happened. `sim/src/reached.rs` lists the events that must happen at least once
-    /// in a long run over many seeds.
+    /// Called with the [name](Event::name) of a rare event that has just happened. The node calls it only through
+    /// [`Chaos::note`].
     fn reached(&self, _what: &'static str) {}
+
+    /// Reports that a rare `event` has just happened.
+    fn note(&self, event: Event) {
+        self.reached(event.name());
+    }
 
     /// Returns the fingerprint of this node's SQLite. `real` is the program's real fingerprint, which the simulation
     /// may replace.

@@ -16,6 +16,7 @@ use crate::requests::params::Forwarding;
 use crate::responses::error::{Endpoint, Failure, cause};
 use crate::responses::results::SERVED_BY;
 use rqlite_base::metrics::{Counter, Metrics};
+use rqlite_base::world::Event;
 use rqlite_cluster::client::Error;
 use rqlite_cluster::forward::{ClientAddress, Timeouts};
 use rqlite_store::members::Member;
@@ -155,9 +156,9 @@ async fn try_send(
     body: Body,
     is_read: IsRead<'_>,
 ) -> Result<Response, Failure> {
-    let reached = |what| {
+    let note = |event| {
         if matches!(call.route.endpoint, Endpoint::Execute | Endpoint::Request | Endpoint::Stream | Endpoint::Load) {
-            call.api.world.chaos.reached(what);
+            call.api.world.chaos.note(event);
         }
     };
     let members = call.store()?.members();
@@ -170,12 +171,12 @@ async fn try_send(
     match answered {
         Ok(response) => Ok(fix_headers(call, response, address)),
         Err(Error::Moved(_)) => {
-            reached("writes: forwarded again");
+            note(Event::WriteForwardedAgain);
             Err(Failure::LeaderNotFound)
         }
         Err(error) if matches!(error, Error::NotSent(_)) || is_read() => Err(Failure::Undelivered(cause(error))),
         Err(error) => {
-            reached("writes: forwarded, then unknown");
+            note(Event::WriteForwardedThenUnknown);
             Err(Failure::Transport(cause(error)))
         }
     }

@@ -19,6 +19,7 @@ use tokio::time::{Instant, sleep};
 use super::recording::{KeptBody, Recording};
 use crate::api::{Body, Call, Endpoint, Failure, Request, Response};
 use crate::requests::params::{Forwarding, Parameters};
+use rqlite_base::world::Event;
 use rqlite_store::Store;
 
 /// Requests of Hrana streams wait at least this long for a leader, because programs that were written for SQLite have
@@ -80,7 +81,7 @@ async fn repeat(call: &Call, has_body: bool, mut response: Response) -> Response
         drop(held);
         response = handle(call, Request::new(body)).await;
         if !lacks_leader(&response) {
-            call.api.world.chaos.reached("requests: waited for a leader");
+            call.api.world.chaos.note(Event::RequestWaitedForLeader);
         }
     }
     response

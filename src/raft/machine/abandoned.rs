@@ -15,6 +15,7 @@
 use super::Machine;
 use crate::applied::Applied;
 use crate::types::LogId;
+use rqlite_base::world::Event;
 use rqlite_db::checksums::{self, Scrub};
 use rqlite_db::command::{Kind, LoadContent};
 use rqlite_db::database::{Condition, Fault};
@@ -47,7 +48,7 @@ impl Machine {
         let lacks_writes = self.database.condition() == Condition::Unopened;
         self.abandoned = Some(Abandoned { last: self.applied.last_applied, lacks_writes });
         self.attestation.set_needs_database(true);
-        self.world.chaos.reached("checksums: database given up");
+        self.world.chaos.note(Event::DatabaseAbandoned);
         self.observe(None);
     }
 

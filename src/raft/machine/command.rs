@@ -7,7 +7,7 @@ use crate::load::{Load, Spool};
 use crate::types::LogId;
 use rqlite_base::format_version::LATEST;
 use rqlite_base::sql::{Class, classify};
-use rqlite_base::world::Open;
+use rqlite_base::world::{Event, Open};
 use rqlite_db::command::{
     Boot, Command, Execute, Inspect, Kind, Limits, LoadBegin, LoadChunk, LoadCommit, LoadContent, Outline, Recompute,
     Settings, Vacuum,
@@ -100,7 +100,7 @@ impl Machine {
                     Ok(Response::Refused(Refusal::NoSuchLoad))
                 } else {
                     tracing::info!("the load that began at log entry {} was aborted: {}", abort.load_id, abort.reason);
-                    self.world.chaos.reached("loads: aborted");
+                    self.world.chaos.note(Event::LoadAborted);
                     self.load = None;
                     Ok(Response::Done)
                 }
@@ -239,7 +239,7 @@ impl Machine {
             if level >= attestation::FORMAT_VERSION_MIN {
                 self.applied.digest.get_or_insert(attestation::INITIAL_DIGEST);
             }
-            self.world.chaos.reached("levels: raised");
+            self.world.chaos.note(Event::FormatVersionRaised);
         }
         Ok(())
     }
@@ -302,7 +302,7 @@ impl Machine {
         let received = self.take_spool(begin.spool);
         let path = self.paths.temporary().join(format!("load-{}", log_id.index));
         self.load = Some(Load::begin(&self.world.disk, log_id.index, begin, received, path));
-        self.world.chaos.reached("loads: begun");
+        self.world.chaos.note(Event::LoadBegun);
         Response::Done
     }
 

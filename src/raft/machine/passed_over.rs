@@ -30,6 +30,7 @@ use prost::Message;
 use super::{Machine, Response};
 use crate::applied::Applied;
 use crate::types::{Entry, LogId};
+use rqlite_base::world::Event;
 use rqlite_db::command::{self, Command, Kind, Recompute, Settings};
 use rqlite_db::database::Fault;
 
@@ -92,14 +93,14 @@ impl Machine {
                 let is_distrusted = matches!(kind(first), Some(Kind::Distrust(_)));
                 *none = Some(PassedOver::new(last, &self.applied, is_distrusted));
                 if is_distrusted {
-                    self.world.chaos.reached("attestation: wrong data found");
+                    self.world.chaos.note(Event::AttestationFoundWrongData);
                     tracing::error!(
                         "not ready: the data of this node is wrong, at or before log entry {}. The leader answers \
                          its requests until it has taken over the database of another node",
                         first.log_id.index
                     );
                 } else {
-                    self.world.chaos.reached("engines: entries passed over");
+                    self.world.chaos.note(Event::SqliteUpgradeEntriesPassedOver);
                     tracing::warn!(
                         "the cluster requires another SQLite or other options ({}; here: {}). This node keeps the log, but \
                          doesn't apply it until most voters have the same SQLite as this node",
@@ -138,7 +139,7 @@ impl Machine {
         passed_over.chosen = recompute.instance;
         if is_chosen {
             self.recomputes_until = index;
-            self.world.chaos.reached("engines: entries recomputed");
+            self.world.chaos.note(Event::SqliteUpgradeEntriesRecomputed);
             tracing::warn!(
                 "no member has the SQLite that the log entries {first} to {} belong to ({}). This node applies them with its \
                  own, and the others take over its database",
@@ -194,7 +195,7 @@ impl Machine {
             }
             self.install_files(staged, changes, applied)?;
             tracing::info!("replaced this node's database with that of another node");
-            self.world.chaos.reached("engines: database taken over");
+            self.world.chaos.note(Event::SqliteUpgradeDatabaseReceived);
             self.enter_phase(Phase::CatchingUp);
         }
         Ok(())

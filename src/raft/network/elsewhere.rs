@@ -14,6 +14,7 @@ use crate::log::Log;
 use crate::rpc::{Answer, Request, entry};
 use crate::target::{Target, open};
 use crate::types::{Entry, LogId, proto};
+use rqlite_base::world::Event;
 use rqlite_peer as peer;
 
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -56,7 +57,7 @@ impl Raft {
         for (target, address) in voters {
             match fetch(&self.network.client, &target, &address, request.clone()).await {
                 Ok(entries) if !entries.is_empty() => {
-                    self.network.snapshots.world.chaos.reached("history: log of another node");
+                    self.network.snapshots.world.chaos.note(Event::ArchiveLogOfAnotherNode);
                     return Ok(entries);
                 }
                 Ok(_) => {}

@@ -10,7 +10,7 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::raft::SnapshotResponse;
 use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
 use rqlite_base::world::disk::FREE_MIN;
-use rqlite_base::world::{File, Lane, Open, World, spawn};
+use rqlite_base::world::{Event, File, Lane, Open, World, spawn};
 use rqlite_db::check;
 use rqlite_db::database::Paths;
 use rqlite_db::temporary::TemporaryFile;
@@ -110,7 +110,7 @@ impl Receiver {
         let inflates = request.compressed;
         let wanted = proto::SnapshotAnswer { vote: Some((&vote).into()), wanted: true, changes_from, inflates };
         connection.reply(Ok(Answer::Snapshot(wanted).into_bytes())).await?;
-        self.world.chaos.reached("snapshots: begun");
+        self.world.chaos.note(Event::SnapshotBegun);
 
         let name = self.world.entropy.next_u64();
         let new = |what| TemporaryFile::new(self.world.disk.clone(), directory.join(format!("{what}-{name:016x}")));

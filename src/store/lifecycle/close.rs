@@ -8,6 +8,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::Store;
 use crate::upkeep::checkpoint::Purge;
+use rqlite_base::world::Event;
 
 /// How long a leader that stops waits until the archive has its last writes.
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -87,7 +88,7 @@ impl Store {
         // Usually Raft has stopped already, because of the same error.
         let _ = self.parts.raft.shutdown().await;
         self.parts.machine.call(|machine| machine.resume_reads()).await;
-        self.parts.world.chaos.reached("disks: full, and reads go on");
+        self.parts.world.chaos.note(Event::DiskFullReadsContinue);
         // The entry that was being applied didn't cause the failure, so the next start must not report it as a suspect.
         let _ = self.parts.world.disk.remove(&self.parts.paths.applying());
     }

@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use crate::Store;
 use crate::lifecycle::parts::Parts;
+use rqlite_base::world::Event;
 use rqlite_raft::Raft;
 use rqlite_raft::state::Follower;
 use rqlite_raft::types::NodeId;
@@ -43,7 +44,7 @@ pub async fn watch(store: Store) {
             continue;
         }
         for (node, kind) in dead(raft, options, &mut leading) {
-            world.chaos.reached("members: taken for dead");
+            world.chaos.note(Event::MemberTakenForDead);
             match store.members().remove(node.as_str(), REMOVE_TIMEOUT).await {
                 Ok(()) => {
                     tracing::info!("successfully reaped {kind} node {node}: it was unreachable for too long");

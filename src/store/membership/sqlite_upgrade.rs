@@ -30,7 +30,7 @@ use crate::upkeep::checkpoint::{Checkpointer, Purge};
 use crate::upkeep::damage::Damage;
 use crate::{Error, Store};
 use rqlite_base::format_version::LATEST;
-use rqlite_base::world::World;
+use rqlite_base::world::{Event, World};
 use rqlite_db::command::{Kind, Recompute, Settings};
 use rqlite_raft::Raft;
 use rqlite_raft::observed::Observed;
@@ -225,7 +225,7 @@ impl SqliteUpgrade {
                 tracing::info!("the cluster now requires this version of SQLite: {fingerprint}");
                 let settings = Settings { fingerprint: Some(fingerprint), ..Settings::default() };
                 self.proposer.propose(Kind::Settings(settings)).await?;
-                self.world.chaos.reached("engines: changed");
+                self.world.chaos.note(Event::SqliteFingerprintChanged);
                 self.archive.wake();
                 return Ok(());
             }

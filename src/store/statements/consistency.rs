@@ -13,7 +13,7 @@ use crate::Error;
 use crate::leadership::role::Leadership;
 use crate::upkeep::free_space::FreeSpace;
 use rqlite_base::metrics::Metrics;
-use rqlite_base::world::World;
+use rqlite_base::world::{Event, World};
 use rqlite_db::command::{Barrier, Kind};
 use rqlite_raft::Raft;
 use rqlite_raft::observed::Observed;
@@ -258,7 +258,7 @@ impl Consistency {
         if self.leadership.read_lease_term() == Some(term) {
             return Ok(());
         }
-        self.world.chaos.reached("reads: the lease had run out");
+        self.world.chaos.note(Event::ReadAfterLeaseExpiry);
         self.read_index(CONFIRM_TIMEOUT).await?;
         // In a new term, another node may have led in between.
         if self.raft.state().term() == term { Ok(()) } else { Err(Error::LeaderNotFound) }

@@ -16,7 +16,7 @@ use crate::leadership::role::Leadership;
 use crate::membership::members::Members;
 use crate::upkeep::free_space::{Allowance, FreeSpace};
 use rqlite_base::metrics::Metrics;
-use rqlite_base::world::World;
+use rqlite_base::world::{Event, World};
 use rqlite_db::budget::{STATEMENT_STEPS, STEPS_PER_MS};
 use rqlite_db::command::{Author, Command, Kind, Limits, StreamState};
 use rqlite_raft::Raft;
@@ -130,7 +130,7 @@ impl Proposer {
             Err(_) => {
                 // The entry is in the log and may still be committed, so the error must not be "leader not found".
                 // Clients take that error to mean that the write did not happen, and send it again.
-                self.world.chaos.reached("writes: pending when the lease expired");
+                self.world.chaos.note(Event::WritePendingAtLeaseExpiry);
                 Err(Error::LeadershipLost)
             }
         }
@@ -215,7 +215,7 @@ impl Proposer {
         if self.raft.log.accepts_writes() {
             return Ok(());
         }
-        self.world.chaos.reached("writes: waited for the log");
+        self.world.chaos.note(Event::WriteWaitedForLog);
         let accepted = async {
             while !self.raft.log.accepts_writes() {
                 sleep(LOG_POLL_INTERVAL).await;

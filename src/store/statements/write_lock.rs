@@ -14,7 +14,7 @@ use tokio::sync::{OwnedRwLockWriteGuard, RwLock, RwLockReadGuard};
 use tokio::time::{Instant, timeout};
 
 use super::line::Line;
-use rqlite_base::world::World;
+use rqlite_base::world::{Event, World};
 use rqlite_db::SqlError;
 
 /// Minimum interval at which a waiting write checks whether the holder's time is up.
@@ -240,7 +240,7 @@ impl WriteLock {
             return left.min(shortest);
         }
         if holder.guard.take().is_some() {
-            self.world.chaos.reached("transactions: lost the write lock");
+            self.world.chaos.note(Event::TransactionLostWriteLock);
         }
         shortest
     }

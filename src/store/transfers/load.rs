@@ -29,7 +29,7 @@ use crate::statements::proposer::Proposer;
 use crate::statements::write_lock::Hold;
 use crate::upkeep::checkpoint::{Checkpointer, Purge};
 use rqlite_base::sql::dump::TextEncoding;
-use rqlite_base::world::{File, Lane, Open, World, spawn};
+use rqlite_base::world::{Event, File, Lane, Open, World, spawn};
 use rqlite_db::command::{Author, Kind, Limits, LoadAbort, LoadBegin, LoadChunk, LoadCommit, LoadContent};
 use rqlite_db::execute::Executed;
 use rqlite_db::readers::Readers;
@@ -275,7 +275,7 @@ impl Loads {
     ) -> Result<(Option<Executed>, u64), Error> {
         let load_id = commit.load_id;
         let limits = self.proposer.load_limits();
-        self.world.chaos.reached("loads: commit proposed");
+        self.world.chaos.note(Event::LoadCommitProposed);
         let committed = async move {
             let _turn = if hold.is_some() { None } else { self.proposer.write_lock.share().await };
             self.propose_end(load_id, Kind::LoadCommit(commit), limits).await

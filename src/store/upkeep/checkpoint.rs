@@ -21,7 +21,7 @@ use super::free_space::FreeSpace;
 use crate::lifecycle::fatal::Fatal;
 use crate::{Error, Store};
 use rqlite_base::metrics::Metrics;
-use rqlite_base::world::{Lane, World, spawn};
+use rqlite_base::world::{Event, Lane, World, spawn};
 use rqlite_db::database::{Fault, Paths};
 use rqlite_db::readers::Readers;
 use rqlite_raft::machine::{Checkpoint, DiskSpace, Progress, Step};
@@ -278,10 +278,10 @@ impl Checkpointer {
         let retention = self.retention(index, window);
         let upto = retention.purge();
         if retention.is_past_a_follower(upto) {
-            self.world.chaos.reached("log purged past a follower");
+            self.world.chaos.note(Event::LogPurgedPastFollower);
         }
         if upto > 0 && retention.archived.is_some_and(|archived| upto >= archived) {
-            self.world.chaos.reached("log purged past the archive");
+            self.world.chaos.note(Event::LogPurgedPastArchive);
         }
         if upto > 0
             && let Err(error) = self.purge_in_steps(upto).await

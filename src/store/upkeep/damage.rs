@@ -24,7 +24,7 @@ use crate::Store;
 use crate::leadership::role::Leadership;
 use crate::lifecycle::fatal::Fatal;
 use crate::membership::members::Members;
-use rqlite_base::world::World;
+use rqlite_base::world::{Event, World};
 use rqlite_db::damage::{Damage as Evidence, DamageReport};
 use rqlite_db::database::Paths;
 use rqlite_db::readers::Readers;
@@ -153,7 +153,7 @@ impl Damage {
                 never = giving_way => never,
             };
             if known.is_some() {
-                self.world.chaos.reached("checksums: damage found");
+                self.world.chaos.note(Event::DamageFound);
             }
             self.store_checksums();
         }

@@ -9,8 +9,8 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::Error;
-use rqlite_base::world::World;
 use rqlite_base::world::disk::{FREE_MIN, shortage};
+use rqlite_base::world::{Event, World};
 use rqlite_db::database::Paths;
 use rqlite_db::past::RecentPast;
 use rqlite_raft::observed::Observed;
@@ -143,7 +143,7 @@ impl FreeSpace {
         }
         let Some(space) = self.measurement() else { return Ok(Allowance::default()) };
         if space.free < FREE_MIN {
-            self.world.chaos.reached("disks: too little space for writes");
+            self.world.chaos.note(Event::DiskTooFullForWrites);
             return Err(Error::DiskLow);
         }
         Ok(allowance(space.used, (space.free - FREE_MIN).min(others.unwrap_or(u64::MAX))))

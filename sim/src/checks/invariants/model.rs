@@ -10,6 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use generator::lines::Lines;
+use rqlite::world::Event;
 
 use super::changes::Replica;
 use super::{answers, undo};
@@ -27,7 +28,7 @@ pub fn judge(history: &mut History, scratch: &Scratch) -> Result<(), String> {
     let mut claims = std::mem::take(&mut history.claims);
     claims.sort_by_key(|claim| *claim.indexes.start());
     let judged = Model::new(history, scratch).and_then(|model| model.run(&claims));
-    history.reached.add("changes: compared", judged.map_err(|failure| failure.to_string())?);
+    history.reached.add(Event::ChangeCompared, judged.map_err(|failure| failure.to_string())?);
     Ok(())
 }
 

@@ -3,6 +3,7 @@
 //!
 //! Source: `docs/guide/transactions.md`.
 
+use rqlite::world::Event;
 use serde_json::json;
 
 use super::Caller;
@@ -71,7 +72,7 @@ impl Caller<'_> {
         }
         let result = self.stream.execute(&append(op)).await?.ok()?;
         self.run("COMMIT").await?.ok()?;
-        self.committed(op, vec![result], "transactions: committed");
+        self.committed(op, vec![result], Event::TransactionCommitted);
         Some(())
     }
 
@@ -80,7 +81,7 @@ impl Caller<'_> {
     async fn insert_and_ask(&mut self, op: OpId) -> Option<Option<String>> {
         self.shared.history().call(Work::Stream { statements: vec![append(op)], foreign_keys: None });
         let inserted = self.stream.execute(&append(op)).await?.ok()?;
-        self.committed(op, vec![inserted.clone()], "transactions: whole");
+        self.committed(op, vec![inserted.clone()], Event::WholeTransaction);
         self.pause().await;
         let question = self.random.one_of(["SELECT", "UPDATE counter SET n = n RETURNING"]);
         let id = &inserted["last_insert_id"];

@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 
 use rqlite::raft::applied::Applied;
-use rqlite::world::{Clock, LeaseTerm, Look, Origin};
+use rqlite::world::{Clock, Event, LeaseTerm, Look, Origin};
 use tokio::runtime::Handle;
 
 use super::{Machine, ProcessState};
@@ -122,41 +122,41 @@ impl Observer for Machine {
             history.record_check(format_versions::check(self.known_format_version(&state), metadata.format_version));
             state.applied = index;
             if std::mem::take(&mut state.was_full) {
-                history.reached.note("stops: disk full, and applied again");
+                history.reached.note(Event::AppliedAgainAfterFullDisk);
             }
         }
         let result = history.members.check(metadata);
         history.record_check(result);
     }
 
-    fn reached(&self, what: &'static str) {
-        self.shared.trace.line(format_args!("{} reached {what}", self.name));
+    fn reached(&self, event: Event) {
+        self.shared.trace.line(format_args!("{} reached {event}", self.name));
         let mut history = self.shared.history();
-        history.reached.note(what);
+        history.reached.note(event);
         let mut state = self.state();
-        match what {
-            "engines: entries recomputed" => state.recomputes_until = state.last_appended,
-            "snapshots: begun" => state.snapshots_begun += 1,
-            "snapshots: installed" => {
+        match event {
+            Event::SqliteUpgradeEntriesRecomputed => state.recomputes_until = state.last_appended,
+            Event::SnapshotBegun => state.snapshots_begun += 1,
+            Event::SnapshotInstalled => {
                 state.is_corrupted = false;
                 if std::mem::take(&mut state.snapshots_begun) > 1 {
-                    history.reached.note("snapshots: installed after an attempt that was interrupted");
+                    history.reached.note(Event::SnapshotInstalledAfterInterruption);
                 }
             }
-            "history: end of the timeline found" => history.archive_found = clock::elapsed(),
-            "log purged past the archive" if self.disk.is_limited() => {
-                history.reached.note("history: given up on a full disk");
+            Event::TimelineEndFound => history.archive_found = clock::elapsed(),
+            Event::LogPurgedPastArchive if self.disk.is_limited() => {
+                history.reached.note(Event::ArchiveGivenUpOnFullDisk);
             }
-            "leases: given up" => state.given_up = state.elected.1,
-            "members: taken for dead" => {
+            Event::LeaseGivenUp => state.given_up = state.elected.1,
+            Event::MemberTakenForDead => {
                 let reap = self.options.reap_timeout();
                 let led = clock::elapsed() - state.elected.0;
                 history.record_check(members::check_reaping(&self.name, led, reap));
             }
-            "attestation: wrong data found" if !state.is_corrupted => {
+            Event::AttestationFoundWrongData if !state.is_corrupted => {
                 history.record_violation(format!("attestation: {} gives up data that is right", self.name));
             }
-            "checksums: damage found" | "checksums: database given up" if !self.disk.has_rotted() => {
+            Event::DamageFound | Event::DatabaseAbandoned if !self.disk.has_rotted() => {
                 history.record_violation(format!("checksums: {} finds damage on a sound disk", self.name));
             }
             _ => {}

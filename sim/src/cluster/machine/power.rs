@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use rqlite::db::database::Paths;
 use rqlite::db::state;
 use rqlite::raft::applied::Applied;
+use rqlite::world::Event;
 
 use super::{DATA, Machine};
 use crate::checks::history::History;
@@ -88,6 +89,6 @@ fn check_state(disk: &SimDisk, checkpoint: &mut Option<Index>, history: &History
 }
 
 fn record(node: &str, result: Result<(), String>, history: &mut History) {
-    history.reached.note("power failures: foreseen");
+    history.reached.note(Event::PowerFailureForeseen);
     history.record_check(result.map_err(|why| format!("durability: {node}: {why}")));
 }

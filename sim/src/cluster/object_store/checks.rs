@@ -6,6 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use bucket::{Name, Object};
 use rqlite::backup::archive::pages::needed_objects;
+use rqlite::world::Event;
 
 use super::{AGE, BUCKET, NAME, OTHER, Store, is_own};
 use crate::checks::invariants::uploads::{self, Upload};
@@ -71,9 +72,9 @@ impl Store {
             self.check_replaced(name, shared).await;
         }
         let mut history = shared.history();
-        history.reached.note("promises: an unchanged database isn't uploaded again");
+        history.reached.note(Event::UnchangedUploadChecked);
         history.reached.add(
-            "uploads: removed",
+            Event::UploadRemoved,
             backups.iter().filter(|(name, _)| self.objects.get(BUCKET, name).is_none()).count() as u64,
         );
         history.record_check(uploads::check_place(backups.len(), misplaced.map(|(name, _)| name), kept));
@@ -115,7 +116,7 @@ impl Store {
         archive.retain(|object| is_own(&object.timeline, shared));
         let mut history = shared.history();
         history.record_check(roots);
-        history.reached.add("uploads", backups.len() as u64);
+        history.reached.add(Event::Upload, backups.len() as u64);
         let Some(states) = history.record_check(read) else { return };
         // With timestamped names, conditional writes don't help: no condition can keep a deposed leader from adding an
         // object under a new name.
@@ -133,7 +134,7 @@ impl Store {
         history.record_check(uploads::check_others(&others.collect::<Vec<_>>(), OTHER.0));
         if let Some(keep) = self.storage.keep_ms {
             history.reached.add(
-                "history: objects not kept",
+                Event::ArchiveObjectsNotKept,
                 archive.iter().filter(|object| object.removed.is_some()).count() as u64,
             );
             history.record_check(retention::check(&archive, Duration::from_millis(keep)));
@@ -170,7 +171,7 @@ impl Store {
         let objects: BTreeMap<String, roots::Object> = names.filter_map(read).collect();
         let collected =
             objects.iter().filter(|(name, object)| name.contains("/retired/") && object.removed.is_some()).count();
-        shared.history().reached.add("history: pages collected", collected as u64);
+        shared.history().reached.add(Event::BaseBackupPagesCollected, collected as u64);
         let grace = self.storage.keep_ms.filter(|_| !self.has_been_full.load(Ordering::Relaxed));
         roots::check(&objects, grace.map_or(Duration::ZERO, Duration::from_millis))
     }

@@ -1,13 +1,15 @@
 //! Scenarios about manual backups and loads.
 
+use rqlite::world::Event;
+
 use super::{BASE, LOADS, Scenario};
 use crate::plan::steps::Step::{self, *};
 use crate::plan::steps::Who::*;
 use crate::plan::workload::{WRITES, Workload};
 
 const BACKUPS: Workload = Workload { backups: 30, ..WRITES };
-const LOADING: Step = Until("loads: begun");
-const COMMITTING: Step = Until("loads: commit proposed");
+const LOADING: Step = Until(Event::LoadBegun);
+const COMMITTING: Step = Until(Event::LoadCommitProposed);
 
 #[rustfmt::skip] // Otherwise each step would take a line.
 pub const ALL: &[Scenario] = &[
@@ -16,11 +18,12 @@ pub const ALL: &[Scenario] = &[
         name: "s10_restarts_in_the_middle_of_loads",
         workload: LOADS,
         steps: &[
-            LOADING, Power(Follower), Wait(500), Start(Same), Until("loads"), LOADING, Kill(Follower), Wait(500),
-            Start(Same), Until("loads"), LOADING, Power(Leader), Wait(500), Start(Same), Until("loads"), LOADING,
-            Power(Everyone), Start(Everyone), Until("loads"),
+            LOADING, Power(Follower), Wait(500), Start(Same), Until(Event::Load), LOADING, Kill(Follower), Wait(500),
+            Start(Same), Until(Event::Load), LOADING, Power(Leader), Wait(500), Start(Same), Until(Event::Load),
+            LOADING,
+            Power(Everyone), Start(Everyone), Until(Event::Load),
         ],
-        reaches: &["loads: aborted"],
+        reaches: &[Event::LoadAborted],
         ..BASE
     },
     // Backups in every format, loads and SQL texts give the same results through every node as through the leader.
@@ -29,12 +32,12 @@ pub const ALL: &[Scenario] = &[
         workload: Workload { backups: 30, loads: 8, bad_loads: 4, texts: 8, ..WRITES },
         steps: &[Wait(10_000), StepDown, Wait(10_000)],
         reaches: &[
-            "backups: binary",
-            "backups: delete",
-            "backups: vacuum",
-            "backups: sql",
-            "backups: compressed",
-            "loads",
+            Event::BinaryBackup,
+            Event::DeleteModeBackup,
+            Event::VacuumBackup,
+            Event::SqlBackup,
+            Event::CompressedBackup,
+            Event::Load,
         ],
         ..BASE
     },
@@ -47,7 +50,7 @@ pub const ALL: &[Scenario] = &[
             Wait(2_000), Isolate(Leader), Wait(4_000), Heal, Wait(2_000), Mute(Leader), Wait(4_000), Heal,
             Wait(2_000), Isolate(Leader), Wait(4_000), Heal, Wait(1_000),
         ],
-        reaches: &["backups", "terms: another node leads"],
+        reaches: &[Event::Backup, Event::LeaderChanged],
         ..BASE
     },
     // The leader is cut off or killed before it can answer a load. Whatever the client is told about the load must be
@@ -56,11 +59,11 @@ pub const ALL: &[Scenario] = &[
         name: "s40_loads_whose_leader_is_gone",
         workload: LOADS,
         steps: &[
-            LOADING, Isolate(Leader), Wait(4_000), Heal, Until("loads"), LOADING, Mute(Leader), Wait(4_000),
-            Heal, Until("loads"), LOADING, Slow(200), Wait(4_000), Heal, Until("loads"), LOADING, Kill(Leader),
-            Wait(3_000), Start(Same), Until("loads"),
+            LOADING, Isolate(Leader), Wait(4_000), Heal, Until(Event::Load), LOADING, Mute(Leader), Wait(4_000),
+            Heal, Until(Event::Load), LOADING, Slow(200), Wait(4_000), Heal, Until(Event::Load), LOADING, Kill(Leader),
+            Wait(3_000), Start(Same), Until(Event::Load),
         ],
-        reaches: &["loads: unknown"],
+        reaches: &[Event::LoadUnknown],
         ..BASE
     },
     // The leader is killed while it sends the commit of a load. A node that has received the commit is elected, and
@@ -69,9 +72,9 @@ pub const ALL: &[Scenario] = &[
         name: "s40_loads_that_the_next_leader_commits",
         workload: LOADS,
         steps: [[
-            Slow(200), COMMITTING, Wait(50), Kill(Leader), Heal, Wait(3_000), Start(Same), Until("loads"),
+            Slow(200), COMMITTING, Wait(50), Kill(Leader), Heal, Wait(3_000), Start(Same), Until(Event::Load),
         ]; 14].as_flattened(),
-        reaches: &["loads: committed under a new leader"],
+        reaches: &[Event::LoadCommittedUnderNewLeader],
         ..BASE
     },
     // Leaders fail while followers are relaying large backups from them. No client may mistake a truncated backup for a
@@ -80,10 +83,11 @@ pub const ALL: &[Scenario] = &[
         name: "f76_leaders_end_during_forwarded_backups",
         workload: Workload { backups: 120, reads: 0, filler_bytes: 2 << 20, ..WRITES },
         steps: &[
-            SlowLane(Everyone, "backup", 200), Wait(1_500), Kill(Leader), Wait(300), Start(Same), Until("backups"), Wait(1_000),
-            Kill(Leader), Wait(300), Start(Same), Until("backups"), Wait(1_000), Stop(Leader), Down(Same),
+            SlowLane(Everyone, "backup", 200), Wait(1_500), Kill(Leader), Wait(300), Start(Same), Until(Event::Backup),
+            Wait(1_000),
+            Kill(Leader), Wait(300), Start(Same), Until(Event::Backup), Wait(1_000), Stop(Leader), Down(Same),
         ],
-        reaches: &["backups"],
+        reaches: &[Event::Backup],
         ..BASE
     },
 ];

@@ -1,5 +1,7 @@
 //! Scenarios about disks that are full or fail, and about corrupt data.
 
+use rqlite::world::Event;
+
 use super::{BASE, CUT, INSTALLED, LOADS, NODE, PURGED, Scenario, TAKEN_OVER, WRITTEN};
 use crate::plan::cluster::Node;
 use crate::plan::steps::Step::{self, *};
@@ -10,11 +12,11 @@ use crate::world::disk::Error;
 /// A workload for runs with a corrupted node: it has no backups, so no client sees the corruption.
 const COMPARED: Workload = Workload { backups: 0, ..WRITES };
 /// Waits until a disk is so full that its node serves only reads.
-const ONLY_READS: Step = Until("disks: full, and reads go on");
+const ONLY_READS: Step = Until(Event::DiskFullReadsContinue);
 /// Waits until a node has found out that its data differs from that of the others.
-const DIFFERENT: Step = Until("attestation: wrong data found");
+const DIFFERENT: Step = Until(Event::AttestationFoundWrongData);
 /// Waits until a node has read a page with a wrong checksum.
-const DAMAGED: Step = Until("checksums: damage found");
+const DAMAGED: Step = Until(Event::DamageFound);
 const HAS_OTHER_HEADER: &str = "PRAGMA user_version=7";
 const COMPUTES_MORE: &str =
     "CREATE TRIGGER IF NOT EXISTS more AFTER INSERT ON ops BEGIN INSERT INTO noise(op) VALUES (0); END";
@@ -27,10 +29,10 @@ pub const ALL: &[Scenario] = &[
         name: "s30_a_follower_whose_disk_is_full_during_a_load",
         workload: LOADS,
         steps: &[
-            Wait(2_000), Fill(Follower, 20_000), ONLY_READS, Wait(5_000), Empty(Same), Down(Same), Until("loads"),
+            Wait(2_000), Fill(Follower, 20_000), ONLY_READS, Wait(5_000), Empty(Same), Down(Same), Until(Event::Load),
             Wait(3_000),
         ],
-        reaches: &["stops: disk full, and applied again"],
+        reaches: &[Event::AppliedAgainAfterFullDisk],
         ..BASE
     },
     // A node starts on a disk that other programs have filled, and has many entries to replay and to catch up on. At
@@ -42,9 +44,9 @@ pub const ALL: &[Scenario] = &[
         node: Node { snapshot_entries: 8192, ..NODE },
         steps: &[
             Wait(5_000), Kill(Follower), Wait(2_000), Fill(Same, 20_000), Start(Same), ONLY_READS, Wait(5_000),
-            Empty(Same), Down(Same), Until("writes"), Wait(3_000),
+            Empty(Same), Down(Same), Until(Event::Write), Wait(3_000),
         ],
-        reaches: &["restarts: on a full disk", "stops: disk full, and applied again"],
+        reaches: &[Event::RestartOnFullDisk, Event::AppliedAgainAfterFullDisk],
         ..BASE
     },
     // The disk of a follower is full while it installs a snapshot. It asks for the snapshot again when there is space.
@@ -53,7 +55,8 @@ pub const ALL: &[Scenario] = &[
         name: "s30_a_follower_whose_disk_is_full_during_an_installation",
         workload: LOADS,
         steps: &[
-            Isolate(Follower), Away, PURGED, CUT, Fill(Same, 40_000), Heal, Until("loads"), Until("loads"), Empty(Same),
+            Isolate(Follower), Away, PURGED, CUT, Fill(Same, 40_000), Heal, Until(Event::Load), Until(Event::Load),
+            Empty(Same),
             INSTALLED, Wait(1_000),
         ],
         ..BASE
@@ -66,7 +69,7 @@ pub const ALL: &[Scenario] = &[
             Wait(2_000), Arm(Follower, "/db/", Error::Io), Down(Same), Wait(2_000), Isolate(Follower), Away,
             PURGED, CUT, Arm(Same, "/tmp/", Error::Io), Heal, INSTALLED, Wait(1_000),
         ],
-        reaches: &["stops"],
+        reaches: &[Event::Stop],
         ..BASE
     },
     // The power fails during a write, and the process ends before the nemesis has noticed the power failure. The
@@ -74,7 +77,7 @@ pub const ALL: &[Scenario] = &[
     Scenario {
         name: "f81_a_power_failure_that_ends_the_process_is_counted",
         steps: &[Wait(2_000), Arm(Follower, "/db/", Error::PowerCut), Down(Same), Wait(2_000)],
-        reaches: &["disks: power lost midway"],
+        reaches: &[Event::PowerLostMidway],
         ..BASE
     },
     // One node is corrupt in a way that no client's statement reveals. Only the comparison of the files can find it.

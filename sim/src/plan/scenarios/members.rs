@@ -1,5 +1,7 @@
 //! Scenarios about nodes that join, move, are copied or recovered.
 
+use rqlite::world::Event;
+
 use super::{BASE, CUT, INSTALLED, LED, NODE, PURGED, Scenario, WRITTEN};
 use crate::plan::cluster::Node;
 use crate::plan::steps::Step::*;
@@ -15,7 +17,7 @@ pub const ALL: &[Scenario] = &[
         name: "f80_a_node_that_is_removed_while_it_is_down_joins_again",
         workload: Workload { keeps_leader: true, ..WRITES },
         steps: [[
-            Wait(2_000), Kill(Follower), Wait(50), Remove(Same), Until("operations: done"), Start(Same), Wait(3_000),
+            Wait(2_000), Kill(Follower), Wait(50), Remove(Same), Until(Event::OperationDone), Start(Same), Wait(3_000),
         ]; 3].as_flattened(),
         ..BASE
     },
@@ -23,9 +25,9 @@ pub const ALL: &[Scenario] = &[
     Scenario {
         name: "s28_all_addresses_change_at_once",
         steps: &[
-            Wait(3_000), Move(Everyone), Down(Everyone), Until("writes"), Wait(3_000), Move(Leader), Wait(5_000),
+            Wait(3_000), Move(Everyone), Down(Everyone), Until(Event::Write), Wait(3_000), Move(Leader), Wait(5_000),
         ],
-        reaches: &["members: joined again with a new address"],
+        reaches: &[Event::RejoinedWithNewAddress],
         ..BASE
     },
     // One of two voters gets a new address. The quorum that has to commit the new address includes the node that has
@@ -34,7 +36,7 @@ pub const ALL: &[Scenario] = &[
         name: "s28_one_of_two_voters_moves",
         voters: 2,
         steps: &[
-            Wait(3_000), Move(Follower), Down(Same), Until("writes"), Move(Leader), Down(Same), Until("writes"),
+            Wait(3_000), Move(Follower), Down(Same), Until(Event::Write), Move(Leader), Down(Same), Until(Event::Write),
         ],
         ..BASE
     },
@@ -48,7 +50,7 @@ pub const ALL: &[Scenario] = &[
             CUT, Heal, INSTALLED, Isolate(Leader), Wait(3_000), Heal, Power(Everyone), Start(Everyone),
             Wait(3_000),
         ],
-        reaches: &["operations: done"],
+        reaches: &[Event::OperationDone],
         ..BASE
     },
     // Nodes that join after a boot get the booted database, never what was there before.
@@ -58,8 +60,8 @@ pub const ALL: &[Scenario] = &[
         late: 1,
         non_voters: 1,
         workload: Workload { loads: 20, ..WRITES },
-        steps: &[Until("boots"), Until("boots"), Wait(25_000)],
-        reaches: &["boots"],
+        steps: &[Until(Event::Boot), Until(Event::Boot), Wait(25_000)],
+        reaches: &[Event::Boot],
         ..BASE
     },
     // One of three nodes is lost, and the others recover without it. It comes back with an empty disk, together with a
@@ -74,7 +76,7 @@ pub const ALL: &[Scenario] = &[
             Wait(3_000), Start(Named("n3")), Start(Named("n4")), Wait(500), StepDown, Wait(3_000),
             Kill(Everyone), Start(Everyone), Wait(2_000),
         ],
-        reaches: &["members: incarnation adopted"],
+        reaches: &[Event::IncarnationAdopted],
         ..BASE
     },
     // A node is restarted with an older copy of its disk, and so has lost entries that it had acknowledged. It is kept
@@ -83,9 +85,9 @@ pub const ALL: &[Scenario] = &[
         name: "f30_an_older_disk_is_kept_out",
         steps: &[
             Wait(1_000), Keep(Everyone), Wait(3_000), Power(Follower), Restore(Same), Start(Same),
-            Until("members: kept out"), Wipe(Same), Wait(5_000),
+            Until(Event::MemberKeptOut), Wipe(Same), Wait(5_000),
         ],
-        reaches: &["members: kept out"],
+        reaches: &[Event::MemberKeptOut],
         ..BASE
     },
     // Somebody copies a systemd unit file, so that two nodes have the same id. The running node keeps the id, and the
@@ -105,7 +107,7 @@ pub const ALL: &[Scenario] = &[
         node: Node { snapshot_entries: 8192, ..NODE },
         steps: &[
             Wait(100), Kill(Follower), Mislead(Same), Start(Same), NOT_RECOVERED, Wait(2_000), Kill(Leader), Mislead(Same),
-            Start(Same), NOT_RECOVERED, Until("writes"), Wait(2_000),
+            Start(Same), NOT_RECOVERED, Until(Event::Write), Wait(2_000),
         ],
         ..BASE
     },
@@ -119,10 +121,10 @@ pub const ALL: &[Scenario] = &[
         node: Node { snapshot_entries: 8192, flags: &["-cluster-connect-timeout=2s"], ..NODE },
         steps: &[
             Wait(14_000), Kill(Named("r1")), Start(Same), SlowDisk(Leader, 12_000), Wait(2_000), Strand(Leader, "r1"),
-            Wait(3_000), Remove(Named("r1")), Until("operations: done"), SlowDisk(Everyone, 0), Wait(13_000), Heal,
+            Wait(3_000), Remove(Named("r1")), Until(Event::OperationDone), SlowDisk(Everyone, 0), Wait(13_000), Heal,
             Wait(8_000),
         ],
-        reaches: &["members: a replaced leader was asked"],
+        reaches: &[Event::ReplacedLeaderAsked],
         ..BASE
     },
     // Somebody copies a data directory, so that two nodes have the same votes and the same log. The copy stops before
@@ -150,7 +152,7 @@ pub const ALL: &[Scenario] = &[
     Scenario {
         name: "f72_names_fail_and_then_the_leader",
         steps: &[
-            Wait(2_000), Nameless, Wait(1_000), Kill(Leader), Until("terms: another node leads"), WRITTEN, Heal,
+            Wait(2_000), Nameless, Wait(1_000), Kill(Leader), Until(Event::LeaderChanged), WRITTEN, Heal,
             Start(Same), Wait(3_000),
         ],
         ..BASE
@@ -166,7 +168,7 @@ pub const ALL: &[Scenario] = &[
             Power(Everyone), Heal, Wipe(Named("n1")), Wipe(Named("n2")), GivePeers, Start(Named("n3")), Wait(4_000),
             Start(Named("r1")), WRITTEN, Start(Everyone), Wait(3_000),
         ],
-        reaches: &["members: incarnation adopted"],
+        reaches: &[Event::IncarnationAdopted],
         ..BASE
     },
 ];

@@ -1,5 +1,7 @@
 //! Scenarios about reads and writes, including those that a node forwards.
 
+use rqlite::world::Event;
+
 use super::{BASE, CUT, INSTALLED, LED, LOADS, MANY, NODE, PURGED, Scenario, WRITTEN};
 use crate::plan::cluster::Node;
 use crate::plan::steps::Step::{self, *};
@@ -7,7 +9,7 @@ use crate::plan::steps::Who::*;
 use crate::plan::workload::{FRESH, IN_SYNC, WRITES, Workload};
 
 const READS: Workload = Workload { reads: 60, backups: 0, pause_ms: 20, ..WRITES };
-const VACUUMED: Step = Until("vacuums: done in parts");
+const VACUUMED: Step = Until(Event::VacuumDoneInParts);
 
 #[rustfmt::skip] // Otherwise each step would take a line.
 pub const ALL: &[Scenario] = &[
@@ -19,9 +21,9 @@ pub const ALL: &[Scenario] = &[
         node: Node { snapshot_entries: 1, ..NODE },
         steps: &[
             Isolate(Leader), Wait(4_000), Heal, Wait(3_000), Isolate(Everyone), Wait(5_000), Heal, Wait(3_000),
-            Until("writes"), Until("reads"),
+            Until(Event::Write), Until(Event::Read),
         ],
-        reaches: &["writes: pending when the lease expired"],
+        reaches: &[Event::WritePendingAtLeaseExpiry],
         ..BASE
     },
     // Answers to forwarded writes are lost, and no write is done twice (`docs/design/hazards.md#h14`).
@@ -30,12 +32,12 @@ pub const ALL: &[Scenario] = &[
         workload: MANY,
         steps: &[
             Loss(20), Wait(5_000), Heal, Wait(1_000), Mute(Leader), Wait(3_000), Heal, Wait(2_000),
-            Hold(Follower), Wait(4_000), Heal, Until("writes"), Slow(100), StepDown, Wait(2_000), Kill(Leader),
+            Hold(Follower), Wait(4_000), Heal, Until(Event::Write), Slow(100), StepDown, Wait(2_000), Kill(Leader),
             Wait(2_000), Start(Same), Wait(1_000), Kill(Leader), Wait(2_000), Start(Same), Wait(1_000),
             Kill(Leader), Wait(2_000), Start(Same), Wait(1_000), Kill(Leader), Wait(2_000), Start(Same),
             Wait(1_000),
         ],
-        reaches: &["writes: forwarded, then unknown"],
+        reaches: &[Event::WriteForwardedThenUnknown],
         ..BASE
     },
     // A follower, a read replica and the leader are cut off in turn. Each must know how old its data is, and refuse
@@ -48,7 +50,7 @@ pub const ALL: &[Scenario] = &[
             Isolate(Follower), Wait(6_000), Heal, Isolate(Leader), Wait(6_000), Heal, Isolate(Named("r1")),
             Wait(6_000),
         ],
-        reaches: &["reads: fresh", "reads: stale"],
+        reaches: &[Event::FreshRead, Event::StaleRead],
         ..BASE
     },
     // The leader transfers leadership, and is the last node to hear of its successor. Its lease has not expired, but
@@ -59,7 +61,7 @@ pub const ALL: &[Scenario] = &[
         steps: [[
             Delay(Leader), Wait(100), StepDown, Wait(700), Heal, Wait(100),
         ]; 8].as_flattened(),
-        reaches: &["terms: another node leads"],
+        reaches: &[Event::LeaderChanged],
         ..BASE
     },
     // A leader's process is paused while another node is elected and accepts writes. When the old leader resumes, it
@@ -73,7 +75,7 @@ pub const ALL: &[Scenario] = &[
             Wait(700), Freeze(Leader), Wait(2_600), Thaw(Same), Wait(700), Freeze(Leader), Wait(2_600), Thaw(Same),
             Wait(700),
         ],
-        reaches: &["terms: another node leads"],
+        reaches: &[Event::LeaderChanged],
         ..BASE
     },
     // A leader with a slow disk checks its lease before a read. By the time that it has read the data, another node may
@@ -87,7 +89,7 @@ pub const ALL: &[Scenario] = &[
             SlowDisk(Leader, 1_800), Wait(100), Isolate(Same), Wait(5_000), Heal, SlowDisk(Same, 0), Wait(1_000),
             SlowDisk(Leader, 1_800), Wait(100), Isolate(Same), Wait(5_000), Heal, SlowDisk(Same, 0), Wait(1_000),
         ],
-        reaches: &["reads: the lease had run out", "terms: another node leads"],
+        reaches: &[Event::ReadAfterLeaseExpiry, Event::LeaderChanged],
         ..BASE
     },
     // A follower with a slow disk is always behind. When it says that it is in sync with its leader, it must have what
@@ -96,7 +98,7 @@ pub const ALL: &[Scenario] = &[
         name: "f31_a_node_in_sync_has_everything",
         workload: Workload { probes: 5, probe_levels: &[IN_SYNC], ..MANY },
         steps: &[Wait(1_000), SlowDisk(Follower, 300), Wait(15_000), SlowDisk(Same, 0), Wait(1_000)],
-        reaches: &["reads: probes"],
+        reaches: &[Event::ReadProbe],
         ..BASE
     },
     // A leader loses its quorum while it replicates a queued write that a follower has forwarded. The leader can't tell
@@ -106,7 +108,7 @@ pub const ALL: &[Scenario] = &[
         name: "f33_queued_writes_with_an_unknown_outcome",
         workload: Workload { are_queued: true, has_stream: true, ..MANY },
         steps: [[Slow(60), Wait(1_000), Hold(Leader), Wait(1_800), Heal, Wait(1_500)]; 10].as_flattened(),
-        reaches: &["writes: queued", "writes: pending when the lease expired"],
+        reaches: &[Event::WriteQueued, Event::WritePendingAtLeaseExpiry],
         ..BASE
     },
     // A node that was restarted, or lost its power, shows nothing older than what clients have seen.
@@ -150,7 +152,7 @@ pub const ALL: &[Scenario] = &[
             Lead(Named("n1")), Wait(1_000), Lead(Named("n2")), WRITTEN, Busy(Named("n1"), 2_500), Wait(500), Lead(Same),
             Wait(3_000),
         ]; 2].as_flattened(),
-        reaches: &["reads: probes"],
+        reaches: &[Event::ReadProbe],
         ..BASE
     },
 ];

@@ -1,5 +1,7 @@
 //! Scenarios about the log and snapshots.
 
+use rqlite::world::Event;
+
 use super::{BASE, CUT, INSTALLED, LOADS, MANY, NODE, PURGED, Scenario};
 use crate::plan::cluster::Node;
 use crate::plan::steps::Step::{self, *};
@@ -7,7 +9,7 @@ use crate::plan::steps::Who::*;
 use crate::plan::workload::{WRITES, Workload};
 use crate::world::disk::Error;
 
-const BEGUN: Step = Until("snapshots: begun");
+const BEGUN: Step = Until(Event::SnapshotBegun);
 
 #[rustfmt::skip] // Otherwise each step would take a line.
 pub const ALL: &[Scenario] = &[
@@ -19,7 +21,7 @@ pub const ALL: &[Scenario] = &[
             Isolate(Follower), Away, PURGED, CUT, Arm(Same, "/db/", Error::PowerCut), Heal, Down(Same),
             BEGUN, Arm(Same, "db.state", Error::PowerCut), Down(Same), INSTALLED,
         ],
-        reaches: &["snapshots: installed after an attempt that was interrupted"],
+        reaches: &[Event::SnapshotInstalledAfterInterruption],
         ..BASE
     },
     // A snapshot has replaced the database, and the step after that fails. The node stops, and never applies again what
@@ -28,9 +30,9 @@ pub const ALL: &[Scenario] = &[
         name: "s02_what_follows_the_swap_of_a_snapshot_fails",
         steps: &[
             Isolate(Follower), Away, PURGED, CUT, Heal, BEGUN, Arm(Same, "/db/1.sqlite", Error::Io), Down(Same),
-            Until("writes"), Wait(3_000),
+            Until(Event::Write), Wait(3_000),
         ],
-        reaches: &["stops"],
+        reaches: &[Event::Stop],
         ..BASE
     },
     // The receiver and then the sender of a snapshot are killed in the middle of the transfer. Each must be able to
@@ -43,7 +45,7 @@ pub const ALL: &[Scenario] = &[
             BEGUN, Kill(Leader), Start(Same), INSTALLED, Wait(2_000), Kill(Everyone), Start(Everyone),
             Wait(2_000),
         ],
-        reaches: &["snapshots: installed after an attempt that was interrupted"],
+        reaches: &[Event::SnapshotInstalledAfterInterruption],
         ..BASE
     },
     // The sender of a snapshot is killed, and the log entries that the follower needs are purged. The next leader sends
@@ -54,7 +56,7 @@ pub const ALL: &[Scenario] = &[
             Isolate(Follower), Away, PURGED, CUT, Heal, Slow(50), BEGUN, Kill(Leader), INSTALLED, Start(Same),
             Wait(2_000),
         ],
-        reaches: &["snapshots: installed after an attempt that was interrupted", "terms: another node leads"],
+        reaches: &[Event::SnapshotInstalledAfterInterruption, Event::LeaderChanged],
         ..BASE
     },
     // A read replica restarts several times after its log was purged. It answers /status meanwhile.
@@ -66,7 +68,7 @@ pub const ALL: &[Scenario] = &[
             PURGED, CUT, Heal, INSTALLED, Kill(Named("r1")), Start(Same), Wait(3_000), Power(Everyone),
             Start(Everyone), Wait(3_000),
         ],
-        reaches: &["snapshots: installed"],
+        reaches: &[Event::SnapshotInstalled],
         ..BASE
     },
     // A snapshot transfer stalls. Both its receiver and its sender must still be able to shut down.
@@ -77,7 +79,7 @@ pub const ALL: &[Scenario] = &[
             Isolate(Follower), Away, PURGED, CUT, Heal, Slow(50), BEGUN, Hold(Same), Stop(Same), Down(Same),
             Heal, BEGUN, Hold(Same), Stop(Leader), Down(Same), Heal, INSTALLED,
         ],
-        reaches: &["snapshots: installed after an attempt that was interrupted"],
+        reaches: &[Event::SnapshotInstalledAfterInterruption],
         ..BASE
     },
     // Checkpoints and purges follow nearly every entry, and applying entries is slow.
@@ -86,7 +88,7 @@ pub const ALL: &[Scenario] = &[
         node: Node { snapshot_entries: 2, snapshot_interval_ms: 20, ..NODE },
         steps: &[
             SlowDisk(Everyone, 30), Wait(10_000), Kill(Follower), Wait(2_000), Start(Same), Wait(2_000),
-            StepDown, Wait(5_000), SlowDisk(Follower, 300), Wait(10_000), SlowDisk(Everyone, 0), Until("writes"),
+            StepDown, Wait(5_000), SlowDisk(Follower, 300), Wait(10_000), SlowDisk(Everyone, 0), Until(Event::Write),
         ],
         ..BASE
     },
@@ -98,7 +100,7 @@ pub const ALL: &[Scenario] = &[
             Wait(2_000), Isolate(Leader), Away, PURGED, CUT, Heal, INSTALLED, Wait(1_000), Power(Named("n1")),
             Start(Same), Wait(2_000), StepDown, Wait(2_000), StepDown, Wait(2_000),
         ],
-        reaches: &["writes: pending when the lease expired"],
+        reaches: &[Event::WritePendingAtLeaseExpiry],
         ..BASE
     },
     // A follower on a slow network was unreachable for a long time. One snapshot must be enough for it to catch up,
@@ -108,7 +110,7 @@ pub const ALL: &[Scenario] = &[
         name: "s56_one_snapshot_is_enough",
         workload: Workload { filler_bytes: 2 << 20, keeps_leader: true, ..WRITES },
         steps: &[Isolate(Follower), Away, PURGED, CUT, Heal, Slow(100), INSTALLED, Wait(10_000)],
-        at_most: &[("snapshots: begun", 2)],
+        at_most: &[(Event::SnapshotBegun, 2)],
         ..BASE
     },
     // Leaders change quickly, and each has entries that its predecessors had not committed.
@@ -122,7 +124,7 @@ pub const ALL: &[Scenario] = &[
             Wait(2_500), Power(Leader), Wait(2_500), Heal, Start(Same), Wait(1_000), Isolate(Leader),
             Wait(2_500), Heal, Wait(2_000),
         ],
-        reaches: &["log suffix truncated", "terms: another node leads"],
+        reaches: &[Event::LogSuffixTruncated, Event::LeaderChanged],
         ..BASE
     },
 ];

@@ -1,5 +1,7 @@
 //! Scenarios about nodes with different versions of SQLite.
 
+use rqlite::world::Event;
+
 use super::{BASE, LED, NODE, Scenario, TAKEN_OVER, WRITTEN};
 use crate::plan::cluster::Node;
 use crate::plan::steps::Step::*;
@@ -11,7 +13,7 @@ pub const ALL: &[Scenario] = &[
     // A node that would compute other results from the same log can't join.
     Scenario {
         name: "h16_another_engine_is_refused",
-        steps: &[Wait(2_000), JoinWithOtherEngine, Until("members: refused"), Wait(1_000)],
+        steps: &[Wait(2_000), JoinWithOtherEngine, Until(Event::MemberRefused), Wait(1_000)],
         ..BASE
     },
     // The nodes are restarted one by one with another SQLite, while clients write.
@@ -21,7 +23,7 @@ pub const ALL: &[Scenario] = &[
             Wait(2_000), Upgrade(Named("n1")), Wait(4_000), WRITTEN, Upgrade(Named("n2")), TAKEN_OVER, WRITTEN, Wait(2_000),
             Upgrade(Named("n3")), Wait(4_000), WRITTEN, Wait(2_000),
         ],
-        reaches: &["engines: entries passed over", "engines: changed"],
+        reaches: &[Event::SqliteUpgradeEntriesPassedOver, Event::SqliteFingerprintChanged],
         ..BASE
     },
     // A node has another SQLite, so it forwards all reads. The other two nodes become the leader in turn, each while it
@@ -30,7 +32,7 @@ pub const ALL: &[Scenario] = &[
         name: "h16_forwarded_reads_never_go_back",
         workload: Workload { probes: 5, probe_levels: &["none"], ..LED },
         steps: &[
-            Lead(Named("n2")), Upgrade(Named("n1")), Until("engines: entries passed over"), Wait(2_000),
+            Lead(Named("n2")), Upgrade(Named("n1")), Until(Event::SqliteUpgradeEntriesPassedOver), Wait(2_000),
             Busy(Named("n3"), 2_500), Wait(500), Lead(Same), Wait(3_000),
             Busy(Named("n2"), 2_500), Wait(500), Lead(Same), Wait(3_000),
             Busy(Named("n3"), 2_500), Wait(500), Lead(Same), Wait(3_000),
@@ -43,12 +45,12 @@ pub const ALL: &[Scenario] = &[
     Scenario {
         name: "h16_the_old_engine_fails_right_after_the_change",
         steps: &[
-            Wait(2_000), Upgrade(Named("n1")), Until("engines: entries passed over"), Wait(4_000),
-            Upgrade(Named("n2")), Until("engines: changed"),
+            Wait(2_000), Upgrade(Named("n1")), Until(Event::SqliteUpgradeEntriesPassedOver), Wait(4_000),
+            Upgrade(Named("n2")), Until(Event::SqliteFingerprintChanged),
             Power(Named("n3")), Wait(5_000), Start(Same), TAKEN_OVER, WRITTEN, Wait(2_000), Upgrade(Same), Wait(4_000),
             WRITTEN, Kill(Everyone), Start(Everyone), Wait(2_000),
         ],
-        reaches: &["engines: entries passed over"],
+        reaches: &[Event::SqliteUpgradeEntriesPassedOver],
         ..BASE
     },
     // All nodes are killed with entries that they will have to replay, and restart with another SQLite. No node with
@@ -60,7 +62,7 @@ pub const ALL: &[Scenario] = &[
             Wait(4_000), WRITTEN, Upgrade(Everyone), Kill(Everyone), Start(Everyone), TAKEN_OVER, WRITTEN, Wait(2_000),
             Kill(Everyone), Start(Everyone), WRITTEN, Wait(2_000),
         ],
-        reaches: &["engines: entries recomputed", "levels: raised"],
+        reaches: &[Event::SqliteUpgradeEntriesRecomputed, Event::FormatVersionRaised],
         ..BASE
     },
     // As in the previous scenario, but the read replica comes back without its data. It can't join yet, and the leader
@@ -70,7 +72,7 @@ pub const ALL: &[Scenario] = &[
         non_voters: 1,
         node: Node { snapshot_entries: 8192, ..NODE },
         steps: &[Wait(14_000), WRITTEN, Wipe(Named("r1")), Upgrade(Everyone), Kill(Everyone), Start(Everyone)],
-        reaches: &["engines: entries recomputed"],
+        reaches: &[Event::SqliteUpgradeEntriesRecomputed],
         ..BASE
     },
     // As in `h16_no_crash_needs_the_old_engine`, but the cluster has only one node.
@@ -82,7 +84,7 @@ pub const ALL: &[Scenario] = &[
             Wait(4_000), WRITTEN, Upgrade(Everyone), Kill(Everyone), Start(Everyone), WRITTEN, Wait(2_000), Kill(Everyone),
             Start(Everyone), WRITTEN, Wait(2_000),
         ],
-        reaches: &["engines: entries recomputed", "levels: raised"],
+        reaches: &[Event::SqliteUpgradeEntriesRecomputed, Event::FormatVersionRaised],
         ..BASE
     },
 ];

@@ -1,5 +1,7 @@
 //! Scenarios about automatic backups, the log archive, and change data capture.
 
+use rqlite::world::Event;
+
 use super::{BASE, CUT, INSTALLED, LED, MANY, NODE, PURGED, Scenario, TAKEN_OVER, WRITTEN};
 use crate::plan::cluster::Node;
 use crate::plan::steps::Step::*;
@@ -47,8 +49,8 @@ pub const ALL: &[Scenario] = &[
             Wait(3_000), Kill(Leader), Wait(2_000), Start(Same), Wait(2_000), StepDown, Wait(2_000), Isolate(Leader),
             Wait(3_000), Heal, Wait(2_000), Power(Everyone), Start(Everyone), Wait(3_000),
         ],
-        reaches: &["terms: another node leads", "history: line begun"],
-        at_most: &[("history: lines", 1)],
+        reaches: &[Event::LeaderChanged, Event::TimelineBegun],
+        at_most: &[(Event::Timeline, 1)],
         ..BASE
     },
     // A node that was cut off gets a snapshot, and may become the leader before the next upload. Its own log then lacks
@@ -60,8 +62,8 @@ pub const ALL: &[Scenario] = &[
         steps: [[
             Wait(1_000), Isolate(Leader), Wait(4_000), Heal, Wait(1_500), Kill(Leader), Wait(2_000), Start(Same), Wait(1_000),
         ]; 8].as_flattened(),
-        reaches: &["snapshots: installed", "history: log of another node"],
-        at_most: &[("history: lines", 1)],
+        reaches: &[Event::SnapshotInstalled, Event::ArchiveLogOfAnotherNode],
+        at_most: &[(Event::Timeline, 1)],
         ..BASE
     },
     // As in the previous scenario, but the first voter that the new leader asks for the entries is down.
@@ -70,12 +72,13 @@ pub const ALL: &[Scenario] = &[
         workload: Workload { pause_ms: 200, ..LED },
         storage: Some(Storage { archive_ms: Some(30_000), ..STORAGE }),
         steps: &[
-            Until("history: line begun"), Lead(Named("n2")), Isolate(Named("n3")), Away, PURGED, CUT, Rejoin(Same), INSTALLED,
+            Until(Event::TimelineBegun), Lead(Named("n2")), Isolate(Named("n3")), Away, PURGED, CUT, Rejoin(Same),
+            INSTALLED,
             Kill(Named("n1")),
             Lead(Named("n3")), Wait(8_000), Start(Named("n1")), Wait(2_000),
         ],
-        reaches: &["history: log of another node"],
-        at_most: &[("history: lines", 1)],
+        reaches: &[Event::ArchiveLogOfAnotherNode],
+        at_most: &[(Event::Timeline, 1)],
         ..BASE
     },
     // The node is killed while it uploads the first base backup for its new SQLite. After the restart it begins another
@@ -89,7 +92,7 @@ pub const ALL: &[Scenario] = &[
             Wait(4_000), SlowLane(Everyone, "backup", 5_000), Upgrade(Everyone), Down(Everyone), Wait(5_000), Kill(Everyone),
             SlowLane(Everyone, "backup", 0), Start(Everyone), WRITTEN, Wait(3_000),
         ],
-        at_most: &[("history: ends", 1)],
+        at_most: &[(Event::TimelineEnd, 1)],
         ..BASE
     },
     // The object store never answers. Writes are not affected, and afterwards the log archive has them all. Raft's
@@ -100,8 +103,8 @@ pub const ALL: &[Scenario] = &[
         node: Node { flags: &["-raft-heartbeat-timeout=10s", "-raft-election-timeout=10s"], ..NODE },
         storage: Some(Storage { archive_ms: Some(300), unanswered: 1_000, ..STORAGE }),
         steps: &[Wait(30_000)],
-        reaches: &["uploads: no answer", "history: line begun"],
-        at_most: &[("writes: unknown to a patient client", 0), ("history: lines", 1)],
+        reaches: &[Event::ObjectStoreSilent, Event::TimelineBegun],
+        at_most: &[(Event::WriteUnknownToPatientClient, 0), (Event::Timeline, 1)],
         ..BASE
     },
     // The nodes upgrade SQLite while clients write. The old timeline has everything up to the change, and the next one
@@ -114,8 +117,8 @@ pub const ALL: &[Scenario] = &[
             Wait(3_000), Upgrade(Named("n1")), Wait(4_000), WRITTEN, Upgrade(Named("n2")), TAKEN_OVER, WRITTEN, Wait(2_000),
             Upgrade(Named("n3")), Wait(4_000), WRITTEN, Wait(2_000),
         ],
-        reaches: &["engines: changed", "history: line begun"],
-        at_most: &[("history: lines", 2), ("history: entries missing before a change of SQLite", 0)],
+        reaches: &[Event::SqliteFingerprintChanged, Event::TimelineBegun],
+        at_most: &[(Event::Timeline, 2), (Event::ArchiveGapBeforeSqliteUpgrade, 0)],
         ..BASE
     },
     // The clock is behind for a while, and later ahead. A restore to a time before the jumps works as usual. A restore
@@ -129,7 +132,7 @@ pub const ALL: &[Scenario] = &[
             Wait(50_000), Jump(Everyone, -30), Wait(35_000), Jump(Everyone, 30), Wait(5_000), Jump(Everyone, 30), Wait(2_000),
             Jump(Everyone, -30), Wait(10_000),
         ],
-        reaches: &["history: times restored"],
+        reaches: &[Event::RecoveryPointRestoredByTime],
         ..BASE
     },
     // Leaders change while they upload a backup. An old leader doesn't replace the backup of the new one, and nobody
@@ -143,7 +146,7 @@ pub const ALL: &[Scenario] = &[
             StepDown, Wait(2_000), Kill(Leader), Wait(2_000), Start(Same), Wait(2_000), Power(Everyone), Start(Everyone),
             Wait(3_000),
         ],
-        reaches: &["terms: another node leads"],
+        reaches: &[Event::LeaderChanged],
         ..BASE
     },
     // The object store saves a backup, but its response is lost. The node finds the backup in the bucket, and doesn't
@@ -153,7 +156,7 @@ pub const ALL: &[Scenario] = &[
         voters: 1,
         storage: Some(Storage { lost: 300, ..STORAGE }),
         steps: &[Wait(20_000), Kill(Everyone), Start(Everyone), Wait(10_000)],
-        reaches: &["uploads: answer lost"],
+        reaches: &[Event::ObjectStoreAnswerLost],
         ..BASE
     },
     // After a recovery, log indexes are reused for other writes. The new state must be uploaded even if it has the same
@@ -175,7 +178,7 @@ pub const ALL: &[Scenario] = &[
         workload: Workload { pause_ms: 600, reads: 0, ..LED },
         steps: &[
             Lead(Named("n1")), Wait(1_000), Isolate(Named("n3")), Away, PURGED, Unreachable, CUT, Rejoin(Same), INSTALLED,
-            Lead(Same), WRITTEN, Heal, Until("changes: delivered"), Wait(3_000),
+            Lead(Same), WRITTEN, Heal, Until(Event::ChangeDelivered), Wait(3_000),
         ],
         ..BASE
     },
@@ -188,7 +191,8 @@ pub const ALL: &[Scenario] = &[
         node: Node { snapshot_entries: 200, ..NODE },
         steps: &[
             Lead(Named("n1")), Unreachable, Wait(2_000), Isolate(Named("n3")), Away, PURGED, CUT, Rejoin(Same), INSTALLED,
-            Unplug(Same), Start(Same), Wait(2_000), Lead(Same), WRITTEN, Heal, Until("changes: delivered"), Wait(3_000),
+            Unplug(Same), Start(Same), Wait(2_000), Lead(Same), WRITTEN, Heal, Until(Event::ChangeDelivered),
+            Wait(3_000),
         ],
         ..BASE
     },
@@ -199,8 +203,8 @@ pub const ALL: &[Scenario] = &[
         voters: 1,
         workload: LED,
         storage: Some(Storage { lost: 400, refused: 200, archive_ms: Some(300), ..STORAGE }),
-        steps: &[Until("history: line begun"), Wait(15_000)],
-        reaches: &["uploads: answer lost"],
+        steps: &[Until(Event::TimelineBegun), Wait(15_000)],
+        reaches: &[Event::ObjectStoreAnswerLost],
         ..BASE
     },
     // The database is read twice for a backup, once for the checksum and once for the upload, and checkpoints are due
@@ -211,7 +215,7 @@ pub const ALL: &[Scenario] = &[
         node: Node { snapshot_interval_ms: 1_300, ..NODE },
         storage: Some(STORAGE),
         steps: &[SlowLane(Everyone, "backup", 500), Wait(20_000), SlowLane(Everyone, "backup", 0)],
-        reaches: &["uploads"],
+        reaches: &[Event::Upload],
         ..BASE
     },
     // The disk has too little room for the log, and the next upload is a long way off. Instead of running out of space,
@@ -223,10 +227,11 @@ pub const ALL: &[Scenario] = &[
         workload: Workload { pause_ms: 200, ..WRITES },
         storage: Some(Storage { archive_ms: Some(10_000), ..STORAGE }),
         steps: &[
-            Until("history: line begun"), Wait(3_000), Fill(Everyone, 4_000_000), Until("log purged past the archive"), Empty(Everyone),
+            Until(Event::TimelineBegun), Wait(3_000), Fill(Everyone, 4_000_000), Until(Event::LogPurgedPastArchive),
+            Empty(Everyone),
             WRITTEN, Wait(2_000),
         ],
-        reaches: &["history: given up on a full disk"],
+        reaches: &[Event::ArchiveGivenUpOnFullDisk],
         ..BASE
     },
 ];

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bucket::{Faults, Objects, Outcome};
 use parking_lot::Mutex;
+use rqlite::world::Event;
 use rqlite::world::disk::replace_small;
 use rqlite::world::runtime::scope;
 use serde_json::{Value, json};
@@ -276,7 +277,7 @@ impl Node {
 
     /// Returns how often a node of this cluster has begun to lead.
     pub fn terms(&self) -> u64 {
-        self.shared.history().reached.count("terms with a leader")
+        self.shared.history().reached.count(Event::TermWithLeader)
     }
 
     /// Waits until [`Node::terms`] exceeds `terms`.

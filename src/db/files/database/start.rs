@@ -21,7 +21,7 @@ use crate::integrity::checksums::{self, ALL_PAGES, Checksums};
 use crate::integrity::damage::{Damage, DamageReport};
 use crate::semantics::authorizer::Role;
 use crate::writes::writer::Writer;
-use rqlite_base::world::{Disk, File, Open, World};
+use rqlite_base::world::{Disk, Event, File, Open, World};
 
 /// The page size that SQLite gives a new database.
 const NEW_PAGE_SIZE: u32 = 4096;
@@ -89,7 +89,7 @@ impl Database {
         if !is_new && damage.is_none() {
             damage = prepare_wal(disk, paths, &state, checksums.as_deref())?;
             if state.checkpointing.is_some() {
-                world.chaos.reached("checkpoint resumed");
+                world.chaos.note(Event::CheckpointResumed);
             }
         }
         // A placeholder writer on an empty in-memory database. It stays in use if the real files can't be opened.

@@ -15,7 +15,7 @@ use rusqlite::pages::{PageReader, State};
 use super::kept_pages::KeptPages;
 use super::{ReadSnapshots, SnapshotSource, Source, Taken};
 use crate::binding::{connection, fault};
-use rqlite_base::world::World;
+use rqlite_base::world::{Event, World};
 
 /// Number of pages that are copied at a time. The snapshots that need them can't be read meanwhile.
 const BATCH_PAGES: u32 = 64;
@@ -104,7 +104,7 @@ impl Keeper {
         keep_overwritten(comparison, &store);
         keep_cut_off(comparison, &store);
         if Arc::strong_count(&store) > 1 {
-            self.world.chaos.reached("reads: old pages kept");
+            self.world.chaos.note(Event::ReadKeptOldPages);
         }
         // If a page couldn't be read, the snapshot that needed it was discarded. The recorded error must not make the
         // checkpoint fail too.

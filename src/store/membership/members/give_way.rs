@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{Error, Members};
 use crate::Store;
+use rqlite_base::world::Event;
 use rqlite_raft::state::Follower;
 use rqlite_raft::types::NodeId;
 
@@ -130,7 +131,7 @@ impl Members {
     /// Transfers leadership in the usual way, because of `reason`.
     async fn give_way(self: &Arc<Self>, to: Option<&NodeId>, reason: &str) {
         tracing::warn!("handing over leadership, because {reason}");
-        self.world.chaos.reached("leaders: gave way");
+        self.world.chaos.note(Event::LeaderGaveWay);
         let timeout = 2 * self.leadership.failover_time();
         match self.step_down(to.map(NodeId::as_str), timeout).await {
             Ok(()) | Err(Error::NotLeader) => {}
@@ -151,7 +152,7 @@ impl Members {
         let to = self.raft.state().followers().filter(voter).max_by_key(|other| other.matched).map(|it| it.id.clone());
         let Some(to) = to else { return };
         tracing::warn!("giving up leadership, because no quorum answers in time");
-        self.world.chaos.reached("leaders: gave up without a quorum");
+        self.world.chaos.note(Event::LeaderGaveUpWithoutQuorum);
         // The transfer fails only if Raft has stopped.
         let _ = self.transfer(to).await;
     }

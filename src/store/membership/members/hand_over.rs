@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{Error, Members, pause_before, run_to_completion};
 use crate::leadership::gate::Restriction;
+use rqlite_base::world::Event;
 use rqlite_raft::state::Follower;
 use rqlite_raft::types::{Membership, NodeId};
 
@@ -140,7 +141,7 @@ impl Members {
     pub(super) async fn transfer(&self, to: NodeId) -> Result<(), Error> {
         let _suspended = self.leadership.lease.suspend();
         self.leadership.lease.end(self.raft.transfer_leadership(to).await?);
-        self.world.chaos.reached("leases: given up");
+        self.world.chaos.note(Event::LeaseGivenUp);
         Ok(())
     }
 

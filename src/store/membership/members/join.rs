@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::change::{add, is_other, remove};
 use super::{Error, Member, Members, POLL_INTERVAL, pause_before, run_to_completion};
 use rqlite_base::format_version;
+use rqlite_base::world::Event;
 use rqlite_raft::types::{Node, NodeId};
 
 /// A node that asks to join.
@@ -126,12 +127,12 @@ impl Members {
             let confirmed = self.leadership.while_leader_is_known(Duration::ZERO, self.raft.confirm_quorum());
             let confirmed = timeout_at(deadline, confirmed).await.map_err(|_| Error::Timeout)?;
             if !matches!(confirmed, Ok(Ok(_))) {
-                self.world.chaos.reached("members: a replaced leader was asked");
+                self.world.chaos.note(Event::ReplacedLeaderAsked);
             }
             confirmed.map_err(|_| Error::NotLeader)??;
         }
         if known.is_some_and(|known| known.node.raft_addr != joiner.raft_addr) {
-            self.world.chaos.reached("members: joined again with a new address");
+            self.world.chaos.note(Event::RejoinedWithNewAddress);
         }
         // A member that first joined as a non-voter stays a non-voter, even if it asks for a vote this time.
         let is_done = |member: &Member| member.id == joiner.id && (member.is_voter || !member.node.wants_vote);
@@ -178,7 +179,7 @@ impl Members {
         }
         self.change(deadline, |membership| remove(membership, id)).await?;
         if leads && !self.has_vote(id) {
-            self.world.chaos.reached("members: leader removed");
+            self.world.chaos.note(Event::LeaderRemoved);
         }
         self.raft.network.acknowledgements.forget(id);
         if members.membership().get_node(id).is_some() {

@@ -24,7 +24,7 @@ use crate::transfers::load::Loads;
 use crate::transfers::temporaries::Temporaries;
 use crate::transfers::upload::{Received, Uploads, measure};
 use planning::{Planned, Settlement, Settler, read_up_to};
-use rqlite_base::world::{Lane, World, spawn};
+use rqlite_base::world::{Event, Lane, World, spawn};
 use rqlite_db::command::undone::Undone;
 use rqlite_db::command::{self, Kind, LoadCommit, LoadContent, Outline};
 use rqlite_db::execute::Executed;
@@ -243,7 +243,7 @@ impl Undo {
             let ending = match self.settle(settler, step, path, room).await {
                 Ok(Ok(Settlement::Unchanged)) => None,
                 Ok(Ok(Settlement::Revised(revised, Some(bytes)))) if rule.accepts(&revised) => {
-                    self.world.chaos.reached("undo: settled");
+                    self.world.chaos.note(Event::UndoSettled);
                     report = revised;
                     settlement = bytes;
                     None

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::Executor;
 use crate::Error;
 use rqlite_base::sql::{Class, classify, statements, words};
-use rqlite_base::world::spawn;
+use rqlite_base::world::{Event, spawn};
 use rqlite_db::command::{Author, Execute, Kind, Limits, Vacuum};
 use rqlite_db::execute::Executed;
 use rqlite_db::value::StatementResult;
@@ -122,7 +122,7 @@ impl Executor {
 
     /// Returns the result that the client would get from SQLite's own VACUUM.
     async fn vacuumed(&self, began: Instant) -> Executed {
-        self.world.chaos.reached("vacuums: done in parts");
+        self.world.chaos.note(Event::VacuumDoneInParts);
         self.metrics.db.executions.increment();
         let mut result = self.machine.call(|machine| machine.last_written()).await;
         if let StatementResult::Write { elapsed, .. } = &mut result {
