@@ -38,7 +38,9 @@ pub(crate) fn expired(times: &[UnixTime], keep: Keep) -> Vec<bool> {
         Keep::Newest(most) => (times.len() - at) as u64 > most,
         Keep::For(time) => elapsed.total - until[at] > time,
     };
-    (0..times.len()).map(is_old).collect()
+    let expired: Vec<bool> = (0..times.len()).map(is_old).collect();
+    assert_ne!(expired.last(), Some(&true), "the newest backup would be removed");
+    expired
 }
 
 #[cfg(test)]

@@ -268,6 +268,7 @@ impl Directory {
     }
 
     fn set_guard(&mut self) -> Result<(), Error> {
+        assert!(self.state.is_none(), "rqlite's files would be set aside a second time");
         let disk = &*self.disk;
         let kept = self.path.join(KEPT);
         disk.create_dir(&kept).map_err(Error::io(&kept))?;
@@ -287,6 +288,7 @@ impl Directory {
     }
 
     fn remove_first_names(&self) -> Result<(), Error> {
+        assert!(self.state.is_some(), "rqlite's files would be removed before they were set aside");
         // Once `node.json` exists, some of these names, such as `raft`, belong to the node's own files.
         if exists(&*self.disk, &self.path.join("node.json"))? {
             return Ok(());

@@ -175,7 +175,7 @@ impl Collector {
     /// that the object store has just refused an upload for lack of room.
     pub(crate) async fn retire(&mut self, scope: &Scope<'_>, is_full: bool) -> Result<Pass, Error> {
         let mut lines = self.survey(scope).await?;
-        let own = lines.iter().find(|surveyed| surveyed.line == scope.manifest.lines[scope.own]);
+        let own = lines.iter().find(|surveyed| surveyed.is_tended && surveyed.is_own(scope));
         let newest = own.and_then(|own| own.timeline.bases.iter().rev().find(|base| !base.object.written.is_epoch()));
         let store_now = newest.map_or(UnixTime::EPOCH, |base| base.object.written);
         // Nothing expires until the listing shows a base backup of this cluster's own timeline, which replaces the old
@@ -368,6 +368,7 @@ impl Collector {
         let mut released = Vec::new();
         let mut locked: Vec<Indexed> = Vec::new();
         for surveyed in tended() {
+            surveyed.assert_may_be_collected(scope);
             if !surveyed.moved.is_empty() || !surveyed.due.is_empty() {
                 self.listings.remove(&surveyed.timeline.directory);
             }
@@ -409,7 +410,7 @@ impl Collector {
                 // The roots of a timeline that wasn't surveyed may need the object.
                 let is_surveyed = pass.lines.iter().any(|other| other.timeline.directory == *object.directory);
                 if is_surveyed && !self.needed.has(&object.directory, &object.id) {
-                    remove_unless_locked(bucket, &object.name()).await?;
+                    self.remove_pages(bucket, &object.directory, &object.id, &object.name()).await?;
                 }
             }
             for Indexed { object: retired, .. } in surveyed.due.iter().filter(|root| is_retired(&root.object.name)) {
@@ -453,6 +454,7 @@ impl Collector {
         if self.log_cuts.get(&timeline.directory) >= Some(&first) {
             return Ok(());
         }
+        assert!(first <= surveyed.first_kept, "the log of a base backup that hasn't expired would be removed");
         for Indexed { object: proof, .. } in timeline.proofs.iter().filter(|proof| proof.index < first) {
             remove_unless_locked(bucket, &proof.name).await?;
         }
@@ -497,7 +499,7 @@ impl Collector {
             for (id, object) in listed {
                 let is_old = object.written + GRACE <= pass.store_now || id.index < expired_before;
                 let is_garbage = id.index <= newest && is_old && !self.needed.has(directory, &id);
-                is_empty &= is_garbage && remove_unless_locked(bucket, &object.name).await?;
+                is_empty &= is_garbage && self.remove_pages(bucket, directory, &id, &object.name).await?;
             }
             if is_empty {
                 self.log_cuts.remove(directory);
@@ -528,19 +530,49 @@ impl Collector {
             }
             let objects = list_objects(bucket, directory, 0).await?;
             if objects.values().all(|object| object.written + GRACE <= pass.store_now) {
-                for (_, object) in objects.iter().filter(|(id, _)| !self.needed.has(directory, id)) {
-                    remove_unless_locked(bucket, &object.name).await?;
+                for (id, object) in objects.iter().filter(|(id, _)| !self.needed.has(directory, id)) {
+                    self.remove_pages(bucket, directory, id, &object.name).await?;
                 }
             }
         }
         Ok(())
+    }
+
+    /// Removes the object `name`, which holds the pages `id` of the timeline in `directory`. Returns false if the
+    /// object is locked.
+    async fn remove_pages(
+        &self,
+        bucket: &dyn Bucket,
+        directory: &str,
+        id: &ObjectId,
+        name: &str,
+    ) -> Result<bool, Error> {
+        assert!(!self.needed.has(directory, id), "{name} would be removed, although a base backup needs its pages");
+        Ok(remove_unless_locked(bucket, name).await?)
     }
 }
 
 impl Surveyed {
     /// Whether this is the cluster's own line, or a predecessor that this cluster is responsible for.
     fn is_in_lineage(&self, scope: &Scope<'_>) -> bool {
-        self.is_tended && (self.line.standing == Standing::Former || self.line == scope.manifest.lines[scope.own])
+        self.is_tended && (self.line.standing == Standing::Former || self.is_own(scope))
+    }
+
+    fn is_own(&self, scope: &Scope<'_>) -> bool {
+        self.line == scope.manifest.lines[scope.own]
+    }
+
+    /// Asserts the facts that allow a pass to remove objects of this timeline.
+    fn assert_may_be_collected(&self, scope: &Scope<'_>) {
+        if self.is_own(scope) {
+            assert!(!self.has_ended, "this cluster's own timeline would be removed as a whole");
+            assert!(!self.timeline.bases.is_empty(), "this cluster's own timeline would lose its last base backup");
+        } else {
+            assert!(scope.tends_others, "a cluster that isn't responsible for other timelines would collect one");
+            assert!(self.line.is_managed, "a timeline that retention doesn't manage would be collected");
+            assert!(self.line.standing != Standing::Current, "another cluster's current timeline would be collected");
+            assert!(!self.line.may_be_successor, "a timeline that may have later writes would be collected");
+        }
     }
 }
 

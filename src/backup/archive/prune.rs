@@ -110,6 +110,9 @@ pub fn prune<'a>(
         let mut total = 0;
         let mut pruned = Vec::new();
         for (timeline, _) in all.iter().filter(|(_, goes)| *goes) {
+            let is_current = line_of(timeline).is_some_and(|line| line.standing == Standing::Current);
+            assert!(!is_current, "the current timeline would be pruned");
+            assert!(is_dry_run || timeline.bases.is_empty(), "a base backup would stay in base/ without its log");
             let Removed { objects, bytes, left } = remove(&*bucket, timeline, &needed, is_dry_run).await?;
             let rest = if left == 0 {
                 String::new()

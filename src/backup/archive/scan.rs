@@ -157,6 +157,7 @@ impl Archiver {
         let Gone { lines, ended_clusters } = collector.remove(&scope, &pass).await?;
         let mut copies = Vec::new();
         for cluster in ended_clusters.iter().filter(|cluster| manifest.backups[*cluster].is_copy) {
+            assert_ne!(*cluster, manifest.lines[own].cluster, "this cluster's own last full backup would be removed");
             if remove_copy(&**bucket, self.location.name(), cluster).await? {
                 copies.push(cluster);
             }

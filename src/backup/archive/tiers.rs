@@ -69,6 +69,7 @@ impl Tiers {
                 chosen.extend(newest.into_values().rev().take(future + count as usize));
             }
         }
+        assert!(self.is_empty() || bases.is_empty() || !chosen.is_empty(), "the tiers would keep no base backup");
         chosen
     }
 }

@@ -55,6 +55,7 @@ pub(crate) fn begin(world: &World, options: &Options, machine: &mut Machine) -> 
             machine.replace_applied(Applied { incarnation: incarnation.clone(), ..applied })
         }
         Some(Takeover::Install(replayed)) => {
+            assert!(applied.last_applied.is_none(), "a takeover would replace a database with applied entries");
             machine.install(&replayed.file, None, first_state(world, options, replayed))
         }
     };

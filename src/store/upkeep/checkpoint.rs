@@ -277,6 +277,7 @@ impl Checkpointer {
         };
         let retention = self.retention(index, window);
         let upto = retention.purge();
+        assert!(upto <= index, "a purge up to entry {upto} would go beyond the checkpoint at {index}");
         if retention.is_past_a_follower(upto) {
             self.world.chaos.note(Event::LogPurgedPastFollower);
         }
