@@ -62,7 +62,7 @@ use std::path::PathBuf;
 use rusqlite::ffi;
 
 use super::SqlError;
-pub use apply::PlanSource;
+pub use apply::{Counting, PlanSource};
 pub use beside::restore_beside;
 pub use change::{Change, SchemaChange};
 pub use late::{Findings, Settled, settle};

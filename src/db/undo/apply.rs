@@ -39,6 +39,40 @@ pub enum PlanSource<'a> {
     File(&'a Path),
 }
 
+/// How an undo recognises the steps that write to SQLite's own tables, whose rows don't count as changed. The count is
+/// a part of the digest that nodes compare, so all nodes must use the same rule for an entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Counting {
+    /// Looks at the table that the step writes to.
+    ByTarget,
+    /// Searches the whole SQL, as release 0.3.0 does. This also leaves out the rows of a user's table if its name, or
+    /// that of a column, contains `main.sqlite_`.
+    ByText,
+}
+
+impl Counting {
+    /// The first format version that counts by target.
+    const BY_TARGET_SINCE: u32 = 8;
+
+    /// Returns the rule of a cluster that has this `format_version`.
+    pub fn of(format_version: u32) -> Self {
+        if format_version >= Self::BY_TARGET_SINCE { Self::ByTarget } else { Self::ByText }
+    }
+
+    /// Whether the rows of `sql`, a step that writes rows, count as changed.
+    fn includes(self, sql: &str) -> bool {
+        const INTERNAL_PREFIXES: [&str; 2] = ["main.sqlite_", "main.\"sqlite_"];
+        const KEYWORDS: [&str; 7] = ["INSERT", "UPDATE", "DELETE", "OR", "IGNORE", "INTO", "FROM"];
+        match self {
+            Self::ByTarget => {
+                let target = sql.split(' ').find(|word| !KEYWORDS.contains(word)).unwrap_or_default();
+                !INTERNAL_PREFIXES.iter().any(|prefix| target.starts_with(prefix))
+            }
+            Self::ByText => !INTERNAL_PREFIXES.iter().any(|prefix| sql.contains(prefix)),
+        }
+    }
+}
+
 /// Whether a statement has failed because of the data, and would fail again.
 pub(super) fn is_about_content(error: &SqlError) -> bool {
     [ffi::SQLITE_ERROR, ffi::SQLITE_CONSTRAINT, ffi::SQLITE_MISMATCH, ffi::SQLITE_CORRUPT].contains(&error.primary())
@@ -71,13 +105,34 @@ fn read_step(connection: &Connection, file: &str, number: i64) -> Result<Option<
     Ok(connection.inspect(|raw| raw.query_row(&sql, [number], |row| row.try_into()).optional())?)
 }
 
-fn is_write(sql: &str) -> bool {
-    ["INSERT", "UPDATE", "DELETE"].iter().any(|verb| sql.starts_with(verb))
+/// What a step does. A stored plan has only the SQL of its steps, so the kind is read from the keywords at its start.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum StepKind {
+    ReadSchema,
+    InsertOrUpdate,
+    Delete,
+    Other,
+}
+
+impl StepKind {
+    fn of(sql: &str) -> Self {
+        match sql {
+            READ_SCHEMA => Self::ReadSchema,
+            _ if sql.starts_with("INSERT") || sql.starts_with("UPDATE") => Self::InsertOrUpdate,
+            _ if sql.starts_with("DELETE") => Self::Delete,
+            _ => Self::Other,
+        }
+    }
+
+    fn writes_rows(self) -> bool {
+        matches!(self, Self::InsertOrUpdate | Self::Delete)
+    }
 }
 
 /// Runs a step. Returns a digest of the rows that the statement returns, or of the number of rows that it changes.
 fn run_step(connection: &Connection, sql: &str) -> Result<Vec<u8>, SqlError> {
-    if sql == READ_SCHEMA {
+    let kind = StepKind::of(sql);
+    if kind == StepKind::ReadSchema {
         // Raising the schema version makes all other connections reload the schema too.
         let version = connection.pragma("main.schema_version")?.unwrap_or_default() as i32;
         connection.run(&format!("PRAGMA main.schema_version={}", version.wrapping_add(1)))?;
@@ -106,7 +161,7 @@ fn run_step(connection: &Connection, sql: &str) -> Result<Vec<u8>, SqlError> {
                 }
             }
         }
-        if is_write(sql) {
+        if kind.writes_rows() {
             common.update(raw.changes().to_le_bytes());
         }
         Ok::<_, SqlError>(())
@@ -122,6 +177,7 @@ impl Writer {
         plan: PlanSource<'_>,
         settlement: &[u8],
         precision: Precision,
+        counting: Counting,
         limits: &Limits,
     ) -> Result<Option<Executed>, Fault> {
         self.disable_sharing();
@@ -131,9 +187,9 @@ impl Writer {
         self.set_foreign_keys(false);
         self.set_triggers(false)?;
         let ran = self.with_attached(plan, PLAN, |writer| match settlement {
-            [] => writer.run_plan(PLAN, precision),
+            [] => writer.run_plan(PLAN, precision, counting),
             _ => writer.with_attached(PlanSource::Entry(settlement), SETTLEMENT, |writer| {
-                writer.run_plan(SETTLEMENT, precision)
+                writer.run_plan(SETTLEMENT, precision, counting)
             }),
         });
         let executed = match ran {
@@ -195,7 +251,7 @@ impl Writer {
 
     /// Runs the steps of the attached `file`, and commits them. Returns `None` without committing if a step's digest
     /// differs from that of the trial.
-    fn run_plan(&mut self, file: &str, precision: Precision) -> Result<Option<Executed>, Failure> {
+    fn run_plan(&mut self, file: &str, precision: Precision, counting: Counting) -> Result<Option<Executed>, Failure> {
         let mut executed = Executed { changed: true, ..Executed::default() };
         let compared = if precision == Precision::Exact { 0..HALF } else { HALF..2 * HALF };
         self.internal("BEGIN")?;
@@ -208,10 +264,11 @@ impl Writer {
             if expected.is_some_and(|expected| expected.get(compared.clone()) != digest.get(compared.clone())) {
                 return Ok(None);
             }
-            if is_write(&sql) && !sql.contains("main.sqlite_") && !sql.contains("main.\"sqlite_") {
+            let kind = StepKind::of(&sql);
+            if kind.writes_rows() && counting.includes(&sql) {
                 let rows = self.connection.raw.changes();
                 executed.counts[0] += rows as i64;
-                if sql.starts_with("DELETE") {
+                if kind == StepKind::Delete {
                     executed.rows_deleted += rows;
                     self.deleted_from = TableSet::ALL;
                 }
@@ -220,5 +277,20 @@ impl Writer {
         }
         self.commit()?;
         Ok(Some(executed))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_target_of_a_step_decides_whether_its_rows_count() {
+        let counts = |sql| [7, 8].map(|format_version| Counting::of(format_version).includes(sql));
+        assert_eq!(counts(r#"DELETE FROM main."t" AS t WHERE 1"#), [true, true]);
+        assert_eq!(counts("UPDATE main.sqlite_schema SET name=column2"), [false, false]);
+        assert_eq!(counts(r#"INSERT INTO main."sqlite_sequence" SELECT 't',1"#), [false, false]);
+        assert_eq!(counts(r#"DELETE FROM main."main.sqlite_x" AS t WHERE 1"#), [false, true]);
+        assert_eq!(counts(r#"INSERT OR IGNORE INTO main."t"("main.sqlite_x") SELECT 1"#), [false, true]);
     }
 }

@@ -117,7 +117,8 @@ impl Fixture {
     }
 
     fn apply_settled(&mut self, plan: PlanSource<'_>, settlement: &[u8]) -> bool {
-        let executed = self.writer.undo(plan, settlement, Precision::Exact, &Limits::default()).unwrap();
+        let executed =
+            self.writer.undo(plan, settlement, Precision::Exact, Counting::ByTarget, &Limits::default()).unwrap();
         self.execute("");
         executed.inspect(|executed| assert_eq!(executed.error, None)).is_some()
     }

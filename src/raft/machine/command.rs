@@ -16,7 +16,7 @@ use rqlite_db::database::{Fault, Replacement};
 use rqlite_db::entry;
 use rqlite_db::execute::{Executed, Options, Reads};
 use rqlite_db::table_set::TableSet;
-use rqlite_db::undo::PlanSource;
+use rqlite_db::undo::{Counting, PlanSource};
 use rqlite_db::value::StatementResult;
 
 impl Machine {
@@ -281,7 +281,8 @@ impl Machine {
         limits: &Limits,
     ) -> Result<Response, Fault> {
         let precision = self.precision();
-        let Some(executed) = self.database.writer().undo(plan, settlement, precision, limits)? else {
+        let counting = Counting::of(self.applied.format_version);
+        let Some(executed) = self.database.writer().undo(plan, settlement, precision, counting, limits)? else {
             return Ok(Response::Conflict);
         };
         if executed.changed {
