@@ -42,7 +42,7 @@ pub fn check(config: &Config) -> ExitCode {
                 kept
             }
             (Owner::TakenOver(_), _) => return Err(format!("{} is taken over already", path.display()).into()),
-            _ => return Err(format!("{} is no data directory of rqlite", path.display()).into()),
+            _ => return Err(format!("{} is not an rqlite data directory", path.display()).into()),
         };
         // A read-only directory would stop a start, but that error is reported later, so that the data can be tested
         // first.
