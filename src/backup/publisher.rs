@@ -329,13 +329,18 @@ impl ErrorReporter {
     /// Records an error for /status. Also logs it, unless the previous error was of the same kind.
     fn report(&self, error: UploadError) {
         let text = &error.text;
-        // Digits are ignored in the comparison, because the names of objects contain numbers that differ each time.
-        let kind = |text: &str| text.replace(|c: char| c.is_ascii_hexdigit(), "");
         let before = self.health.lock().error.replace(error.clone());
-        if before.is_none_or(|before| kind(&before.text) != kind(text)) {
+        if before.is_none_or(|before| !differ_only_in_numbers(&before.text, text)) {
             tracing::error!("{}: {text}", self.subject);
         }
     }
+}
+
+/// Whether two messages are equal apart from their decimal and hexadecimal digits. The names of objects and the ids of
+/// requests contain numbers that differ each time.
+fn differ_only_in_numbers(one: &str, other: &str) -> bool {
+    let is_kept = |character: &char| !character.is_ascii_hexdigit();
+    one.chars().filter(is_kept).eq(other.chars().filter(is_kept))
 }
 
 /// A retry policy that lets a transfer wait for the end of an outage as long as this node leads, and reports the outage

@@ -29,7 +29,7 @@ pub async fn watch(store: Store, client: Client, join: Vec<String>) {
     loop {
         sleep(SEARCH_INTERVAL).await;
         if store.leader().is_some() {
-            logged.is_new("leader", "");
+            logged.forget("leader");
             store.members().set_removed(false);
             continue;
         }

@@ -20,13 +20,32 @@ const PATIENCE: Duration = Duration::from_secs(30);
 
 /// The last message on each topic, so that attempts which fail in the same way are logged once.
 #[derive(Debug, Default)]
-pub(crate) struct LastLogged(Mutex<BTreeMap<String, String>>);
+pub(crate) struct LastLogged {
+    messages: Mutex<BTreeMap<String, String>>,
+    warnings: Mutex<BTreeMap<String, String>>,
+}
 
 impl LastLogged {
     /// Records `message` as the last message on `topic`. Returns whether it differs from the previous message.
     pub(crate) fn is_new(&self, topic: &str, message: &str) -> bool {
-        self.0.lock().insert(topic.into(), message.into()).as_deref() != Some(message)
+        replace(&self.messages, topic, message)
     }
+
+    /// Like [`LastLogged::is_new`], but compares only with earlier warnings. A message that was logged as information
+    /// is therefore logged once more when it becomes a warning.
+    fn is_new_warning(&self, topic: &str, message: &str) -> bool {
+        replace(&self.warnings, topic, message)
+    }
+
+    /// Forgets the last message on `topic`, so that [`LastLogged::is_new`] accepts it again.
+    pub(crate) fn forget(&self, topic: &str) {
+        self.messages.lock().remove(topic);
+    }
+}
+
+/// Stores `message` under `topic`. Returns whether that has changed anything.
+fn replace(last: &Mutex<BTreeMap<String, String>>, topic: &str, message: &str) -> bool {
+    last.lock().insert(topic.into(), message.into()).as_deref() != Some(message)
 }
 
 /// How this node joins.
@@ -94,7 +113,7 @@ impl Joining {
             if self.logged.is_new(topic, text) {
                 tracing::info!("{text}");
             }
-        } else if self.logged.is_new(&format!("{topic}, late"), text) {
+        } else if self.logged.is_new_warning(topic, text) {
             tracing::warn!("{text}");
         }
     }
@@ -151,7 +170,7 @@ impl Joining {
                     match absence {
                         Absence::Expected if is_absent(&error) => tracing::debug!("{text}"),
                         Absence::Likely if is_absent(&error) => self.log_wait(address, &text),
-                        _ if self.logged.is_new(&format!("{address}, late"), &text) => tracing::warn!("{text}"),
+                        _ if self.logged.is_new_warning(address, &text) => tracing::warn!("{text}"),
                         _ => {}
                     }
                 }

@@ -103,6 +103,8 @@ pub struct Peers {
     hellos: Mutex<LruCache<String, Hello>>,
     /// The reason why each node was last refused.
     refusals: Mutex<LruCache<String, String>>,
+    /// The addresses at which rqlite was found, and logged.
+    rqlite_addresses: Mutex<LruCache<String, ()>>,
     /// Notified when a new process has taken over a node id.
     replaced: watch::Sender<()>,
 }
@@ -112,6 +114,7 @@ impl Default for Peers {
         Self {
             hellos: Mutex::new(LruCache::new(PEERS_MAX)),
             refusals: Mutex::new(LruCache::new(PEERS_MAX)),
+            rqlite_addresses: Mutex::new(LruCache::new(PEERS_MAX)),
             replaced: watch::Sender::default(),
         }
     }
@@ -160,7 +163,7 @@ impl Peers {
 
     /// Logs `error`, which says that rqlite runs at `address`, once per address. Returns the error.
     pub(super) fn met_rqlite(&self, address: &str, error: Error) -> Error {
-        if self.refusals.lock().insert(address.into(), "rqlite".into()).is_none() {
+        if self.rqlite_addresses.lock().insert(address.into(), ()).is_none() {
             tracing::error!("{error}");
         }
         error

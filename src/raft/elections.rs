@@ -66,10 +66,11 @@ impl Elections {
     /// followers would grant each other's pre-vote and then each vote for itself, and the split vote would repeat. If
     /// both nodes are asking, the node with the more recent log continues, or the node with the lower id if the logs
     /// are equal. A node yields only once before its own next attempt, because the rival may be unable to win.
-    pub(crate) fn consider_yielding(&self, ours: Candidate<'_>, rival: Candidate<'_>) {
+    pub(crate) fn consider_yielding<'a>(&self, ours: Candidate<'a>, rival: Candidate<'a>) {
         let mut attempts = self.attempts.lock();
         let is_asking = attempts.asked.is_some_and(|asked| asked.elapsed() < self.time_for_a_rival());
-        let is_outranked = (rival.0, Reverse(rival.1)) > (ours.0, Reverse(ours.1));
+        let rank = |(last_entry, id): Candidate<'a>| (last_entry, Reverse(id));
+        let is_outranked = rank(rival) > rank(ours);
         if !is_asking || is_outranked {
             attempts.yielded.get_or_insert_with(Instant::now);
         }

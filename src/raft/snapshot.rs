@@ -100,7 +100,17 @@ pub struct SnapshotSender {
 /// The snapshots that are being sent. The log entries after a snapshot aren't purged until the snapshot has arrived.
 /// Otherwise the receiver would immediately need another snapshot (docs/design/hazards.md#s56).
 #[derive(Clone, Default)]
-pub struct Outgoing(Arc<Mutex<Vec<(u64, u64)>>>, Arc<AtomicU64>);
+pub struct Outgoing {
+    transfers: Arc<Mutex<Vec<Transfer>>>,
+    next_number: Arc<AtomicU64>,
+}
+
+/// A snapshot that is being sent.
+struct Transfer {
+    /// Identifies the [`Hold`].
+    number: u64,
+    index: u64,
+}
 
 /// While this value exists, the log entries after a snapshot aren't purged.
 struct Hold {
@@ -111,19 +121,19 @@ struct Hold {
 impl Outgoing {
     /// The index of the oldest snapshot that is being sent.
     pub fn oldest(&self) -> Option<u64> {
-        self.0.lock().iter().map(|(_, index)| *index).min()
+        self.transfers.lock().iter().map(|transfer| transfer.index).min()
     }
 
     fn hold(&self, index: u64) -> Hold {
-        let number = self.1.fetch_add(1, Ordering::Relaxed);
-        self.0.lock().push((number, index));
+        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
+        self.transfers.lock().push(Transfer { number, index });
         Hold { outgoing: self.clone(), number }
     }
 }
 
 impl Drop for Hold {
     fn drop(&mut self) {
-        self.outgoing.0.lock().retain(|(number, _)| *number != self.number);
+        self.outgoing.transfers.lock().retain(|transfer| transfer.number != self.number);
     }
 }
 

@@ -202,8 +202,8 @@ impl Negotiation<'_> {
                     continue;
                 }
                 Step::Stand { .. } => match compare_copies(id, &own, rebuilt.as_ref().expect("it is rebuilt"), &seen) {
-                    Err(why) => waiting.report(why, self.options),
-                    Ok(()) => {
+                    Comparison::Waiting(why) => waiting.report(why, self.options),
+                    Comparison::Done => {
                         let incarnation = election::incarnation(own.position, self.world.entropy.next_u64());
                         self.choose(Choice { candidate: id.clone(), incarnation }, None).await?;
                         continue;
@@ -317,10 +317,16 @@ impl Negotiation<'_> {
     }
 }
 
-/// Compares the copy of this node, `id`, with those of the other voters, and logs the result. Returns `Err` with the
-/// reason if the comparison has to wait for another node.
-fn compare_copies(id: &str, ballot: &Ballot, own: &Own, seen: &BTreeMap<String, Seen>) -> Result<(), String> {
-    let Some(copy) = &own.copy else { return Ok(()) };
+/// Outcome of [`compare_copies`].
+enum Comparison {
+    Done,
+    /// The comparison has to wait for another node. The text says what it waits for.
+    Waiting(String),
+}
+
+/// Compares the copy of this node, `id`, with those of the other voters, and logs the result.
+fn compare_copies(id: &str, ballot: &Ballot, own: &Own, seen: &BTreeMap<String, Seen>) -> Comparison {
+    let Some(copy) = &own.copy else { return Comparison::Done };
     let mut same = Vec::new();
     let mut other = Vec::new();
     let mut unknown = Vec::new();
@@ -332,7 +338,7 @@ fn compare_copies(id: &str, ballot: &Ballot, own: &Own, seen: &BTreeMap<String, 
                 unknown.push(format!("not compared with node {id}, whose log has other writes"))
             }
             Report::Pending if own.ended.elapsed() < own.took + COPIES_TIMEOUT => {
-                return Err(format!("for node {id} to compare its data"));
+                return Comparison::Waiting(format!("for node {id} to compare its data"));
             }
             Report::Pending | Report::Unknown | Report::Undecided => {
                 unknown.push(format!("not compared with node {id}, which hasn't reported its tables"))
@@ -350,7 +356,7 @@ fn compare_copies(id: &str, ballot: &Ballot, own: &Own, seen: &BTreeMap<String, 
         && !other.is_empty()
         && own.ended.elapsed() < LEADER_TIMEOUT
     {
-        return Err(format!(
+        return Comparison::Waiting(format!(
             "up to {LEADER_TIMEOUT:?} for node {leader}, which was the last leader, since the other copies differ"
         ));
     }
@@ -372,7 +378,7 @@ fn compare_copies(id: &str, ballot: &Ballot, own: &Own, seen: &BTreeMap<String, 
     if !unknown.is_empty() {
         tracing::warn!("if rqlite's nodes have drifted apart, that may go unnoticed: {}", unknown.join("; "));
     }
-    Ok(())
+    Comparison::Done
 }
 
 /// What a node waits for, and when it logs that next.

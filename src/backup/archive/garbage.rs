@@ -91,8 +91,19 @@ pub(crate) struct Collector {
 /// hasn't asked for is forgotten.
 #[derive(Default)]
 struct Watch {
-    before: BTreeMap<String, Instant>,
-    now: BTreeMap<String, Instant>,
+    before: BTreeMap<Watched, Instant>,
+    now: BTreeMap<Watched, Instant>,
+}
+
+/// A fact whose age [`Watch`] measures.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Watched {
+    /// The root with this name exists.
+    Root(String),
+    /// The manifest names this root, but the object store doesn't have it.
+    MissingRoot(String),
+    /// The timeline at `path` has ended at this time.
+    End { path: String, ended_ms: u64 },
 }
 
 /// The state of a pass between its two halves.
@@ -138,9 +149,9 @@ pub(crate) struct Gone {
 }
 
 impl Watch {
-    fn elapsed(&mut self, key: &str) -> Duration {
-        let since = self.before.get(key).copied().unwrap_or_else(Instant::now);
-        self.now.entry(key.into()).or_insert(since).elapsed()
+    fn elapsed(&mut self, key: Watched) -> Duration {
+        let since = self.before.get(&key).copied().unwrap_or_else(Instant::now);
+        self.now.entry(key).or_insert(since).elapsed()
     }
 
     fn end_pass(&mut self) {
@@ -218,7 +229,7 @@ impl Collector {
     /// running.
     fn has_had_grace(&mut self, scope: &Scope<'_>, root: &ListedObject, pass: &Pass) -> bool {
         let is_old_by_store = !root.written.is_epoch() && root.written + scope.grace() <= pass.store_now;
-        self.watch.elapsed(&root.name) >= scope.grace() || is_old_by_store || pass.is_urgent
+        self.watch.elapsed(Watched::Root(root.name.clone())) >= scope.grace() || is_old_by_store || pass.is_urgent
     }
 
     /// Finds the roots of the lines whose garbage this cluster collects, and of the lines that share pages.
@@ -257,7 +268,7 @@ impl Collector {
             }
             missing.retain(|Indexed { index, object: root }| {
                 let is_moved = timeline.roots().any(|other| other.index == *index);
-                !is_moved && self.watch.elapsed(&format!("missing {}", root.name)) < scope.grace()
+                !is_moved && self.watch.elapsed(Watched::MissingRoot(root.name.clone())) < scope.grace()
             });
             let (moved, due, named) = Default::default();
             lines.push(Surveyed {
@@ -281,7 +292,11 @@ impl Collector {
         for surveyed in lines.iter().filter(|surveyed| surveyed.is_in_lineage(scope)) {
             for Indexed { object: base, .. } in &surveyed.timeline.bases {
                 let time = timelines::times(&base.name).map_or(base.written, |(time, _)| time);
-                ages.push(Age { time, written: base.written, watched: self.watch.elapsed(&base.name) });
+                ages.push(Age {
+                    time,
+                    written: base.written,
+                    watched: self.watch.elapsed(Watched::Root(base.name.clone())),
+                });
             }
         }
         let first = first_kept(&ages, scope.keep);
@@ -290,7 +305,7 @@ impl Collector {
             let Surveyed { line, timeline, .. } = &*surveyed;
             let is_own = *line == scope.manifest.lines[scope.own];
             let margin = if line.standing == Standing::Former { Duration::ZERO } else { RIVAL_SILENCE };
-            let watched = self.watch.elapsed(&format!("{} ended {}", line.path(), line.ended_ms));
+            let watched = self.watch.elapsed(Watched::End { path: line.path(), ended_ms: line.ended_ms });
             let ended = UnixTime::from_millis(line.ended_ms);
             let has_ended = !is_own
                 && (watched >= scope.keep + margin || first.is_some_and(|first| ended + margin <= ages[first].time));

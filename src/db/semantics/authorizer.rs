@@ -132,9 +132,15 @@ pub(crate) struct Authorizer {
 
 /// What a statement does with a savepoint.
 pub(crate) struct Savepoint {
-    /// `BEGIN`, `RELEASE` or `ROLLBACK`.
-    pub operation: String,
+    pub operation: SavepointOperation,
     pub name: String,
+}
+
+/// The statements SAVEPOINT, RELEASE and ROLLBACK TO.
+pub(crate) enum SavepointOperation {
+    Begin,
+    Release,
+    RollBack,
 }
 
 /// The decision about an action.
@@ -367,7 +373,11 @@ impl Authorizer {
             }
             ffi::SQLITE_SAVEPOINT => {
                 self.see(seen::SAVEPOINT);
-                let operation = first.into();
+                let operation = match first {
+                    "BEGIN" => SavepointOperation::Begin,
+                    "ROLLBACK" => SavepointOperation::RollBack,
+                    _ => SavepointOperation::Release,
+                };
                 let name = second.unwrap_or_default().into();
                 *self.savepoint.lock() = Some(Savepoint { operation, name });
                 true

@@ -15,7 +15,7 @@ use rusqlite::ffi;
 use crate::binding::connection::Connection;
 use crate::binding::fault;
 use crate::changes::{Change, Kind, Mark, Operation, Queue, Value};
-use crate::semantics::authorizer::{Savepoint, seen};
+use crate::semantics::authorizer::{Savepoint, SavepointOperation, seen};
 use crate::semantics::growth;
 
 /// Records changes in a queue. All clones share the same queue.
@@ -24,8 +24,10 @@ pub struct Capture(Arc<Mutex<Recorder>>);
 
 struct Recorder {
     queue: Queue,
-    /// Index and time of the entry that is being applied.
-    entry: (u64, u64),
+    /// Index of the entry that is being applied.
+    index: u64,
+    /// Time of that entry.
+    time_ms: u64,
     /// Number of the entry's transactions so far that have changed rows.
     transaction: u32,
     /// The position in the queue at which the open transaction begins, and the value of `transaction` at that point. A
@@ -45,7 +47,8 @@ impl Capture {
         let now = queue.mark();
         let state = Recorder {
             queue,
-            entry: (0, 0),
+            index: 0,
+            time_ms: 0,
             transaction: 0,
             begins: (now, 0),
             statement: now,
@@ -62,7 +65,8 @@ impl Capture {
     /// Called before the entry at `index` is applied.
     pub fn begin_entry(&self, index: u64, time_ms: u64) {
         let mut state = self.state();
-        state.entry = (index, time_ms);
+        state.index = index;
+        state.time_ms = time_ms;
         state.transaction = 0;
         if state.begins.0.next() == state.queue.next() {
             state.begins.1 = 0;
@@ -146,9 +150,9 @@ impl Recorder {
     fn follow(&mut self, savepoint: Option<Savepoint>) {
         let Some(Savepoint { operation, name }) = savepoint else { return };
         let at = self.savepoints.iter().rposition(|(known, _)| known.eq_ignore_ascii_case(&name));
-        match (operation.as_str(), at) {
-            ("BEGIN", _) => self.savepoints.push((name, self.queue.mark())),
-            ("ROLLBACK", Some(at)) => {
+        match (operation, at) {
+            (SavepointOperation::Begin, _) => self.savepoints.push((name, self.queue.mark())),
+            (SavepointOperation::RollBack, Some(at)) => {
                 self.queue.cut(self.savepoints[at].1);
                 self.savepoints.truncate(at + 1);
             }
@@ -208,9 +212,9 @@ unsafe extern "C" fn before_change(
     };
     let change = Change {
         number: 0,
-        index: state.entry.0,
+        index: state.index,
         transaction: state.transaction,
-        time_ms: state.entry.1,
+        time_ms: state.time_ms,
         operation: operation.into(),
         table: String::from_utf8_lossy(table).into(),
         old_row: if operation == Operation::Insert { 0 } else { old_row },

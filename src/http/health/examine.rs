@@ -217,17 +217,18 @@ fn remedy(api: &Api, store: &Store) -> (String, Remedy) {
 /// Reports a repair until an operator has removed the old file.
 fn repair(api: &Api, store: &Store, memory: &mut Memory) -> Option<Problem> {
     let repairs = store.damage().repairs();
-    let is_new = repairs > memory.repairs.0;
+    let is_new = repairs > memory.repairs;
     let [file, _] = Paths::new(&api.config.data_dir).different();
     if is_new || memory.has_kept_file != Some(false) {
         memory.has_kept_file = api.world.disk.exists(&file).ok();
     }
     let is_kept = memory.has_kept_file == Some(true);
     if is_new {
-        memory.repairs = (repairs, (!is_kept).then(Instant::now));
+        memory.repairs = repairs;
+        memory.repaired_at = (!is_kept).then(Instant::now);
     }
     let text = "the data of this node was wrong, and was replaced by that of another node: check its disk and memory";
-    let text = match memory.repairs.1 {
+    let text = match memory.repaired_at {
         _ if is_kept => format!("{text}, then remove the old file {}", file.display()),
         Some(at) if at.elapsed() < REPAIR_REPORTED => text.into(),
         _ => return None,

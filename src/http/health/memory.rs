@@ -46,9 +46,10 @@ pub(super) struct Memory {
     /// The id of the leader that this node called last, and the leader's answer or the error of the call.
     pub(super) called: Option<(String, Result<Description, String>)>,
     pub(super) is_unreadable: bool,
-    /// The number of repairs, and when the last repair was noticed. The time is `None` if the old database file was
-    /// kept.
-    pub(super) repairs: (u64, Option<Instant>),
+    /// The number of repairs that were noticed.
+    pub(super) repairs: u64,
+    /// When the last repair was noticed. `None` if the old database file was kept.
+    pub(super) repaired_at: Option<Instant>,
     /// Whether `db/different.sqlite`, the old database file that a repair keeps, exists in the data directory. `None`
     /// if that hasn't been determined since the last repair.
     pub(super) has_kept_file: Option<bool>,

@@ -28,8 +28,15 @@ struct State {
     /// (`closed`).
     draining: usize,
     closed: usize,
-    /// When draining began, and when a pass was last returned since then.
-    drain: Option<(Instant, Instant)>,
+    drain: Option<Drain>,
+}
+
+/// The times from which the limits of a drain count.
+#[derive(Clone, Copy, Debug)]
+struct Drain {
+    began: Instant,
+    /// When a pass was last returned, or `began` if none has been returned since.
+    progressed: Instant,
 }
 
 /// Held by work of several steps that a transfer of leadership would interrupt. The pass is returned when all its
@@ -94,7 +101,7 @@ impl Gate {
     pub(crate) async fn drain(&self, idle_max: Duration, total_max: Duration) -> Restriction {
         self.0.send_modify(|state| {
             state.draining += 1;
-            state.drain.get_or_insert_with(|| (Instant::now(), Instant::now()));
+            state.drain.get_or_insert_with(|| Drain { began: Instant::now(), progressed: Instant::now() });
         });
         let restriction = Restriction { gate: self.0.clone(), is_closed: false };
         let mut changes = self.0.subscribe();
@@ -103,7 +110,7 @@ impl Gate {
                 let state = changes.borrow_and_update();
                 (state.passes, state.drain)
             };
-            let (began, progressed) = drain.expect("the gate drains while the restriction exists");
+            let Drain { began, progressed } = drain.expect("the gate drains while the restriction exists");
             let deadline = (began + total_max).min(progressed + idle_max);
             if passes == 0 || timeout_at(deadline, changes.changed()).await.is_err() {
                 return restriction;
@@ -135,7 +142,7 @@ impl Drop for HeldPass {
     fn drop(&mut self) {
         self.0.send_if_modified(|state| {
             state.passes -= 1;
-            state.drain = state.drain.map(|(began, _)| (began, Instant::now()));
+            state.drain = state.drain.map(|drain| Drain { progressed: Instant::now(), ..drain });
             state.drain.is_some()
         });
     }
