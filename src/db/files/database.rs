@@ -227,6 +227,7 @@ impl Database {
         let generation = self.generation() + 1;
         let main = self.paths.main(generation);
         let disk = self.world.disk.clone();
+        assert!(staged != self.main_path(), "the database would be replaced by its own file");
         disk.rename(staged, &main).map_err(fault)?;
         let checksums =
             self.checksums.is_some().then(|| self.compute_checksums(generation)).transpose().map_err(fault)?;
