@@ -87,7 +87,7 @@ pub(crate) fn judge(api: &Api) -> Judgement {
     }
     let now = api.world.clock.now();
     let since =
-        |problem: &Problem| memory.problems.iter().find(|(known, _)| known.is_same(problem)).map(|known| known.1);
+        |problem: &Problem| memory.problems.iter().find(|(known, _)| known.is_same(problem)).map(|(_, since)| *since);
     let times: Vec<_> = found.iter().map(|problem| since(problem).unwrap_or(now)).collect();
     memory.problems = found.into_iter().zip(times).collect();
     let is_ready = memory.problems.iter().all(|(problem, _)| problem.refusal.is_none());

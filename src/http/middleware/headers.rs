@@ -10,9 +10,15 @@ use rqlite_base::world::UnixTime;
 
 pub(crate) struct CommonHeaders {
     constant: Vec<(HeaderName, HeaderValue)>,
-    /// The most recent `Date` header, with its Unix time in seconds. It is cached, so that a date is formatted only
-    /// once per second.
-    date: Mutex<(u64, HeaderValue)>,
+    /// The most recent `Date` header. It is cached, so that a date is formatted only once per second.
+    date: Mutex<Date>,
+}
+
+/// A `Date` header, with its Unix time.
+#[derive(Debug)]
+struct Date {
+    seconds: u64,
+    header: HeaderValue,
 }
 
 impl CommonHeaders {
@@ -37,17 +43,17 @@ impl CommonHeaders {
             headers.insert(name, value.clone());
         }
         let mut last = self.date.lock();
-        if last.0 != now.as_secs() {
+        if last.seconds != now.as_secs() {
             *last = date(now.as_secs());
         }
-        headers.insert(header::DATE, last.1.clone());
+        headers.insert(header::DATE, last.header.clone());
     }
 }
 
-fn date(seconds: u64) -> (u64, HeaderValue) {
+fn date(seconds: u64) -> Date {
     let date = chrono::DateTime::from_timestamp(seconds as i64, 0).unwrap_or_default();
     let text = date.format("%a, %d %b %Y %H:%M:%S GMT").to_string();
-    (seconds, HeaderValue::try_from(text).expect("a date is a valid header"))
+    Date { seconds, header: HeaderValue::try_from(text).expect("a date is a valid header") }
 }
 
 /// Whether a request asks for a WebSocket.

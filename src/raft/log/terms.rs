@@ -24,7 +24,8 @@ impl Terms {
     /// Returns the log id of the entry at `index`, which must exist.
     pub(crate) fn log_id(&self, index: u64) -> LogId {
         let run = self.0.partition_point(|(first, _)| *first <= index);
-        log_id(self.0[run - 1].1, index)
+        let (_, term) = self.0[run - 1];
+        log_id(term, index)
     }
 
     /// Forgets the entries from `index` on.

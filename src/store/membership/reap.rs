@@ -59,14 +59,20 @@ pub async fn watch(store: Store) {
     }
 }
 
-/// Returns the members that have been silent for too long. `leading` holds the term in which this node was last seen to
-/// lead, and the time when it was first seen to lead in that term.
-fn dead(raft: &Raft, options: &Options, leading: &mut Option<(u64, Instant)>) -> Vec<(NodeId, &'static str)> {
+/// The term in which this node was last seen to lead.
+struct Leading {
+    term: u64,
+    /// When the node was first seen to lead in that term.
+    since: Instant,
+}
+
+/// Returns the members that have been silent for too long.
+fn dead(raft: &Raft, options: &Options, leading: &mut Option<Leading>) -> Vec<(NodeId, &'static str)> {
     let state = raft.state();
     // Raft knows the followers' answers only for the current term, so restart the clock if the term has changed since
     // the last check.
-    leading.take_if(|(term, _)| *term != state.term());
-    let led = leading.get_or_insert((state.term(), Instant::now())).1.elapsed();
+    leading.take_if(|leading| leading.term != state.term());
+    let led = leading.get_or_insert(Leading { term: state.term(), since: Instant::now() }).since.elapsed();
     let dead = state.followers().filter_map(|Follower { id, node, is_voter, answered, .. }| {
         // A joining voter that is still catching up has no vote yet, but gets the timeout for voters.
         let (limit, kind) =
