@@ -107,7 +107,8 @@ pub(crate) enum Standing {
     Current,
     /// A later line has replaced this line.
     Former,
-    /// A rival with an open claim: it was running after the current line's leader had last read the manifest.
+    /// The line of a rival cluster, which claims to be the current one. The claim is still open: the rival has written
+    /// it after the leader of the current line last read the manifest, so the rival may be the cluster that ran last.
     #[default]
     Claiming,
     /// A rival whose claim has been open for so long that the current cluster must be lost.

@@ -92,7 +92,8 @@ pub enum Error {
     Replay(#[source] Fault),
     #[error("log entry {0} isn't there any more")]
     EntryPurged(u64),
-    /// Archived entries may need SQLite extensions that this program doesn't have. Both fields are fingerprints.
+    /// Archived entries may need SQLite extensions that this program doesn't have. The fields are the SQLite
+    /// fingerprints of the archive and of this program, which name the extensions.
     #[error(
         "this log archive belongs to a cluster with other SQLite extensions ({theirs}, and this rqlited has {ours}); start it \
          with the -extensions-path of the cluster"

@@ -33,8 +33,8 @@ fn random_mistakes_are_undone_or_refused() {
     for seed in first.parse().unwrap()..end.parse().unwrap() {
         let mut case = Case::new(seed, &mut node);
         if let Some((is_free, answer)) = case.run() {
-            free = free + u32::from(is_free);
-            undone = undone + u32::from(is_free && answer["complete"] == true);
+            free += u32::from(is_free);
+            undone += u32::from(is_free && answer["complete"] == true);
             if is_free && answer["complete"] != true {
                 println!("seed {seed} has no conflict, but: {:.300}", answer.to_string());
             }

@@ -152,7 +152,8 @@ impl Archiver {
                 tracing::error!("the base backup of {} that was kept is lost: {fault}", rfc3339(Some(time)));
             }
         }
-        // The newest span comes first, so that a long timeline doesn't delay its healing.
+        // The span after the newest base backup is checked first. A gap there is mended by a new base backup, which
+        // must not wait until all older spans of a long timeline have been checked.
         self.check_spans(&bucket, &timeline, timeline.bases.len().saturating_sub(1), watch).await?;
         if timeline.bases.len() > 1 && is_full {
             let from = timeline.bases.iter().position(|base| base.index >= watch.tour).unwrap_or(0);

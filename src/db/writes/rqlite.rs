@@ -124,7 +124,7 @@ impl Request {
                     Class::Empty | Class::Select | Class::Explain => {}
                     Class::Write(..) => count += 1,
                     _ => {
-                        count = count + 1;
+                        count += 1;
                         is_one = false;
                     }
                 }

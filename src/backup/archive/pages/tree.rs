@@ -88,7 +88,7 @@ impl Shape {
         std::iter::successors(Some(self.page_count), above)
     }
 
-    /// Returns the level that the links in the root lead to.
+    /// Returns the highest level of the tree, whose nodes are linked directly from the root object of the base backup.
     pub(super) fn top(self) -> usize {
         self.counts().count() - 1
     }
