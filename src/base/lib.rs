@@ -11,5 +11,6 @@ pub mod secret;
 pub mod sql;
 pub mod trust;
 pub mod typed_time;
+mod unix_time;
 pub mod version;
 pub mod world;

@@ -24,8 +24,9 @@ pub mod stack;
 
 use std::sync::Arc;
 
+pub use crate::unix_time::UnixTime;
 pub use chaos::{Chaos, LeaseTerm, Look, Origin};
-pub use clock::{Clock, UnixTime};
+pub use clock::Clock;
 pub use disk::{Disk, File, Open, Stat};
 pub use entropy::Entropy;
 pub use event::Event;

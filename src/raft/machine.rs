@@ -11,7 +11,7 @@
 //! go on, such as an I/O error. After a fault, `last_applied` doesn't advance any more, and the node stops. Corruption
 //! in the database is handled differently: see [`abandoned`].
 
-use crate::service::PeerRefusal;
+use crate::peer_refusal::PeerRefusal;
 
 mod abandoned;
 mod attempt;

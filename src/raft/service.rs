@@ -18,6 +18,7 @@ use super::rpc::{Answer, Request, check_term, vote_of};
 use super::snapshot::receiver::Receiver;
 use super::state_machine::OnFatal;
 use super::types::{LogId, Vote, proto};
+use crate::peer_refusal::PeerRefusal;
 use rqlite_base::world::Event;
 use rqlite_base::world::net::BoxFuture;
 use rqlite_db::damage::DamageReport;
@@ -33,16 +34,6 @@ const STAGE_STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The shorter timeout that applies if this node has applied nothing since it last gave that answer. Otherwise a node
 /// with a full disk would delay every load by the full timeout.
 const STAGE_STALLED_AGAIN_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// Why this node refuses to vote for another node, or to follow it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum PeerRefusal {
-    /// The candidate was recovered with `raft/peers.json`, and this node is empty.
-    #[error("this node has no data. If its old data is lost, recover the others without it, and let it join then")]
-    NoData,
-    #[error("this node has data from before a recovery or boot; let it join with an empty directory")]
-    OtherIncarnation,
-}
 
 /// Maximum size of a request in bytes, without the commands in its entries.
 const STRUCTURE_MAX: usize = 256 << 10;

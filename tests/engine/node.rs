@@ -381,7 +381,7 @@ pub fn named(name: &str, value: i64) -> Parameter {
     Parameter { name: name.into(), ..integer(value) }
 }
 
-/// Formats an answer as a string. Each statement is shown as `last_insert_id/rows_affected`, as its rows, or as its
+/// Formats an answer as a string. Each statement is shown as its last rowid and its row count with a slash between them, as its rows, or as its
 /// error. An error of the whole request comes last, after a `!`.
 pub fn show(executed: &Executed) -> String {
     let result = |result: &StatementResult| match result {

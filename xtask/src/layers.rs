@@ -47,6 +47,7 @@ const ORDERS: [(&str, &[&str]); 3] = [
             "go",
             "format_version",
             "version",
+            "unix_time",
         ],
     ),
     ("db", &["writes", "changes", "command"]),
@@ -54,8 +55,10 @@ const ORDERS: [(&str, &[&str]); 3] = [
 ];
 
 /// Modules that use no other module, and no other crate of the product.
-const SELF_CONTAINED: [(&str, &[&str]); 2] =
-    [("base", &["panics", "world", "sql", "secret", "go", "format_version", "version"]), ("db", &["command"])];
+const SELF_CONTAINED: [(&str, &[&str]); 2] = [
+    ("base", &["panics", "world", "sql", "secret", "go", "format_version", "version", "unix_time"]),
+    ("db", &["command"]),
+];
 
 /// Returns the packages of the workspace, as cargo describes them.
 fn packages() -> Vec<Value> {
@@ -120,7 +123,10 @@ fn modules_dont_use_what_they_must_not_know() {
     for (name, modules) in SELF_CONTAINED {
         let library = library(name);
         for module in modules {
-            assert_eq!(library.used_by(module), BTreeSet::new(), "{module} uses these");
+            let mut used = library.used_by(module);
+            // A point in time is a basic type like `Duration`, which any module may use.
+            used.remove("unix_time");
+            assert_eq!(used, BTreeSet::new(), "{module} uses these");
         }
     }
     let used = library("rqlite").used_by("extensions");

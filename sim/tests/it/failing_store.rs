@@ -13,7 +13,7 @@ use sim::cluster::object_store::BUCKET;
 use sim::world::clock;
 use tokio::time::sleep;
 
-use crate::script::{self, NAME, Node, Scene, page};
+use crate::script::{self, BACKUP, NAME, Node, Scene, page};
 
 #[test]
 fn the_log_is_kept_for_the_rest_of_a_backlog() {
@@ -24,7 +24,8 @@ fn the_log_is_kept_for_the_rest_of_a_backlog() {
 #[test]
 fn the_archive_goes_on_if_its_last_segment_is_cold() {
     script::with_store("0..1", async |scene: Scene| {
-        let mut nodes = scene.start_three(&json!({"history": {"every": "1s"}}), &[]).await;
+        let mut nodes =
+            scene.start_three(&scene.settings(true, NAME, &json!({"history": {"every": "1s"}})), BACKUP).await;
         nodes[0].write().await;
         let leader = nodes.iter().position(Node::leads).unwrap();
         nodes[leader].wait_for_archive().await;

@@ -1,6 +1,6 @@
 //! Prints times as Go's `time.Time` appears in JSON.
 
-use crate::world::UnixTime;
+use crate::unix_time::UnixTime;
 
 /// Go's zero time.
 pub(super) const ZERO_TIME: &str = "0001-01-01T00:00:00Z";

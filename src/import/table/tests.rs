@@ -139,10 +139,10 @@ fn what_is_ambiguous_is_refused_or_named() {
         "column day: other texts stay among its dates (1 value, line 4: 'soon')\nday TEXT\n'2024-01-31'\n'2024-02-01'\n'soon'\n"
     });
     check("id,joined\n1,45371\n", "column joined has numbers that may be days");
-    check("name\nZoë\u{a0}Müller\n", "column name: a no-break space isn't equal to a space (1 value, line 2");
+    check("id,name\n1,Zoë\u{a0}Müller\n", "column name: a no-break space isn't equal to a space (1 value, line 2");
     check("day\n31.01.24\n", "column day stays text: the years of its dates have only two digits");
     check("id,name\n", "the file has names of columns, but no rows\nid, name\n");
-    check("name\n\" Ann\"\n", "column name: spaces around values are kept (1 value, line 2: ' Ann')");
+    check("id,name\n1,\" Ann\"\n", "column name: spaces around values are kept (1 value, line 2: ' Ann')");
     check("", "the file is empty");
     check("<html><table>", "the file is a web page");
     let database = b"SQLite format 3\0\x10\0\x02\x02\0@  \0\0\0\x01\0\0\0\xff\0\0\0\0\0\0";
