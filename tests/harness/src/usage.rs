@@ -70,8 +70,9 @@ pub fn processor_time(process_id: u32) -> Duration {
 
 /// Returns the processor time of a process and of its children, whether these still run or have ended.
 pub fn processor_time_with_children(process_id: u32) -> Duration {
-    let stats =
-        fs::read_dir("/proc").unwrap().filter_map(|entry| fs::read_to_string(entry.ok()?.path().join("stat")).ok());
+    // `self` and `thread-self` would count the calling process again.
+    let processes = fs::read_dir("/proc").unwrap().flatten().filter(|entry| !entry.path().is_symlink());
+    let stats = processes.filter_map(|entry| fs::read_to_string(entry.path().join("stat")).ok());
     let id = process_id.to_string();
     let is_in_family = |stat: &String| stat.split(' ').next() == Some(&id) || fields_from(stat, 4).next() == Some(&id);
     stats.filter(is_in_family).map(|stat| sum_of_times(fields_from(&stat, 14).take(4))).sum()

@@ -142,6 +142,9 @@ impl Counted {
 
         let mut node = server::prepare(directory, &[]);
         node.set_env("LD_PRELOAD", &clock);
+        // Above a size that depends on the processor, `memcpy` uses one `rep movsb`, which callgrind counts once for each
+        // byte. A struct that crossed that size would seem to cost thousands of instructions more.
+        node.set_env("GLIBC_TUNABLES", "glibc.cpu.x86_rep_movsb_threshold=0x40000000");
         node.set_wrapper(&[
             "valgrind",
             "--tool=callgrind",
