@@ -53,7 +53,7 @@ impl Archived {
 
     /// When the command was proposed.
     pub fn time(&self) -> Option<UnixTime> {
-        self.command.as_deref().map(writes::time)
+        self.command.as_deref().map(writes::time_ms).map(UnixTime::from_millis)
     }
 
     /// Encodes the head, which precedes the command's bytes.

@@ -9,7 +9,6 @@ use prost::encoding::{WireType, decode_key, decode_varint};
 
 use super::statements::BORDERS;
 use super::{Author, Outline, Parameter, StreamState};
-use rqlite_base::world::UnixTime;
 
 /// Field numbers of `Command` in `src/db/command/command.proto`.
 const TIME: u32 = 1;
@@ -73,10 +72,10 @@ pub struct Written<'a> {
     content: &'a [u8],
 }
 
-/// Returns when a command was proposed.
-pub fn time(command: &[u8]) -> UnixTime {
+/// Returns when a command was proposed, as the entry has it: in milliseconds since 1970.
+pub fn time_ms(command: &[u8]) -> u64 {
     let first = Fields(command).next();
-    UnixTime::from_millis(first.filter(|(field, _)| *field == TIME).map_or(0, |(_, value)| value.number()))
+    first.filter(|(field, _)| *field == TIME).map_or(0, |(_, value)| value.number())
 }
 
 /// Returns the client whose request has become a command, as far as it is known.
@@ -258,7 +257,7 @@ mod tests {
         #[track_caller]
         fn check(kind: Kind, want: Option<(Origin, usize)>) {
             let command = command(kind);
-            assert_eq!((time(&command), &*author(&command).user), (UnixTime::from_millis(1500), "ada"));
+            assert_eq!((time_ms(&command), &*author(&command).user), (1500, "ada"));
             assert_eq!(Write::of(&command).map(|write| (write.origin, write.statements().count())), want);
         }
     }

@@ -230,7 +230,7 @@ impl Page {
         let Filter { from, until, text, table, .. } = &self.filter;
         let is_possible = self.progress == Progress::Searching && entry.index < self.end;
         let Some(command) = entry.command.as_deref().filter(|_| is_possible) else { return false };
-        let time = writes::time(command);
+        let time = UnixTime::from_millis(writes::time_ms(command));
         let is_in_time = from.is_none_or(|from| time >= from) && until.is_none_or(|until| time < until);
         let Some(write) = Write::of(command).filter(|_| is_in_time) else { return false };
         if let Some(outline) = write.outline() {
@@ -303,7 +303,7 @@ impl Page {
             Origin::Vacuum => "vacuum",
             Origin::Undo => "undo",
         };
-        let mut json = json!({"index": index, "time": rfc3339(Some(writes::time(command))), "kind": kind});
+        let mut json = json!({"index": index, "time": rfc3339(Some(UnixTime::from_millis(writes::time_ms(command)))), "kind": kind});
         let author = if self.sees_values { writes::author(command) } else { Author::default() };
         if !author.user.is_empty() {
             json["user"] = author.user.as_str().into();
