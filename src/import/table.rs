@@ -30,6 +30,7 @@ mod xlsx;
 use std::collections::BTreeSet;
 use std::io::{Read, Seek};
 
+use self::blobs::Notation;
 pub use self::cell::Value;
 use self::cell::{Cell, Form, TakeRow};
 use self::convert::{Note, Plan};
@@ -210,6 +211,11 @@ impl<R: Read + Seek> Table<R> {
                 .extend(doubt.map(|doubt| format!("column {name} {doubt}")).into_iter().chain(own.doubt_days(&name)));
             let kind = target.map_or(plan.kind.into(), |target| target.kind.clone());
             self.columns.push(Column { name, kind, notes: Vec::new(), at, plan });
+        }
+        let should_decode = matches!(self.options.blobs, Some(Notation::Hex | Notation::Base64));
+        if should_decode && self.columns.iter().all(|column| column.plan.blobs.is_none()) {
+            self.warnings
+                .push("--blobs has decoded nothing; it needs a table with a BLOB column that gets values".into());
         }
         Ok(())
     }

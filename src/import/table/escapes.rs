@@ -27,8 +27,8 @@ fn meaning(letter: u8) -> Option<u8> {
     })
 }
 
-/// Returns the byte that `letter` stands for after a backslash. In both programs, any other character stands for
-/// itself.
+/// Returns the byte that `letter` stands for after a backslash. Any other character stands for itself, as in MySQL.
+/// PostgreSQL would also read octal and hex escapes such as `\101`, but never writes them.
 pub(crate) fn decode(letter: u8) -> u8 {
     meaning(letter).unwrap_or(letter)
 }

@@ -9,11 +9,16 @@ pub(crate) fn is_total(formula: &str, line: u64, column: usize) -> bool {
     // LibreOffice writes `of:=SUM([.B2:.B4])`, and Excel `SUM($B$2:$B$4)`.
     let formula = formula.trim_start_matches("of:").to_ascii_uppercase().replace(['$', ' '], "").replace("[.", "[");
     let formula = formula.replace(":.", ":");
+    let is_above =
+        |place: &str| position(place).is_some_and(|(its_line, its_column)| its_line < line && its_column == column);
+    // A short column is often added up cell by cell, as in `B2+B3+B4`.
+    let mut terms = formula.trim_start_matches(['=', '+']).split('+');
+    if terms.clone().count() > 1 && terms.all(|term| is_above(term.trim_matches(['[', ']']))) {
+        return true;
+    }
     let Some(arguments) = TOTALS.iter().find_map(|function| Some(formula.split_once(function)?.1)) else {
         return false;
     };
-    let is_above =
-        |place: &str| position(place).is_some_and(|(its_line, its_column)| its_line < line && its_column == column);
     let mut ranges = arguments.split([',', ';', '(', ')', '[', ']']).filter_map(|argument| argument.split_once(':'));
     // The total row of an Excel table refers to a whole column by its name, as in `SUBTOTAL(109,Sales[Amount])`.
     let is_of_table =
@@ -34,6 +39,8 @@ mod tests {
 
     #[test]
     fn a_total_sums_up_its_own_column() {
+        assert!(is_total("B2+B3+$B$4", 5, 1) && is_total("of:=[.B2]+[.B3]", 5, 1));
+        assert!(!is_total("B4", 5, 1) && !is_total("B4+1", 5, 1));
         for formula in [
             "SUM(B2:B4)",
             "SUBTOTAL(109,$B$2:$B$4)",

@@ -24,6 +24,7 @@ fn the_notation_of_blobs_is_evident_or_asked_for() {
     check("v\n00FF41AB\n", "--blobs base64", "v BLOB", "X'D34145E35001'\n");
     check("v\n00FF41AB\n", "--blobs text", "v BLOB", "\n'00FF41AB'\n");
     check("v\n\\x00ff\nX'41'\n0x0a0b0c\n", "", "v BLOB", "X'00FF'\nX'41'\nX'0A0B0C'\n");
+    check("v\n00FF\n", "--blobs hex", "", "--blobs has decoded nothing");
     check("v\nAP9B\n", "", "v BLOB", "X'00FF41'\n");
     check("v\n12\n", "", "v BLOB", "which may be a number or bytes");
     check("v\n00ff\nxyz\n", "--blobs hex", "v BLOB", "line 3: column v has 'xyz', which isn't written as --blobs says");
