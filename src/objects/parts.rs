@@ -15,6 +15,7 @@ use super::buffer::{Buffer, PARTS_IN_FLIGHT, part_bytes};
 use super::clients::{Clients, PartClient};
 use super::dialect::{ConditionForm, WriteKind, unquoted};
 use super::http::Http;
+use super::refusal::Cause;
 use super::retry::{AttemptError, BACKOFF_MIN, Backoff, InFlight, Transfer};
 use super::{Bucket, Condition, Error, Upload};
 
@@ -265,7 +266,7 @@ impl S3Upload {
 }
 
 fn wants_checksum(failed: &AttemptError) -> bool {
-    failed.error.to_string().contains("Content-MD5")
+    failed.cause() == Some(Cause::MissingChecksum)
 }
 
 #[async_trait]

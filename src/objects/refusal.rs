@@ -1,6 +1,9 @@
 //! Classifies the responses with which an object store refuses a request. Other crates see only the resulting
-//! [`Error`]. Within this crate, the clients and the retry loop also test for a few statuses and error codes that have
-//! a special meaning for one kind of request, such as 404 and 416.
+//! [`Error`]. Within this crate, the clients and the retry loop also branch on a few statuses, such as 404 and 416, and
+//! on the [`Cause`]s that have a special meaning for one kind of request.
+//!
+//! The error code of a response is available only as text: the library `object_store` exposes it only in its messages,
+//! and some object stores send a message without a code. This module is the only one that interprets that text.
 //!
 //! The status 403 has several causes. An error code identifies some of them: the object is in cold storage, the bucket
 //! is full, or the keys are wrong. Without such a code, the account may lack a permission, or the refusal may be
@@ -45,6 +48,35 @@ pub(crate) fn classify(status: Option<u16>, text: String) -> Error {
         Some(403) => Error::Forbidden(text),
         _ => Error::Failed(text),
     }
+}
+
+/// Why a request has failed, where that changes what a client does next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Cause {
+    /// The body of the request arrived too slowly. S3 reports this with the status 400.
+    StalledBody,
+    /// The write had no checksum. Buckets with object lock demand one.
+    MissingChecksum,
+    /// A range was requested, but the object store has answered with the whole object.
+    RangeIgnored,
+    /// Azure has refused a conditional write, because the blob isn't as the condition says.
+    UnmetCondition,
+}
+
+/// The error codes and the parts of messages that identify each cause.
+const CAUSES: [(&str, Cause); 6] = [
+    ("RequestTimeout", Cause::StalledBody),
+    ("Content-MD5", Cause::MissingChecksum),
+    ("non-partial response", Cause::RangeIgnored),
+    ("ConditionNotMet", Cause::UnmetCondition),
+    ("BlobAlreadyExists", Cause::UnmetCondition),
+    ("BlobNotFound", Cause::UnmetCondition),
+];
+
+/// Returns the cause of an error, if it is one that clients treat specially.
+pub(crate) fn cause(error: &Error) -> Option<Cause> {
+    let text = error.to_string();
+    CAUSES.iter().find(|(code, _)| text.contains(code)).map(|(_, cause)| *cause)
 }
 
 /// Whether a refusal may be temporary, and end by itself within seconds.

@@ -15,7 +15,8 @@ use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use super::{Error, refusal};
+use super::Error;
+use super::refusal::{self, Cause};
 use rqlite_base::go;
 use rqlite_base::world::spawn;
 
@@ -83,6 +84,10 @@ impl AttemptError {
         Self { error, status: Some(200) }
     }
 
+    pub(crate) fn cause(&self) -> Option<Cause> {
+        refusal::cause(&self.error)
+    }
+
     /// Whether the failure may be temporary, so that the request is worth retrying.
     pub(crate) fn may_pass(&self) -> bool {
         self.is_transient() || refusal::may_pass(&self.error)
@@ -90,8 +95,7 @@ impl AttemptError {
 
     /// Whether the failure is typical of an outage, such as a timeout or an error of the server.
     pub(crate) fn is_transient(&self) -> bool {
-        // S3 answers 400 if the body of a request stalls.
-        let has_stalled = self.status == Some(400) && self.error.to_string().contains("RequestTimeout");
+        let has_stalled = self.status == Some(400) && self.cause() == Some(Cause::StalledBody);
         has_stalled || self.status.is_none_or(is_transient) && !matches!(self.error, Error::Full(_))
     }
 }

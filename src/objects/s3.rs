@@ -27,7 +27,7 @@ use super::dialect::unquoted;
 use super::download::OpenRange;
 use super::http::{describe, encoded, header, read_body, status};
 use super::parts::S3Upload;
-use super::refusal::{classify, is_cold};
+use super::refusal::{Cause, classify, is_cold};
 use super::retry::AttemptError;
 use super::rules::{Rules, S3Lifecycle, S3Versioning};
 use super::{
@@ -281,8 +281,7 @@ impl S3 {
                     Ok(_) | Err(AttemptError { status: Some(404 | 416), .. }) => {
                         Err(AttemptError::permanent(Error::Changed))
                     }
-                    // The library `object_store` reports this case only in the error's message.
-                    Err(failed) if failed.error.to_string().contains("non-partial response") => {
+                    Err(failed) if failed.cause() == Some(Cause::RangeIgnored) => {
                         Err(AttemptError::permanent(Error::Failed("the store can't send a part of an object".into())))
                     }
                     Err(failed) => Err(failed),
@@ -406,7 +405,7 @@ impl Bucket for S3 {
             let content = match self.clients.plain.get_opts(&path, options).await.map_err(AttemptError::from) {
                 Ok(response) => cut(stream_of(response), 0..u64::MAX).await,
                 // The object store doesn't support ranges, so the part is cut out of the whole object.
-                Err(failed) if failed.error.to_string().contains("non-partial response") => {
+                Err(failed) if failed.cause() == Some(Cause::RangeIgnored) => {
                     cut(stream_of(self.clients.plain.get(&path).await?), range.clone()).await
                 }
                 Err(failed) => return Err(failed),

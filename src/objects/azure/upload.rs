@@ -12,6 +12,7 @@ use object_store::PutPayload;
 use super::client::{Client, LABEL_PREFIX};
 use crate::buffer::{Buffer, PARTS_IN_FLIGHT, part_bytes};
 use crate::http::header;
+use crate::refusal::Cause;
 use crate::retry::{AttemptError, InFlight, Transfer};
 use crate::{Condition, Error, Labels, Upload};
 
@@ -137,6 +138,5 @@ impl Upload for BlobUpload {
 }
 
 fn is_unmet_condition(failed: &AttemptError) -> bool {
-    let text = failed.error.to_string();
-    ["ConditionNotMet", "BlobAlreadyExists", "BlobNotFound"].iter().any(|code| text.contains(code))
+    failed.cause() == Some(Cause::UnmetCondition)
 }
