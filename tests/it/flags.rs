@@ -47,6 +47,21 @@ fn maintenance_and_checkpoints_run_at_their_intervals() {
     }
 }
 
+/// The server lacks a collation of the loaded database, so SQLite can't rebuild its index.
+#[test]
+fn a_periodic_vacuum_that_sqlite_refuses_counts_as_failed() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("odd.db");
+    let schema = "CREATE TABLE t(a); CREATE INDEX i ON t(a COLLATE nocase); INSERT INTO t VALUES('a');
+        PRAGMA writable_schema=ON; UPDATE sqlite_schema SET sql = replace(sql, 'nocase', 'odd')";
+    rusqlite::Connection::open(&file).unwrap().execute_batch(schema).unwrap();
+    let node = Node::started(&["-auto-vacuum-int=100ms"]);
+    assert!(node.post("/db/load", std::fs::read(file).unwrap()).is_success());
+    let warning = "the periodic VACUUM failed; it runs again after its usual interval: no such collation sequence: odd";
+    eventually("the failure is logged", || node.log().contains(warning));
+    assert_ne!(get(&node, "/debug/vars?key=store").json()["store"]["num_auto_vacuums_failed"], 0);
+}
+
 #[test]
 fn a_voter_that_is_to_have_no_vote_says_that_it_keeps_it() {
     let mut node = Node::started(&[]);

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::{Error, Store};
 use rqlite_db::command::{Execute, Statement};
+use rqlite_db::value::StatementResult;
 
 /// Intervals of the periodic tasks; zero means never.
 #[derive(Clone, Debug)]
@@ -75,5 +76,11 @@ async fn propose(store: &Store, task: Task) -> Result<(), Error> {
     }
     let statement = Statement { sql: task.sql().into(), parameters: Vec::new() };
     let request = Execute { statements: vec![statement].into(), transaction: false };
-    store.execute(request, None).await.map(|_| ())
+    let (executed, _) = store.execute(request, None).await?;
+    // The entry is committed even if its statement has failed, so the outcome is in the result.
+    let of_statement = executed.results.into_iter().find_map(|result| match result {
+        StatementResult::Error(error) | StatementResult::ReadError(error) => Some(error),
+        StatementResult::Write { .. } | StatementResult::Rows { .. } => None,
+    });
+    executed.error.or(of_statement).map_or(Ok(()), |error| Err(Error::Refused(error.message)))
 }
