@@ -74,13 +74,19 @@ fn s27_all_addresses_of_a_cluster_change_at_once_and_settings_stay() {
     eventually("the node has everything again", || sum(&cluster.nodes[3], "none") == json!(10));
 }
 
+/// Whether the node has applied [`CREATE`].
+fn has_table(node: &Node) -> bool {
+    let answer = get(node, "/db/query?level=none&q=SELECT%20count(*)%20FROM%20t");
+    answer.status == 200 && answer.json()["results"][0]["values"].is_array()
+}
+
 /// Two of the three survivors are a majority. But only the third one has the last write, so they must wait for it.
 #[test]
 fn survivors_wait_for_the_one_that_has_most() {
     let mut cluster = Cluster::form(5);
     cluster.nodes[0].post("/db/execute", CREATE);
     for at in 0..5 {
-        eventually("the table is there", || sum(&cluster.nodes[at], "none") == Value::Null);
+        eventually("the table is there", || has_table(&cluster.nodes[at]));
     }
     for at in [3, 4] {
         cluster.nodes[at].kill();
@@ -125,7 +131,7 @@ fn survivors_wait_for_the_one_that_has_most() {
 fn an_empty_node_does_not_complete_a_recovery() {
     let mut cluster = Cluster::form(3);
     cluster.nodes[0].post("/db/execute", CREATE);
-    eventually("the table is there", || sum(&cluster.nodes[0], "none") == Value::Null);
+    eventually("the table is there", || has_table(&cluster.nodes[0]));
     cluster.nodes[0].kill();
     eventually("a write succeeds", || write(&cluster.nodes[1], 7)["results"][0]["rows_affected"] == 1);
     cluster.nodes[1].kill();
@@ -223,7 +229,7 @@ fn a_node_is_not_recovered_while_the_others_run() {
 fn nodes_that_are_each_recovered_alone_stay_one_cluster() {
     let mut cluster = Cluster::form(3);
     cluster.nodes[0].post("/db/execute", CREATE);
-    eventually("the table is there", || (0..3).all(|at| sum(&cluster.nodes[at], "none") == Value::Null));
+    eventually("the table is there", || (0..3).all(|at| has_table(&cluster.nodes[at])));
     cluster.nodes.iter_mut().for_each(Node::kill);
     for at in 0..3 {
         give_peers(&cluster, &[at]);

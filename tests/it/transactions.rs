@@ -316,6 +316,8 @@ fn a_transaction_does_not_begin_again_after_a_lost_response() {
     assert_eq!([stream.code("INSERT INTO t VALUES (2)"), stream.code("COMMIT")], ["SQLITE_BUSY"; 2]);
 }
 
+/// A client repeats its COMMIT after the node has restarted. The node no longer knows the outcome, so it must not claim
+/// that nothing was written.
 #[test]
 fn a_commit_from_before_a_restart_is_not_denied() {
     let mut node = Node::started(&[]);
