@@ -15,6 +15,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::RestoredPoint;
 use super::{DatabaseCopy, TimeTravel};
 use crate::Error;
 use crate::past::writes::AppliedLog;
@@ -130,10 +131,32 @@ pub struct UndoResult {
 /// result. A second undo would take as long as the first, so the client would time out again, and never learn what was
 /// done.
 pub(crate) struct Unclaimed {
-    /// The [description](UndoStep::description) of the step, and the rule.
-    request: (String, Rule),
+    request: UndoRequest,
     result: UndoResult,
     ended: Instant,
+}
+
+/// Everything that a client has chosen about an undo. A request repeats an earlier one only if all of this is equal.
+#[derive(PartialEq)]
+struct UndoRequest {
+    /// The recovery point, if the client has named one instead of writes.
+    point: Option<RestoredPoint>,
+    undone: Option<Undone>,
+    tables: Vec<String>,
+    beside: Option<String>,
+    rule: Rule,
+}
+
+impl UndoRequest {
+    fn new(step: &UndoStep, rule: &Rule) -> Self {
+        Self {
+            point: step.undone.is_none().then(|| step.before.point.clone()),
+            undone: step.undone.clone(),
+            tables: step.tables.clone(),
+            beside: step.beside.clone(),
+            rule: rule.clone(),
+        }
+    }
 }
 
 /// Compares the database with copies of it and reverts it to them, for one client.
@@ -174,7 +197,7 @@ impl Undo {
         // Undos run one at a time, so that each sees what the previous one has done. If a client disconnects while it
         // waits here, its undo never begins.
         let mut turn = self.time_travel.undoing.clone().lock_owned().await;
-        let request = (step.description.clone(), rule.clone());
+        let request = UndoRequest::new(step, rule);
         let is_awaited = |last: &mut Unclaimed| last.request == request && last.ended.elapsed() < UNCLAIMED_FOR;
         if let Some(last) = turn.take_if(is_awaited) {
             return Ok(Ok(last.result));
@@ -183,7 +206,7 @@ impl Undo {
         let step = step.clone();
         let (sender, receiver) = oneshot::channel();
         spawn(async move {
-            let done = self.attempt_all(&step, &request.1, Arc::new(permit)).await;
+            let done = self.attempt_all(&step, &request.rule, Arc::new(permit)).await;
             if let Err(Ok(Ok(result @ UndoResult { index: Some(_), .. }))) = sender.send(done) {
                 *turn = Some(Unclaimed { request, result, ended: Instant::now() });
             }
