@@ -242,8 +242,9 @@ pub(super) async fn serve(connection: &mut Connection, forward: Forward, api: &A
     let mut answered = None;
     // The API may answer before it has read the whole body. The rest of the body is then still received and discarded,
     // because the other node reads the answer only after it has sent everything. An error in this loop drops the API's
-    // future, so the API never sees a truncated body end normally.
+    // future, so the API never sees a truncated or damaged body end normally.
     let mut last_keep_alive = Instant::now();
+    let mut crc32c = 0;
     loop {
         let part = tokio::select! {
             biased;
@@ -255,9 +256,11 @@ pub(super) async fn serve(connection: &mut Connection, forward: Forward, api: &A
         };
         let bytes = match part {
             Received::Chunk(bytes) => bytes,
-            Received::End(_) => break,
+            Received::End(sum) if sum == crc32c => break,
+            Received::End(_) => return Err(peer::Error::Protocol("the forwarded body doesn't match its checksum")),
             Received::Message(_) => return Err(peer::Error::Protocol("a new request came before the end of the body")),
         };
+        crc32c = crc32c::crc32c_append(crc32c, &bytes);
         let mut taking = pin!(async {
             tokio::select! {
                 biased;
