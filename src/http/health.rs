@@ -29,12 +29,11 @@ pub use problem::{KINDS, Kind};
 use rqlite_base::go::time::rfc3339;
 use rqlite_base::world::UnixTime;
 use rqlite_cluster::client::Error;
-use rqlite_store::Store;
 
 /// How often the health is judged in the background, independently of requests.
 const JUDGE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long the next judgement is delayed after a change, such as a change of role. A transfer of leadership is over
+/// How long the next judgement is delayed after a change of role. A transfer of leadership is over
 /// within this time, so the short gap without a leader causes no warning.
 const SETTLING_TIME: Duration = Duration::from_millis(200);
 
@@ -135,7 +134,9 @@ pub fn watch(api: Arc<Api>) -> BoxFuture<'static, ()> {
         let judging = async {
             loop {
                 match api.store() {
-                    Some(store) if timeout(JUDGE_INTERVAL, changed(store)).await.is_ok() => sleep(SETTLING_TIME).await,
+                    Some(store) if timeout(JUDGE_INTERVAL, store.wait_for_role_change()).await.is_ok() => {
+                        sleep(SETTLING_TIME).await
+                    }
                     Some(_) => {}
                     None => _ = timeout(JUDGE_INTERVAL, api.open.wait()).await,
                 }
@@ -160,16 +161,15 @@ pub fn watch(api: Arc<Api>) -> BoxFuture<'static, ()> {
                 api.health.memory.lock().note_leader(store);
             }
         };
-        tokio::join!(judging, probing, counting);
+        // Damage is judged at once. Another node may repair it within the settling time, and the log would then never
+        // say which page was damaged.
+        let watching_damage = async {
+            let store = &api.open.wait().await.store;
+            loop {
+                store.damage().wait_for_change().await;
+                judge(&api);
+            }
+        };
+        tokio::join!(judging, probing, counting, watching_damage);
     })
-}
-
-/// Waits for a change of the node's role or of its damage. Such a state may be over again before the next regular
-/// judgement, which would then miss it.
-async fn changed(store: &Store) {
-    tokio::select! {
-        biased;
-        () = store.wait_for_role_change() => {}
-        () = store.damage().wait_for_change() => {}
-    }
 }
