@@ -140,10 +140,10 @@ impl Catalogue {
     /// objects chooses its number without knowing the others.
     fn in_order(&self, cluster: Option<&str>) -> Vec<(&str, &Entry)> {
         let with_numbers = self.0.values().filter(|entry| entry.number > 0);
-        let with_numbers: BTreeSet<&str> = with_numbers.map(|entry| entry.log().0).collect();
+        let with_numbers: BTreeSet<&str> = with_numbers.map(|entry| entry.state.cluster_id.as_str()).collect();
         let mut logs = BTreeMap::new();
         for (name, entry) in &self.0 {
-            let number = if with_numbers.contains(entry.log().0) { entry.rank() } else { 0 };
+            let number = if with_numbers.contains(entry.state.cluster_id.as_str()) { entry.rank() } else { 0 };
             let (highest, last) = logs.entry(entry.log()).or_insert((0, ""));
             *highest = number.max(*highest);
             *last = name.as_str();
@@ -164,12 +164,13 @@ impl Catalogue {
     pub(crate) fn newest(&self) -> Result<Option<&str>, RestoreError> {
         let found = self.in_order(None);
         let Some(&(newest, entry)) = found.last() else { return Ok(None) };
-        let cluster = entry.log().0;
+        let cluster = entry.state.cluster_id.as_str();
         if !cluster.is_empty() && found.iter().all(|(_, entry)| entry.number == 0) {
             // Older releases made all these backups, so none has a number. If other clusters have also made backups
             // since the first backup of `cluster`, it is unclear which cluster is the right one.
-            let begun = found.iter().filter(|(_, other)| other.log().0 == cluster).map(|(name, _)| name).min();
-            let since = found.iter().filter(|(name, _)| Some(name) >= begun).map(|(_, entry)| entry.log().0);
+            let begun = found.iter().filter(|(_, other)| other.state.cluster_id == cluster).map(|(name, _)| name).min();
+            let since =
+                found.iter().filter(|(name, _)| Some(name) >= begun).map(|(_, entry)| entry.state.cluster_id.as_str());
             let living: BTreeSet<&str> = since.filter(|cluster| !cluster.is_empty()).collect();
             if living.len() > 1 {
                 let living = living.into_iter().collect::<Vec<_>>().join(", ");

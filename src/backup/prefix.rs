@@ -264,7 +264,7 @@ impl Heartbeat {
 
     /// Whether another process with the same cluster id has written the heartbeat `there`.
     fn is_from_twin(&self, there: &Labels) -> bool {
-        let is_ours = there.get(NONCE).is_some_and(|heartbeat| heartbeat.starts_with(&self.process));
+        let is_ours = there.get(NONCE).is_some_and(|nonce| process_of(nonce) == self.process);
         there.get(CLUSTER) == Some(&self.cluster) && !is_ours
     }
 

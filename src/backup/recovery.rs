@@ -38,6 +38,7 @@ pub use super::target::{RecoverySource, Target};
 use full_backup::FullBackup;
 use newest::Newest;
 use rqlite_base::go::time::rfc3339;
+use rqlite_base::typed_time::ABSOLUTE_EXAMPLE;
 use rqlite_base::world::disk::remove_all;
 use rqlite_base::world::{UnixTime, World};
 use rqlite_db::past::DatabaseFile;
@@ -105,7 +106,8 @@ fn recover_with<'a>(
             Target::Point(point) => return from_point(&mut recovery, &settings.location, point).await,
             Target::Named(name) => {
                 let found = Names::open(http, &settings.location)?.find(name).await?;
-                let point = found.ok_or_else(|| RestoreError::NotFound(format!("at: {}", names::unknown(name))))?;
+                let point = found
+                    .ok_or_else(|| RestoreError::NotFound(format!("at: {}", names::unknown(name, ABSOLUTE_EXAMPLE))))?;
                 return from_point(&mut recovery, &settings.location, &point.entry()).await;
             }
             Target::Only(RecoverySource::Backup) => {

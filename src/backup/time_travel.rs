@@ -81,8 +81,13 @@ pub struct TimeTravelCache {
     lost: LostObjects,
 }
 
-/// Identifies a copy: its recovery point, and the part of the last entry if only a part of that is applied.
-type Key = (RecoveryPoint, Option<PartOfEntry>);
+/// Identifies a copy.
+#[derive(Clone, PartialEq)]
+struct Key {
+    at: RecoveryPoint,
+    /// Set if only a part of the last entry is applied.
+    part: Option<PartOfEntry>,
+}
 
 struct CachedCopy {
     point: Key,
@@ -107,7 +112,7 @@ impl TimeTravelCache {
         point: RecoveryPoint,
         wait_max: Duration,
     ) -> Result<Arc<DatabaseCopy>, Error> {
-        let point = (point, source.part);
+        let point = Key { at: point, part: source.part };
         let mut state = self.state(source, point)?;
         let done = timeout(wait_max, state.wait_for(|state| matches!(state, CopyState::Done(_)))).await;
         if done.is_ok_and(|state| state.is_err()) {
@@ -122,7 +127,8 @@ impl TimeTravelCache {
 
     /// Caches the copy of a file that a client has opened, in the same way as the copy of a recovery point.
     pub fn hold(self: &Arc<Self>, store: &Store, copy: DatabaseCopy) -> Result<(), Error> {
-        let point = (RecoveryPoint::Entry { timeline: copy.point.timeline.clone(), index: copy.point.index }, None);
+        let at = RecoveryPoint::Entry { timeline: copy.point.timeline.clone(), index: copy.point.index };
+        let point = Key { at, part: None };
         let state = add(&mut self.cached(), &point, CopyState::Done(Ok(Arc::new(copy))))?;
         spawn(self.clone().evict_when_idle(store.clone(), point, state));
         Ok(())
@@ -130,7 +136,7 @@ impl TimeTravelCache {
 
     /// Returns the copy of a file.
     pub fn held(&self, point: &RecoveryPoint) -> Result<Arc<DatabaseCopy>, Error> {
-        match used(&mut self.cached(), &(point.clone(), None)).map(|state| state.borrow().clone()) {
+        match used(&mut self.cached(), &Key { at: point.clone(), part: None }).map(|state| state.borrow().clone()) {
             Some(CopyState::Done(copy)) if !copy.as_ref().is_ok_and(|copy| copy.failure().is_some()) => copy,
             _ => Err(Error::Unknown(
                 "this file isn't open any more: nobody has used it for ten minutes, its space was needed, or another node leads".into(),
@@ -161,7 +167,7 @@ impl TimeTravelCache {
 
     /// Restores a copy, and caches it.
     async fn make(self: Arc<Self>, source: CopySource, point: Key, state: watch::Sender<CopyState>) {
-        let copy = source.copy(&self, &point.0, &state).await;
+        let copy = source.copy(&self, &point.at, &state).await;
         if let Err(error @ Error::Failed(_)) = &copy {
             tracing::warn!("a time-travel query has failed: {error}");
         }
@@ -197,7 +203,7 @@ fn used(cached: &mut [CachedCopy], point: &Key) -> Option<watch::Receiver<CopySt
 /// Adds a copy. If there are too many of its kind (recovery points or files), evicts the least recently used one of
 /// that kind.
 fn add(cached: &mut Vec<CachedCopy>, point: &Key, state: CopyState) -> Result<watch::Sender<CopyState>, Error> {
-    let is_file = |(point, _): &Key| match point {
+    let is_file = |key: &Key| match &key.at {
         RecoveryPoint::Entry { timeline, .. } => Source::of(timeline) == Source::File,
         RecoveryPoint::Time { .. } => false,
     };

@@ -5,6 +5,7 @@ pub mod format_version;
 pub mod go;
 pub mod metrics;
 pub mod panics;
+pub mod phrases;
 pub mod point_name;
 pub mod reload;
 pub mod secret;

@@ -8,6 +8,9 @@ use crate::go;
 /// Examples for the error message about a time that can't be parsed.
 pub const EXAMPLES: &str = "2026-12-21T14:03:00Z, 14:03, 14:03+01:00, yesterday 14:03, or 10m for ten minutes ago";
 
+/// The same for [`parse_absolute`].
+pub const ABSOLUTE_EXAMPLE: &str = "2026-12-21T14:03:00Z";
+
 /// Parses a date with a time, a time of day, or an age such as `10m`. A time of day means its last occurrence before
 /// `now`. Returns `None` if the text can't be parsed, or if a change to daylight saving time has skipped this time.
 pub fn parse<Z: TimeZone>(text: &str, now: &DateTime<Z>) -> Option<DateTime<Z>> {

@@ -64,7 +64,7 @@ fn addresses(store: &Store, client: &Client, join: &[String]) -> Vec<String> {
         })
         .collect();
     if !addresses.is_empty() {
-        let own = store.members().node().1.raft_addr;
+        let own = store.members().raft_addr();
         let unknown: Vec<String> =
             join.iter().filter(|address| **address != own && !addresses.contains(address)).cloned().collect();
         addresses.extend(unknown);

@@ -226,7 +226,7 @@ async fn warn_if_not_contacted<T>(store: &Store) -> T {
         tracing::warn!(
             "no leader has called this node for {LEADER_TIMEOUT:?}; if the nodes of -join are running, check that they can reach \
              this one at {} (-raft-adv-addr)",
-            store.members().node().1.raft_addr
+            store.members().raft_addr()
         );
     }
     pending().await

@@ -8,6 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use super::client::{self, Client};
 use super::wait;
+use rqlite_base::phrases;
 use rqlite_store::Store;
 
 /// Timeout of each step: finding a leader, the request for removal, and the end of this node's leadership.
@@ -37,7 +38,7 @@ pub struct Failed(#[source] RemoveError);
 #[derive(Debug, thiserror::Error)]
 enum RemoveError {
     /// The text is rqlite's.
-    #[error("leader not found")]
+    #[error("{}", phrases::LEADER_NOT_FOUND)]
     NoLeader,
     #[error(transparent)]
     Request(#[from] client::Error),

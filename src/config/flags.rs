@@ -91,7 +91,7 @@ pub const FLAGS: &[Flag] = &[
     flag("prune", Text(""), "Remove the timelines that ended more than history.keep ago from the store that this automatic backup configuration file names, and exit. Not in rqlite"),
     flag("dry-run", Bool(false), "With -prune: only list what would be removed. Not in rqlite"),
     flag("restore-from", Text(""), "Point-in-time recovery: restore the database from the store that this automatic backup configuration file names to the file given in place of the data directory, and exit. Not in rqlite"),
-    flag("at", Text(""), "Recovery point for -restore-from: latest, backup for the newest full backup, a time such as 2026-12-21T14:03:00Z, or TIMELINE/INDEX as -history lists it. Not in rqlite"),
+    flag("at", Text(""), "Recovery point for -restore-from: latest, backup for the newest full backup, a time such as 2026-12-21T14:03:00Z, the name of a recovery point, or TIMELINE/INDEX as -history lists it. Not in rqlite"),
     flag("query", Text(""), "With -restore-from and -at: print the result of this SQL query as of the recovery point, as CSV, instead of restoring a file. Pages are downloaded as they are needed. Not in rqlite"),
     flag("recent-past", Duration(secs(3600)), "How long a node keeps overwritten pages and its log on its own disk, for time-travel queries and undo without a log archive. 0s: not at all. Not in rqlite"),
     flag("drill", Text(""), "Disaster recovery drill: restore temporary nodes from the store that this automatic backup configuration file names, report the recovery time and the data loss, and exit. The report also goes to the files given in place of the data directory, NAME.json or NAME.prom. Not in rqlite"),

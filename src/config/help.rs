@@ -70,7 +70,7 @@ mod tests {
 
         Usage: rqlited [flags] <data directory>
           -at string
-            	Recovery point for -restore-from: latest, backup for the newest full backup, a time such as 2026-12-21T14:03:00Z, or TIMELINE/INDEX as -history lists it. Not in rqlite
+            	Recovery point for -restore-from: latest, backup for the newest full backup, a time such as 2026-12-21T14:03:00Z, the name of a recovery point, or TIMELINE/INDEX as -history lists it. Not in rqlite
           -attest-int duration
             	Period between attestations, which compare the databases of all nodes to find corruption, 0 to disable. Not in rqlite (default 24h0m0s)
           -auth string

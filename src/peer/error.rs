@@ -5,7 +5,7 @@ use std::io;
 /// Why a call failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("dial tcp {address}: {}", go_text(source))]
+    #[error("{} {address}: {}", rqlite_base::phrases::DIAL_FAILED, go_text(source))]
     Dial { address: String, source: io::Error },
     /// One of the two nodes refuses to talk to the other.
     #[error("{address}: {reason}")]

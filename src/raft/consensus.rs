@@ -374,11 +374,16 @@ impl RoleWatcher {
         state.state.is_leader().then_some(state.vote.leader_id.term)
     }
 
-    /// Whether this node is in the last membership of its log, and whether it is in the last committed membership.
-    pub fn is_member(&self) -> [bool; 2] {
+    /// Whether this node is in the last membership of its log, which may not be committed yet.
+    pub fn is_member(&self) -> bool {
         let state = self.0.borrow_watched();
-        [&state.membership_config, &state.committed_membership_config]
-            .map(|stored| stored.membership().get_node(&state.id).is_some())
+        state.membership_config.membership().get_node(&state.id).is_some()
+    }
+
+    /// Whether this node is in the last committed membership.
+    pub fn is_committed_member(&self) -> bool {
+        let state = self.0.borrow_watched();
+        state.committed_membership_config.membership().get_node(&state.id).is_some()
     }
 
     /// Waits for the next change. Returns false if Raft has stopped.

@@ -12,21 +12,27 @@ pub struct Contact(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
-    /// When the last message of the current leader arrived, and the commit index in it.
-    heard: Option<(Instant, u64)>,
+    /// The last message of the current leader.
+    heard: Option<Heard>,
     /// The id of the leader, if the last attempt to call it has failed.
     unreachable: Option<String>,
+}
+
+#[derive(Clone, Copy)]
+struct Heard {
+    arrived: Instant,
+    commit_index: u64,
 }
 
 impl Contact {
     /// Time since the leader's last message; `None` if none has arrived in this process.
     pub fn age(&self) -> Option<Duration> {
-        self.0.lock().heard.map(|(at, _)| at.elapsed())
+        self.0.lock().heard.map(|heard| heard.arrived.elapsed())
     }
 
     /// The commit index in the leader's last message; 0 if none has arrived.
     pub fn commit_index(&self) -> u64 {
-        self.0.lock().heard.map_or(0, |(_, index)| index)
+        self.0.lock().heard.map_or(0, |heard| heard.commit_index)
     }
 
     /// Records the id of a leader that this node has failed to call, or `None` after a call has succeeded.
@@ -43,8 +49,8 @@ impl Contact {
     /// answers wait for the disk, so the calls may be out of order. Only the message that arrived last is kept.
     pub(super) fn heard(&self, arrived: Instant, commit_index: u64) {
         let last = &mut self.0.lock().heard;
-        if last.is_none_or(|(at, _)| at <= arrived) {
-            *last = Some((arrived, commit_index));
+        if last.is_none_or(|last| last.arrived <= arrived) {
+            *last = Some(Heard { arrived, commit_index });
         }
     }
 }

@@ -41,7 +41,7 @@ pub use super::response::{Refusal, Response};
 use super::types::LogId;
 use abandoned::Abandoned;
 pub use attempt::{Attempt, Suspect};
-use batch::Undone;
+use batch::RolledBack;
 use passed_over::PassedOver;
 use rqlite_base::metrics::Metrics;
 use rqlite_base::sql::dump::TextEncoding;
@@ -54,7 +54,7 @@ use rqlite_db::current::CurrentDatabase;
 use rqlite_db::database::{Condition, Database, Fault, OpenError, Paths, Replacement};
 use rqlite_db::fingerprint;
 use rqlite_db::image::Image;
-use rqlite_db::past::RecentPast;
+use rqlite_db::past::{Point, RecentPast};
 use rqlite_db::pin::{FilePin, Pins};
 use rqlite_db::rules::Rules;
 use rqlite_db::value::StatementResult;
@@ -162,7 +162,7 @@ pub struct Machine {
     /// Bytes of the commands that this process has applied.
     command_bytes: u64,
     /// The last shared transaction that was rolled back.
-    undone: Option<Undone>,
+    rolled_back: Option<RolledBack>,
     /// Index of the last request that the metrics have counted. A request whose shared transaction is rolled back is
     /// applied again, but must be counted only once.
     counted: u64,
@@ -225,7 +225,7 @@ impl Machine {
             growth_bytes: 0,
             written: 0,
             command_bytes: 0,
-            undone: None,
+            rolled_back: None,
             counted: 0,
             fault: None,
         };
@@ -287,7 +287,10 @@ impl Machine {
     pub fn keep_past(&mut self, keep: Duration) -> Arc<RecentPast> {
         self.database.keep_past(keep, |applied| {
             let applied = Applied::decode(applied).expect("a node can read what it writes");
-            (applied.last_applied.map_or(0, |id| id.index + 1), UnixTime::from_millis(applied.time_ms))
+            Point {
+                next: applied.last_applied.map_or(0, |id| id.index + 1),
+                time: UnixTime::from_millis(applied.time_ms),
+            }
         })
     }
 

@@ -433,7 +433,7 @@ fn server(
     };
     let services =
         [(Purpose::Raft, Arc::new(store.raft_service()) as Arc<dyn Service>), (Purpose::Cluster, Arc::new(cluster))];
-    Server { client: store.members().peers().0.clone(), services: services.into_iter().collect() }
+    Server { client: store.members().client().clone(), services: services.into_iter().collect() }
 }
 
 /// Returns the credentials that this node presents to others (`-join-as`).
@@ -490,7 +490,7 @@ async fn open(
         https: config.http_tls.is_some(),
         foreign_keys: config.foreign_keys,
         stream_foreign_keys: config.stream_foreign_keys,
-        archives: Arc::new(backups.as_ref().is_some_and(|settings| settings.get().1.history.is_some()).into()),
+        archives: Arc::new(backups.as_ref().is_some_and(|settings| settings.get().backup.history.is_some()).into()),
         delivers_changes: cdc.is_some(),
         changes_max: cdc.as_ref().map(|cdc| cdc.settings.disk_bytes),
         memory,
@@ -548,7 +548,7 @@ async fn open(
     spawn(attest::watch(store.clone()));
     spawn(store::damage::watch(store.clone()));
     spawn(store::backup::watch(store.clone()));
-    let client = cluster::Client::new(store.members().peers().0.clone(), credentials(config, &api.auth));
+    let client = cluster::Client::new(store.members().client().clone(), credentials(config, &api.auth));
     let options = config.write_queue.clone();
     let first = api.started.since_epoch().as_nanos() as i64;
     let queue = Queue::start(store.clone(), client.clone(), options, first, api.metrics.clone());

@@ -13,6 +13,7 @@ use super::client::{Request, Response, accepted};
 use super::confirm::confirm_by_word;
 use super::error::Error;
 use super::names;
+use super::node_error::{Advice, split_advice};
 use super::query_string::escape;
 use super::recovery_point::RecoveryPoint;
 use super::session::Session;
@@ -228,11 +229,13 @@ pub(crate) async fn restore(session: &mut Session, argument: Option<&str>) -> Re
     let rule = if is_all_or_nothing { "&complete" } else { "" };
     let request = Request::post(format!("db/restore?{}{rule}", target.parameters)).without_timeout();
     let Restored { undo, kept_schema, schema, tables } = match accepted(session.client.send(request).await?).await {
-        Err(Error::Request(why)) if why.contains(NODES_COMPARISON) => {
-            let why = why.split(NODES_COMPARISON).next().unwrap_or_default();
-            return Err(Error::Request(format!("{}. With --partial, the others go back", escape::line(why))));
+        Err(Error::Request(refusal)) => {
+            return Err(Error::Request(match split_advice(&refusal) {
+                (why, Some(Advice::Compare)) => format!("{}. With --partial, the others go back", escape::line(why)),
+                (_, Some(Advice::RestoreBeside)) => for_shell(&refusal),
+                (_, None) => refusal,
+            }));
         }
-        Err(Error::Request(why)) if why.contains(NODES_WAY_OUT) => return Err(Error::Request(for_shell(&why))),
         response => response?.json().await?,
     };
     // Time travel ends, so that the next query shows the result of the restore.
@@ -247,13 +250,11 @@ pub(crate) async fn restore(session: &mut Session, argument: Option<&str>) -> Re
     }
 }
 
-const NODES_COMPARISON: &str = "; /db/compare shows";
-const NODES_WAY_OUT: &str = ". Any table can";
 const WAY_OUT: &str = "Any table can still be restored beside the present one: add TABLE --beside OTHER_NAME";
 
 /// Replaces the advice at the end of a node's refusal, which is written for the HTTP API, by the advice for the shell.
 fn for_shell(refusal: &str) -> String {
-    let why = refusal.split_once(NODES_WAY_OUT).map_or(refusal, |(why, _)| why);
+    let (why, _) = split_advice(refusal);
     format!("{}. {WAY_OUT}", escape::line(why))
 }
 

@@ -5,12 +5,10 @@ use std::path::{Path, PathBuf};
 
 use tokio_rustls::rustls;
 
+use super::node_error::says_nothing_was_written;
+
 /// Maximum size in bytes of a line, a statement or a transaction, which the shell keeps in memory.
 pub(crate) const LENGTH_MAX: usize = 64 << 20;
-
-/// The advice at the end of a node's error about a transaction that the node no longer has. The shell removes it,
-/// because the shell knows whether it has sent a COMMIT, and states the outcome itself.
-const RETRY_ADVICE: &str = "; run it again, unless you have sent its COMMIT";
 
 pub(crate) type Cause = Box<dyn std::error::Error + Send + Sync>;
 
@@ -110,8 +108,7 @@ impl Error {
 
 /// Adds the transaction's outcome to a message, unless the node has already named it.
 pub(crate) fn with_outcome(text: String, outcome: &str) -> String {
-    let text = text.replace(RETRY_ADVICE, "");
-    if text.contains("nothing was written") { text } else { format!("{text}; {outcome}") }
+    if says_nothing_was_written(&text) { text } else { format!("{text}; {outcome}") }
 }
 
 /// Says why a TLS handshake failed, and which flag may help.

@@ -1,29 +1,29 @@
 //! Adds hints to the messages of the database.
 
+use super::node_error::NodeError;
 use rqlite_import::dump::{self, Action};
-
-/// The node's error for some pragmas.
-pub(crate) const DISALLOWED: &str = "disallowed pragma";
 
 /// Adds a hint to an error message, based on the statements that caused it.
 pub(crate) fn explained(mut text: String, statements: &[String]) -> String {
-    if text == DISALLOWED {
-        let is_refused = |statement: &&String| dump::action_for(statement, None) == Action::Skip;
-        let name = |pragma: &String| format!(": {}", pragma.trim_end_matches([';', '\n']));
-        text += &statements.iter().find(is_refused).map_or(String::new(), name);
-        text += " (a cluster decides this itself)";
+    let error = NodeError::of(&text);
+    match error {
+        NodeError::DisallowedPragma => {
+            let is_refused = |statement: &&String| dump::action_for(statement, None) == Action::Skip;
+            let name = |pragma: &String| format!(": {}", pragma.trim_end_matches([';', '\n']));
+            text += &statements.iter().find(is_refused).map_or(String::new(), name);
+            text += " (a cluster decides this itself)";
+        }
+        NodeError::NoRegexp => {
+            text += "; to load a database that uses it, give .restore the database's file instead of its text";
+        }
+        NodeError::WritableSchema => text += "; .restore loads dumps with virtual tables",
+        _ => {}
     }
     let has_lines = |sql: &String| sql.trim_end_matches([';', '\n']).contains('\n');
-    if text.contains("no such function: REGEXP") {
-        text += "; to load a database that uses it, give .restore the database's file instead of its text";
-    }
-    if text.contains("writable_schema is refused") {
-        text += "; .restore loads dumps with virtual tables";
-    }
     // Word processors and web pages write typographic quotes and no-break spaces. SQLite takes them for letters.
     if text.contains(['\u{201c}', '\u{201d}', '\u{2018}', '\u{2019}', '\u{a0}']) {
         text += " (SQL needs straight quotes and ordinary spaces)";
-    } else if text.contains("syntax error") && statements.iter().any(has_lines) {
+    } else if error == NodeError::Syntax && statements.iter().any(has_lines) {
         text += " (a statement ends only at a semicolon; is one missing?)";
     }
     text

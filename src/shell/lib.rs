@@ -39,6 +39,7 @@ mod log;
 mod measure;
 mod named_points;
 mod names;
+mod node_error;
 mod pending;
 mod progress;
 mod query_string;

@@ -6,8 +6,9 @@ use hyper::StatusCode;
 
 use super::client::{Request, accepted};
 use super::error::Error;
-use super::explain::{DISALLOWED, explained};
+use super::explain::explained;
 use super::names;
+use super::node_error::NodeError;
 use super::query_string::escape;
 use super::recovery_point::RecoveryPoint;
 use super::results::{Names, Sink, Spool, Value, Written};
@@ -111,11 +112,13 @@ pub(crate) async fn run(session: &mut Session, runnable: Runnable) -> Result<(),
             Error::Sql(explained(text, &statements) + "; nothing of the transaction was written" + exception)
         }
         Error::Sql(text) => Error::Sql(explained(text, &statements)),
-        Error::Request(text) if text == DISALLOWED => Error::Request(explained(text, &statements)),
-        // The node found no leader, or couldn't reach it, so it did nothing.
-        Error::Request(text) if text == "leader not found" || text.starts_with("dial tcp") => Error::Request(
-            text + " (the cluster may be electing a leader; nothing was written, so try again in a few seconds)",
-        ),
+        Error::Request(text) => Error::Request(match NodeError::of(&text) {
+            NodeError::DisallowedPragma => explained(text, &statements),
+            NodeError::NoLeader => {
+                text + " (the cluster may be electing a leader; nothing was written, so try again in a few seconds)"
+            }
+            _ => text,
+        }),
         error => error,
     })
 }

@@ -10,6 +10,7 @@ use tokio::time::sleep;
 use super::client::{Request, Response, accepted};
 use super::error::Error;
 use super::explain::explained;
+use super::node_error::NodeError;
 use super::query_string::escape;
 use super::recovery_point::RecoveryPoint;
 use super::results::Spool;
@@ -77,7 +78,7 @@ pub(crate) async fn run(session: &mut Session, statement: String, parameters: &s
     let response = send(session, || Request::post(format!("db/query?{parameters}")).body(body.clone())).await?;
     let mut spool = Spool::take(accepted(response).await?).await?;
     session.show(&mut spool, &statements).map_err(|error| match error {
-        Error::Sql(text) if text.contains("attempt to change database") => refused(),
+        Error::Sql(text) if NodeError::of(&text) == NodeError::WriteInQuery => refused(),
         Error::Sql(text) => Error::Sql(explained(text, &statements)),
         error => error,
     })

@@ -15,6 +15,7 @@ use super::error::{Error, with_outcome};
 use super::explain::explained;
 use super::hrana::{BatchOutcome, Failure, Statement};
 use super::interrupt::InterruptNotice;
+use super::node_error::NodeError;
 use super::pending::{BufferedStatement, Stage, Transaction};
 use super::results::Spool;
 use super::script::affects_cluster;
@@ -34,10 +35,6 @@ const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(1);
 /// The outcomes of a failed transaction, for messages.
 const NOTHING_WRITTEN: &str = "nothing of the transaction was written";
 const OUTCOME_UNKNOWN: &str = "the transaction was written as a whole, or not at all";
-
-/// The error of releases up to 0.3.0 for a transaction that changes more than 64 MiB. They still run it as a single
-/// request.
-const TOO_LARGE: &str = "the transaction changes too much at once";
 
 /// Runs the statements that the user has typed in a transaction. From here on, an error doesn't end the transaction.
 pub(crate) async fn run_typed(session: &mut Session) -> Result<(), Error> {
@@ -92,7 +89,8 @@ async fn run_buffered(session: &mut Session, too_large: TooLarge) -> Result<(), 
             BatchOutcome::Failed(ran, failure) => (ran, Some(failure)),
             BatchOutcome::Unsupported => return Err(unsupported()),
         };
-        if too_large == TooLarge::Buffers && failure.as_ref().is_some_and(|failure| failure.text.contains(TOO_LARGE)) {
+        let error = failure.as_ref().map(|failure| NodeError::of(&failure.text));
+        if too_large == TooLarge::Buffers && error == Some(NodeError::TooLargeForOlderNode) {
             drop(results);
             set_stage(session, Stage::BufferedUntilCommit);
             if let Some(open) = session.script.transaction() {

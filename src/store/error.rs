@@ -3,6 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
+use rqlite_base::phrases;
 use rqlite_db::database::{Fault, OpenError};
 use rqlite_raft::consensus;
 use rqlite_raft::machine::StartError;
@@ -18,10 +19,10 @@ pub enum Error {
     /// starts from isn't loaded yet.
     #[error("store not ready")]
     NotReady,
-    #[error("leader not found")]
+    #[error("{}", phrases::LEADER_NOT_FOUND)]
     LeaderNotFound,
     /// A read could not be confirmed, because the leader has lost its quorum.
-    #[error("leader not found")]
+    #[error("{}", phrases::LEADER_NOT_FOUND)]
     QuorumLost,
     /// The outcome of the write is unknown.
     #[error("leadership lost while committing log")]
@@ -32,19 +33,22 @@ pub enum Error {
     /// A queue or pool is full.
     #[error("too busy")]
     TooBusy,
-    #[error("disallowed pragma")]
+    #[error("{}", phrases::DISALLOWED_PRAGMA)]
     DisallowedPragma,
     /// A request that rqlite would run was refused as a whole. None of its statements has had an effect.
     #[error("{0}")]
     Refused(String),
     /// Other writes changed the data that a transaction had read, before it could commit. Nothing was written.
-    #[error("conflict: another write has changed what this transaction has read; nothing was written, so run it again")]
+    #[error(
+        "conflict: another write has changed what this transaction has read; {}, so run it again",
+        phrases::NOTHING_WRITTEN
+    )]
     Conflict,
     /// A transaction can't continue. Nothing was written.
-    #[error("the transaction has ended, and nothing was written: {0}")]
+    #[error("the transaction has ended, and {nothing}: {0}", nothing = phrases::NOTHING_WRITTEN)]
     TransactionLost(String),
     /// A transaction has exceeded a limit, and a retry would exceed it again. Nothing was written.
-    #[error("the transaction has ended, and nothing was written: {0}")]
+    #[error("the transaction has ended, and {nothing}: {0}", nothing = phrases::NOTHING_WRITTEN)]
     TransactionTooLarge(rqlite_db::SqlError),
     /// A member of the cluster runs a release that doesn't support transactions.
     #[error("transactions need rqlited 0.2.0 or later on all nodes")]

@@ -65,7 +65,7 @@ impl Seen {
 
 /// What a node does next.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Step {
+pub(crate) enum NextMove {
     /// Wait. The string says for what, and completes a sentence that ends in "waiting".
     Wait(String),
     /// Wait for the node with this id, which is best qualified to become a candidate.
@@ -94,12 +94,12 @@ fn position_of(incarnation: &str) -> Option<LogPosition> {
 }
 
 /// Returns what the node `id` does next. `seen` has the other nodes that have answered, by id.
-pub(crate) fn next(id: &str, own: &Ballot, members: &[Member], seen: &BTreeMap<String, Seen>) -> Step {
+pub(crate) fn next(id: &str, own: &Ballot, members: &[Member], seen: &BTreeMap<String, Seen>) -> NextMove {
     for (other, seen) in seen {
         if let Seen::Running(incarnation) = seen
             && let Some(position) = position_of(incarnation)
         {
-            return Step::Follow {
+            return NextMove::Follow {
                 choice: Choice { candidate: other.clone(), incarnation: incarnation.clone() },
                 position,
             };
@@ -112,7 +112,8 @@ pub(crate) fn next(id: &str, own: &Ballot, members: &[Member], seen: &BTreeMap<S
     };
     let stands = |(id, ballot): &(&str, &Ballot)| ballot.choice.as_ref().is_some_and(|choice| choice.candidate == *id);
     let candidate = others().filter(stands).max_by_key(rank).filter(|(_, best)| best.position >= own.position);
-    let support = |(_, ballot): (&str, &Ballot)| Step::Support(ballot.choice.clone().expect("a candidate has chosen"));
+    let support =
+        |(_, ballot): (&str, &Ballot)| NextMove::Support(ballot.choice.clone().expect("a candidate has chosen"));
     let voters: Vec<_> = members.iter().filter(|member| member.is_voter).collect();
     let lacking = |counts: &dyn Fn(&Ballot) -> bool| -> Vec<&Member> {
         voters.iter().copied().filter(|voter| !ballot(&voter.id).is_some_and(counts)).collect()
@@ -123,13 +124,15 @@ pub(crate) fn next(id: &str, own: &Ballot, members: &[Member], seen: &BTreeMap<S
         Some(choice) if choice.candidate == id => {
             let lacking = lacking(&|ballot| ballot.choice == own.choice);
             return match candidate.filter(|better| rank(better) > rank(&(id, own))) {
-                _ if voters.len() - lacking.len() >= needed => Step::Win,
+                _ if voters.len() - lacking.len() >= needed => NextMove::Win,
                 Some(better) => support(better),
-                None => Step::Wait(format!("for most voters to agree to this node's data: {}", list(&lacking, seen))),
+                None => {
+                    NextMove::Wait(format!("for most voters to agree to this node's data: {}", list(&lacking, seen)))
+                }
             };
         }
         Some(Choice { candidate, .. }) if ballot(candidate).is_none_or(|theirs| theirs.choice == own.choice) => {
-            return Step::Wait(format!("for node {candidate}, whose data this node has agreed to"));
+            return NextMove::Wait(format!("for node {candidate}, whose data this node has agreed to"));
         }
         _ => {}
     }
@@ -138,29 +141,29 @@ pub(crate) fn next(id: &str, own: &Ballot, members: &[Member], seen: &BTreeMap<S
     }
     let rqlites: Vec<_> = members.iter().filter(|member| seen.get(&member.id) == Some(&Seen::Rqlite)).collect();
     if !rqlites.is_empty() {
-        return Step::Wait(format!("until rqlite is stopped on all nodes: {}", list(&rqlites, seen)));
+        return NextMove::Wait(format!("until rqlite is stopped on all nodes: {}", list(&rqlites, seen)));
     }
     let absent = lacking(&|_| true);
     if voters.len() - absent.len() < needed {
         let all = voters.len();
         let absent = list(&absent, seen);
-        return Step::Wait(format!("until {needed} of the {all} voters run this program: {absent}"));
+        return NextMove::Wait(format!("until {needed} of the {all} voters run this program: {absent}"));
     }
     // Voters that differ in `-fk` can't all have the setting that rqlite ran with, and the result must not depend on
     // which node replays the log.
     if let Some((other, _)) = others().find(|(_, ballot)| ballot.is_voter && ballot.foreign_keys != own.foreign_keys) {
         let (with, without) = if own.foreign_keys { (id, other) } else { (other, id) };
-        return Step::Wait(format!(
+        return NextMove::Wait(format!(
             "until all voters have -fk as rqlite had it: node {with} has it, and node {without} doesn't"
         ));
     }
     let best = others().chain([(id, own)]).filter(|(_, ballot)| ballot.is_voter).max_by_key(rank);
     match best {
-        Some((best, _)) if best != id => Step::Defer(best.into()),
+        Some((best, _)) if best != id => NextMove::Defer(best.into()),
         Some(_) if voters.len() - lacking(&|ballot| ballot.position <= own.position).len() >= needed => {
-            Step::Stand { is_complete: absent.is_empty() }
+            NextMove::Stand { is_complete: absent.is_empty() }
         }
-        _ => Step::Wait(format!("for a voter with a more recent log: {}", list(&absent, seen))),
+        _ => NextMove::Wait(format!("for a voter with a more recent log: {}", list(&absent, seen))),
     }
 }
 
@@ -211,8 +214,11 @@ mod tests {
     #[test]
     fn a_later_term_beats_a_longer_log() {
         let seen = |id: &str, ballot| BTreeMap::from([(id.to_string(), Seen::Waiting(ballot))]);
-        assert_eq!(next("0", &ballot(3, 5), &members(3), &seen("1", ballot(2, 9))), Step::Stand { is_complete: false });
-        assert_eq!(next("1", &ballot(2, 9), &members(3), &seen("0", ballot(3, 5))), Step::Defer("0".into()));
+        assert_eq!(
+            next("0", &ballot(3, 5), &members(3), &seen("1", ballot(2, 9))),
+            NextMove::Stand { is_complete: false }
+        );
+        assert_eq!(next("1", &ballot(2, 9), &members(3), &seen("0", ballot(3, 5))), NextMove::Defer("0".into()));
     }
 
     /// Node 0 was a candidate in the same term, and lost.
@@ -220,14 +226,14 @@ mod tests {
     fn among_equal_logs_the_last_leader_wins() {
         let voted = |id: &str| Ballot { vote: Some(id.into()), ..ballot(3, 5) };
         let seen = BTreeMap::from(["1", "2"].map(|id| (id.to_string(), Seen::Waiting(voted("2")))));
-        assert_eq!(next("0", &voted("0"), &members(3), &seen), Step::Defer("2".into()));
+        assert_eq!(next("0", &voted("0"), &members(3), &seen), NextMove::Defer("2".into()));
     }
 
     #[test]
     fn nobody_replays_while_the_voters_differ_in_foreign_keys() {
         let seen = BTreeMap::from([("1".to_string(), Seen::Waiting(Ballot { foreign_keys: true, ..ballot(2, 5) }))]);
         let why = "until all voters have -fk as rqlite had it: node 1 has it, and node 0 doesn't";
-        assert_eq!(next("0", &ballot(2, 9), &members(3), &seen), Step::Wait(why.into()));
+        assert_eq!(next("0", &ballot(2, 9), &members(3), &seen), NextMove::Wait(why.into()));
     }
 
     #[test]
@@ -235,7 +241,7 @@ mod tests {
         let mut seen = BTreeMap::new();
         let mut check = |id: &str, theirs, want: &str| {
             seen.insert(id.to_string(), theirs);
-            assert_eq!(next("0", &ballot(2, 9), &members(3), &seen), Step::Wait(want.into()));
+            assert_eq!(next("0", &ballot(2, 9), &members(3), &seen), NextMove::Wait(want.into()));
         };
         let other = "runs this program, but not with its data from rqlite";
         let want =
@@ -270,14 +276,14 @@ mod tests {
             let members = members(self.ballots.len());
             let own = &mut self.ballots[node];
             match next(&id, own, &members, &answers) {
-                Step::Stand { .. } => {
+                NextMove::Stand { .. } => {
                     self.candidacies += 1;
                     own.choice =
                         Some(Choice { candidate: id, incarnation: incarnation(own.position, self.candidacies) });
                 }
-                Step::Support(choice) => own.choice = Some(choice),
-                Step::Win => self.winners.push(node),
-                Step::Wait(_) | Step::Defer(_) | Step::Follow { .. } => {}
+                NextMove::Support(choice) => own.choice = Some(choice),
+                NextMove::Win => self.winners.push(node),
+                NextMove::Wait(_) | NextMove::Defer(_) | NextMove::Follow { .. } => {}
             }
         }
     }

@@ -150,9 +150,12 @@ impl<'a> Pass<'a> {
             self.world.entropy.fill(&mut seed);
             let time_ms = self.requests.time_ms.unwrap_or_else(|| self.world.clock.now().as_millis());
             let had_attach = self.has_refused_attach();
-            let before = (self.commits(), self.replay.changes());
+            let commits_before = self.commits();
+            let changes_before = self.replay.changes();
             let errors = self.replay.run(&request, time_ms + self.shift_ms, &seed).map_err(self.failed())?;
-            self.idle.push(self.commits() == before.0 && (self.replay.changes() == before.1 || !errors.is_empty()));
+            self.idle.push(
+                self.commits() == commits_before && (self.replay.changes() == changes_before || !errors.is_empty()),
+            );
             for error in errors {
                 let has_more = request.commits_max() > 1;
                 self.failures.follow_attach |= had_attach || (self.has_refused_attach() && has_more);

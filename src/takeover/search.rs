@@ -52,8 +52,16 @@ pub(crate) struct Search<'a> {
     /// The addresses of nodes that have called this one as one of their members. If this node's log is behind, it may
     /// not list them.
     callers: Mutex<BTreeSet<String>>,
-    /// The last result of discovery, and when it came.
-    found: Mutex<(BTreeMap<String, String>, Option<Instant>)>,
+    found: Mutex<Discovered>,
+}
+
+/// The last result of discovery.
+#[derive(Default)]
+struct Discovered {
+    /// The id of the node at each address.
+    ids: BTreeMap<String, String>,
+    /// `None` until discovery has been asked.
+    at: Option<Instant>,
 }
 
 impl<'a> Search<'a> {
@@ -73,7 +81,7 @@ impl<'a> Search<'a> {
         let has_looked_up = self.look_up().await;
         let callers = self.callers.lock().clone();
         let mut ids: BTreeMap<_, _> = self.join.iter().chain(&callers).map(|it| (it.clone(), String::new())).collect();
-        ids.extend(self.found.lock().0.clone());
+        ids.extend(self.found.lock().ids.clone());
         let others = self.members.iter().chain(&*members).filter(|member| member.id != own.id);
         ids.extend(others.map(|member| (member.address.clone(), member.id.clone())));
         ids.remove(&own.raft_addr);
@@ -115,11 +123,11 @@ impl<'a> Search<'a> {
 
     /// Asks discovery if that is due. Returns whether it has answered.
     async fn look_up(&self) -> bool {
-        let is_due = self.found.lock().1.is_none_or(|last| last.elapsed() >= LOOK_UP_INTERVAL);
+        let is_due = self.found.lock().at.is_none_or(|last| last.elapsed() >= LOOK_UP_INTERVAL);
         let Some(finder) = self.finder.filter(|_| is_due) else { return false };
         let found = timeout(ANSWER_TIMEOUT, finder.look_up()).await;
         let has_answered = found.is_ok();
-        *self.found.lock() = (found.unwrap_or_default(), Some(Instant::now()));
+        *self.found.lock() = Discovered { ids: found.unwrap_or_default(), at: Some(Instant::now()) };
         has_answered
     }
 

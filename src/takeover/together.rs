@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Error;
 use super::copies::{Copy, Report};
-use super::election::{self, Ballot, Choice, Seen, Step};
+use super::election::{self, Ballot, Choice, NextMove, Seen};
 use super::entry::{LogPosition, Member};
 use super::files::{Directory, Outcome, State};
 use super::rebuild::{self, Rebuilt, rebuild};
@@ -155,18 +155,18 @@ impl Negotiation<'_> {
             // The undecided node is unreachable while the operator restarts it with the flag. No other node may become
             // the candidate in the meantime.
             if let Some(away) = undecided.as_ref().filter(|id| !seen.contains_key(*id))
-                && matches!(step, Step::Stand { .. })
+                && matches!(step, NextMove::Stand { .. })
             {
-                step = Step::Wait(format!(
+                step = NextMove::Wait(format!(
                     "for node {away} to come back with -takeover-from; to go on without it, restart the other nodes"
                 ));
             }
-            if !matches!(step, Step::Stand { .. }) {
+            if !matches!(step, NextMove::Stand { .. }) {
                 may_stand_since = None;
             }
             match step {
-                Step::Wait(why) => waiting.report(why, self.options),
-                Step::Defer(best) => {
+                NextMove::Wait(why) => waiting.report(why, self.options),
+                NextMove::Defer(best) => {
                     let is_comparable = seen[&best].ballot().is_some_and(|theirs| theirs.has_writes_of(&own));
                     if seen[&best].ballot().is_some_and(|theirs| theirs.copy == Report::Undecided) {
                         waiting
@@ -179,17 +179,17 @@ impl Negotiation<'_> {
                         waiting.report(format!("for node {best}, which replays the most recent log"), self.options);
                     }
                 }
-                Step::Stand { is_complete: false }
+                NextMove::Stand { is_complete: false }
                     if may_stand_since.get_or_insert_with(Instant::now).elapsed() < GRACE_PERIOD =>
                 {
                     waiting.report("a moment for the other voters".into(), self.options);
                 }
-                Step::Stand { .. } | Step::Win if let Some(why) = &own_doubt => {
+                NextMove::Stand { .. } | NextMove::Win if let Some(why) = &own_doubt => {
                     waiting.report(format!("for a restart with -takeover-from: {why}"), self.options);
                 }
                 // Rebuild before becoming a candidate, so that no node has changed anything yet if the rebuild fails. A
                 // rebuild may take long, so the other nodes are asked again afterwards.
-                Step::Stand { .. } | Step::Win if rebuilt.is_none() => {
+                NextMove::Stand { .. } | NextMove::Win if rebuilt.is_none() => {
                     match self.rebuild().await {
                         // Keep running. If this node exited, the others would continue with a copy that clients may
                         // never have seen.
@@ -201,22 +201,24 @@ impl Negotiation<'_> {
                     }
                     continue;
                 }
-                Step::Stand { .. } => match compare_copies(id, &own, rebuilt.as_ref().expect("it is rebuilt"), &seen) {
-                    Comparison::Waiting(why) => waiting.report(why, self.options),
-                    Comparison::Done => {
-                        let incarnation = election::incarnation(own.position, self.world.entropy.next_u64());
-                        self.choose(Choice { candidate: id.clone(), incarnation }, None).await?;
-                        continue;
+                NextMove::Stand { .. } => {
+                    match compare_copies(id, &own, rebuilt.as_ref().expect("it is rebuilt"), &seen) {
+                        Comparison::Waiting(why) => waiting.report(why, self.options),
+                        Comparison::Done => {
+                            let incarnation = election::incarnation(own.position, self.world.entropy.next_u64());
+                            self.choose(Choice { candidate: id.clone(), incarnation }, None).await?;
+                            continue;
+                        }
                     }
-                },
-                Step::Support(choice) => self.choose(choice, None).await?,
-                Step::Win => {
+                }
+                NextMove::Support(choice) => self.choose(choice, None).await?,
+                NextMove::Win => {
                     self.log(rebuilt.as_ref().expect("it is rebuilt"));
                     tracing::info!("the cluster goes on with the data of this node");
                     let choice = own.choice.expect("a winner has chosen itself");
                     return self.conclude(choice, own.position, true, members).await;
                 }
-                Step::Follow { choice, position } => {
+                NextMove::Follow { choice, position } => {
                     self.check_is_not_newer(&choice.candidate, position)?;
                     if own.choice.is_none() && own.vote.as_ref() == Some(id) && own.position >= position {
                         tracing::warn!(

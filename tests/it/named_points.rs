@@ -47,7 +47,9 @@ fn a_name_works_wherever_a_recovery_point_does() {
 
     let remove = || node.request("DELETE", NAMED, &[], Vec::new()).status().as_u16();
     assert_eq!([remove(), remove(), count("before-v2").status], [200, 400, 400]);
-    assert!(String::from_utf8_lossy(&rqlited(&query).stderr).contains("nor the name of a recovery point"));
+    assert!(
+        String::from_utf8_lossy(&rqlited(&query).stderr).contains("14:03:00Z, nor TIMELINE/INDEX, nor the name of a")
+    );
     for wrong in ["", "?name=10m", "?name=latest", "?name=../x", "?name=a&name=b"] {
         assert_eq!(node.post(&format!("/recovery-points{wrong}"), "").status, 400, "{wrong}");
     }

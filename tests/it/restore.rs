@@ -192,7 +192,7 @@ fn wishes_that_mean_nothing_are_refused() {
     let unknown = format!("at={before}&table=other");
     for (query, why) in [
         ("", "either at or write must say what to restore"),
-        ("at=noon&write=3", "either at or write must say what to restore"),
+        ("at=noon&write=3", "either at or write must say what to restore, but not both"),
         ("at=noon", "at: noon is neither a time"),
         ("at=2999-01-01T00:00:00Z", "at: this time is in the future"),
         ("at=2001-01-01T00:00:00Z", "the log archive doesn't have this recovery point"),

@@ -5,6 +5,7 @@
 // The tests themselves run outside the simulated world, and may use the operating system.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
+mod abandoned_undo;
 mod backup_length;
 mod bad_leader;
 mod bandwidth;
@@ -20,6 +21,7 @@ mod failing_store;
 mod first_start;
 mod folder;
 mod forward_timeout;
+mod forwarded_body;
 mod freshness;
 mod full_follower;
 mod full_leader;
@@ -58,6 +60,7 @@ mod script;
 mod shared_store;
 mod shutdown;
 mod silent_store;
+mod single_port;
 mod single_store;
 mod slow_disk;
 mod stalled_snapshot;

@@ -1,94 +1,42 @@
 //! Sends Raft messages to a node one by one, in the roles of its leader and of a candidate. The answers show what the
 //! node promises, and whether it keeps its promises across a restart.
 
-use std::io;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
-use rqlite::peer::server::{Server, serve};
-use rqlite::peer::{Client, Connection, Hello, Identity, Purpose};
+use rqlite::peer::{Connection, Purpose};
 use rqlite::raft::applied::Applied;
 use rqlite::raft::convert::log_id;
 use rqlite::raft::rpc::{Answer, Request};
 use rqlite::raft::types::proto;
-use rqlite::world::net::BoxFuture;
-use rqlite::world::{Listener, Net, Stream, spawn};
+use rqlite::world::spawn;
 use sim::world::disk::{PowerFailure, SimDisk};
-use tokio::io::duplex;
-use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::sleep;
 
+use crate::single_port::{CALL_TIMEOUT, SinglePort};
 use crate::single_store::{SingleStore, process};
 
 const SPOOL: u64 = 1 << 20;
 const LEASE: Duration = Duration::from_millis(500);
-const CALL_TIMEOUT: Duration = Duration::from_secs(100);
-
-/// A network with a single port, at every address.
-struct Port(UnboundedSender<Box<dyn Stream>>);
-
-/// The incoming connections of that port.
-struct Calls(UnboundedReceiver<Box<dyn Stream>>);
-
-impl Net for Port {
-    fn listen<'a>(&'a self, _: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
-        unreachable!("the port is open already")
-    }
-
-    fn connect<'a>(&'a self, _: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Stream>>> {
-        let (near, far) = duplex(1 << 20);
-        self.0.send(Box::new(far)).expect("the node listens");
-        Box::pin(async { Ok(Box::new(near) as Box<dyn Stream>) })
-    }
-
-    fn resolve<'a>(&'a self, _: &'a str) -> BoxFuture<'a, io::Result<Vec<SocketAddr>>> {
-        unreachable!("nobody needs this")
-    }
-
-    fn services<'a>(&'a self, _: &'a str) -> BoxFuture<'a, io::Result<Vec<String>>> {
-        unreachable!("nobody needs this")
-    }
-}
-
-impl Listener for Calls {
-    fn accept(&mut self) -> BoxFuture<'_, io::Result<(Box<dyn Stream>, SocketAddr)>> {
-        Box::pin(async {
-            let stream = self.0.recv().await.expect("the test keeps the port open");
-            Ok((stream, SocketAddr::from(([127, 0, 0, 1], 1))))
-        })
-    }
-
-    fn local_addr(&self) -> io::Result<SocketAddr> {
-        unreachable!("nobody needs this")
-    }
-}
 
 /// Node `1`, the node under test.
 struct Callee {
     served: SingleStore,
-    port: Arc<Port>,
+    port: SinglePort,
 }
 
 impl Callee {
     async fn start(disk: SimDisk) -> Self {
         let served = SingleStore::start(disk, SPOOL).await;
-        let (port, calls) = unbounded_channel();
-        let service = Arc::new(served.store.raft_service());
-        let client = served.store.members().peers().0.clone();
-        let server = Server { client, services: [(Purpose::Raft, service as _)].into() };
-        spawn(serve(Box::new(Calls(calls)), server, 100));
-        Self { served, port: Arc::new(Port(port)) }
+        let port = SinglePort::open(&served.store, Purpose::Raft, Arc::new(served.store.raft_service()));
+        Self { served, port }
     }
 
     /// Opens a connection from the node `id`.
     async fn call(&self, id: &str) -> Caller {
-        let hello = Hello { node_id: id.into(), raft_addr: id.into(), run: id.into(), ..Hello::default() };
-        let identity = Arc::new(Identity::new(hello, Arc::default()));
-        let client = Client::new(self.port.clone(), identity, Arc::default(), CALL_TIMEOUT);
-        Caller(client.open(Purpose::Raft, "1", CALL_TIMEOUT).await.expect("the node accepts the connection"))
+        Caller(self.port.connect(id).await)
     }
 }
 

@@ -36,6 +36,7 @@ pub const PLENTY: u64 = 1 << 30;
 pub struct SingleStore {
     pub disk: SimDisk,
     pub store: Store,
+    pub world: World,
     _directory: DataDir,
     _vfs: Registered,
 }
@@ -120,7 +121,7 @@ impl SingleStore {
         };
         let store = Store::open(&world, options).await.unwrap();
         spawn(leader::watch(store.clone()));
-        Self { disk, store, _directory, _vfs: vfs }
+        Self { disk, store, world, _directory, _vfs: vfs }
     }
 
     pub async fn wait_for(&self, what: &str, is_there: impl Fn() -> bool) {

@@ -92,8 +92,17 @@ impl ArchiveStatus {
     /// Returns the first and the last time between which everything can be restored.
     fn unbroken(&self) -> [Option<UnixTime>; 2] {
         let first = self.first.max(self.gaps.unbroken_from);
-        [first, self.gaps.open_gap.map_or(self.last, |(_, last)| last.or(first))]
+        [first, self.gaps.open_gap.map_or(self.last, |gap| gap.last_restorable.or(first))]
     }
+}
+
+/// A gap in the log archive after the newest base backup.
+#[derive(Clone, Copy)]
+pub(crate) struct OpenGap {
+    /// The index of the newest base backup when the gap was found. A base backup with a higher index heals the gap.
+    pub(crate) base_index: u64,
+    /// The last time before the gap that can be restored.
+    pub(crate) last_restorable: Option<UnixTime>,
 }
 
 /// What the last check has found in the timeline.
@@ -101,9 +110,8 @@ impl ArchiveStatus {
 pub(crate) struct Gaps {
     /// Why recovery points can't be restored, oldest first.
     pub(crate) reasons: Vec<String>,
-    /// Set if the last gap comes after the newest base backup, so that no base backup has healed it yet. It has the
-    /// index of the newest base backup, and the last time that can be restored.
-    pub(crate) open_gap: Option<(u64, Option<UnixTime>)>,
+    /// Set if the last gap comes after the newest base backup, so that no base backup has healed it yet.
+    pub(crate) open_gap: Option<OpenGap>,
     /// The time after which there is no gap, except for `open_gap`.
     pub(crate) unbroken_from: Option<UnixTime>,
     /// The objects of pages that are lost or damaged.
@@ -289,7 +297,7 @@ impl Archiver {
         if status.timeline != at.timeline {
             status.gaps = Gaps::default();
         }
-        if status.gaps.open_gap.take_if(|(base, _)| *base < at.base.index).is_some() {
+        if status.gaps.open_gap.take_if(|gap| gap.base_index < at.base.index).is_some() {
             status.gaps.unbroken_from = Some(at.time);
         }
         status.timeline = at.timeline.clone();

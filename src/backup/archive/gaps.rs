@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
-use super::archiver::{Archiver, Gaps};
+use super::archiver::{Archiver, Gaps, OpenGap};
 use super::ranges::first_time;
 use super::restorable::BYTES_READ_MAX;
 use super::soundness::Soundness;
@@ -291,14 +291,17 @@ impl GapWatch {
         reasons.dedup();
         let newest = timeline.bases.last().map(|base| &base.index);
         let open_gap = broken().find(|(index, _)| Some(*index) == newest);
-        let open_gap = open_gap.map(|(index, span)| (*index, span.extent.last.map(|last| last.time)));
+        let open_gap = open_gap.map(|(index, span)| OpenGap {
+            base_index: *index,
+            last_restorable: span.extent.last.map(|last| last.time),
+        });
         let healed = broken().map(|(index, _)| index).rfind(|index| Some(*index) != newest);
         if let Some(Indexed { index, object: base }) = timeline.bases.iter().find(|base| Some(&base.index) > healed)
             && self.unbroken_from.is_none_or(|known| known.index != *index)
         {
             self.unbroken_from = match timelines::describe(bucket, &base.name).await {
                 Err(error) if error.affects_one_object() => {
-                    timelines::times(&base.name).map(|(time, _)| DatedEntry { index: *index, time })
+                    timelines::times(&base.name).map(|times| DatedEntry { index: *index, time: times.time })
                 }
                 base => Some(DatedEntry { index: *index, time: first_time(&base?, now) }),
             };

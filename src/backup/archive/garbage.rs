@@ -83,8 +83,14 @@ pub(crate) struct Collector {
     /// For the directory of each timeline: the index before which its log has been removed.
     log_cuts: BTreeMap<String, u64>,
     swept_at: Option<Instant>,
-    /// Since when, and in how many passes, the object store has refused what retention has to write.
-    refusals: Option<(Instant, u32)>,
+    refusals: Option<Refusals>,
+}
+
+/// Since when, and in how many passes, the object store has refused what retention has to write.
+#[derive(Clone, Copy)]
+struct Refusals {
+    since: Instant,
+    passes: u32,
 }
 
 /// Since when this process has known each root, and the end of each line, by its monotonic clock. A key that a pass
@@ -139,11 +145,16 @@ struct Surveyed {
     first_kept: u64,
 }
 
+/// Identifies a line of the manifest that has no objects left.
+pub(crate) struct GoneLine {
+    pub cluster: String,
+    pub timeline: String,
+}
+
 /// What a pass has removed completely, so that the manifest can forget it.
 #[derive(Default)]
 pub(crate) struct Gone {
-    /// Lines, by their clusters and timelines.
-    pub lines: Vec<(String, String)>,
+    pub lines: Vec<GoneLine>,
     /// The clusters whose lines have all ended more than `keep` ago.
     pub ended_clusters: Vec<String>,
 }
@@ -214,15 +225,16 @@ impl Collector {
     /// Notes whether the writes of a pass `have_failed`. Returns whether the removals are to go ahead even after failed
     /// writes.
     pub(crate) fn note_writes(&mut self, scope: &Scope<'_>, pass: &Pass, have_failed: bool) -> bool {
-        let (since, passes) = self.refusals.unwrap_or((Instant::now(), 0));
-        self.refusals = have_failed.then_some((since, passes + 1));
+        let Refusals { since, passes } = self.refusals.unwrap_or(Refusals { since: Instant::now(), passes: 0 });
+        self.refusals = have_failed.then_some(Refusals { since, passes: passes + 1 });
         pass.is_urgent || self.is_stuck(scope)
     }
 
     /// Whether the object store has refused writes for a whole grace period. It may be full, and report that with an
     /// error that we don't recognise.
     fn is_stuck(&self, scope: &Scope<'_>) -> bool {
-        self.refusals.is_some_and(|(since, passes)| since.elapsed() >= scope.grace() && passes >= STUCK_PASSES)
+        self.refusals
+            .is_some_and(|Refusals { since, passes }| since.elapsed() >= scope.grace() && passes >= STUCK_PASSES)
     }
 
     /// Whether a root has been in `kept/` or `retired/` for so long that no restore that found it in `base/` is still
@@ -291,7 +303,7 @@ impl Collector {
         let mut ages = Vec::new();
         for surveyed in lines.iter().filter(|surveyed| surveyed.is_in_lineage(scope)) {
             for Indexed { object: base, .. } in &surveyed.timeline.bases {
-                let time = timelines::times(&base.name).map_or(base.written, |(time, _)| time);
+                let time = timelines::times(&base.name).map_or(base.written, |times| times.time);
                 ages.push(Age {
                     time,
                     written: base.written,
@@ -442,7 +454,7 @@ impl Collector {
         }
         if pass.is_urgent || self.swept_at.is_none_or(|at| at.elapsed() >= scope.grace()) {
             gone.lines = self.sweep(scope, pass).await?;
-            gone.lines.retain(|(_, timeline)| !unfinished.contains(timeline));
+            gone.lines.retain(|line| !unfinished.contains(&line.timeline));
             self.swept_at = Some(Instant::now());
         }
         self.watch.end_pass();
@@ -497,7 +509,7 @@ impl Collector {
     }
 
     /// Removes the pages that failed uploads have left. Returns the lines that have no objects left.
-    async fn sweep(&mut self, scope: &Scope<'_>, pass: &Pass) -> Result<Vec<(String, String)>, Error> {
+    async fn sweep(&mut self, scope: &Scope<'_>, pass: &Pass) -> Result<Vec<GoneLine>, Error> {
         let bucket = &**scope.bucket;
         let mut gone = Vec::new();
         for Surveyed { line, timeline, has_ended, .. } in pass.lines.iter().filter(|surveyed| surveyed.is_tended) {
@@ -518,7 +530,7 @@ impl Collector {
             }
             if is_empty {
                 self.log_cuts.remove(directory);
-                gone.push((line.cluster.clone(), line.timeline.clone()));
+                gone.push(GoneLine { cluster: line.cluster.clone(), timeline: line.timeline.clone() });
             }
         }
         self.remove_abandoned_timelines(scope, pass).await?;
@@ -606,7 +618,7 @@ pub(super) fn chosen<'a>(tiers: Tiers, now: UnixTime, roots: impl Iterator<Item 
     let mut identities = Vec::new();
     let mut dates = Vec::new();
     for Indexed { object: root, .. } in roots {
-        let Some((time, _)) = timelines::times(&root.name) else { continue };
+        let Some(timelines::BaseTimes { time, .. }) = timelines::times(&root.name) else { continue };
         if root.written.is_epoch() {
             // No listing has shown this root yet, so the object store's time for it is unknown. It is kept, but doesn't
             // displace another root from a tier.

@@ -17,8 +17,8 @@ use super::pages::{PagedBase, list_needed};
 use super::recovery_point::RecoveryPoint;
 use super::timelines;
 use crate::fetch::Error;
+use rqlite_base::point_name;
 use rqlite_base::world::UnixTime;
-use rqlite_base::{point_name, typed_time};
 use rqlite_objects::{self as objects, Bucket, Condition, Http, Labels, Location, put};
 
 const SUFFIX: &str = ".point";
@@ -61,7 +61,7 @@ impl NamedPoint {
 
     /// Returns the Unix time of its last log entry.
     pub fn time(&self) -> UnixTime {
-        timelines::times(&self.root).map_or(UnixTime::EPOCH, |(time, _)| time)
+        timelines::times(&self.root).map_or(UnixTime::EPOCH, |times| times.time)
     }
 
     /// Returns the directory of its timeline in the `archive`.
@@ -184,10 +184,7 @@ impl Names {
 }
 
 /// Returns the message for a `name` that no recovery point has. It also mentions times, because `name` may be a
-/// mistyped time.
-pub fn unknown(name: &str) -> String {
-    format!(
-        "{name} is neither a time such as {}, nor TIMELINE/INDEX, nor the name of a recovery point",
-        typed_time::EXAMPLES
-    )
+/// mistyped time. `examples` shows the forms of a time that the caller accepts.
+pub fn unknown(name: &str, examples: &str) -> String {
+    format!("{name} is neither a time such as {examples}, nor TIMELINE/INDEX, nor the name of a recovery point")
 }

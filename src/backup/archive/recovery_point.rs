@@ -25,7 +25,7 @@ impl FromStr for RecoveryPoint {
 
     /// Parses a date with a time, which is in UTC if it has no offset, `TIMELINE/TIME` or `TIMELINE/INDEX`.
     fn from_str(text: &str) -> Result<Self, String> {
-        Self::parse_with(text, |time| typed_time::parse_absolute(time, &Utc), "2026-12-21T14:03:00Z")
+        Self::parse_with(text, |time| typed_time::parse_absolute(time, &Utc), typed_time::ABSOLUTE_EXAMPLE)
     }
 }
 

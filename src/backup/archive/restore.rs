@@ -13,7 +13,7 @@ use super::prefetch::Prefetch;
 use super::ranges::{self, Range, Unreadable, ranges_of};
 use super::recovery_point::CLOCK_SKEW_MAX;
 pub use super::recovery_point::RecoveryPoint;
-use super::timelines::{self, Indexed, SegmentReader, Timeline};
+use super::timelines::{self, BaseTimes, Indexed, SegmentReader, Timeline};
 use crate::error::RestoreError;
 use crate::fetch::{Error, fetch};
 use crate::{manifest, store_errors};
@@ -216,7 +216,7 @@ impl Replaying<'_> {
                 }
             }
         }
-        let later = before(&mut found, (end, self.world.clock.now()), time);
+        let later = before(&mut found, end, self.world.clock.now(), time);
         match failure {
             Some(why) if found.is_empty() => Err(why),
             _ => Ok((found.into_iter().map(|(_, name)| name).collect(), later)),
@@ -521,20 +521,20 @@ impl Replayed<'_> {
 }
 
 /// Removes from `bases` the base backups that contain anything from after `time`. Returns the earliest time of what
-/// follows the remaining ones, with which the replay detects a clock that was ahead. `bases` has the `timelines::times`
+/// follows the remaining ones, with which the replay detects a clock that was ahead. `bases` has the times
 /// of each base backup, the oldest first. `end` is the time of the timeline's last entry.
 ///
 /// A leader's clock may have been wrong, so times can go backwards. A time before the timeline's first time or after
 /// its last one is certainly wrong, and is ignored. There is one exception: the leader's clock may still be behind, so
 /// the latest time in a base backup is believed as long as it is before `now`.
-fn before<T>(bases: &mut Vec<((UnixTime, UnixTime), T)>, (end, now): (UnixTime, UnixTime), time: UnixTime) -> UnixTime {
-    let possible = bases.first().map_or(end, |((first, _), _)| *first)..=end;
+fn before<T>(bases: &mut Vec<(BaseTimes, T)>, end: UnixTime, now: UnixTime, time: UnixTime) -> UnixTime {
+    let possible = bases.first().map_or(end, |(first, _)| first.time)..=end;
     let sound =
-        bases.iter().position(|((_, latest), _)| *latest > time && *latest <= end.max(now)).unwrap_or(bases.len());
-    let count = bases[..sound].iter().rposition(|((made, _), _)| *made <= time).map_or(0, |newest| newest + 1);
-    let following = bases.drain(count..).map(|((made, _), _)| made).filter(|made| possible.contains(made));
+        bases.iter().position(|(base, _)| base.latest > time && base.latest <= end.max(now)).unwrap_or(bases.len());
+    let count = bases[..sound].iter().rposition(|(base, _)| base.time <= time).map_or(0, |newest| newest + 1);
+    let following = bases.drain(count..).map(|(base, _)| base.time).filter(|made| possible.contains(made));
     let later = following.min().unwrap_or(end);
-    bases.retain(|((made, _), _)| *made <= time);
+    bases.retain(|(base, _)| base.time <= time);
     later
 }
 
@@ -593,10 +593,10 @@ mod tests {
         #[track_caller]
         fn check(bases: &[(u64, u64)], end: u64, time: u64, (want, later): (&[u64], u64)) {
             let hours = |hours| UnixTime::from_secs(hours * 3600);
-            let base = |&(time, latest)| ((hours(time), hours(latest)), ());
+            let base = |&(time, latest)| (BaseTimes { time: hours(time), latest: hours(latest) }, ());
             let mut bases: Vec<_> = bases.iter().map(base).collect();
-            assert_eq!(before(&mut bases, (hours(end), hours(200)), hours(time)), hours(later), "{time}");
-            let found: Vec<u64> = bases.iter().map(|((time, _), ())| time.as_secs() / 3600).collect();
+            assert_eq!(before(&mut bases, hours(end), hours(200), hours(time)), hours(later), "{time}");
+            let found: Vec<u64> = bases.iter().map(|(base, ())| base.time.as_secs() / 3600).collect();
             assert_eq!(found, want, "{time}");
         }
     }

@@ -168,7 +168,9 @@ impl Archiver {
                 manifest.backups.retain(|cluster, _| !copies.contains(&cluster));
                 let is_over = |standing| matches!(standing, Standing::Former | Standing::Answered);
                 manifest.lines.retain(|line| {
-                    !is_over(line.standing) || !lines.contains(&(line.cluster.clone(), line.timeline.clone()))
+                    let is_gone =
+                        lines.iter().any(|gone| gone.cluster == line.cluster && gone.timeline == line.timeline);
+                    !is_over(line.standing) || !is_gone
                 });
             };
             self.keeper.update(&edit).await?;

@@ -106,11 +106,22 @@ pub(crate) fn root_name(directory: &str, base: &BaseBackup) -> String {
     format!("{directory}base/{:020}.{}.{}.root.gz", base.index, base.time.as_millis(), base.latest.as_millis())
 }
 
-/// Returns [`BaseBackup::time`] and [`BaseBackup::latest`] from the name of a root, or `None` if `name` isn't the name
-/// of a root.
-pub(crate) fn times(name: &str) -> Option<(UnixTime, UnixTime)> {
+/// The two times by which a restore chooses its base backup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct BaseTimes {
+    /// [`BaseBackup::time`]
+    pub time: UnixTime,
+    /// [`BaseBackup::latest`]
+    pub latest: UnixTime,
+}
+
+/// Returns the times in the name of a root, or `None` if `name` isn't the name of a root.
+pub(crate) fn times(name: &str) -> Option<BaseTimes> {
     let (time, latest) = objects::split(name).1.strip_suffix(".root.gz")?.split_once('.')?.1.split_once('.')?;
-    Some((UnixTime::from_millis(time.parse().ok()?), UnixTime::from_millis(latest.parse().ok()?)))
+    Some(BaseTimes {
+        time: UnixTime::from_millis(time.parse().ok()?),
+        latest: UnixTime::from_millis(latest.parse().ok()?),
+    })
 }
 
 /// Whether the base backup with this name consists of pages.
@@ -266,7 +277,7 @@ impl Timeline {
     /// Returns the base backups that are older than all of [`Timeline::bases`], each with its index and its time.
     pub fn kept_points(&self) -> impl Iterator<Item = (&Indexed, DatedEntry)> {
         let older = self.kept.iter().filter(|kept| self.bases.first().is_none_or(|first| kept.index < first.index));
-        older.filter_map(|base| Some((base, DatedEntry { index: base.index, time: times(&base.object.name)?.0 })))
+        older.filter_map(|base| Some((base, DatedEntry { index: base.index, time: times(&base.object.name)?.time })))
     }
 
     /// Returns the segments that have the entries from `index` on. The stream may begin with some earlier segments.
@@ -301,7 +312,7 @@ impl Timeline {
     pub(crate) async fn proved(&self, bucket: &dyn Bucket) -> Option<UnixTime> {
         let Indexed { index: proved, .. } = self.proofs.last()?;
         let Indexed { object: base, .. } = self.bases.iter().find(|base| base.index == *proved)?;
-        Some(times_of(bucket, &base.name).await.ok()?.0)
+        Some(times_of(bucket, &base.name).await.ok()?.time)
     }
 }
 
@@ -352,10 +363,10 @@ pub(crate) async fn describe(bucket: &dyn Bucket, name: &str) -> Result<BaseBack
 }
 
 /// Returns the [`times`] of a base backup of either kind.
-pub(crate) async fn times_of(bucket: &dyn Bucket, name: &str) -> Result<(UnixTime, UnixTime), Error> {
+pub(crate) async fn times_of(bucket: &dyn Bucket, name: &str) -> Result<BaseTimes, Error> {
     match times(name) {
         Some(times) => Ok(times),
-        None => describe(bucket, name).await.map(|base| (base.time, base.latest)),
+        None => describe(bucket, name).await.map(|base| BaseTimes { time: base.time, latest: base.latest }),
     }
 }
 
@@ -520,7 +531,8 @@ mod tests {
         base.latest = UnixTime::from_millis(2001);
         let root = root_name(directory, &base);
         assert_eq!(root, "a/db.gz.history/c1/l1/base/00000000000000000017.1500.2001.root.gz");
-        assert_eq!((parse(&root), times(&root)), (Some((directory, "base", 17)), Some((base.time, base.latest))));
+        assert_eq!(parse(&root), Some((directory, "base", 17)));
+        assert_eq!(times(&root), Some(BaseTimes { time: base.time, latest: base.latest }));
         assert_eq!((directory_of(&root), times(&base_name(directory, 17))), (directory, None));
         for other in [
             "x",

@@ -114,9 +114,19 @@ struct Source {
     forbidden_at: Option<Instant>,
     /// What the owner's heartbeat has shown. It is watched until this line is current and has owned the prefix.
     watch: Option<OwnerWatch>,
-    /// While another line [contests](Manifest::contesting) this one: that line's `ended_ms`, when this node first saw
-    /// that value, and this cluster's last change at that time.
-    contest: Option<(u64, Instant, EntryId)>,
+    /// Set while another line [contests](Manifest::contesting) this one.
+    contest: Option<Contest>,
+}
+
+/// What this node saw when it first noticed the present state of a contesting line.
+#[derive(Clone, Copy)]
+struct Contest {
+    /// The other line's `ended_ms`.
+    ended_ms: u64,
+    /// When this node first saw that value.
+    since: Instant,
+    /// This cluster's last change at that time.
+    changed: EntryId,
 }
 
 /// Tracks when the current cluster was last known to be running, by this node's monotonic clock and by its wall clock.
@@ -585,8 +595,8 @@ impl Source {
     fn settle_contest(&mut self, manifest: &mut Manifest, changed: EntryId) {
         let is_contesting = |line: &&mut Line| line.may_be_successor && line.standing != Standing::Current;
         let Some(line) = manifest.lines.iter_mut().find(is_contesting) else { return };
-        self.contest.take_if(|(ended_ms, ..)| *ended_ms != line.ended_ms);
-        let (_, since, before) = *self.contest.get_or_insert((line.ended_ms, Instant::now(), changed));
-        line.may_be_successor = since.elapsed() < SILENCE || changed == before;
+        self.contest.take_if(|contest| contest.ended_ms != line.ended_ms);
+        let contest = self.contest.get_or_insert(Contest { ended_ms: line.ended_ms, since: Instant::now(), changed });
+        line.may_be_successor = contest.since.elapsed() < SILENCE || changed == contest.changed;
     }
 }

@@ -44,7 +44,8 @@ impl Cached {
 pub(crate) struct StatementCache {
     /// The key and the statement that were used last. That statement is most often also the next one, and finding it
     /// here needs no hash and no allocation. The statement is `None` while it runs.
-    recent: (Vec<u8>, Option<Cached>),
+    recent_key: Vec<u8>,
+    recent: Option<Cached>,
     others: LruCache<Vec<u8>, Cached>,
     /// Bytes of memory that the statements in `others` take, and the limit on these bytes.
     bytes: usize,
@@ -57,7 +58,14 @@ impl StatementCache {
     /// Creates an empty cache. It holds the last statement used, and further statements that take up to `bytes_max`
     /// bytes together.
     pub(crate) fn new(bytes_max: usize) -> Self {
-        Self { recent: Default::default(), others: LruCache::new_unbounded(), bytes: 0, bytes_max, key: Vec::new() }
+        Self {
+            recent_key: Vec::new(),
+            recent: None,
+            others: LruCache::new_unbounded(),
+            bytes: 0,
+            bytes_max,
+            key: Vec::new(),
+        }
     }
 
     /// Removes and returns the statement whose text is `sql`, and that was prepared under these `pragmas`.
@@ -66,8 +74,8 @@ impl StatementCache {
             return None;
         }
         self.set_key(sql, pragmas);
-        if self.recent.0 == self.key {
-            return self.recent.1.take();
+        if self.recent_key == self.key {
+            return self.recent.take();
         }
         self.others.remove(&self.key).inspect(|cached| self.bytes -= cached.statement.bytes())
     }
@@ -79,11 +87,12 @@ impl StatementCache {
             return;
         }
         self.set_key(sql, cached.pragmas);
-        if self.recent.0 == self.key {
-            self.recent.1 = Some(cached);
+        if self.recent_key == self.key {
+            self.recent = Some(cached);
             return;
         }
-        let (key, Some(before)) = std::mem::replace(&mut self.recent, (self.key.clone(), Some(cached))) else { return };
+        let key = std::mem::replace(&mut self.recent_key, self.key.clone());
+        let Some(before) = self.recent.replace(cached) else { return };
         self.bytes += before.statement.bytes();
         let replaced = self.others.insert(key, before);
         self.bytes -= replaced.map_or(0, |replaced| replaced.statement.bytes());
@@ -96,7 +105,8 @@ impl StatementCache {
 
     /// Drops all statements.
     pub(crate) fn clear(&mut self) {
-        self.recent = Default::default();
+        self.recent_key = Vec::new();
+        self.recent = None;
         self.others.clear();
         self.bytes = 0;
     }

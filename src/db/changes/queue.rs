@@ -72,7 +72,8 @@ impl Mark {
 pub struct Removed {
     pub changes: u64,
     /// The first and the last log entry whose changes were removed. `None`: the file with that change can't be read.
-    pub entries: (Option<u64>, Option<u64>),
+    pub first_entry: Option<u64>,
+    pub last_entry: Option<u64>,
 }
 
 impl Queue {
@@ -273,7 +274,8 @@ impl Queue {
                 let before = |after: &Part| Some(self.files.entry(*after, 0)? - 1);
                 removed.push(Removed {
                     changes: end - oldest.first.max(self.delivered),
-                    entries: (self.files.entry(oldest, self.delivered), after.map_or(self.last_entry, before)),
+                    first_entry: self.files.entry(oldest, self.delivered),
+                    last_entry: after.map_or(self.last_entry, before),
                 });
             }
             self.remove_first()?;

@@ -12,6 +12,14 @@ pub struct WriteNumber {
     pub request: Option<usize>,
 }
 
+/// Where a request is in the log. Positions compare in the order of the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct RequestPosition {
+    pub index: u64,
+    /// The number of the request within its entry, from 1. `usize::MAX` stands for the entry's last request.
+    pub request: usize,
+}
+
 /// Consecutive writes, as the parameter `write` of `/db/restore` names them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Writes {
@@ -54,11 +62,11 @@ impl Writes {
         })
     }
 
-    /// Returns the positions of the first and of the last request, in the order of the log.
-    pub fn bounds(&self) -> [(u64, usize); 2] {
+    /// Returns the positions of the first and of the last request.
+    pub fn bounds(&self) -> [RequestPosition; 2] {
         [
-            (self.first.index, self.first.request.unwrap_or(1)),
-            (self.last.index, self.last.request.unwrap_or(usize::MAX)),
+            RequestPosition { index: self.first.index, request: self.first.request.unwrap_or(1) },
+            RequestPosition { index: self.last.index, request: self.last.request.unwrap_or(usize::MAX) },
         ]
     }
 
@@ -75,8 +83,8 @@ impl Undone {
         Self { writes, tables: table_parameters.split('&').skip(1).map(str::to_ascii_lowercase).collect() }
     }
 
-    /// Parses [`Outline::undone`](super::Outline::undone). Returns `None` if the description names a recovery point
-    /// instead of writes.
+    /// Decodes [`Outline::undone`](super::Outline::undone), which is how a log entry stores this value. Returns `None`
+    /// if the entry has restored a recovery point instead of reverting writes.
     pub fn parse(description: &str) -> Option<Self> {
         let mut parameters = description.strip_prefix("write=")?.split('&');
         let writes = Writes::parse(parameters.next()?)?;

@@ -36,9 +36,8 @@ use crate::semantics::authorizer::Role;
 use image::RecentImage;
 use rqlite_base::world::{UnixTime, World};
 
-/// Extracts two things from an encoded replicated state: the index of the next entry, and when the last entry was
-/// proposed.
-pub type Describe = fn(&[u8]) -> (u64, UnixTime);
+/// Returns the position in the log that an encoded replicated state has reached.
+pub type Describe = fn(&[u8]) -> Point;
 
 /// The recent past of one node.
 pub struct RecentPast {
@@ -172,8 +171,7 @@ impl RecentPast {
     }
 
     fn point(&self, applied: &[u8]) -> Point {
-        let (next, time) = (self.describe)(applied);
-        Point { next, time }
+        (self.describe)(applied)
     }
 
     /// Whether the operator has enabled the recent past. If not, runs are saved only while open images need them.

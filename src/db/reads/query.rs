@@ -20,6 +20,7 @@ use crate::command::{self, Parameter, RowCounts, Statements, StreamState};
 use crate::semantics::authorizer::seen;
 use crate::writes::execute::{check_names, too_few_arguments};
 use rqlite_base::metrics::Metrics;
+use rqlite_base::phrases;
 use rqlite_base::world::lanes::is_cancelled;
 
 /// Options for a request's reads.
@@ -320,7 +321,7 @@ pub(crate) fn classify(connection: &Connection, sql: &str) -> Result<Class, SqlE
 /// Returns the text that a client gets for an error of a read.
 fn text<'a>(connection: &Connection, error: &'a SqlError) -> &'a str {
     match error.primary() {
-        ffi::SQLITE_READONLY => "attempt to change database via query operation",
+        ffi::SQLITE_READONLY => phrases::WRITE_IN_QUERY,
         ffi::SQLITE_INTERRUPT if connection.budget.is_expired() => "query timeout",
         _ => &error.message,
     }

@@ -28,6 +28,7 @@ use super::pragmas::{
 use super::rules::Rules;
 use crate::binding::extensions;
 use crate::transactions::table_set::TableSet;
+use rqlite_base::phrases::PRAGMA_REFUSED;
 use rqlite_base::sql::Pragma;
 
 /// What a connection is used for.
@@ -322,7 +323,7 @@ impl Authorizer {
         let name = name.to_ascii_lowercase();
         let needs_writer = is_reader && (name == "optimize" || is_in(VACUUM_PRAGMAS, &name));
         let instead = if needs_writer { "; send it to /db/execute" } else { "" };
-        self.refuse(format!("PRAGMA {name} is refused: it would change a single node{instead}"));
+        self.refuse(format!("PRAGMA {name} {PRAGMA_REFUSED}: it would change a single node{instead}"));
         *self.refused_pragma.lock() = allows_harmless.then(|| Pragma { name, value: value.map(str::to_owned) });
         Verdict::Deny
     }

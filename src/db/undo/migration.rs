@@ -106,7 +106,7 @@ impl<'a> Migration<'a> {
         self.linked = tables().filter_map(link).collect();
         let tables: BTreeMap<Key, &Object> = self.linked.iter().map(|(old, new)| (old.key(), *new)).collect();
         for index in old.iter().filter(|object| object.kind == "index") {
-            let Some(table) = tables.get(&(false, index.table.to_ascii_lowercase())) else { continue };
+            let Some(table) = tables.get(&Key::named(&index.table)) else { continue };
             let next = match index.name.rsplit_once('_').filter(|_| index.sql.is_empty()) {
                 Some((_, number)) => after.named(&format!("sqlite_autoindex_{}_{number}", table.name)),
                 None => same(index).or(renamed(index).filter(|next| next.name == index.name)),
@@ -155,9 +155,9 @@ impl<'a> Migration<'a> {
         // decides the order in which they fire, so if one is restored, all of them are created again.
         let renamed = self.labels.iter().filter(|(old, new)| old.name != new.name).map(|(_, new)| new.key());
         let leaving: BTreeSet<Key> = dropped.iter().cloned().chain(renamed).collect();
-        let table = |object: &Object| (false, object.table.to_ascii_lowercase());
+        let table = |object: &Object| Key::named(&object.table);
         let reordered: BTreeSet<Key> =
-            created.iter().filter(|key| key.0).filter_map(|key| before.get(key)).map(table).collect();
+            created.iter().filter(|key| key.is_trigger).filter_map(|key| before.get(key)).map(table).collect();
         for object in before.objects.iter().filter(|object| now.has(object) && object.key() != table(object)) {
             if leaving.contains(&table(object)) || object.kind == "trigger" && reordered.contains(&table(object)) {
                 created.extend(Some(object.key()).filter(|key| !old_keys.contains(key)));

@@ -22,9 +22,20 @@ pub(super) struct Object {
     pub owner: Option<String>,
 }
 
-/// Identifies an object by whether it is a trigger, and by its name in lower case. Triggers have a namespace of their
-/// own, and all other objects share one.
-pub(super) type Key = (bool, String);
+/// Identifies an object. Triggers have a namespace of their own, and all other objects share one.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Key {
+    pub is_trigger: bool,
+    /// In lower case.
+    name: String,
+}
+
+impl Key {
+    /// Returns the key of the table, view or index with this name.
+    pub(super) fn named(name: &str) -> Self {
+        Self { is_trigger: false, name: name.to_ascii_lowercase() }
+    }
+}
 
 /// The objects of a state in the order of `sqlite_schema`, without SQLite's own tables.
 #[derive(Default)]
@@ -76,7 +87,7 @@ pub(super) struct Column {
 
 impl Object {
     pub(super) fn key(&self) -> Key {
-        (self.kind == "trigger", self.name.to_ascii_lowercase())
+        Key { is_trigger: self.kind == "trigger", name: self.name.to_ascii_lowercase() }
     }
 
     pub(super) fn is_table(&self) -> bool {
@@ -118,7 +129,7 @@ impl Schema {
 
     /// Returns the table, view or index with this name.
     pub(super) fn named(&self, name: &str) -> Option<&Object> {
-        self.get(&(false, name.to_ascii_lowercase()))
+        self.get(&Key::named(name))
     }
 
     pub(super) fn table(&self, name: &str) -> Option<&Object> {

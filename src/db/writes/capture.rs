@@ -30,15 +30,23 @@ struct Recorder {
     time_ms: u64,
     /// Number of the entry's transactions so far that have changed rows.
     transaction: u32,
-    /// The position in the queue at which the open transaction begins, and the value of `transaction` at that point. A
-    /// rollback restores both.
-    begins: (Mark, u32),
+    /// The position in the queue at which the open transaction begins. A rollback returns there.
+    begins: Mark,
+    /// The value of `transaction` at `begins`, which a rollback restores too.
+    transaction_at_begin: u32,
     /// The position in the queue at which the running statement begins.
     statement: Mark,
     /// The queue's next change number at the time when `transaction` was last incremented. If the queue has moved on
     /// since, the current transaction has changed rows.
     counted: u64,
-    savepoints: Vec<(String, Mark)>,
+    savepoints: Vec<OpenSavepoint>,
+}
+
+/// A savepoint of the open transaction.
+struct OpenSavepoint {
+    name: String,
+    /// The position in the queue to which `ROLLBACK TO` returns.
+    begins: Mark,
 }
 
 impl Capture {
@@ -50,7 +58,8 @@ impl Capture {
             index: 0,
             time_ms: 0,
             transaction: 0,
-            begins: (now, 0),
+            begins: now,
+            transaction_at_begin: 0,
             statement: now,
             counted: now.next(),
             savepoints: Vec::new(),
@@ -68,8 +77,8 @@ impl Capture {
         state.index = index;
         state.time_ms = time_ms;
         state.transaction = 0;
-        if state.begins.0.next() == state.queue.next() {
-            state.begins.1 = 0;
+        if state.begins.next() == state.queue.next() {
+            state.transaction_at_begin = 0;
         }
     }
 
@@ -140,7 +149,8 @@ impl Recorder {
             self.counted = now.next();
         }
         if is_committed {
-            self.begins = (now, self.transaction);
+            self.begins = now;
+            self.transaction_at_begin = self.transaction;
             self.savepoints.clear();
         }
     }
@@ -149,11 +159,11 @@ impl Recorder {
     /// delivered.
     fn follow(&mut self, savepoint: Option<Savepoint>) {
         let Some(Savepoint { operation, name }) = savepoint else { return };
-        let at = self.savepoints.iter().rposition(|(known, _)| known.eq_ignore_ascii_case(&name));
+        let at = self.savepoints.iter().rposition(|open| open.name.eq_ignore_ascii_case(&name));
         match (operation, at) {
-            (SavepointOperation::Begin, _) => self.savepoints.push((name, self.queue.mark())),
+            (SavepointOperation::Begin, _) => self.savepoints.push(OpenSavepoint { name, begins: self.queue.mark() }),
             (SavepointOperation::RollBack, Some(at)) => {
-                self.queue.cut(self.savepoints[at].1);
+                self.queue.cut(self.savepoints[at].begins);
                 self.savepoints.truncate(at + 1);
             }
             (_, at) => self.savepoints.truncate(at.unwrap_or_default()),
@@ -271,9 +281,9 @@ unsafe extern "C" fn may_not_commit(_: *mut c_void) -> c_int {
 unsafe extern "C" fn rolled_back(context: *mut c_void) {
     // SAFETY: as in `before_change`.
     let mut state = unsafe { &*context.cast::<Mutex<Recorder>>() }.lock();
-    let (begins, transaction) = state.begins;
+    let begins = state.begins;
     state.queue.cut(begins);
     state.counted = begins.next();
-    state.transaction = transaction;
+    state.transaction = state.transaction_at_begin;
     state.savepoints.clear();
 }

@@ -167,7 +167,7 @@ fn damage(api: &Api, store: &Store) -> Option<Problem> {
     };
     let (next, remedy) = if store.damage().may_be_repaired() {
         (
-            "The node waits for the database of a sound one. If there is none, the leader says what to do".into(),
+            "The node waits for a copy from a healthy node. If there is none, the leader's log says what to do".into(),
             Remedy::Repair,
         )
     } else if store.damage().may_rebuild() {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use crate::requests::body;
 use rqlite_base::panics::Panicked;
+use rqlite_base::phrases;
 
 /// The kind of an endpoint. The kind decides how failures are answered, whether requests wait for the store while the
 /// node starts, and which counters record forwarded requests.
@@ -72,11 +73,11 @@ pub(crate) enum Failure {
     #[error("redirected to {location}")]
     Redirected { location: String },
     /// The client asked for a redirect, but this node knows of no leader. Nothing was done.
-    #[error("leader not found")]
+    #[error("{}", phrases::LEADER_NOT_FOUND)]
     RedirectTargetUnknown,
 
     /// There is no leader, or it has lost its quorum. Nothing was done, so clients may send the request again.
-    #[error("leader not found")]
+    #[error("{}", phrases::LEADER_NOT_FOUND)]
     LeaderNotFound,
     /// The leader couldn't be reached, or has failed to answer a read. Nothing was done.
     #[error("{0}")]
@@ -107,7 +108,7 @@ pub(crate) enum Failure {
     #[error("node is stopping")]
     Stopping,
 
-    #[error("disallowed pragma")]
+    #[error("{}", phrases::DISALLOWED_PRAGMA)]
     DisallowedPragma,
     /// This server has refused the whole request, although rqlite would run it. See `src/store/statements/precheck.rs`
     /// for examples.

@@ -1,6 +1,7 @@
 //! Reads the sheets of Excel and LibreOffice. XLSX is streamed ([`super::xlsx`]); other formats are loaded whole.
 
 use std::io::{Cursor, Read, Seek, SeekFrom};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use calamine::{
@@ -26,11 +27,27 @@ const UTF_16: u16 = 1200;
 pub(crate) struct Sheet<R> {
     book: Book<R>,
     name: String,
-    /// The first and the last column with values.
-    columns: (usize, usize),
+    /// From the first to the last column with values.
+    columns: RangeInclusive<usize>,
     /// Maximum number of bytes in the strings of one row. The file's size doesn't bound this, because many cells may
     /// refer to the same shared string.
     row_max: usize,
+}
+
+/// A sheet that has values, and may be chosen.
+struct FilledSheet {
+    name: String,
+    columns: RangeInclusive<usize>,
+    rank: Rank,
+}
+
+/// How likely a sheet is to be the one that the user means. The fields are compared in their order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    is_visible: bool,
+    /// A sheet with a single column often has only notes.
+    has_several_columns: bool,
+    values: u64,
 }
 
 enum Book<R> {
@@ -48,7 +65,7 @@ impl<R: Read + Seek> Sheet<R> {
     pub(crate) fn open(mut file: R, wanted: Option<&str>, limits: Limits) -> Result<(Sheet<R>, String), Error> {
         let (mut book, sheets) = if xlsx::is_one(&mut file) {
             let book = Xlsx::open(file, limits.workbook)?;
-            let sheets: Vec<_> = book.sheets.iter().map(|(name, is_visible, _)| (name.clone(), *is_visible)).collect();
+            let sheets: Vec<_> = book.sheets.iter().map(|it| (it.name.clone(), it.is_visible)).collect();
             (Book::Xlsx(book.into()), sheets)
         } else if limits.workbook.is_some() {
             let why = "a node reads only workbooks of Excel since 2007; save this one as .xlsx, or use .import in the shell rqlite";
@@ -67,25 +84,28 @@ impl<R: Read + Seek> Sheet<R> {
         let mut filled = Vec::new();
         for (name, is_visible) in sheets {
             let mut values = 0_u64;
-            let mut columns = (usize::MAX, 0);
+            let mut first = usize::MAX;
+            let mut last = 0;
             book.for_each_cell(&name, &mut |SheetCell { column, .. }| {
                 values += 1;
-                columns = (columns.0.min(column), columns.1.max(column));
+                first = first.min(column);
+                last = last.max(column);
                 Ok(true)
             })?;
-            // A sheet with several columns is preferred, because one with a single column often has only notes.
-            filled.extend((values > 0).then_some((name, columns, (is_visible, columns.1 > columns.0, values))));
+            let rank = Rank { is_visible, has_several_columns: last > first, values };
+            filled.extend((values > 0).then_some(FilledSheet { name, columns: first..=last, rank }));
         }
-        let names = |sheets: &[(String, _, _)]| sheets.iter().map(|it| it.0.clone()).collect::<Vec<_>>().join(", ");
+        let names = |sheets: &[FilledSheet]| sheets.iter().map(|it| it.name.clone()).collect::<Vec<_>>().join(", ");
         let at = match wanted {
             Some(name) => filled
                 .iter()
-                .position(|it| it.0 == name)
+                .position(|it| it.name == name)
                 .ok_or(format!("has no sheet '{name}' with values, but {}", names(&filled))),
             // If two sheets rank equally, the first one wins.
-            None => (0..filled.len()).rev().max_by_key(|at| filled[*at].2).ok_or("is empty".into()),
+            None => (0..filled.len()).rev().max_by_key(|at| filled[*at].rank).ok_or("is empty".into()),
         };
-        let (name, columns, _) = filled.remove(at.map_err(|why| Error::unusable(format!("the workbook {why}")))?);
+        let FilledSheet { name, columns, .. } =
+            filled.remove(at.map_err(|why| Error::unusable(format!("the workbook {why}")))?);
         let others = if filled.is_empty() {
             String::new()
         } else {
@@ -98,7 +118,7 @@ impl<R: Read + Seek> Sheet<R> {
     /// Calls `take` with each row up to the last one with values, until it returns false. Returns the number of that
     /// row.
     pub(crate) fn for_each_row(&mut self, take: TakeRow<'_>) -> Result<u64, Error> {
-        let (first, last) = self.columns;
+        let (first, last) = self.columns.clone().into_inner();
         let row_max = self.row_max;
         let new = |line| Row {
             line,

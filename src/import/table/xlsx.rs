@@ -55,8 +55,7 @@ type Visitor<'a> = &'a mut dyn FnMut(&[u8], Node<'_>) -> Result<bool, Error>;
 
 pub(crate) struct Xlsx<R> {
     parts: Parts<R>,
-    /// The name of each sheet, whether it is visible, and its part.
-    pub sheets: Vec<(String, bool, String)>,
+    pub sheets: Vec<ListedSheet>,
     /// The first range of merged cells with several rows, in the sheet that was read last.
     pub merged: Option<String>,
     texts: Vec<String>,
@@ -107,6 +106,14 @@ pub(crate) fn unreadable(error: impl std::fmt::Display) -> Error {
     Error::unusable(format!("the workbook can't be read: {error}"))
 }
 
+/// A sheet as the workbook lists it.
+pub(crate) struct ListedSheet {
+    pub name: String,
+    pub is_visible: bool,
+    /// The file in the ZIP archive that has the sheet's cells.
+    part: String,
+}
+
 impl<R: Read + Seek> Xlsx<R> {
     /// Reads everything but the sheets, in about `memory` bytes at most.
     pub(crate) fn open(file: R, memory: Option<u64>) -> Result<Self, Error> {
@@ -136,7 +143,8 @@ impl<R: Read + Seek> Xlsx<R> {
                     (b"sheet", Node::Start(_)) => {
                         let target = targets.remove(&get("id")).ok_or_else(|| unreadable("a sheet is missing"))?;
                         let part = target.strip_prefix('/').map_or(format!("xl/{target}"), String::from);
-                        sheets.push((get("name"), matches!(get("state").as_str(), "" | "visible"), part));
+                        let is_visible = matches!(get("state").as_str(), "" | "visible");
+                        sheets.push(ListedSheet { name: get("name"), is_visible, part });
                     }
                     (b"workbookPr", Node::Start(_)) => is_1904 |= matches!(get("date1904").as_str(), "1" | "true"),
                     (b"calcPr", Node::Start(_)) => {
@@ -163,7 +171,8 @@ impl<R: Read + Seek> Xlsx<R> {
     pub(crate) fn for_each_cell(&mut self, sheet: &str, take: Consumer<'_>) -> Result<(), Error> {
         let Xlsx { parts, sheets, merged, texts, formats, is_1904, is_uncomputed } = self;
         *merged = None;
-        let (_, _, part) = sheets.iter().find(|(name, ..)| name == sheet).expect("the caller has the name from here");
+        let ListedSheet { part, .. } =
+            sheets.iter().find(|listed| listed.name == sheet).expect("the caller has the name from here");
         let mut line = 0;
         let mut next = 0;
         let mut kind = String::new();

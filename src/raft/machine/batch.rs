@@ -33,7 +33,7 @@ const BATCH_BYTES: usize = 1 << 20;
 
 /// The entries of a shared transaction that was rolled back.
 #[derive(Clone, Copy)]
-pub(super) struct Undone {
+pub(super) struct RolledBack {
     first: u64,
     /// The entry that was being applied at the rollback, or the entry after the batch if the commit has failed.
     cause: u64,
@@ -42,7 +42,7 @@ pub(super) struct Undone {
     is_repeated: bool,
 }
 
-impl Undone {
+impl RolledBack {
     /// Whether the entry at `index` must have a transaction of its own. After the first rollback only the cause runs
     /// alone, and after a second rollback all earlier entries do too. An entry therefore runs at most three times, and
     /// a client whose writes keep failing doesn't prevent other clients' writes from sharing.
@@ -167,7 +167,8 @@ impl Machine {
                 };
             }
             let has_company = self.database.writer().is_sharing() || n + 1 < entries.len();
-            let shares = has_company && !self.undone.is_some_and(|undone| undone.singles_out(entry.log_id.index));
+            let shares =
+                has_company && !self.rolled_back.is_some_and(|entries| entries.singles_out(entry.log_id.index));
             let Some(response) = self.apply_entry(entry, *wants_rows, shares, batch)? else {
                 return Ok(false);
             };
@@ -187,8 +188,11 @@ impl Machine {
         let Committed { responses, last_command, last_applied, last_change, time_ms, digest } = batch.committed;
         let first = last_applied.map_or(0, |id| id.index + 1);
         let cause = first + (batch.responses.len() - responses) as u64;
-        self.undone =
-            Some(Undone { first, cause, is_repeated: self.undone.is_some_and(|before| before.first == first) });
+        self.rolled_back = Some(RolledBack {
+            first,
+            cause,
+            is_repeated: self.rolled_back.is_some_and(|before| before.first == first),
+        });
         batch.responses.truncate(responses);
         batch.marks.retain(|mark| last_applied.is_some_and(|last| mark.index <= last.index));
         batch.last_command = last_command;
@@ -275,14 +279,14 @@ impl Machine {
     }
 
     pub(super) fn report_removed(&self, removed: Vec<Removed>) {
-        for Removed { changes, entries: (first, last) } in removed {
+        for Removed { changes, first_entry, last_entry } in removed {
             self.metrics.db.dropped_cdc_events.add(changes as usize);
             let entry = |index: Option<u64>| index.map_or("?".into(), |index| index.to_string());
             tracing::error!(
                 "removed {changes} changes that the endpoint of -cdc-config has not taken, because they need too much disk \
                  space; it will miss changes of the log entries {} to {}",
-                entry(first),
-                entry(last)
+                entry(first_entry),
+                entry(last_entry)
             );
         }
     }

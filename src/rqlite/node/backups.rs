@@ -14,8 +14,12 @@ use crate::reload::Reloaded;
 use crate::store::Store;
 use crate::world::{World, spawn};
 
-/// A client for the object store that the configuration file names, and the settings in that file.
-pub type Settings = (Http, Backup);
+/// The content of the configuration file, ready for use.
+pub struct Settings {
+    /// A client for the object store that the file names.
+    pub http: Http,
+    pub backup: Backup,
+}
 
 /// Reloads the configuration file at `path` whenever it changes. `now` is its current content.
 pub fn reload(world: &World, path: &Path, now: Settings) -> Reloaded<Settings> {
@@ -31,7 +35,7 @@ fn parse(world: &World, path: &Path, content: &[u8]) -> Result<Settings, Cause> 
     let backup = config::backup_in(world, path, content)?;
     let http = Http::new(world)?;
     store_errors::prepare(world, &http, &backup.location)?;
-    Ok((http, backup))
+    Ok(Settings { http, backup })
 }
 
 /// Makes backups forever. `running` publishes the current [`AutoBackups`] for /status. `begins_with` is the location of
@@ -46,7 +50,7 @@ pub async fn run(
 ) {
     let mut now = settings.get();
     loop {
-        let (http, backup) = &*now;
+        let Settings { http, backup } = &*now;
         let backups = Arc::new(AutoBackups::new(&world, &store, http, backup, &metrics, &begins_with));
         running.send_replace(Some(backups.clone()));
         let next = tokio::select! {
@@ -57,7 +61,7 @@ pub async fn run(
         };
         // Uploads with the old settings are cut off as in a crash. The new publisher finds what they have left in the
         // object store.
-        store.archive().set_archives(next.1.history.is_some()).await;
+        store.archive().set_archives(next.backup.history.is_some()).await;
         now = next;
     }
 }
@@ -70,7 +74,7 @@ async fn reload_on_request(world: &World, settings: &Reloaded<Settings>, backups
         requests.wanted().await;
         let asked = requests.count();
         settings.refresh_now(world).await;
-        if settings.get().1 == backups.job.settings {
+        if settings.get().backup == backups.job.settings {
             requests.serve(asked);
         }
     }
@@ -79,7 +83,7 @@ async fn reload_on_request(world: &World, settings: &Reloaded<Settings>, backups
 /// Waits until the settings differ from `now`. A changed comment in the file doesn't count.
 async fn changed_settings(settings: &Reloaded<Settings>, now: &Arc<Settings>) -> Arc<Settings> {
     let mut next = settings.changed(now).await;
-    while next.1 == now.1 {
+    while next.backup == now.backup {
         next = settings.changed(&next).await;
     }
     next

@@ -38,7 +38,7 @@ impl Inputs {
     pub(super) fn read(world: &World, config: &Config, auto: Option<&Auto>) -> Result<Self, Error> {
         let backups = match (&config.auto_backup, auto) {
             (Some(path), Some(Auto { http, backup: Some(backup), .. })) => {
-                Some(backups::reload(world, path, (http.clone(), backup.clone())))
+                Some(backups::reload(world, path, backups::Settings { http: http.clone(), backup: backup.clone() }))
             }
             _ => None,
         };

@@ -39,9 +39,9 @@ impl Store {
             let on_fatal = fatal.callback();
             // Reading the whole log and the database blocks, so it runs on a lane.
             let lane = Lane::start(&*world.lanes, "open", ());
-            let (data, past) = read(&lane, world, &options, on_fatal.clone()).await?;
-            let client = client(world, &options, &data.1);
-            let (log, machine) = recover(&lane, world, &options, &client, data).await?;
+            let Data { log, machine, past } = read(&lane, world, &options, on_fatal.clone()).await?;
+            let client = client(world, &options, &machine);
+            let (log, machine) = recover(&lane, world, &options, &client, log, machine).await?;
             if let Some(suspect) = machine.suspect() {
                 suspect::report(&log, suspect, options.memory, &options.startup_blocker).await;
             }
@@ -77,13 +77,15 @@ impl Store {
     }
 }
 
+/// What a node has in its data directory.
+struct Data {
+    log: Log,
+    machine: Machine,
+    past: Arc<RecentPast>,
+}
+
 /// Reads the log and the database.
-async fn read(
-    lane: &Lane<()>,
-    world: &World,
-    options: &Options,
-    on_fatal: OnFatal,
-) -> Result<((Log, Machine), Arc<RecentPast>), Error> {
+async fn read(lane: &Lane<()>, world: &World, options: &Options, on_fatal: OnFatal) -> Result<Data, Error> {
     let world = world.clone();
     let paths = Paths::new(&options.data_dir);
     let directory = options.data_dir.join("raft");
@@ -115,7 +117,7 @@ async fn read(
             ),
         }
         log.discard_memberships(machine.applied().recovered);
-        Ok(((log, machine), past))
+        Ok(Data { log, machine, past })
     });
     reading.await
 }
@@ -160,7 +162,8 @@ async fn recover(
     world: &World,
     options: &Options,
     client: &peer::Client,
-    (log, mut machine): (Log, Machine),
+    log: Log,
+    mut machine: Machine,
 ) -> Result<(Log, Machine), Error> {
     let directory = options.data_dir.join("raft");
     recovery::check_cluster_is_down(&*world.disk, &directory, client, machine.applied(), &log).await?;

@@ -209,6 +209,11 @@ impl Members {
         Ok(members.membership().nodes().map(|(id, _)| id.as_str()).eq([self.id()]))
     }
 
+    /// Returns the address at which the other nodes call this one.
+    pub fn raft_addr(&self) -> &str {
+        &self.options.node.raft_addr
+    }
+
     /// Returns this node's id, and its data as a member.
     pub fn node(&self) -> (String, Node) {
         (self.options.node_id.clone(), self.options.node.clone())
@@ -237,9 +242,14 @@ impl Members {
         if id == self.options.node_id { Some(self.identity().hello()) } else { self.client.peers().get(id) }
     }
 
-    /// Returns the client for calls to other nodes, and what those nodes last said about themselves.
-    pub fn peers(&self) -> (&rqlite_peer::Client, &Peers) {
-        (&self.client, self.client.peers())
+    /// Returns the client for calls to other nodes.
+    pub fn client(&self) -> &rqlite_peer::Client {
+        &self.client
+    }
+
+    /// Returns what the other nodes last said about themselves.
+    pub fn peers(&self) -> &Peers {
+        self.client.peers()
     }
 
     /// Resolves `address` to socket addresses.

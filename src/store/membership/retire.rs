@@ -19,12 +19,12 @@ pub async fn watch(store: Store) {
     let mut was_member = false;
     let mut removes_itself = false;
     loop {
-        let [is_member, is_surely_member] = changes.is_member();
+        let is_member = changes.is_member();
         let leads = changes.led_term().is_some();
         // A leader has to commit its own removal before another node takes over. If it loses leadership earlier, the
         // entry may be lost, and the node then stays a member.
         removes_itself = !is_member && (removes_itself || leads);
-        let may_stay = leads || removes_itself && is_surely_member;
+        let may_stay = leads || removes_itself && changes.is_committed_member();
         if was_member && !is_member && !may_stay && (removes_itself || is_still_removed(&store).await) {
             break;
         }

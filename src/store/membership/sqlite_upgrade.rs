@@ -231,8 +231,11 @@ impl SqliteUpgrade {
             }
             Some(Action::HandOver(to)) => {
                 let Observed { is_distrusted, is_abandoned, .. } = *self.observed.lock();
-                let has =
-                    if is_distrusted || is_abandoned { "sound data" } else { "the SQLite that the cluster requires" };
+                let has = if is_distrusted || is_abandoned {
+                    "undamaged data"
+                } else {
+                    "the SQLite that the cluster requires"
+                };
                 tracing::info!("handing leadership to node {to}, which has {has}");
                 if let Err(error) = self.members.step_down(Some(&to), HAND_OVER_TIMEOUT).await {
                     tracing::warn!("node {to} did not take over leadership: {error}");

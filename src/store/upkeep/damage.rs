@@ -166,7 +166,7 @@ impl Damage {
             let is_sound = |id: &str| self.raft.network.reports.of(id).is_some_and(|report| report.is_fit());
             let leads = self.leadership.is_leader();
             if let Some(to) = self.successor().filter(|_| leads) {
-                tracing::info!("handing leadership to node {to}, which has sound data");
+                tracing::info!("handing leadership to node {to}, which has undamaged data");
                 if let Err(error) = self.members.step_down(Some(&to), HAND_OVER_TIMEOUT).await {
                     tracing::warn!("node {to} did not take over leadership: {error}");
                     sleep(HAND_OVER_TIMEOUT).await;

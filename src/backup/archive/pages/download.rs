@@ -224,14 +224,16 @@ impl PagedBase {
         let damaged = || damaged(&object.name(), &MISMATCH);
         let mut count = 0;
         let mut live = 0;
-        let mut group = (u32::MAX, Vec::new());
+        let mut group = u32::MAX;
+        let mut links = Vec::new();
         let mut numbers = 0..0;
         let mut items = Vec::new();
         for (number, offset, frame) in frames(content) {
-            if group.0 != number / shape.fan_out {
-                group = (number / shape.fan_out, map.group(&self.root, object.level, number / shape.fan_out)?);
+            if group != number / shape.fan_out {
+                group = number / shape.fan_out;
+                links = map.group(&self.root, object.level, group)?;
             }
-            let link = group.1.get((number % shape.fan_out) as usize);
+            let link = links.get((number % shape.fan_out) as usize);
             let Some(link) = link.filter(|link| (link.object, link.offset) == (key, offset)) else { continue };
             if numbers.end != number || items.len() >= WRITE_BYTES {
                 output(numbers.start, &items)?;

@@ -92,9 +92,11 @@ struct State {
     expected: Vec<u32>,
     waits: u32,
     families: Families,
-    /// The page that the current scan has read last, and how many pages it has read. This is kept apart from
-    /// `previous`, because reads of the b-tree's interior pages interrupt a scan.
-    scan: (u32, u32),
+    /// The page that the current scan has read last. This is kept apart from `previous`, because reads of the b-tree's
+    /// interior pages interrupt a scan.
+    scan_last: u32,
+    /// How many pages the current scan has read.
+    scan_length: u32,
     previous: u32,
 }
 
@@ -122,7 +124,8 @@ impl StoredImage {
             expected: Vec::new(),
             waits: 0,
             families: Families::default(),
-            scan: (0, 0),
+            scan_last: 0,
+            scan_length: 0,
             previous: 0,
         };
         Self { base, place, requests, state: Mutex::new(state) }
@@ -339,14 +342,15 @@ impl State {
     fn note_read(&mut self, number: u32) -> u32 {
         let follows = |last: u32| number > last && number - last <= SCAN_GAP_MAX;
         let previous = std::mem::replace(&mut self.previous, number);
-        if follows(self.scan.0) {
-            self.scan = (number, self.scan.1.saturating_add(1));
+        if follows(self.scan_last) {
+            self.scan_length = self.scan_length.saturating_add(1);
         } else if follows(previous) {
-            self.scan = (number, 1);
+            self.scan_length = 1;
         } else {
             return 0;
         }
-        self.scan.1 - 1
+        self.scan_last = number;
+        self.scan_length - 1
     }
 
     fn has(&mut self, level: usize, number: u32) -> bool {

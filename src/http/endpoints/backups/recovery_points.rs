@@ -65,7 +65,7 @@ async fn give_name(call: Call, name: String, deadline: Instant) -> Result<NamedP
     let named =
         with_backups(&call, |backups| async move { Ok(backups.name_present_state(name, deadline).await?) }).await;
     // The failure is logged too, because the client may have disconnected, and then nobody would see it.
-    named.inspect_err(|why| tracing::info!("the present state was not named {name}: {why}"))
+    named.inspect_err(|why| tracing::info!("the recovery point {name:?} was not created: {why}"))
 }
 
 fn describe(point: &NamedPoint) -> Value {

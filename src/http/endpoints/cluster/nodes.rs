@@ -44,7 +44,7 @@ impl Node {
         };
         let latency = latency.map(|()| began.elapsed().max(std::time::Duration::from_nanos(1)));
         // What the member said about itself when a connection to it was opened.
-        let hello = call.api.store().and_then(|store| store.members().peers().1.get(&member.id));
+        let hello = call.api.store().and_then(|store| store.members().peers().get(&member.id));
         let version =
             if is_self { RQLITE_VERSION.into() } else { hello.map(|hello| hello.version).unwrap_or_default() };
         let api_url = call.api.store().map_or_else(String::new, |store| store.members().api_url(&member));
@@ -56,7 +56,7 @@ impl Node {
         let release = if id == store.id() {
             Some(RELEASE.into())
         } else {
-            store.members().peers().1.get(id).map(|hello| hello.release)
+            store.members().peers().get(id).map(|hello| hello.release)
         };
         Self { release: release.filter(|release| self.latency.is_ok() && !release.is_empty()), ..self }
     }

@@ -17,6 +17,7 @@ use crate::responses::response;
 use rqlite_backup::archive::restore::RecoveryPoint;
 use rqlite_backup::time_travel::own_timeline;
 use rqlite_base::go::time::rfc3339;
+use rqlite_base::phrases::BESIDE_ADVICE;
 use rqlite_base::world::disk::is_full;
 use rqlite_db::command::undone::{Undone, Writes};
 use rqlite_db::undo::{self, Change, Counts, KeptRow, Report, Sample, SchemaChange, TableReport};
@@ -81,17 +82,18 @@ pub(crate) async fn requested_step(call: &Call, params: &UndoParams) -> Result<(
     let mut writes = None;
     let (before, after) = match (&params.at, &params.write) {
         _ if beside.is_some() && tables.len() != 1 => return refuse("beside needs one table"),
-        (Some(at), None) => ((time_travel::parse_point(call, at)?, None), None),
-        (None, Some(write)) if beside.is_some() => (find_writes(call, write, true).await?.1, None),
+        (Some(at), None) => (Moment { at: time_travel::parse_point(call, at)?, part: None }, None),
+        (None, Some(write)) if beside.is_some() => (find_writes(call, write, true).await?.before, None),
         (None, Some(write)) => {
-            let (found, before, after) = find_writes(call, write, false).await?;
-            writes = Some(found);
-            (before, Some(after))
+            let found = find_writes(call, write, false).await?;
+            writes = Some(found.writes);
+            (found.before, Some(found.after))
         }
-        _ => return refuse("either at or write must say what to restore"),
+        (None, None) => return refuse("either at or write must say what to restore"),
+        (Some(_), Some(_)) => return refuse("either at or write must say what to restore, but not both"),
     };
-    let understood = time_travel::understood(&before.0);
-    let open = |(point, part)| time_travel::database_within(call, point, part, timeout);
+    let understood = time_travel::understood(&before.at);
+    let open = |Moment { at, part }| time_travel::database_within(call, at, part, timeout);
     let (before, after) = join(open(before), OptionFuture::from(after.map(open))).await;
     let before = before?;
     let after = after.transpose()?;
@@ -106,16 +108,25 @@ pub(crate) async fn requested_step(call: &Call, params: &UndoParams) -> Result<(
     Ok((UndoStep { before, after, tables, beside, undone, description }, understood))
 }
 
-/// A recovery point. If several queued requests share the point's log entry, the second value can select a position
-/// between two of these requests.
-type Moment = (time_travel::At, Option<PartOfEntry>);
+/// A state of the database that an undo compares.
+struct Moment {
+    at: time_travel::At,
+    /// If several queued requests share the last log entry, this selects a position between two of them.
+    part: Option<PartOfEntry>,
+}
 
-/// Resolves the parameter `write`. Returns the writes that it names, in canonical form, and the recovery points just
-/// before and just after these writes.
+/// The writes that a client has named, in canonical form, and the states just before and just after them.
+struct FoundWrites {
+    writes: Writes,
+    before: Moment,
+    after: Moment,
+}
+
+/// Resolves the parameter `write`.
 ///
 /// If several queued requests share an entry, the client has to say which request it means. That isn't required for the
 /// bounds of a range, or if only the state before the write is needed (`is_only_before`).
-async fn find_writes(call: &Call, text: &str, is_only_before: bool) -> Result<(Writes, Moment, Moment), Failure> {
+async fn find_writes(call: &Call, text: &str, is_only_before: bool) -> Result<FoundWrites, Failure> {
     let refuse = |why: &str| Err(Failure::invalid(why));
     let Some(mut writes) = Writes::parse(text) else {
         return refuse("write must be the index of a write, as in /db/log, or a range such as 57..90");
@@ -129,12 +140,13 @@ async fn find_writes(call: &Call, text: &str, is_only_before: bool) -> Result<(W
     // A node that has started from a snapshot doesn't know which of its entries was the last write.
     let next = if end.next == 0 { call.store()?.consistency().acknowledged_index() + 1 } else { end.next };
     let is_missing = |index: &u64| *index == 0 || writes.timeline.is_none() && *index >= next;
-    if let Some(index) = [first.0, last.0].into_iter().find(is_missing) {
+    if let Some(index) = [first.index, last.index].into_iter().find(is_missing) {
         return refuse(&format!("write: there is no entry {index} in the log"));
     }
     let timeline = writes.timeline.as_deref().unwrap_or(&end.timeline);
-    let first_count = log::requests(call, timeline, first.0).await?;
-    let last_count = if last.0 == first.0 { first_count } else { log::requests(call, timeline, last.0).await? };
+    let first_count = log::requests(call, timeline, first.index).await?;
+    let last_count =
+        if last.index == first.index { first_count } else { log::requests(call, timeline, last.index).await? };
     let is_explicit = is_only_before || text.contains("..") || text.ends_with(".all");
     for (write, count) in [(&mut writes.first, first_count), (&mut writes.last, last_count)] {
         let index = write.index;
@@ -152,17 +164,19 @@ async fn find_writes(call: &Call, text: &str, is_only_before: bool) -> Result<(W
         }
     }
     let timeline = writes.timeline.as_deref().unwrap_or(own_timeline(&end.timeline));
-    let after = |index: u64, requests: usize, count: usize| {
+    let moment_after = |index: u64, requests: usize, count: usize| {
         let entry = RecoveryPoint::Entry { timeline: timeline.into(), index: index - u64::from(requests == 0) };
-        (time_travel::At::Point(entry), (1..count).contains(&requests).then_some(PartOfEntry { index, requests }))
+        let part = (1..count).contains(&requests).then_some(PartOfEntry { index, requests });
+        Moment { at: time_travel::At::Point(entry), part }
     };
-    let moments = (after(first.0, first.1 - 1, first_count), after(last.0, last.1.min(last_count), last_count));
-    Ok((writes, moments.0, moments.1))
+    let before = moment_after(first.index, first.request - 1, first_count);
+    let after = moment_after(last.index, last.request.min(last_count), last_count);
+    Ok(FoundWrites { writes, before, after })
 }
 
 /// Appends an alternative to the reason for a refusal: restoring a table under another name.
 pub(super) fn explain(refusal: &str) -> String {
-    format!("{refusal}. Any table can still be restored beside the present one, with table=NAME&beside=OTHER_NAME")
+    format!("{refusal}{BESIDE_ADVICE}, with table=NAME&beside=OTHER_NAME")
 }
 
 impl From<undo::Error> for Failure {

@@ -12,6 +12,7 @@ use crate::requests::params::parameters;
 use crate::requests::receive;
 use crate::responses::response;
 use rqlite_backup::archive::archiver::has_begun;
+use rqlite_base::phrases::COMPARE_ADVICE;
 use rqlite_db::undo::{self, Report};
 use rqlite_store::time_travel::RECENT;
 use rqlite_store::time_travel::undo::{ENTRY_BYTES_MAX, Rule, UndoResult};
@@ -88,14 +89,14 @@ pub(crate) async fn handle(call: Call, Params(params): Params<Restore>, body: Bo
 /// Returns a message that says how many rows can't be reverted, with the reason for the first of these rows.
 fn kept_rows(report: &Report) -> String {
     if let Some(kept) = &report.kept_schema {
-        return format!("the schema would stay as it is, because {}; /db/compare shows what can go back", kept.reason);
+        return format!("the schema would stay as it is, because {}{COMPARE_ADVICE} what can go back", kept.reason);
     }
     let first = report.tables.iter().find_map(|table| Some((&table.name, table.kept.first()?.reason)));
     let (table, reason) = first.unwrap_or((&report.tables[0].name, ""));
     match report.kept() {
-        1 => format!("a row of {table} would stay as it is, because {reason}; /db/compare shows it"),
+        1 => format!("a row of {table} would stay as it is, because {reason}{COMPARE_ADVICE} it"),
         count => {
-            format!("{count} rows would stay as they are, one of {table} because {reason}; /db/compare shows them")
+            format!("{count} rows would stay as they are, one of {table} because {reason}{COMPARE_ADVICE} them")
         }
     }
 }

@@ -19,6 +19,7 @@ use rqlite_backup::archive::restore::RecoveryPoint;
 use rqlite_backup::time_travel::{CopySource, Error, PITR_OFF};
 use rqlite_base::go::time::rfc3339;
 use rqlite_base::point_name;
+use rqlite_base::typed_time;
 use rqlite_base::world::UnixTime;
 use rqlite_store::query::ConsistencyLevel;
 use rqlite_store::replay::PartOfEntry;
@@ -167,7 +168,7 @@ pub(super) async fn database_within(
     let store = call.store()?;
     let archiver = backups.as_ref().and_then(|backups| backups.archiver());
     if archiver.is_none() && !store.time_travel().has_recent_past() {
-        return Err(Failure::invalid(PITR_OFF));
+        return Err(Failure::invalid(format!("{PITR_OFF}, or set -recent-past to more than 0s")));
     }
     let end = store.log().applied_end();
     match &point {
@@ -206,7 +207,9 @@ async fn find_name(call: &Call, name: &str) -> Result<RecoveryPoint, Failure> {
         Some(backups) => backups.find_name(name).await?,
         None => None,
     };
-    found.map(|point| point.entry()).ok_or_else(|| Failure::invalid(format!("at: {}", names::unknown(name))))
+    found
+        .map(|point| point.entry())
+        .ok_or_else(|| Failure::invalid(format!("at: {}", names::unknown(name, typed_time::EXAMPLES))))
 }
 
 /// Returns advice on how to reach a recovery point that is older than this node's recent past. A node's recent past

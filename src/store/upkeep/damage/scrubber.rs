@@ -154,7 +154,9 @@ impl Damage {
         });
         match decided.await {
             (true, _) => {
-                tracing::warn!("all pages are sound again, after this: {finding}; check the disk and the memory")
+                tracing::warn!(
+                    "all pages match their checksums again, after this: {finding}; check the disk and the memory"
+                )
             }
             // Restart only if no other node can help. A repair by another node is better, because it interrupts no
             // client.
@@ -165,8 +167,9 @@ impl Damage {
                     return;
                 }
                 self.needs_restart.store(true, Ordering::Relaxed);
-                let why =
-                    format!("{finding}, but the main file is sound, and the log has all writes since; check the disk");
+                let why = format!(
+                    "{finding}, but the main file is undamaged, and the log has all writes since; check the disk"
+                );
                 self.fatal.stop(Fault(why));
             }
             _ => {}

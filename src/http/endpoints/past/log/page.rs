@@ -64,8 +64,16 @@ pub(crate) struct Filter {
     changed: Option<u32>,
     deleted: Option<u32>,
     limit: usize,
-    /// The cursor: a timeline, which may be empty, and the index before which to continue.
-    next: Option<(String, u64)>,
+    next: Option<Continuation>,
+}
+
+/// Where a list continues that an earlier response has begun.
+#[derive(Clone, Debug, PartialEq)]
+struct Continuation {
+    /// May be empty.
+    timeline: String,
+    /// The list continues with the entries before this index.
+    end: u64,
 }
 
 impl Filter {
@@ -90,7 +98,7 @@ impl Filter {
             let is_name = timeline.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
             let index = index.parse::<u64>().ok().filter(|_| is_name);
             index
-                .map(|index| (timeline.to_string(), index))
+                .map(|end| Continuation { timeline: timeline.into(), end })
                 .ok_or("next must be the value of next in an earlier response")
         });
         Ok(Self {
@@ -107,7 +115,7 @@ impl Filter {
 
     /// Returns the filter for the last write up to the entry at `index`.
     pub(crate) fn up_to(timeline: &str, index: u64) -> Self {
-        Self { limit: 1, next: Some((timeline.into(), index + 1)), ..Self::default() }
+        Self { limit: 1, next: Some(Continuation { timeline: timeline.into(), end: index + 1 }), ..Self::default() }
     }
 
     /// Whether an undo or a load matches the filters for text and table. The log doesn't have the full SQL of these
@@ -196,7 +204,8 @@ impl Page {
         time: Option<UnixTime>,
     ) -> Self {
         let since = time.filter(|_| filter.next.is_none());
-        let (timeline, end) = filter.next.take().unwrap_or_else(|| (timeline.into(), end));
+        let Continuation { timeline, end } =
+            filter.next.take().unwrap_or_else(|| Continuation { timeline: timeline.into(), end });
         let writes = Vec::new();
         let bytes = 0;
         let progress = Progress::Searching;
