@@ -26,7 +26,8 @@ over.</p>
 <p>The node applies its log, restores the backup of <code>-auto-restore</code>, or waits for other nodes after an upgrade <small>(docs/guide/upgrade.md)</small>, a
 recovery <small>(docs/guide/clusters.md#recover-a-cluster)</small> or a takeover <small>(docs/guide/migrate-from-rqlite.md)</small>. Wait, and start all nodes that the message asks for.</p>
 <h3 id="help-there-is-no-leader" tabindex="-1">There is no leader</h3>
-<p>Clients get <code>leader not found</code>. An election takes a second or two, longer between distant nodes <small>(docs/guide/clusters.md#what-distance-costs)</small>, and needs more than half of
+<p>Clients get <code>leader not found</code>, or at first <code>dial tcp …</code> with the address of the lost leader.
+An election takes a second or two, longer between distant nodes <small>(docs/guide/clusters.md#what-distance-costs)</small>, and needs more than half of
 the voters. Start those that are down, and check that they reach each other&#39;s Raft ports, and that no <a href="#/help/a-disk-is-slow">disk</a> or <a href="#/help/a-link-is-slow">link</a> is too
 slow. If most are lost for good, recover the cluster <small>(docs/guide/clusters.md#recover-a-cluster)</small>.</p>
 <h3 id="help-a-node-cant-call-the-leader" tabindex="-1">A node can&#39;t call the leader</h3>
