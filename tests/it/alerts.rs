@@ -178,8 +178,12 @@ fn spoil_store(node: &Node, store: &Path) {
     node.wait_until(|node| {
         let mut backup = fs::read(store.join("db.sqlite")).unwrap();
         let middle = backup.len() / 2;
-        backup[middle..middle + 8].fill(0x55);
-        fs::write(store.join("db.sqlite"), backup).unwrap();
+        // An upload may replace the damaged file, which must then be damaged again. But each write gives the file a new
+        // version, so writing it all the time would make every conditional upload fail before anything is verified.
+        if backup[middle..middle + 8] != [0x55; 8] {
+            backup[middle..middle + 8].fill(0x55);
+            fs::write(store.join("db.sqlite"), backup).unwrap();
+        }
         get(node, "/debug/vars").json()["uploader"]["num_verifications_fail"] != 0
     });
 }
