@@ -6,6 +6,8 @@
 //! 3. A deferred transaction that writes and commits in one request asks for the lock when it begins.
 //! 4. Arguments that don't match are refused ([`Connection::run`]).
 //! 5. DROP TABLE may spare the rows that refer to its table, so the workload drops no table that has such rows.
+//!    It then doesn't delete the table's own rows first, so they don't count as changes. SQLite does the same when
+//!    foreign keys are off.
 //! 6. There are no attached databases, and no temporary tables that outlast a transaction, so the workload has none.
 //! 7. A write that fails with `SQLITE_BUSY` or `SQLITE_READONLY` leaves `changes()` as it was. SQLite sets it to 0.
 
@@ -22,6 +24,8 @@ pub(super) struct Model {
     refusal: Option<Codes>,
     /// Whether the last statement was a failed BEGIN, or was refused because of a failed BEGIN.
     has_begin_failed: bool,
+    /// Whether the stream itself has switched foreign keys on, instead of having them by default.
+    has_asked_for_foreign_keys: bool,
 }
 
 /// The last transaction that was begun.
@@ -39,7 +43,14 @@ impl Model {
     pub(super) fn new(file: &Path) -> Self {
         let connection = Connection::open(file);
         let transaction = Transaction::default();
-        Self { file: file.into(), connection, transaction, refusal: None, has_begin_failed: false }
+        Self {
+            file: file.into(),
+            connection,
+            transaction,
+            refusal: None,
+            has_begin_failed: false,
+            has_asked_for_foreign_keys: false,
+        }
     }
 
     pub(super) fn connection(&self) -> &Connection {
@@ -108,12 +119,31 @@ impl Model {
             return Err(codes);
         }
         self.has_begin_failed &= statement.commits();
-        if !self.connection.is_autocommit() {
-            return self.in_transaction(statement);
+        let counts = self.connection.counts();
+        let is_uncounted = statement.starts_with(&["DROP TABLE"]) && self.drop_spares_children();
+        let answer = if self.is_autocommit() {
+            self.outside_transaction(statement, following)
+        } else {
+            self.in_transaction(statement)
+        };
+        if is_uncounted {
+            self.connection.set_counts(counts);
         }
+        answer
+    }
+
+    fn drop_spares_children(&self) -> bool {
+        let is_off = |(statement, ..): &(Statement, Counts, Answer)| statement.sql == "PRAGMA foreign_keys=OFF";
+        !self.has_asked_for_foreign_keys || !self.is_autocommit() && self.transaction.steps.iter().any(is_off)
+    }
+
+    fn outside_transaction(&mut self, statement: &Statement, following: &[Statement]) -> Answer {
         self.load_schema();
         if statement.starts_with(&["BEGIN", "SAVEPOINT"]) {
             return self.begin(statement, following);
+        }
+        if let Some(value) = statement.sql.strip_prefix("PRAGMA foreign_keys=") {
+            self.has_asked_for_foreign_keys = value == "ON";
         }
         run(&self.connection, statement)
     }
