@@ -1,7 +1,7 @@
 //! The table of slices. Each slice should take at most 25 minutes on two cores, not counting the development build and
 //! the release build, which all slices share.
 
-use Length::{Fixed, Seconds, Seeds};
+use Length::{Fixed, Samples, Seconds, Seeds};
 use Server::{Both, Development, Release};
 
 pub struct Slice {
@@ -48,6 +48,9 @@ pub enum Length {
     /// The environment variable with this name is set to a range of seeds. The tests are run again with new seeds until
     /// the time is up.
     Seeds(&'static str),
+    /// Like [`Length::Seeds`], for tests that assert a rate of success. A rate says nothing about a few seeds, so each
+    /// range has at least this many.
+    Samples(&'static str, u64),
 }
 
 const TIMED: Length = Seconds("TEST_SECONDS");
@@ -108,7 +111,7 @@ pub const SLICES: &[Slice] = &[
             work: Work::Tests(
                 &["random_mistakes_are_undone_or_refused", "accidents_are_undone_while_others_write"],
                 Release,
-                Seeds("SEEDS"),
+                Samples("SEEDS", 200),
             ),
         }],
     },

@@ -52,19 +52,19 @@ fn run_tests(filters: &[&str], server: Server, length: Length, time: Duration) -
         }
         schedule::run(&programs, OnFailure::Continue).with_context(|| format!("with {name}={value}"))
     };
-    match length {
-        Length::Fixed => schedule::run(&programs, OnFailure::Continue),
-        Length::Seconds(name) => run_with(name, time.as_secs().max(1).to_string()),
-        Length::Seeds(name) => {
-            let first = UNIX_EPOCH.elapsed()?.as_secs() / 86_400 * SEEDS_PER_DAY;
-            let passed = time_box::fill(time, first, |seeds| {
-                let started = Instant::now();
-                run_with(name, format!("{seeds:?}")).map(|()| started.elapsed())
-            })?;
-            eprintln!("── {} seeds passed: {passed:?}", passed.end - passed.start);
-            Ok(())
-        }
-    }
+    let (name, batch_min) = match length {
+        Length::Fixed => return schedule::run(&programs, OnFailure::Continue),
+        Length::Seconds(name) => return run_with(name, time.as_secs().max(1).to_string()),
+        Length::Seeds(name) => (name, 1),
+        Length::Samples(name, batch_min) => (name, batch_min),
+    };
+    let first = UNIX_EPOCH.elapsed()?.as_secs() / 86_400 * SEEDS_PER_DAY;
+    let passed = time_box::fill(time, first, batch_min, |seeds| {
+        let started = Instant::now();
+        run_with(name, format!("{seeds:?}")).map(|()| started.elapsed())
+    })?;
+    eprintln!("── {} seeds passed: {passed:?}", passed.end - passed.start);
+    Ok(())
 }
 
 /// Builds the programs that the tests are to start, and returns the environment variables that point the tests to them.
