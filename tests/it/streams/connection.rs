@@ -99,6 +99,15 @@ impl Connection {
         content
     }
 
+    /// Runs a `DROP TABLE` that leaves the rows of other tables alone.
+    pub(super) fn run_sparing_children(&self, statement: &Statement) -> Answer {
+        let spare = |is_on| rusqlite::set_switch(&self.0, rusqlite::Switch::DropSparesChildren, is_on).unwrap();
+        spare(true);
+        let answer = self.run(statement);
+        spare(false);
+        answer
+    }
+
     pub(super) fn is_autocommit(&self) -> bool {
         self.0.is_autocommit()
     }

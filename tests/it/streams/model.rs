@@ -6,8 +6,8 @@
 //! 3. A deferred transaction that writes and commits in one request asks for the lock when it begins.
 //! 4. Arguments that don't match are refused ([`Connection::run`]).
 //! 5. DROP TABLE may spare the rows that refer to its table, so the workload drops no table that has such rows.
-//!    It then doesn't delete the table's own rows first, so they don't count as changes. SQLite does the same when
-//!    foreign keys are off.
+//!    If it spares them, it doesn't delete the table's own rows first, so these don't count as changes. To get the same
+//!    counts, the model runs such a DROP TABLE with the server's switch in SQLite.
 //! 6. There are no attached databases, and no temporary tables that outlast a transaction, so the workload has none.
 //! 7. A write that fails with `SQLITE_BUSY` or `SQLITE_READONLY` leaves `changes()` as it was. SQLite sets it to 0.
 
@@ -119,22 +119,29 @@ impl Model {
             return Err(codes);
         }
         self.has_begin_failed &= statement.commits();
-        let counts = self.connection.counts();
-        let is_uncounted = statement.starts_with(&["DROP TABLE"]) && self.drop_spares_children();
-        let answer = if self.is_autocommit() {
+        if statement.sql == "PRAGMA foreign_keys=OFF" {
+            // This holds even in a transaction, where the pragma has no other effect.
+            self.has_asked_for_foreign_keys = false;
+        }
+        if self.is_autocommit() {
             self.outside_transaction(statement, following)
         } else {
             self.in_transaction(statement)
-        };
-        if is_uncounted {
-            self.connection.set_counts(counts);
         }
-        answer
     }
 
-    fn drop_spares_children(&self) -> bool {
-        let is_off = |(statement, ..): &(Statement, Counts, Answer)| statement.sql == "PRAGMA foreign_keys=OFF";
-        !self.has_asked_for_foreign_keys || !self.is_autocommit() && self.transaction.steps.iter().any(is_off)
+    /// Runs a statement. If it fails with `SQLITE_BUSY` or `SQLITE_READONLY`, the counts stay as they were.
+    fn run(&self, connection: &Connection, statement: &Statement) -> Answer {
+        let counts = connection.counts();
+        let answer = if statement.starts_with(&["DROP TABLE"]) && !self.has_asked_for_foreign_keys {
+            connection.run_sparing_children(statement)
+        } else {
+            connection.run(statement)
+        };
+        if answer.as_ref().is_err_and(|codes| codes.is_busy() || codes.0 == "SQLITE_READONLY") {
+            connection.set_counts(counts);
+        }
+        answer
     }
 
     fn outside_transaction(&mut self, statement: &Statement, following: &[Statement]) -> Answer {
@@ -142,10 +149,8 @@ impl Model {
         if statement.starts_with(&["BEGIN", "SAVEPOINT"]) {
             return self.begin(statement, following);
         }
-        if let Some(value) = statement.sql.strip_prefix("PRAGMA foreign_keys=") {
-            self.has_asked_for_foreign_keys = value == "ON";
-        }
-        run(&self.connection, statement)
+        self.has_asked_for_foreign_keys |= statement.sql == "PRAGMA foreign_keys=ON";
+        self.run(&self.connection, statement)
     }
 
     fn load_schema(&self) {
@@ -192,10 +197,10 @@ impl Model {
             // The schema may have changed since the transaction began.
             self.move_to_current_state(counts);
         }
-        let mut answer = run(&self.connection, statement);
+        let mut answer = self.run(&self.connection, statement);
         let is_stale = matches!(&answer, Err(Codes(_, Some(code))) if code == "SQLITE_BUSY_SNAPSHOT");
         if is_stale && self.move_to_current_state(counts) {
-            answer = run(&self.connection, statement);
+            answer = self.run(&self.connection, statement);
         }
         if !answer.as_ref().is_err_and(Codes::is_busy) {
             self.transaction.steps.push((statement.clone(), counts, answer.clone()));
@@ -216,7 +221,7 @@ impl Model {
         }
         let is_same = self.transaction.steps.iter().all(|(statement, counts, answer)| {
             connection.set_counts(*counts);
-            run(&connection, statement) == *answer
+            self.run(&connection, statement) == *answer
         });
         if is_same {
             connection.set_counts(counts);
@@ -228,14 +233,4 @@ impl Model {
     fn roll_back(&self) {
         self.connection.run(&Statement::new("ROLLBACK")).unwrap();
     }
-}
-
-/// Runs a statement. If it fails with `SQLITE_BUSY` or `SQLITE_READONLY`, the counts stay as they were.
-fn run(connection: &Connection, statement: &Statement) -> Answer {
-    let counts = connection.counts();
-    let answer = connection.run(statement);
-    if answer.as_ref().is_err_and(|codes| codes.is_busy() || codes.0 == "SQLITE_READONLY") {
-        connection.set_counts(counts);
-    }
-    answer
 }
