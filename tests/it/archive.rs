@@ -1,25 +1,19 @@
 //! The log archive, which is kept beside the automatic backups. Any recovery point of a database can be restored from
 //! it.
 
+mod damage;
+mod killed_leaders;
+
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
-use std::time::Duration;
 
-use bucket::server::S3;
-use bucket::{Faults, Outcome};
 use flate2::Compression;
 use flate2::read::MultiGzDecoder;
 use flate2::write::GzEncoder;
-use harness::cluster::Cluster;
-use harness::length::test_time;
-use harness::node::{Node, get, try_post, write_config};
+use harness::node::{Node, get, write_config};
 use harness::programs;
 use harness::wait::eventually;
-use parking_lot::Mutex;
 use prost::Message;
 use rqlite::command;
 use rqlite::go::time::rfc3339;
@@ -414,129 +408,6 @@ fn a_boot_does_not_wait_for_the_next_upload() {
 }
 
 #[test]
-fn another_timeline_begins_if_a_base_backup_is_damaged() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = begin(&directory);
-    node.kill();
-    let [base] = &objects(&directory, "*/base/*.gz")[..] else { panic!("there is one base backup") };
-    std::fs::write(base, "nonsense").unwrap();
-    node.start();
-    node.execute("INSERT INTO t VALUES(1)");
-    wait_for_archive(&node);
-    let time = now();
-    node.execute("INSERT INTO t VALUES(2)");
-    wait_for_archive(&node);
-    assert_eq!(restored_ends(&directory), [[1, 2]]);
-
-    // The old timeline can't be read, so it may cover any time until it was last written.
-    let said = refused(&directory, &time);
-    assert!(said.contains("It may have this time too"), "{said}");
-    let old = Path::new(base).parent().unwrap().parent().unwrap();
-    let age = ["-type", "f", "-exec", "touch", "-d", "2 days ago", "{}", ";"];
-    assert!(Command::new("find").arg(old).args(age).status().unwrap().success());
-    assert_eq!(restored(&directory, &time, "now.db"), [1]);
-}
-
-#[test]
-fn a_damaged_base_backup_is_passed_over() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = begin(&directory);
-    node.execute("INSERT INTO t VALUES(1)");
-    wait_for_archive(&node);
-    node.kill();
-    let [end] = &ends(&directory)[..] else { panic!("there are several timelines") };
-    let index: u64 = end.split('/').next_back().unwrap().parse().unwrap();
-    let [base] = &objects(&directory, "*/base/*.gz")[..] else { panic!("there is one base backup") };
-    std::fs::write(Path::new(base).with_file_name(format!("{index:020}.sqlite.gz")), "nonsense").unwrap();
-    assert_eq!(restored(&directory, end, "end.db"), [1]);
-}
-
-/// An object store in which the object with this key disappears after this number of reads.
-#[derive(Default)]
-struct Expiring(Mutex<(String, u32)>);
-
-impl Faults for Expiring {
-    fn fate(&self, what: &'static str, key: &str) -> Outcome {
-        let (expiring, reads) = &mut *self.0.lock();
-        match reads.checked_sub(1) {
-            _ if what != "GetObject" || key != expiring => {}
-            Some(left) => *reads = left,
-            None => return Outcome::Refused(404),
-        }
-        Outcome::Done
-    }
-}
-
-#[test]
-fn a_restore_goes_on_while_old_base_backups_are_removed() {
-    let directory = tempfile::tempdir().unwrap();
-    let expiring = Arc::new(Expiring::default());
-    let store = S3::start_with(expiring.clone());
-    let config = store.config("db.gz", json!({"interval": "1h", "history": {"every": "50ms"}}));
-    let config = write_config(directory.path(), "backup.json", &config);
-    let mut node = Node::new(directory.path(), &["-auto-backup", &config]);
-    node.start();
-    node.execute("CREATE TABLE t AS SELECT 1 AS a");
-    wait_for_archive(&node);
-    node.kill();
-    let [end] = &ends(&directory)[..] else { panic!("there are several timelines") };
-    let (bucket, newest) = store.objects.names().into_iter().rfind(|(_, key)| key.contains("/base/")).unwrap();
-    // If a timeline's only base backup can't be read, the error must say so, instead of treating the timeline as
-    // absent.
-    *expiring.0.lock() = (newest.clone(), 0);
-    let said = refused(&directory, end);
-    assert!(said.contains("404"), "{said}");
-
-    let old = format!("{}/{:020}.sqlite.gz", newest.rsplit_once('/').unwrap().0, 0);
-    store.objects.put(&bucket, &old, store.objects.get(&bucket, &newest).unwrap().body, Default::default());
-
-    // The old base backup is read twice: to find the first recovery point, and to choose a base backup. It may
-    // disappear before either read.
-    for reads in 0..2 {
-        *expiring.0.lock() = (old.clone(), reads);
-        assert_eq!(restored(&directory, end, &format!("{reads}.db")), [1]);
-    }
-    store.objects.remove(&bucket, &old);
-    *expiring.0.lock() = (newest, 1);
-    let said = refused(&directory, end);
-    assert!(said.contains("this recovery point has just been removed from the log archive"), "{said}");
-}
-
-#[test]
-fn a_checksum_that_is_wrong_is_found_at_every_recovery_point() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = begin(&directory);
-    let before = get(&node, "/status?key=auto_backups.history.index").text();
-    node.kill();
-    configure(&directory, "1h");
-    node.start();
-    // A new leader archives at once. Wait for that, so that both rows end up in the same log segment. Otherwise the
-    // second row could get a segment of its own, which the recovery point between the rows doesn't need.
-    wait_for_archive(&node);
-    node.execute("INSERT INTO t VALUES(1)");
-    let index = node.status("store.db_applied_index").to_string();
-    node.execute("INSERT INTO t VALUES(2)");
-    node.kill();
-    configure(&directory, "50ms");
-    node.start();
-    wait_for_archive(&node);
-    let [end] = &ends(&directory)[..] else { panic!("there are several timelines") };
-    let timeline = end.split('/').next().unwrap();
-    let at = format!("{timeline}/{index}");
-    assert_eq!(restored(&directory, &at, "sound.db"), [1]);
-    let segment = objects(&directory, "*/log/*").pop().unwrap();
-    node.execute("INSERT INTO t VALUES(3)");
-    wait_for_archive(&node);
-    let mut bytes = std::fs::read(&segment).unwrap();
-    let checksum = bytes.len() - 8;
-    bytes[checksum] ^= 1;
-    std::fs::write(&segment, bytes).unwrap();
-    let file = directory.path().join("damaged.db").display().to_string();
-    assert!(!rqlited(&["-restore-from", &config_file(&directory), "-at", &at, &file]).status.success());
-    assert!(restored(&directory, &format!("{timeline}/{before}"), "before.db").is_empty());
-}
-
-#[test]
 fn a_recovery_point_inside_a_load_is_the_state_before_it() {
     let directory = tempfile::tempdir().unwrap();
     let node = begin(&directory);
@@ -561,105 +432,6 @@ fn objects(directory: &TempDir, pattern: &str) -> Vec<String> {
     let mut found: Vec<String> = String::from_utf8(found.stdout).unwrap().lines().map(Into::into).collect();
     found.sort();
     found
-}
-
-#[test]
-#[ignore = "takes TEST_SECONDS, or an hour: `cargo xtask ci history` runs it"]
-fn recovery_points_are_right_after_many_kills_in_s3() {
-    let directory = tempfile::tempdir().unwrap();
-    let store = S3::start();
-    let more = json!({"interval": "1m", "history": {"every": "1s"}});
-    write_config(directory.path(), "backup.json", &store.config("db.gz", more));
-    check_recovery_points_for_long(&directory);
-}
-
-#[test]
-#[ignore = "takes TEST_SECONDS, or an hour: `cargo xtask ci history` runs it"]
-fn recovery_points_are_right_after_many_kills_in_a_directory() {
-    let directory = tempfile::tempdir().unwrap();
-    configure(&directory, "1s");
-    check_recovery_points_for_long(&directory);
-}
-
-/// There is a kill every 20 seconds, or more often if the time is short.
-fn check_recovery_points_for_long(directory: &TempDir) {
-    let time = test_time(Duration::from_secs(3600));
-    let kills = (time.as_secs() as u32 / 20).max(12);
-    let rows = check_recovery_points(directory, kills as usize, time / kills, Duration::from_millis(10));
-    assert!(rows > 10 * kills as usize, "only {rows} rows were written beside {kills} kills");
-}
-
-/// Kills the leader repeatedly while a client writes, and takes backups in between. Each backup names the log entry
-/// whose state it has, so the recovery point of that entry must have the same rows as the backup. Returns the number of
-/// rows at the last of these recovery points.
-fn check_recovery_points(
-    directory: &TempDir,
-    kills: usize,
-    between_kills: Duration,
-    between_writes: Duration,
-) -> usize {
-    let mut cluster = Cluster::form_with(3, &["-auto-backup", &config_file(directory)]);
-    cluster.nodes[0].execute("CREATE TABLE t(a INTEGER PRIMARY KEY, b DEFAULT 0)");
-    wait_for_archive(&cluster.nodes[cluster.leader(0)]);
-    let mut taken = Vec::new();
-    let is_over = AtomicBool::new(false);
-    let urls: Vec<String> = cluster.nodes.iter().map(|node| node.url("/db/execute")).collect();
-    let agent = cluster.nodes[0].agent();
-    thread::scope(|scope| {
-        let is_over = &is_over;
-        let urls = &urls;
-        let agent = &agent;
-        scope.spawn(move || {
-            for at in 0.. {
-                if is_over.load(Ordering::Relaxed) {
-                    break;
-                }
-                let body = match at % 10 {
-                    3 => r#"["UPDATE t SET b = b + 1 WHERE a % 7 = 3 AND a > (SELECT max(a) FROM t) - 100"]"#,
-                    5 => r#"["DELETE FROM t WHERE a = (SELECT min(a) FROM t WHERE a % 5 = 1)"]"#,
-                    7 => r#"["INSERT INTO t DEFAULT VALUES", "INSERT INTO t(b) VALUES(random())"]"#,
-                    _ => r#"["INSERT INTO t DEFAULT VALUES"]"#,
-                };
-                // A write without an answer may have happened.
-                let _ = try_post(agent, &urls[at % 3], body.as_bytes());
-                thread::sleep(between_writes);
-            }
-        });
-        for number in 0..kills {
-            thread::sleep(between_kills);
-            for _ in 0..if number % kills.div_ceil(20) == 0 { 3 } else { 0 } {
-                let backup = cluster.nodes[0].request("GET", "/db/backup", &[], Vec::new());
-                if backup.status() == 200 {
-                    let index = backup.headers()["x-rqlite-raft-index"].to_str().unwrap().to_string();
-                    taken.push((index, backup.into_body()));
-                }
-            }
-            let leader = cluster.leader(0);
-            cluster.nodes[leader].kill();
-            cluster.nodes[leader].start();
-        }
-        is_over.store(true, Ordering::Relaxed);
-    });
-    cluster.nodes[0].execute("INSERT INTO t DEFAULT VALUES");
-    wait_for_archive(&cluster.nodes[cluster.leader(0)]);
-    let [end] = &ends(directory)[..] else { panic!("there are several timelines") };
-    let timeline = end.split('/').next().unwrap();
-    assert!(taken.len() > 6);
-    for (number, (index, backup)) in taken.into_iter().enumerate() {
-        let file = directory.path().join("backup.db");
-        std::fs::write(&file, backup).unwrap();
-        let restored = restore(directory, &format!("{timeline}/{index}"), &format!("{number}.db"));
-        assert!(rows(&restored) == rows(&file), "entry {index}");
-        println!("entry {index} was restored");
-    }
-    rows(&directory.path().join("backup.db")).len()
-}
-
-fn rows(file: &Path) -> Vec<(i64, i64)> {
-    let connection = rusqlite::Connection::open(file).unwrap();
-    let mut statement = connection.prepare("SELECT a, b FROM t ORDER BY a").unwrap();
-    let rows = statement.query_map([], |row| Ok((row.get(0)?, row.get(1)?))).unwrap();
-    rows.collect::<Result<_, _>>().unwrap()
 }
 
 #[test]
@@ -708,37 +480,6 @@ fn a_store_or_a_file_that_can_not_be_used_is_named() {
     let want = format!("cannot write {nowhere}: its directory doesn't exist\n");
     check(&["-restore-from", &config, "-at", "latest", &nowhere], &want);
     check(&["-drill", &config, &nowhere], &want);
-}
-
-#[test]
-fn a_damaged_end_leaves_the_rest() {
-    let directory = tempfile::tempdir().unwrap();
-    let node = begin(&directory);
-    let mut segments = Vec::new();
-    for value in 1..=2 {
-        node.execute(&format!("INSERT INTO t VALUES({value})"));
-        wait_for_archive(&node);
-        segments.extend(objects(&directory, "*/log/*").pop());
-    }
-    assert_ne!(segments[0], segments[1]);
-    std::fs::write(&segments[1], "nonsense").unwrap();
-    assert_eq!(restored_ends(&directory), [[1]]);
-    let why = refused(&directory, &now());
-    assert!(why.contains("what follows is lost: ") && why.contains(" is damaged: "), "{why}");
-}
-
-#[test]
-fn a_log_archive_that_can_not_be_read_is_named() {
-    let directory = tempfile::tempdir().unwrap();
-    let _node = begin(&directory);
-    let [end] = &ends(&directory)[..] else { panic!("there are several timelines") };
-    let [base] = &objects(&directory, "*/base/*.gz")[..] else { panic!("there is one base backup") };
-    std::fs::write(base, "nonsense").unwrap();
-    let why = refused(&directory, end);
-    assert!(
-        why.starts_with("there is no log archive that can be read\ntimeline ") && why.contains(" is damaged: "),
-        "{why}"
-    );
 }
 
 #[test]
