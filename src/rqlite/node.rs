@@ -266,7 +266,7 @@ async fn run_with(
     let formed = tokio::select! {
         biased;
         formed = forming => formed,
-        why = store.failed() => return only_read(&store, &config, &api, stop_requested(stop), why).await,
+        why = store.failed() => return only_read(&store, client, &config, &api, stop_requested(stop), why).await,
         () = stop_requested(stop.clone()) => {
             // A node that is already a member has served clients while it looked for its cluster, so let those requests
             // finish.
@@ -292,7 +292,7 @@ async fn run_with(
     };
     tokio::select! {
         biased;
-        why = store.failed() => return only_read(&store, &config, &api, stop_requested(stop), why).await,
+        why = store.failed() => return only_read(&store, client, &config, &api, stop_requested(stop), why).await,
         () = stop_requested(stop.clone()) => {}
         why = without_backup => {
             store.close().await;
@@ -336,6 +336,7 @@ async fn run_with(
 /// until it is asked to stop.
 async fn only_read(
     store: &Store,
+    client: &cluster::Client,
     config: &Config,
     api: &Api,
     stop_requested: impl Future<Output = ()>,
@@ -357,9 +358,12 @@ async fn only_read(
     };
     tokio::select! {
         biased;
-        () = stop_requested => Ok(()),
-        () = freed => Err(Error::DiskFull("the disk has space again".into())),
+        () = stop_requested => {}
+        () = freed => return Err(Error::DiskFull("the disk has space again".into())),
     }
+    // This node's Raft has stopped, so there is no leadership to hand over. The other nodes can still remove it.
+    let options = cluster::leave::Options { step_down: false, ..config.leave };
+    Ok(cluster::leave::leave(store, client, options, Instant::now() + SHUTDOWN_TIMEOUT).await?)
 }
 
 /// Waits for disk space, for about a minute at most, if this node's process has ended on a full disk at least twice in

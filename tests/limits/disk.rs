@@ -2,7 +2,8 @@
 
 use std::fs;
 
-use harness::node::{Node, try_get, try_post};
+use harness::cluster::wait_until_formed;
+use harness::node::{Node, get, try_get, try_post};
 use harness::programs;
 use serde_json::json;
 
@@ -131,6 +132,25 @@ fn a_node_whose_disk_others_have_filled_comes_back_by_itself() {
     fs::remove_file(ballast).unwrap();
     node.wait_until_ready();
     assert_eq!(count(&node), rows + 20 * 1024);
+}
+
+#[test]
+fn a_node_that_only_reads_because_its_disk_is_full_leaves_its_cluster_when_it_stops() {
+    let Some(disk) = SmallDisk::mount(DISK) else { return };
+    let leader = Node::started(&[]);
+    leader.execute("CREATE TABLE t(id INTEGER PRIMARY KEY, b)");
+    let flags = ["-node-id", "replica", "-raft-non-voter", "-raft-cluster-remove-shutdown", "-join", &leader.raft()];
+    let mut replica = Node::new(disk.path(), &flags);
+    replica.spawn();
+    wait_until_formed(&mut replica);
+    let is_member = || get(&leader, "/nodes?nonvoters").json().get("replica").is_some();
+    assert!(is_member());
+
+    disk.fill_up_to(4);
+    leader.execute(&insert(20));
+    replica.wait_until(|replica| get(replica, "/readyz").text().contains("disk full: "));
+    replica.stop();
+    assert!(!is_member());
 }
 
 /// Each write is small, but must leave enough space for a checkpoint of all writes so far.
