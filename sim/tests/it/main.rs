@@ -29,6 +29,7 @@ mod half_applied_entry;
 mod harness;
 mod install;
 mod interrupted_load;
+mod lagging_listing;
 mod lagging_node;
 mod large_database;
 mod late_commit;

@@ -129,6 +129,8 @@ pub struct ArchiveMemory {
     pub first_base_after: Instant,
     /// Whether this leader has begun to upload a first base backup before.
     pub has_tried: bool,
+    /// The name of the first base backup of the last timeline that this process has begun.
+    pub(super) first_base: Option<String>,
     pub(super) pages: PagesMemory,
 }
 
@@ -205,6 +207,7 @@ impl Archiver {
             base_after: now,
             first_base_after: now,
             has_tried: false,
+            first_base: None,
             pages: PagesMemory::default(),
         };
         let comparing = async {

@@ -77,6 +77,7 @@ impl Archiver {
             Some(found) => found,
             None => self.upload_first(bucket, progress, previous, memory).await?,
         };
+        memory.first_base = Some(object.clone());
         let recording = async {
             self.record_first(&name, &object, &base).await?;
             // The timeline's name is committed only after its base backup is complete. Any copy of this node's disk

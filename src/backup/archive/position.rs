@@ -38,7 +38,15 @@ impl Archiver {
             // because archiving must go on even if the manifest can't be read.
             drop(self.keeper.read().await);
             let directory = timelines::directory(&self.location, cluster_id, timeline);
-            let found = self.open_timeline(bucket, &directory).await?;
+            let mut found = self.open_timeline(bucket, &directory).await?;
+            // The manifest can lack a new timeline too: without conditional writes, another cluster may have
+            // overwritten it. Before the timeline is given up, look for its first base backup by name.
+            if found.bases.is_empty()
+                && let Some(name) = memory.first_base.clone()
+                && let Some(object) = bucket.head(&name).await?
+            {
+                found.add(ListedObject { name, size: object.size, ..ListedObject::default() });
+            }
             let why = match self.resume(bucket, &found, progress).await {
                 // Neither passes by itself, so waiting would stop the archive for good.
                 Err(Failure::Read(fetch::Error::Damaged(why) | fetch::Error::Store(Error::Cold(why)))) => why,

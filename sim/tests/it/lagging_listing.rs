@@ -1,0 +1,38 @@
+//! The log archive in an object store whose listings don't show new objects for a while.
+
+use std::time::Duration;
+
+use bucket::{Listings, Outcome};
+use serde_json::{Value, json};
+use sim::cluster::object_store::BUCKET;
+
+use crate::script::{self, NAME, Scene};
+
+/// After a failed upload, the leader looks up the end of its timeline again. Usually the manifest names the base
+/// backups that a listing hides. But in a store without conditional writes, another cluster can overwrite the manifest.
+#[test]
+fn a_leader_continues_its_new_timeline_that_no_listing_or_manifest_shows() {
+    script::with_store("0..1", async |scene: Scene| {
+        scene.objects.set_listings(Listings { lag: Duration::from_secs(600), cut_after: None });
+        let mut node = scene.start_first(&json!({"history": {"every": "1s"}})).await;
+        node.write().await;
+        let before = node.wait_for_archive().await;
+
+        let manifest = format!("{NAME}.owner/manifest.json");
+        let stored = scene.objects.get(BUCKET, &manifest).unwrap();
+        let mut without_timeline: Value = serde_json::from_slice(&stored.body).unwrap();
+        without_timeline["lines"].as_array_mut().unwrap().clear();
+        scene.objects.put(BUCKET, &manifest, without_timeline.to_string(), stored.metadata);
+        let mut failed_uploads = 0..1;
+        scene.decide(move |what, key| {
+            let is_refused =
+                what == "PutObject" && (key == manifest || key.contains("/log/") && failed_uploads.next().is_some());
+            is_refused.then_some(Outcome::Refused(400))
+        });
+        node.write().await;
+        let after = node.wait_for_archive().await;
+
+        let timeline = |point: &str| point.split('/').next().unwrap().to_string();
+        assert_eq!(timeline(&after), timeline(&before));
+    });
+}
