@@ -22,6 +22,11 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout of one request. An answer has a few megabytes of entries, or a single larger entry.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// Timeout of the first request to each voter. The log archive stands still while a request runs, and a voter that is
+/// cut off in the middle of one looks the same as a slow link. A voter that exceeds this timeout is therefore asked
+/// again after all others, on a new connection and with [`READ_TIMEOUT`].
+const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(10);
+
 impl Raft {
     /// Fetches the entries `from..=upto` that the snapshot covers. `known` is the snapshot's last entry. By Raft's log
     /// matching property, a node that has this entry also has the right entries before it.
@@ -54,13 +59,17 @@ impl Raft {
             voters.map(|it| (target(it.id.clone(), it.node.instance.clone()), it.node.raft_addr.clone())).collect()
         };
         let request = proto::ReadLog { from, upto, known: Some((&known).into()) };
-        for (target, address) in voters {
-            match fetch(&self.network.client, &target, &address, request.clone()).await {
+        let mut attempts: VecDeque<_> = voters.into_iter().map(|voter| (voter, FIRST_READ_TIMEOUT)).collect();
+        while let Some(((target, address), timeout)) = attempts.pop_front() {
+            match fetch(&self.network.client, &target, &address, request.clone(), timeout).await {
                 Ok(entries) if !entries.is_empty() => {
                     self.network.snapshots.world.chaos.note(Event::ArchiveLogOfAnotherNode);
                     return Ok(entries);
                 }
                 Ok(_) => {}
+                Err(peer::Error::Timeout) if timeout < READ_TIMEOUT => {
+                    attempts.push_back(((target, address), READ_TIMEOUT))
+                }
                 Err(error) => tracing::debug!(%error, "node {} doesn't send log entry {from}", target.id),
             }
         }
@@ -73,10 +82,11 @@ async fn fetch(
     target: &Target,
     address: &str,
     request: proto::ReadLog,
+    timeout: Duration,
 ) -> Result<VecDeque<Entry>, peer::Error> {
     let mut connection = open(client, target, address, DIAL_TIMEOUT).await?;
     let from = request.from;
-    let answer = connection.call(Request::Read(request).into_bytes(), READ_TIMEOUT, READ_TIMEOUT).await?;
+    let answer = connection.call(Request::Read(request).into_bytes(), timeout, timeout).await?;
     let wrong = || peer::Error::Protocol("got something else than the log entries");
     let Some(Answer::Entries(answer)) = Answer::parse(answer) else {
         return Err(wrong());
