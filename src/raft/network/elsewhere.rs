@@ -59,22 +59,36 @@ impl Raft {
             voters.map(|it| (target(it.id.clone(), it.node.instance.clone()), it.node.raft_addr.clone())).collect()
         };
         let request = proto::ReadLog { from, upto, known: Some((&known).into()) };
-        let mut attempts: VecDeque<_> = voters.into_iter().map(|voter| (voter, FIRST_READ_TIMEOUT)).collect();
-        while let Some(((target, address), timeout)) = attempts.pop_front() {
-            match fetch(&self.network.client, &target, &address, request.clone(), timeout).await {
-                Ok(entries) if !entries.is_empty() => {
-                    self.network.snapshots.world.chaos.note(Event::ArchiveLogOfAnotherNode);
-                    return Ok(entries);
-                }
-                Ok(_) => {}
-                Err(peer::Error::Timeout) if timeout < READ_TIMEOUT => {
-                    attempts.push_back(((target, address), READ_TIMEOUT))
-                }
-                Err(error) => tracing::debug!(%error, "node {} doesn't send log entry {from}", target.id),
+        let entries = ask_in_turn(voters, |(target, address), timeout| {
+            let request = request.clone();
+            async move {
+                let fetched = fetch(&self.network.client, &target, &address, request, timeout).await;
+                fetched.inspect_err(|error| tracing::debug!(%error, "node {} doesn't send log entry {from}", target.id))
             }
-        }
-        Err(io::Error::other(format!("no other voter has log entry {from}, and this node has got a snapshot instead")))
+        });
+        let entries = entries.await.ok_or_else(|| {
+            io::Error::other(format!("no other voter has log entry {from}, and this node has got a snapshot instead"))
+        })?;
+        self.network.snapshots.world.chaos.note(Event::ArchiveLogOfAnotherNode);
+        Ok(entries)
     }
+}
+
+/// Calls `ask` with one voter after the other and the timeout for that request, until a voter sends entries. Returns
+/// `None` if no voter does. [`FIRST_READ_TIMEOUT`] explains why a voter may be asked twice.
+async fn ask_in_turn<V: Clone, E, F>(voters: Vec<V>, mut ask: impl FnMut(V, Duration) -> F) -> Option<VecDeque<E>>
+where
+    F: Future<Output = Result<VecDeque<E>, peer::Error>>,
+{
+    let mut attempts: VecDeque<_> = voters.into_iter().map(|voter| (voter, FIRST_READ_TIMEOUT)).collect();
+    while let Some((voter, timeout)) = attempts.pop_front() {
+        match ask(voter.clone(), timeout).await {
+            Ok(entries) if !entries.is_empty() => return Some(entries),
+            Err(peer::Error::Timeout) if timeout < READ_TIMEOUT => attempts.push_back((voter, READ_TIMEOUT)),
+            Ok(_) | Err(_) => {}
+        }
+    }
+    None
 }
 
 async fn fetch(
@@ -106,4 +120,53 @@ pub(crate) async fn answer(log: &Log, request: &proto::ReadLog) -> io::Result<An
         None => Vec::new(),
     };
     Ok(Answer::Entries(proto::LogEntries { entries: entries.into_iter().map(Into::into).collect() }))
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[derive(Clone, Copy, Debug, PartialEq)]
+    enum Voter {
+        Quick,
+        /// Needs half a minute to send its entries.
+        Slow,
+        Silent,
+        WithoutEntries,
+    }
+
+    /// Returns the voter whose entries arrive, and the seconds that were lost in timeouts.
+    fn asked(voters: &[Voter]) -> (Option<Voter>, u64) {
+        let mut lost = Duration::ZERO;
+        let asking = ask_in_turn(voters.to_vec(), |voter, timeout| {
+            std::future::ready(match voter {
+                Voter::Quick => Ok(VecDeque::from([voter])),
+                Voter::Slow if timeout > Duration::from_secs(30) => Ok(VecDeque::from([voter])),
+                Voter::WithoutEntries => Ok(VecDeque::new()),
+                Voter::Slow | Voter::Silent => {
+                    lost += timeout;
+                    Err(peer::Error::Timeout)
+                }
+            })
+        });
+        let entries = asking.now_or_never().expect("each answer is ready");
+        (entries.map(|entries| entries[0]), lost.as_secs())
+    }
+
+    #[test]
+    fn a_silent_voter_holds_up_the_next_one_only_briefly() {
+        assert_eq!(asked(&[Voter::Silent, Voter::Quick]), (Some(Voter::Quick), 10));
+    }
+
+    #[test]
+    fn a_slow_voter_gets_more_time_if_no_other_has_the_entries() {
+        assert_eq!(asked(&[Voter::Slow, Voter::WithoutEntries]), (Some(Voter::Slow), 10));
+    }
+
+    #[test]
+    fn a_silent_voter_is_given_up_after_two_requests() {
+        assert_eq!(asked(&[Voter::Silent, Voter::WithoutEntries]), (None, 70));
+    }
 }
