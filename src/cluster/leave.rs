@@ -40,6 +40,11 @@ enum RemoveError {
     /// The text is rqlite's.
     #[error("{}", phrases::LEADER_NOT_FOUND)]
     NoLeader,
+    #[error(
+        "the node was stopped before its store was open; if it is a member of a cluster, remove it through another \
+         node, with `.remove {id}` in the shell"
+    )]
+    NotOpen { id: String },
     #[error(transparent)]
     Request(#[from] client::Error),
 }
@@ -71,6 +76,13 @@ pub async fn leave(store: &Store, client: &Client, options: Options, deadline: I
         wait::for_loss_of_leadership(store, LEAVE_TIMEOUT).await;
     }
     Ok(())
+}
+
+/// Takes the place of [`leave`] for the node `id` if it is stopped before its store is open. Fails if `options` ask for
+/// a removal: only the store knows the other members, so the node has nobody to ask. Waiting for the store is no
+/// alternative, because opening can take any time, for example on a full disk.
+pub fn without_store(id: &str, options: Options) -> Result<(), Failed> {
+    if options.remove { Err(Failed(RemoveError::NotOpen { id: id.into() })) } else { Ok(()) }
 }
 
 async fn remove(store: &Store, client: &Client) -> Result<(), RemoveError> {

@@ -175,7 +175,7 @@ async fn run_with(
     let locked = tokio::select! {
         biased;
         locked = directory::lock(&world, &config, &extensions) => locked?,
-        () = stop_requested(stop.clone()) => return Ok(()),
+        () = stop_requested(stop.clone()) => return Ok(cluster::leave::without_store(&config.node_id, config.leave)?),
     };
     if !config.extensions.is_empty() {
         let directory = config.data_dir.join("extensions");
@@ -249,7 +249,7 @@ async fn run_with(
         () = stop_requested(stop.clone()) => {
             // The node may be applying a slow entry. The next start must not count that as a crash.
             let _ = world.disk.remove(&Paths::new(&config.data_dir).applying());
-            return Ok(());
+            return Ok(cluster::leave::without_store(&config.node_id, config.leave)?);
         }
     };
     let Open { queue, cluster: client, .. } = api.open.get().expect("the store is open");

@@ -310,6 +310,33 @@ fn a_sole_node_can_t_leave() {
     assert!(node.log().contains(want), "{}", node.log());
 }
 
+/// Exit code 0 would tell the operator that the node is no member any more.
+#[test]
+fn a_node_that_is_stopped_before_its_store_is_open_says_that_it_has_not_left() {
+    let stop_at = |node: &mut Node, line: &str| {
+        for (removes, code) in [(false, 0), (true, 1)] {
+            let earlier = node.log().len();
+            node.add_flags(&[&format!("-raft-cluster-remove-shutdown={removes}")]);
+            node.spawn();
+            node.wait_until(|node| node.log()[earlier..].contains(line));
+            node.signal(libc::SIGTERM);
+            assert_eq!(node.wait().code(), Some(code), "{}", node.log());
+            let reason = "before shutdown: the node was stopped before its store was open";
+            assert_eq!(node.log()[earlier..].contains(reason), removes, "{}", node.log());
+        }
+    };
+    let directory = tempfile::tempdir().unwrap();
+    let mut member = Node::new(directory.path(), &[]);
+    member.start();
+
+    // A second process waits for the lock of the data directory.
+    stop_at(&mut Node::new(directory.path(), &[]), "for it to end");
+
+    // One of three voters has locked the directory of rqlite, and waits for the others to take it over.
+    let [mut alone, ..] = crate::takeover::moved();
+    stop_at(&mut alone, "taking over the data of rqlite");
+}
+
 #[test]
 fn a_late_node_gets_a_snapshot_once_the_log_is_gone() {
     let mut cluster = Cluster::form(1);

@@ -209,9 +209,9 @@ impl Machine {
         }
         self.end(match result {
             Err(rqlite::node::Error::Canceled(_)) => Ok(()),
-            // The node was asked to stop, and reports that it found no leader that could remove it from the cluster.
-            // That counts as a normal stop.
-            Err(error) if error.to_string().starts_with("failed to remove this node from cluster") => Ok(()),
+            // The node was asked to stop, and reports that it couldn't leave the cluster, for example because it found
+            // no leader. That counts as a normal stop.
+            Err(rqlite::node::Error::Leave(_)) => Ok(()),
             result => result.map_err(|error| error.to_string()),
         });
         std::future::pending().await
