@@ -40,11 +40,8 @@ enum RemoveError {
     /// The text is rqlite's.
     #[error("{}", phrases::LEADER_NOT_FOUND)]
     NoLeader,
-    #[error(
-        "the node was stopped before its store was open; if it is a member of a cluster, remove it through another \
-         node, with `.remove {id}` in the shell"
-    )]
-    NotOpen { id: String },
+    #[error("the node was stopped before its store was open")]
+    NotOpen,
     #[error(transparent)]
     Request(#[from] client::Error),
 }
@@ -82,7 +79,20 @@ pub async fn leave(store: &Store, client: &Client, options: Options, deadline: I
 /// a removal: only the store knows the other members, so the node has nobody to ask. Waiting for the store is no
 /// alternative, because opening can take any time, for example on a full disk.
 pub fn without_store(id: &str, options: Options) -> Result<(), Failed> {
-    if options.remove { Err(Failed(RemoveError::NotOpen { id: id.into() })) } else { Ok(()) }
+    if !options.remove {
+        return Ok(());
+    }
+    warn_of_membership(id);
+    Err(Failed(RemoveError::NotOpen))
+}
+
+/// Tells the operator what to do about the node `id`, which was meant to leave its cluster and can't confirm that it
+/// has. The node can't say more, because a request to join or to leave may still take effect after it has timed out.
+pub fn warn_of_membership(id: &str) {
+    tracing::warn!(
+        "this node may still be a member of a cluster; if /nodes?nonvoters on another node lists it, remove it there, \
+         with `.remove {id}` in the shell"
+    );
 }
 
 async fn remove(store: &Store, client: &Client) -> Result<(), RemoveError> {
@@ -105,5 +115,6 @@ async fn remove(store: &Store, client: &Client) -> Result<(), RemoveError> {
         }
         sleep(RETRY_INTERVAL).await;
     }
+    warn_of_membership(&id);
     Err(last_error)
 }

@@ -62,6 +62,9 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(9);
 /// How long a shutdown waits for requests that other nodes have forwarded, such as a backup that is being sent.
 const FORWARDED_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// How long a member that is to leave its cluster waits for the answer to its own request to join.
+const JOIN_ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// The answer to plain HTTP on a port with HTTPS.
 ///
 /// Source: Go `net/http/server.go`.
@@ -102,7 +105,7 @@ pub enum Error {
     Restore(String),
     #[error(transparent)]
     Leave(#[from] cluster::leave::Failed),
-    /// The node was asked to stop before it was part of a cluster.
+    /// The node was asked to stop while it was joining or forming a cluster.
     #[error("clustering failure: {0}")]
     Canceled(&'static str),
     /// A failed fsync, a disk error while an entry was applied, or a stopped Raft. Continuing could lose data.
@@ -257,26 +260,35 @@ async fn run_with(
     spawn(peer::server::serve(peers, server(&world, &store, client, &config, &api, closing.clone()), shares.peers));
     spawn(cluster::find_leader::watch(store.clone(), client.clone(), config.cluster.join.clone()));
     let others = directory.as_ref().and_then(|own| own.others(&config.node_id));
-    let forming = async {
+    let mut forming = Box::pin(async {
         if let Some((others, has_left)) = others {
             cluster::form::await_takeover(&store, client, &config.cluster, &others, has_left).await?;
         }
         cluster::form::form(&world, &store, client, &config.cluster, api.discovery.as_ref()).await
-    };
+    });
+    let mut is_join_unanswered = false;
     let formed = tokio::select! {
         biased;
-        formed = forming => formed,
+        formed = &mut forming => formed,
         why = store.failed() => return only_read(&store, client, &config, &api, stop_requested(stop), why).await,
         () = stop_requested(stop.clone()) => {
-            // A node that is already a member has served clients while it looked for its cluster, so let those requests
-            // finish.
-            drop(http_open);
-            let _ = serving.await;
-            queue.close().await;
-            store.close().await;
-            return Err(Error::Canceled(cluster::form::canceled(&config.cluster)));
+            let has_found_leader = store.is_leader() || store.leadership().last_contact().is_some();
+            if !has_found_leader || !store.leadership().is_member() {
+                // Even without a leader, the node may have accepted requests from clients. Let those finish.
+                drop(http_open);
+                let _ = serving.await;
+                queue.close().await;
+                store.close().await;
+                return Err(canceled(&config));
+            }
+            // A restarted member serves clients, and may even lead, before its request to join is answered. It
+            // therefore stops like any other member. A removal has to wait for that answer, though, because a request
+            // to join that arrived after the removal would add the node again.
+            is_join_unanswered = config.leave.remove && timeout(JOIN_ANSWER_TIMEOUT, &mut forming).await.is_err();
+            Ok(())
         }
     };
+    drop(forming);
     if let Err(error) = formed {
         store.close().await;
         return Err(Error::Clustering(error.to_string()));
@@ -329,7 +341,16 @@ async fn run_with(
         reporter.finish().await;
     }
     drop(directory);
-    Ok(())
+    if is_join_unanswered { Err(canceled(&config)) } else { Ok(()) }
+}
+
+/// Returns the error of a node that stops without knowing whether it has joined a cluster. Also logs a warning if the
+/// node was meant to leave.
+fn canceled(config: &Config) -> Error {
+    if config.leave.remove {
+        cluster::leave::warn_of_membership(&config.node_id);
+    }
+    Error::Canceled(cluster::form::canceled(&config.cluster))
 }
 
 /// Ends a node that can't continue. If the disk is full, the node first serves reads until there is space again, or

@@ -310,6 +310,24 @@ fn a_sole_node_can_t_leave() {
     assert!(node.log().contains(want), "{}", node.log());
 }
 
+#[test]
+fn a_ready_member_stops_gracefully_although_its_join_is_unanswered() {
+    let mut cluster = Cluster::form(3);
+    let member = &mut cluster.nodes[2];
+    member.stop();
+    member.set_flags(&["-node-id", "3", "-join", &free_address(), "-join-attempts", "1000"]);
+    member.start();
+    member.stop();
+
+    // The node is removed. It can't rule out that its join still takes effect, so it doesn't report success.
+    member.add_flags(&["-raft-cluster-remove-shutdown"]);
+    member.start();
+    member.signal(libc::SIGTERM);
+    assert_eq!(member.wait().code(), Some(1), "{}", member.log());
+    assert!(member.log().contains("with `.remove 3` in the shell"), "{}", member.log());
+    cluster.nodes[0].wait_until(|node| voters(node) == ["1", "2"]);
+}
+
 /// Exit code 0 would tell the operator that the node is no member any more.
 #[test]
 fn a_node_that_is_stopped_before_its_store_is_open_says_that_it_has_not_left() {
