@@ -273,7 +273,7 @@ fn a_node_with_an_unusable_auth_file_does_not_start() {
         node.spawn();
         assert_eq!(node.wait().code(), Some(1));
         let want = want.replace("FILE", file.to_str().unwrap());
-        assert!(node.log().contains(&format!("failed to get credential store: {want}\n")), "{}", node.log());
+        node.expect_log(&format!("failed to get credential store: {want}\n"));
         assert!(!Path::new(&node.data_dir).exists(), "nothing was created");
     }
 }

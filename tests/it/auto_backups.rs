@@ -276,7 +276,7 @@ fn a_configuration_that_is_wrong_ends_the_start() {
         let mut node = Node::new(directory.path(), &["-auto-backup", path.to_str().unwrap()]);
         node.spawn();
         assert_eq!(node.wait().code(), Some(1));
-        assert!(node.log().contains(&format!("failed to start auto-backups: {want}")), "{want}\n{}", node.log());
+        node.expect_log(&format!("failed to start auto-backups: {want}"));
         assert!(!node.data_dir.exists());
     }
 }

@@ -171,7 +171,7 @@ fn only_a_new_node_begins_with_the_backup() {
             assert_eq!(counted(node), [Some(0), Some(1), Some(0)]);
             let data = node.data_dir.display();
             let why = format!("auto-restore requested, but data already exists in {data}, skipping");
-            assert!(node.log().contains(&why), "{}", node.log());
+            node.expect_log(&why);
         }
         existing.kill();
     }
@@ -184,7 +184,7 @@ fn a_node_begins_without_a_missing_backup_only_if_it_may() {
         let mut node = node(&directory, &store.flags("-auto-restore", &directory, json!({"timeout": "1s"})));
         node.spawn();
         assert_eq!(node.wait().code(), Some(1));
-        assert!(node.log().contains("failed to download auto-restore file: "), "{}", node.log());
+        node.expect_log("failed to download auto-restore file: ");
 
         let may = json!({"timeout": "1s", "continue_on_failure": true});
         node.set_flags(&store.flags("-auto-restore", &directory, may).each_ref().map(String::as_str));

@@ -128,7 +128,7 @@ fn an_endpoint_that_was_away_gets_everything_in_order() {
             node.start();
         }
     }
-    node.wait_until(|node| node.log().contains("cannot deliver changes to http://"));
+    node.expect_log("cannot deliver changes to http://");
     // By now most of the log has been purged, but the undelivered changes of its entries are kept.
     endpoint.status.store(200, Ordering::Relaxed);
     let rows: Vec<_> = endpoint.wait_for(100).iter().map(|one| one["events"][0]["new_row_id"].clone()).collect();
@@ -217,9 +217,9 @@ fn a_redirect_to_a_login_page_is_no_delivery() {
     let node = Node::started(&["-cdc-config", &format!("http://{}/cdc", endpoint.address)]);
     node.execute("CREATE TABLE t(a)");
     node.execute("INSERT INTO t VALUES (1)");
-    node.wait_until(|node| node.log().contains("/login with status 302, which drops the changes"));
+    node.expect_log("/login with status 302, which drops the changes");
     is_open.store(1, Ordering::Relaxed);
-    node.wait_until(|node| node.log().contains("changes are delivered to http://"));
+    node.expect_log("changes are delivered to http://");
     let seen = endpoint.seen.lock().unwrap();
     assert!(seen.iter().all(|one| one.path == "/cdc" && one.body.contains(r#""a":1"#)));
 }

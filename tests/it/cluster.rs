@@ -168,21 +168,21 @@ fn a_join_that_is_wrong_is_refused() {
     stranger.add_flags(&["-join", &cluster.nodes[0].raft()]);
     stranger.spawn();
     assert_eq!(stranger.wait().code(), Some(1));
-    assert!(stranger.log().contains("belongs to another cluster"), "{}", stranger.log());
-    assert!(stranger.log().contains("clustering failure: failed to join cluster: failed to join cluster"));
+    stranger.expect_log("belongs to another cluster");
+    stranger.expect_log("clustering failure: failed to join cluster: failed to join cluster");
 
     let mut lost = node(cluster.directory.path(), 8);
     let http = cluster.nodes[0].url("");
     lost.add_flags(&["-join", http.trim_start_matches("http://")]);
     lost.spawn();
     assert_eq!(lost.wait().code(), Some(1));
-    assert!(lost.log().contains("appears to be serving HTTP when it should be Raft"), "{}", lost.log());
+    lost.expect_log("appears to be serving HTTP when it should be Raft");
 
     cluster.nodes[0].stop();
     cluster.nodes[0].add_flags(&["-bootstrap-expect", "0", "-join", &other.nodes[0].raft()]);
     cluster.nodes[0].spawn();
     assert_eq!(cluster.nodes[0].wait().code(), Some(1));
-    assert!(cluster.nodes[0].log().contains("joining other clusters not supported"));
+    cluster.nodes[0].expect_log("joining other clusters not supported");
 }
 
 #[test]
@@ -191,7 +191,7 @@ fn a_leader_that_is_stopped_hands_over() {
     cluster.nodes[0].post("/db/execute", CREATE);
     let leader = cluster.leader(0);
     cluster.nodes[leader].stop();
-    assert!(cluster.nodes[leader].log().contains("stepping down as Leader before shutdown"));
+    cluster.nodes[leader].expect_log("stepping down as Leader before shutdown");
     // Nobody has to wait until the lease of the old leader ends.
     let other = &cluster.nodes[(leader + 1) % 3];
     eventually("a write succeeds", || write(other, 1)["results"][0]["rows_affected"] == 1);

@@ -69,7 +69,7 @@ fn sigterm_ends_a_node_that_keeps_its_data() {
     node.execute("INSERT INTO t VALUES(1)");
 
     node.stop();
-    assert!(node.log().contains("received SIGTERM, stopping the node\n"), "{}", node.log());
+    node.expect_log("received SIGTERM, stopping the node\n");
     assert!(node.log().ends_with("rqlite server stopped\n"), "{}", node.log());
 
     node.start();

@@ -226,7 +226,7 @@ fn a_single_node_rebuilds_a_damaged_wal_from_its_log() {
     node.execute(&format!("INSERT INTO t VALUES (1000, '{BALANCE}')"));
     Harm::ValueInWal.inflict(&node);
     assert_ne!(node.post("/snapshot", "").status, 200);
-    node.wait_until(|node| node.log().contains("rqlited starts again"));
+    node.expect_log("rqlited starts again");
     node.wait_until(|node| try_get(&node.agent(), &node.url("/readyz")).is_ok_and(|answer| answer.status == 200));
     assert_eq!((balance(&node, "weak"), problem(&node, "damaged")), (BALANCE.into(), None));
     assert!(!node.log().contains("Restore"), "{}", node.log());

@@ -49,7 +49,7 @@ fn a_start_waits_until_the_killed_process_has_ended() {
     old.execute("CREATE TABLE t(a)");
     let mut new = Node::new(directory.path(), &[]);
     new.spawn();
-    new.wait_until(|new| new.log().contains("waiting up to 5s for it to end"));
+    new.expect_log("waiting up to 5s for it to end");
     old.kill();
     new.wait_until_ready();
     new.execute("INSERT INTO t VALUES(1)");

@@ -185,7 +185,7 @@ fn some_tables_come_with_what_belongs_to_them_only() {
     let answer = setup.node.post("/db/load", dump(&setup.node, "&tables=f")).text();
     assert!(answer.contains("already exists"), "{answer}");
     assert_eq!(dump(&setup.node, "&tables=a,nosuch"), dump(&setup.node, "&tables=a"));
-    assert!(setup.node.log().contains("table \"nosuch\", which doesn't exist"), "{}", setup.node.log());
+    setup.node.expect_log("table \"nosuch\", which doesn't exist");
 }
 
 #[test]

@@ -96,7 +96,7 @@ fn only_who_has_a_key_can_read_what_is_uploaded() {
     fs::create_dir(directory.path().join("new")).unwrap();
     new.spawn();
     assert!(!new.wait().success());
-    assert!(new.log().contains("db.gz is damaged: it is encrypted, and decrypt_with isn't set"), "{}", new.log());
+    new.expect_log("db.gz is damaged: it is encrypted, and decrypt_with isn't set");
 }
 
 /// The last recovery point of the only timeline, as `TIMELINE/INDEX`.

@@ -70,7 +70,7 @@ fn a_voter_that_is_to_have_no_vote_says_that_it_keeps_it() {
     assert!(!node.log().contains("-raft-non-voter"), "{}", node.log());
     node.add_flags(&["-raft-non-voter"]);
     node.start();
-    assert!(node.log().contains("-raft-non-voter has no effect"), "{}", node.log());
+    node.expect_log("-raft-non-voter has no effect");
 }
 
 #[test]

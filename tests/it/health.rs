@@ -15,7 +15,7 @@ use crate::prometheus::ALERTS;
 #[track_caller]
 fn check(node: &Node, kind: &str, is_ready: bool, line: &str) {
     // Check the log first: the node must log the problem by itself, before any request asks about its health.
-    node.wait_until(|node| node.log().contains(line));
+    node.expect_log(line);
     node.wait_until(|node| {
         let metrics = get(node, "/metrics").text();
         let ready = u8::from(is_ready);
@@ -34,7 +34,7 @@ fn a_follower_that_cannot_call_its_leader_says_so() {
     firewall.close();
     check(follower, "leader_unreachable", false, "WARN: not ready: this node can't call its leader, node 1");
     firewall.open();
-    follower.wait_until(|node| node.log().contains("this node is ready again"));
+    follower.expect_log("this node is ready again");
 }
 
 #[test]
@@ -48,7 +48,7 @@ fn the_log_tells_of_a_first_start_a_failover_and_a_removal() {
         // An election on a busy machine is a reason for a warning.
         assert!(!start.lines().any(|line| line.contains("WARN") && line.starts_with("[cluster]")), "{log}");
         assert!(log.lines().next().unwrap().contains(rqlite::version::RELEASE), "{log}");
-        node.wait_until(|node| node.log().contains(&leads));
+        node.expect_log(&leads);
     }
     cluster.nodes[old].kill();
     let survivor = &cluster.nodes[(old + 1) % 3];

@@ -90,6 +90,6 @@ fn two_that_wait_with_the_same_id_form_nothing() {
         assert_eq!(node.wait().code(), Some(1), "{}", node.log());
     }
     for node in &nodes[..2] {
-        assert!(node.log().contains("node id 1 is in use at"), "{}", node.log());
+        node.expect_log("node id 1 is in use at");
     }
 }

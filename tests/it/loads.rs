@@ -371,7 +371,7 @@ mod s48_good_loads {
         assert_eq!(node.query("SELECT sum(b) FROM c"), [json!([3])]);
         for lacking in ["their_module", "THEIRS"] {
             assert!(answer.json()["warnings"].to_string().contains(lacking), "{}", answer.text());
-            assert!(node.log().contains(lacking), "the log doesn't name {lacking}:\n{}", node.log());
+            node.expect_log(lacking);
         }
         node.kill();
         node.start();

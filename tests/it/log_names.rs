@@ -43,7 +43,7 @@ fn the_types_of_errors_in_rafts_lines_have_such_paths_too() {
         let mut cluster = Cluster::form_with(2, &["-log-format", format, "-raft-log-level", "INFO"]);
         let leader = cluster.leader(0);
         cluster.nodes[1 - leader].kill();
-        cluster.nodes[leader].wait_until(|node| node.log().contains("peer::error::Error: "));
+        cluster.nodes[leader].expect_log("peer::error::Error: ");
         let log = cluster.nodes[leader].log();
         assert!(log.contains(" rqlite::peer::error::Error: ") && !log.contains("rqlite_peer"), "{log}");
     }

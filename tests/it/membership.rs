@@ -78,7 +78,7 @@ fn a_node_that_lost_its_data_forms_no_cluster_of_its_own() {
     let all = [&cluster.nodes[0], &cluster.nodes[1], &third].map(Node::raft).join(",");
     third.add_flags(&["-bootstrap-expect", "1", "-join", &all]);
     third.spawn();
-    third.wait_until(|node| node.log().contains("already belongs to a cluster: this node forms no new one"));
+    third.expect_log("already belongs to a cluster: this node forms no new one");
     cluster.nodes[1].spawn();
     wait_until_formed(&mut third);
     eventually("the node has what the others have", || sum(&third, "none") == json!(7));
@@ -94,7 +94,7 @@ fn an_address_that_another_node_has_is_refused() {
     third.spawn();
     assert_eq!(third.wait().code(), Some(1));
     let want = format!("found duplicate address in configuration: {taken}");
-    assert!(third.log().contains(&want), "{}", third.log());
+    third.expect_log(&want);
 }
 
 /// rqlite's parser accepts the address `http://nonsense`, and so does ours. The mistake shows only when the node tries
@@ -110,11 +110,7 @@ fn a_node_that_tries_to_join_answers_meanwhile() {
     assert_eq!(status(&node, "/readyz"), 503);
     assert_eq!(status(&node, "/status"), 200);
     assert_eq!(node.wait().code(), Some(1));
-    assert!(
-        node.log().contains("clustering failure: failed to join cluster: failed to join cluster"),
-        "{}",
-        node.log()
-    );
+    node.expect_log("clustering failure: failed to join cluster: failed to join cluster");
 }
 
 #[test]
@@ -123,14 +119,10 @@ fn a_node_that_is_stopped_while_it_joins_says_so() {
     let mut node = node(directory.path(), 1);
     node.add_flags(&["-join", "localhost:9", "-join-attempts", "1000"]);
     node.spawn();
-    node.wait_until(|node| node.log().contains("failed to join via node at localhost:9"));
+    node.expect_log("failed to join via node at localhost:9");
     node.signal(libc::SIGTERM);
     assert_eq!(node.wait().code(), Some(1));
-    assert!(
-        node.log().contains("clustering failure: failed to join cluster: join operation canceled"),
-        "{}",
-        node.log()
-    );
+    node.expect_log("clustering failure: failed to join cluster: join operation canceled");
 }
 
 #[test]
@@ -141,7 +133,7 @@ fn nobody_else_came_in_time() {
     node.add_flags(&["-bootstrap-expect", "3", "-bootstrap-expect-timeout", "1500ms", "-join", &own]);
     node.spawn();
     assert_eq!(node.wait().code(), Some(1));
-    assert!(node.log().contains("clustering failure: boot timeout"), "{}", node.log());
+    node.expect_log("clustering failure: boot timeout");
 }
 
 #[test]
@@ -150,7 +142,7 @@ fn a_node_that_expects_others_but_can_not_find_them_says_so() {
     let mut node = node(directory.path(), 1);
     node.add_flags(&["-bootstrap-expect", "3"]);
     node.start();
-    assert!(node.log().contains("`-bootstrap-expect` has no effect without `-join`"), "{}", node.log());
+    node.expect_log("`-bootstrap-expect` has no effect without `-join`");
 }
 
 #[test]
@@ -173,7 +165,7 @@ fn a_new_node_without_a_vote_needs_a_cluster() {
     node.spawn();
     assert_eq!(node.wait().code(), Some(1));
     let want = "clustering failure: cannot create a new non-voting node without joining it to an existing cluster";
-    assert!(node.log().contains(want), "{}", node.log());
+    node.expect_log(want);
 }
 
 /// All nodes start with the same flags, as an orchestrator starts them.
@@ -307,7 +299,7 @@ fn a_sole_node_can_t_leave() {
     assert_eq!(node.wait().code(), Some(1));
     let want =
         "failed to remove this node from cluster before shutdown: need at least one voter in configuration: {[]}";
-    assert!(node.log().contains(want), "{}", node.log());
+    node.expect_log(want);
 }
 
 #[test]
@@ -324,7 +316,7 @@ fn a_ready_member_stops_gracefully_although_its_join_is_unanswered() {
     member.start();
     member.signal(libc::SIGTERM);
     assert_eq!(member.wait().code(), Some(1), "{}", member.log());
-    assert!(member.log().contains("with `.remove 3` in the shell"), "{}", member.log());
+    member.expect_log("with `.remove 3` in the shell");
     cluster.nodes[0].wait_until(|node| voters(node) == ["1", "2"]);
 }
 
@@ -443,5 +435,5 @@ fn a_name_is_looked_up() {
     wrong.add_flags(&["-bootstrap-expect-timeout", "1500ms"]);
     wrong.spawn();
     assert_eq!(wrong.wait().code(), Some(1));
-    assert!(wrong.log().contains("RQLITE_DISCO_DNS_HOSTS: invalid address nonsense"), "{}", wrong.log());
+    wrong.expect_log("RQLITE_DISCO_DNS_HOSTS: invalid address nonsense");
 }

@@ -187,7 +187,7 @@ fn a_hosted_collector_gets_its_key_and_rejects_a_part() {
     let flags = ["-otlp-endpoint", &address, "-otlp-insecure", "-otlp-interval", "500ms", "-node-id", "n7"];
     let mut node = Node::new(directory.path(), &flags);
     node.start();
-    node.wait_until(|node| node.log().contains("gRPC status 16 UNAUTHENTICATED: the API key is missing"));
+    node.expect_log("gRPC status 16 UNAUTHENTICATED: the API key is missing");
     node.kill();
 
     node.set_env("OTEL_EXPORTER_OTLP_HEADERS", "api-key=a%2Cb%3Dc,other=1");
@@ -202,7 +202,7 @@ fn a_hosted_collector_gets_its_key_and_rejects_a_part() {
     for (key, value) in [("service.name", "shop"), ("service.instance.id", "n7"), ("deployment.environment", "test")] {
         assert!(attributes.contains(&json!({"key": key, "value": {"stringValue": value}})), "{attributes:?}");
     }
-    node.wait_until(|node| node.log().contains("has rejected 3 metrics of a report: too old"));
+    node.expect_log("has rejected 3 metrics of a report: too old");
     let counters = node.request("GET", "/debug/vars?key=otlp", &[], Vec::new());
     let counters: Value = serde_json::from_slice(counters.body()).unwrap();
     assert_ne!(counters["otlp"]["num_points_rejected"], 0, "{counters}");

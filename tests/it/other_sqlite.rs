@@ -105,7 +105,7 @@ fn what_differs_by_version_is_rebuilt() {
         let again = node.post("/db/load", get(&node, "/db/backup").body);
         assert!(again.is_success() && warnings(&again).is_empty(), "{sql}: {}", again.text());
     }
-    assert!(node.log().contains(index));
+    node.expect_log(index);
 
     // The values of stored generated columns count as data. They aren't recomputed unless an index depends on them.
     let stored = older("CREATE TABLE s(price, cents AS (round(price, 2)) STORED); INSERT INTO s VALUES(2.675)");

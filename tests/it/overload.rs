@@ -112,9 +112,10 @@ fn reports_hold_back_neither_checkpoints_nor_backups() {
 fn a_client_that_has_stopped_reading_gives_up_its_reader() {
     let node = Node::started(&["-db-max-ro-conns", "1"]);
     let stalled = begin(&node, "/db/query", json!([format!("{NUMBERS} SELECT i FROM n")]).to_string());
-    eventually("the read has begun", || readers_in_use(&node) == 1);
+    // The first byte of the response proves that this read has the only reader.
+    assert_eq!(stalled.peek(&mut [0]).unwrap(), 1);
     eventually("others can read", || node.post("/db/query", r#"["SELECT 1"]"#).status == 200);
-    assert!(node.log().contains("ended a read whose client"), "{}", node.log());
+    node.expect_log("ended a read whose client");
     // The response ends without its last chunk, so that the client can't mistake it for a complete response.
     let mut rest = Vec::new();
     let _ = (&stalled).read_to_end(&mut rest);

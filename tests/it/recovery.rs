@@ -214,7 +214,7 @@ fn a_node_is_not_recovered_while_the_others_run() {
     start(&mut cluster, &[2]);
     assert_eq!(cluster.nodes[2].wait().code(), Some(1));
     let want = "failed to recover node: the other nodes of the cluster are running (1, 2): remove ";
-    assert!(cluster.nodes[2].log().contains(want), "{}", cluster.nodes[2].log());
+    cluster.nodes[2].expect_log(want);
     // The message says to remove this file.
     fs::remove_file(file(&cluster.nodes[2], "peers.json")).unwrap();
     eventually("a write succeeds", || write(&cluster.nodes[0], 7)["results"][0]["rows_affected"] == 1);
@@ -247,7 +247,7 @@ fn nodes_that_are_each_recovered_alone_stay_one_cluster() {
         });
         assert_eq!(cluster.nodes[at].wait().code(), Some(1));
         let want = "failed to recover node: node 1 is running at ";
-        assert!(cluster.nodes[at].log().contains(want), "{}", cluster.nodes[at].log());
+        cluster.nodes[at].expect_log(want);
     }
     // If two such nodes start at the same moment, at most one of them recovers.
     cluster.nodes[0].kill();
@@ -292,7 +292,7 @@ fn a_file_that_is_wrong_is_refused() {
         fs::write(file(&node, "peers.json"), text).unwrap();
         node.spawn();
         assert_eq!(node.wait().code(), Some(1), "{text}");
-        assert!(node.log().contains(want), "{text}: {}", node.log());
+        node.expect_log(want);
     }
     // The refused files have changed nothing.
     fs::remove_file(file(&node, "peers.json")).unwrap();

@@ -53,7 +53,7 @@ fn a_copy_of_a_cluster_that_lives_gets_a_backup_prefix_of_its_own() {
         let elsewhere = tempdir().unwrap();
         let restored = started_from(elsewhere.path(), &store, more);
         assert_eq!(restored.query("SELECT a FROM t"), [json!(["of production"])]);
-        assert!(restored.log().contains(" is the state of cluster "), "{}", restored.log());
+        restored.expect_log(" is the state of cluster ");
     }
 }
 
@@ -67,7 +67,7 @@ fn a_backup_that_somebody_removes_is_made_again() {
     wait_for_backup(&node, &store);
     store.objects.remove("backups", NAME);
     node.wait_until(|_| store.objects.get("backups", NAME).is_some());
-    assert!(node.log().contains("was removed from the store"), "{}", node.log());
+    node.expect_log("was removed from the store");
 }
 
 #[test]
@@ -229,7 +229,7 @@ fn a_log_archive_that_somebody_removes_begins_again() {
     }
     // The node notices the loss without any further write.
     eventually("another line", || line(&node) != before);
-    assert!(node.log().contains("so some recovery points are lost"), "{}", node.log());
+    node.expect_log("so some recovery points are lost");
 }
 
 #[test]

@@ -145,7 +145,7 @@ pub(crate) fn check_refused(mut node: Node, why: &str) {
     assert!(!is_ok && said.contains(why), "{said}");
     node.spawn();
     assert_eq!(node.wait().code(), Some(1));
-    assert!(node.log().contains(why), "{}", node.log());
+    node.expect_log(why);
     assert!(files(&node.data_dir) == before && !node.data_dir.join("takeover").exists());
 }
 
@@ -208,7 +208,7 @@ fn the_checksum_of_a_merged_wal_is_no_damage() {
     assert!(is_ok && said.contains(warning), "{said}");
     node.start();
     assert_eq!(node.query("SELECT count(*) FROM Artist"), [json!([7])]);
-    assert!(node.log().contains(warning), "{}", node.log());
+    node.expect_log(warning);
 }
 
 #[test]
@@ -217,7 +217,7 @@ fn too_few_voters_wait_and_change_nothing() {
         let node = &mut Sample::unpack(name).nodes.swap_remove(0);
         let before = files(&node.data_dir);
         node.spawn();
-        node.wait_until(|node| node.log().contains("voters run this program: node "));
+        node.expect_log("voters run this program: node ");
         let answer = get(node, "/readyz");
         assert!(answer.status == 503 && answer.text().contains("doesn't answer"), "{}", answer.text());
         assert_eq!(get(node, "/readyz?noleader").status, 200);
@@ -234,7 +234,7 @@ fn a_rolling_replacement_waits_for_the_last_rqlite() {
     let before = files(&sample.nodes[0].data_dir);
     sample.nodes[..2].iter_mut().for_each(Node::spawn);
     for node in &sample.nodes[..2] {
-        node.wait_until(|node| node.log().contains("until rqlite is stopped on all nodes: node 3"));
+        node.expect_log("until rqlite is stopped on all nodes: node 3");
     }
     sample.nodes[0].kill();
     assert!(files(&sample.nodes[0].data_dir) == before);
@@ -263,7 +263,7 @@ fn a_new_node_does_no_harm_to_an_rqlite_and_forms_no_cluster_beside_it() {
     node.add_flags(&["-join", &format!("{},{address}", node.raft())]);
     node.spawn();
     assert_eq!(node.wait().code(), Some(1));
-    assert!(node.log().contains(&format!("ERROR: the node at {address} runs rqlite")), "{}", node.log());
+    node.expect_log(&format!("ERROR: the node at {address} runs rqlite"));
     assert_eq!(largest.load(Ordering::Relaxed), 2);
 }
 
@@ -330,7 +330,7 @@ fn rqlite_cannot_start_in_our_directory_and_is_noticed_if_it_did() {
     let newer = theirs::log(1, &[(1, Entry::Blank)]);
     put(&node, &vec![newer.clone()]);
     node.start();
-    assert!(node.log().contains("ERROR: rqlite has run in this node's directory"), "{}", node.log());
+    node.expect_log("ERROR: rqlite has run in this node's directory");
     node.execute("INSERT INTO ours VALUES(1)");
     assert!(fs::read(node.data_dir.join("raft.db")).unwrap() == newer.1);
 }
@@ -385,7 +385,7 @@ fn requests_are_replayed_by_the_rules_of_rqlite() {
     node.start();
     assert_eq!(node.query("SELECT group_concat(v ORDER BY v) FROM t"), [json!(["1,2,3,4,5,6,7,8,9,10"])]);
     assert_eq!(node.query("SELECT at FROM times"), [json!(["2020-09-13 12:26:40"])]);
-    assert!(node.log().contains("WARN: statements in the log have failed (no such function: slug)"), "{}", node.log());
+    node.expect_log("WARN: statements in the log have failed (no such function: slug)");
 }
 
 #[test]
@@ -509,7 +509,7 @@ fn newer_writes_of_rqlite_do_not_give_way_to_an_earlier_takeover() {
     put(&nodes[1], &vec![theirs::log(1, &log)]);
     nodes[1].spawn();
     assert_eq!(nodes[1].wait().code(), Some(1));
-    assert!(nodes[1].log().contains("but this node has later writes, up to entry 3 of term 3"), "{}", nodes[1].log());
+    nodes[1].expect_log("but this node has later writes, up to entry 3 of term 3");
 }
 
 #[test]

@@ -89,7 +89,7 @@ fn take_over(mut node: Node, evidence: &str, sql: &str) -> Value {
     let (is_ok, said) = task(&node, "-check-takeover");
     assert!(is_ok && said.contains(evidence), "{said}");
     node.start();
-    assert!(node.log().contains(evidence), "{}", node.log());
+    node.expect_log(evidence);
     node.query(sql)[0][0].clone()
 }
 
@@ -328,14 +328,13 @@ fn drifted() -> ([Node; 3], Vec<String>) {
 fn the_copy_of_the_last_leader_wins_even_if_it_comes_late() {
     let (mut nodes, keys) = drifted();
     nodes[..2].iter_mut().for_each(Node::spawn);
-    nodes[0]
-        .wait_until(|node| node.log().contains("for node 3, which was the last leader, since the other copies differ"));
+    nodes[0].expect_log("for node 3, which was the last leader, since the other copies differ");
     nodes[2].spawn();
     nodes.iter_mut().for_each(Node::wait_until_ready);
     assert_eq!(nodes[0].query("SELECT id FROM customers"), [json!([keys[2]])]);
     let report = "WARN: the data of rqlite's nodes differs: node 1 has other data in customers; node 2 has other data in customers. The \
                   cluster goes on with the data of this node, which was the last leader";
-    assert!(nodes[2].log().contains(report), "{}", nodes[2].log());
+    nodes[2].expect_log(report);
 }
 
 /// The leader's file differs from its log, so it needs `-takeover-from`. The followers' files agree with their logs,
@@ -353,13 +352,11 @@ fn the_others_wait_for_a_leader_that_needs_a_choice() {
     }
     // Start the leader first. A follower that has never reached the leader would continue without it.
     nodes[2].spawn();
-    nodes[2].wait_until(|node| node.log().contains("voters run this program"));
+    nodes[2].expect_log("voters run this program");
     nodes[..2].iter_mut().for_each(Node::spawn);
-    nodes[..2]
-        .iter()
-        .for_each(|node| node.wait_until(|node| node.log().contains("for node 3, which needs -takeover-from")));
+    nodes[..2].iter().for_each(|node| node.expect_log("for node 3, which needs -takeover-from"));
     nodes[2].stop();
-    nodes[0].wait_until(|node| node.log().contains("for node 3 to come back with -takeover-from"));
+    nodes[0].expect_log("for node 3 to come back with -takeover-from");
     nodes[2].add_flags(&["-takeover-from", "file"]);
     nodes[2].spawn();
     nodes.iter_mut().for_each(Node::wait_until_ready);

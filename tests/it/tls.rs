@@ -183,7 +183,8 @@ fn keys_on_p521_and_certificates_of_version_1_work() {
     let old =
         Node::started(&["-node-cert", &unusual("sha1.crt"), "-node-key", &unusual("v1.key"), "-node-ca-cert", &ca]);
     let warning = "will refuse this node's certificate (-node-cert): the certificate is signed with SHA-1";
-    assert!(old.log().contains(warning) && old.log().contains("openssl x509 -req -sha256"), "{}", old.log());
+    old.expect_log(warning);
+    old.expect_log("openssl x509 -req -sha256");
 }
 
 #[test]
@@ -339,7 +340,7 @@ fn a_node_with_unusable_certificates_does_not_start() {
     node.add_flags(&["-node-ca-cert", junk.to_str().unwrap()]);
     node.spawn();
     assert_eq!(node.wait().code(), Some(1));
-    assert!(node.log().contains(&no_pem("certificate")), "{}", node.log());
+    node.expect_log(&no_pem("certificate"));
 
     let missing = Pair { certificate: "/nonexistent".into(), key: one.key };
     let mismatch = format!(
@@ -358,7 +359,7 @@ fn a_node_with_unusable_certificates_does_not_start() {
         let mut node = Node::new(directory.path(), &pair.flags(port).each_ref().map(String::as_str));
         node.spawn();
         assert_eq!(node.wait().code(), Some(1));
-        assert!(node.log().contains(&format!("{want}\n")), "{}", node.log());
+        node.expect_log(&format!("{want}\n"));
     }
 }
 

@@ -45,7 +45,7 @@ fn nobody_is_locked_out_by_a_misspelled_field() {
     let mut node = Node::new(directory.path(), &["-auth", file.to_str().unwrap()]);
     node.start();
     allow("permissions");
-    node.wait_until(|node| node.log().contains(r#"unknown field "permissions"; did you mean "perms"?"#));
+    node.expect_log(r#"unknown field "permissions"; did you mean "perms"?"#);
     node.execute("CREATE TABLE t(a)");
 }
 
@@ -70,6 +70,6 @@ fn a_node_does_not_start_with_a_misspelled_field() {
         node.add_flags(&[file.to_str().unwrap()]);
         node.spawn();
         assert_eq!(node.wait().code(), Some(1));
-        assert!(node.log().contains(want), "{}", node.log());
+        node.expect_log(want);
     }
 }

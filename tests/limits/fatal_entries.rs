@@ -38,8 +38,8 @@ fn an_entry_in_which_the_node_ends_is_named_and_starts_slow_down() {
     let index = killed_in_a_long_write(&mut node);
     node.spawn();
     let named = format!("the previous process ended while log entry {index} (INSERT INTO t WITH RECURSIVE");
-    node.wait_until(|node| node.log().contains(&named));
-    assert!(node.log().contains(&format!("start all nodes with -skip-entry {index}")), "{}", node.log());
+    node.expect_log(&named);
+    node.expect_log(&format!("start all nodes with -skip-entry {index}"));
     node.wait_until(|node| applying(node) == index);
     node.kill();
 

@@ -30,7 +30,7 @@ fn most_signals_end_nothing() {
         node.signal(signal);
     }
     node.wait_until(|node| node.query("SELECT a FROM t") == [json!([1])]);
-    assert!(node.log().contains("received SIGHUP"), "{}", node.log());
+    node.expect_log("received SIGHUP");
     node.stop();
 }
 
@@ -49,7 +49,7 @@ fn a_stop_takes_a_minute_at_most() {
     node.wait_until(|node| applying(node) > created);
     node.signal(libc::SIGTERM);
     assert_eq!(node.wait().code(), Some(0));
-    assert!(node.log().contains("stopping without a last checkpoint"), "{}", node.log());
+    node.expect_log("stopping without a last checkpoint");
     client.join().unwrap();
 }
 
@@ -62,8 +62,8 @@ fn a_node_that_hangs_ends_within_a_minute_of_the_signal() {
     assert!(program("mkfifo").arg(&users).status().unwrap().success());
     let mut node = Node::new(directory.path(), &["-auth", users.to_str().unwrap()]);
     node.spawn();
-    node.wait_until(|node| node.log().contains("launch command"));
+    node.expect_log("launch command");
     node.signal(libc::SIGTERM);
     assert_eq!(node.wait().code(), Some(1));
-    assert!(node.log().contains("has not stopped within 50s"), "{}", node.log());
+    node.expect_log("has not stopped within 50s");
 }

@@ -173,6 +173,13 @@ impl Node {
         assert!(in_time(POLL_INTERVAL, || holds(self)), "waited too long for a condition\n{}", self.log());
     }
 
+    /// Waits until the log contains `text`. A node writes its log from a separate thread, so a line can reach the file
+    /// after the response to the request that caused it.
+    #[track_caller]
+    pub fn expect_log(&self, text: &str) {
+        assert!(in_time(POLL_INTERVAL, || self.log().contains(text)), "the log lacks {text:?}\n{}", self.log());
+    }
+
     #[track_caller]
     pub fn wait_until_ready(&mut self) {
         let agent = self.agent();

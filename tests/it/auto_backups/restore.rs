@@ -113,7 +113,7 @@ fn s33_a_cluster_without_its_backup_doesn_t_begin_unless_it_may() {
     store.objects.put("backups", NAME, "SQLite format is what this text is about", Default::default());
     node.spawn();
     assert_eq!(node.wait().code(), Some(1));
-    assert!(node.log().contains("is not a valid SQLite file"), "{}", node.log());
+    node.expect_log("is not a valid SQLite file");
 
     let restore = json!({"timeout": "1s", "continue_on_failure": true});
     write_config(directory.path(), "restore.json", &store.config(NAME, restore));

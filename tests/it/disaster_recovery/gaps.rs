@@ -48,7 +48,7 @@ fn a_gap_is_reported_and_healed() {
         history["gaps"].as_array().unwrap().len() == gaps && history["last_error"] == ""
     };
     eventually("the first gap is healed", || is_healed(1) && site.keys("/base/").len() == 2);
-    assert!(node.log().contains(&format!("the log archive has a gap: {first}")), "{}", node.log());
+    node.expect_log(&format!("the log archive has a gap: {first}"));
 
     insert(&node, &[8, 9, 10, 11, 12]);
     cut(&site, &segment(&site, 3));
