@@ -16,8 +16,11 @@ const MOST: Duration = Duration::from_millis(300);
 fn a_schema_change_costs_little_with_many_tables() {
     let node = Node::started(&[]);
     let table = |n| format!("CREATE TABLE customer_{n}(id INTEGER PRIMARY KEY, name TEXT, created TEXT);\n");
-    let loaded = node.post("/db/load", (0..TABLES).map(table).collect::<String>());
-    assert!(loaded.is_success() && !loaded.text().contains("error"), "{}", loaded.text());
+    // SQLite scans the schema for each new table, so on a busy machine one load would outlast the client's timeout.
+    for tables in Vec::from_iter((0..TABLES).map(table)).chunks(1_000) {
+        let loaded = node.post("/db/load", tables.concat());
+        assert!(loaded.is_success() && !loaded.text().contains("error"), "{}", loaded.text());
+    }
     node.execute("INSERT INTO customer_7(name) VALUES(1)");
     let before = node.processor_time();
     let changes = 20;

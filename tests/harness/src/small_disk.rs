@@ -5,6 +5,8 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
+use crate::wait::eventually;
+
 /// A mounted tmpfs, unmounted when it goes out of scope.
 pub struct SmallDisk {
     directory: TempDir,
@@ -37,8 +39,11 @@ impl SmallDisk {
     /// Writes a file that leaves `megabytes` free; removing it gives the space back.
     pub fn fill_up_to(&self, megabytes: u64) -> PathBuf {
         let ballast = self.path().join("ballast");
-        let size = format!("{}m", self.free().saturating_sub(megabytes));
-        assert!(Command::new("fallocate").args(["-l", &size]).arg(&ballast).status().unwrap().success());
+        // A running node may take some of the free space after it was measured. The allocation then fails as a whole.
+        eventually("the disk is filled", || {
+            let size = format!("{}m", self.free().saturating_sub(megabytes));
+            Command::new("fallocate").args(["-l", &size]).arg(&ballast).status().unwrap().success()
+        });
         ballast
     }
 }
