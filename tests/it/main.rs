@@ -79,6 +79,7 @@ mod dumps;
 mod emulated_stores;
 mod encryption;
 mod extensions;
+mod failed_writes;
 mod flags;
 mod forwarding;
 mod frameworks;

@@ -351,6 +351,21 @@ impl Connection {
         self.raw.is_autocommit()
     }
 
+    /// Ends a read transaction that SQLite has left open after a failed write, although it reports autocommit mode.
+    /// With that transaction open, a checkpoint fails with `SQLITE_LOCKED`, and the connection keeps using its cached
+    /// pages even if the database has changed.
+    ///
+    /// An R-tree reads its nodes through a blob handle. If a write fails while the handle is open, SQLite's automatic
+    /// rollback keeps a read transaction for the handle, and closes the handle only afterwards. The transaction then
+    /// lasts until another statement has read the database, so this function runs such a statement.
+    pub(crate) fn end_leftover_read(&self) -> Result<(), SqlError> {
+        let is_reading = || matches!(self.raw.transaction_state(Some(c"main")), Ok(rusqlite::TransactionState::Read));
+        if self.is_autocommit() && is_reading() {
+            self.pragma("schema_version")?;
+        }
+        Ok(())
+    }
+
     /// Runs `work` on the raw connection, with the authorizer's checks switched off. The simulation uses this to
     /// inspect the database's content: see [`rqlite_base::world::Chaos::applied`].
     pub fn inspect<R>(&self, work: impl FnOnce(&rusqlite::Connection) -> R) -> R {

@@ -27,6 +27,7 @@ impl Frames {
 /// not an error, because the returned numbers show what was copied.
 pub(crate) fn checkpoint(connection: &Connection, mode: i32) -> Result<Frames, Fault> {
     crate::binding::fault::clear();
+    connection.end_leftover_read().map_err(Fault::of)?;
     if mode != NOOP {
         connection.pragma("synchronous=FULL").map_err(Fault::of)?;
     }

@@ -457,9 +457,12 @@ impl Writer {
         Ok(())
     }
 
-    /// Rolls back the open transaction, if there is one.
+    /// Rolls back the open transaction, if there is one, or completes a rollback that SQLite has made by itself.
     pub(crate) fn roll_back(&self) -> Result<(), Fault> {
-        if self.connection.is_autocommit() { Ok(()) } else { self.internal("ROLLBACK") }
+        if !self.connection.is_autocommit() {
+            self.internal("ROLLBACK")?;
+        }
+        self.connection.end_leftover_read().map_err(Fault::of)
     }
 
     /// Runs an internal statement. Such a statement can only fail because of a problem on this node, so any error is a
