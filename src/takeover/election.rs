@@ -17,6 +17,9 @@ use super::entry::{LogPosition, Member};
 /// Prefix of the name of each candidacy. The winner's name becomes the cluster's incarnation.
 const PREFIX: &str = "rqlite-";
 
+/// Describes a running node whose incarnation isn't the name of a candidacy.
+const HAS_OTHER_DATA: &str = "runs this program, but not with its data from rqlite, or was recovered or booted since";
+
 /// The candidacy that a node supports. The candidate may be the node itself.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct Choice {
@@ -131,6 +134,16 @@ pub(crate) fn next(id: &str, own: &Ballot, members: &[Member], seen: &BTreeMap<S
                 }
             };
         }
+        // The candidate runs, but its incarnation doesn't come from a takeover. Either the cluster was recovered or
+        // booted after the takeover, or the candidate has lost its data. This node can't tell which. In the second case
+        // it may hold the last copy of the data, so the operator has to decide.
+        Some(Choice { candidate, .. }) if matches!(seen.get(candidate), Some(Seen::Running(_))) => {
+            return NextMove::Wait(format!(
+                "for the operator: node {candidate}, whose data this node has agreed to, {HAS_OTHER_DATA}. If the \
+                 cluster has the right data, start this node with an empty directory and -join. Otherwise keep this \
+                 node's directory, which may hold the last copy of the data"
+            ));
+        }
         Some(Choice { candidate, .. }) if ballot(candidate).is_none_or(|theirs| theirs.choice == own.choice) => {
             return NextMove::Wait(format!("for node {candidate}, whose data this node has agreed to"));
         }
@@ -181,7 +194,7 @@ fn list(members: &[&Member], seen: &BTreeMap<String, Seen>) -> String {
             None => "doesn't answer",
             Some(Seen::Rqlite) => "runs rqlite",
             Some(Seen::Waiting(_)) => "hasn't agreed yet",
-            Some(Seen::Running(_)) => "runs this program, but not with its data from rqlite",
+            Some(Seen::Running(_)) => HAS_OTHER_DATA,
         };
         format!("node {id} at {address} {state}")
     };
@@ -243,12 +256,25 @@ mod tests {
             seen.insert(id.to_string(), theirs);
             assert_eq!(next("0", &ballot(2, 9), &members(3), &seen), NextMove::Wait(want.into()));
         };
-        let other = "runs this program, but not with its data from rqlite";
+        let other = "runs this program, but not with its data from rqlite, or was recovered or booted since";
         let want =
             format!("until 2 of the 3 voters run this program: node 1 at h:1 {other}, node 2 at h:2 doesn't answer");
         check("1", Seen::Running(String::new()), &want);
         check("2", Seen::Rqlite, "until rqlite is stopped on all nodes: node 2 at h:2 runs rqlite");
         check("1", Seen::Waiting(ballot(2, 9)), "until rqlite is stopped on all nodes: node 2 at h:2 runs rqlite");
+    }
+
+    #[test]
+    fn a_node_that_a_recovery_has_left_behind_says_what_to_do() {
+        let undecided = ballot(2, 9);
+        let choice = Choice { candidate: "1".into(), incarnation: incarnation(undecided.position, 7) };
+        let own = Ballot { choice: Some(choice), ..undecided };
+        let patient = NextMove::Wait("for node 1, whose data this node has agreed to".into());
+        assert_eq!(next("0", &own, &members(3), &BTreeMap::new()), patient);
+
+        let seen = BTreeMap::from([("1".to_string(), Seen::Running("name of a recovery".into()))]);
+        let NextMove::Wait(why) = next("0", &own, &members(3), &seen) else { panic!("the node must keep its data") };
+        assert!(why.contains("start this node with an empty directory and -join"), "{why}");
     }
 
     /// A model of nodes that ask and act in any order. A node acts on the answers that it has collected since its last
