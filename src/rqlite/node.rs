@@ -270,10 +270,14 @@ async fn run_with(
     let formed = tokio::select! {
         biased;
         formed = &mut forming => formed,
-        why = store.failed() => return only_read(&store, client, &config, &api, stop_requested(stop), why).await,
+        why = store.failed() => {
+            drop(forming);
+            return only_read(&store, client, &config, &api, stop_requested(stop), why).await;
+        }
         () = stop_requested(stop.clone()) => {
             let has_found_leader = store.is_leader() || store.leadership().last_contact().is_some();
             if !has_found_leader || !store.leadership().is_member() {
+                drop(forming);
                 // Even without a leader, the node may have accepted requests from clients. Let those finish.
                 drop(http_open);
                 let _ = serving.await;
@@ -283,9 +287,15 @@ async fn run_with(
             }
             // A restarted member serves clients, and may even lead, before its request to join is answered. It
             // therefore stops like any other member. A removal has to wait for that answer, though, because a request
-            // to join that arrived after the removal would add the node again.
-            is_join_unanswered = config.leave.remove && timeout(JOIN_ANSWER_TIMEOUT, &mut forming).await.is_err();
-            Ok(())
+            // to join that arrived after the removal would add the node again. If the join fails, the node must not ask
+            // for a removal at all: the reason may be that another running node has the same id.
+            if config.leave.remove {
+                let answer = timeout(JOIN_ANSWER_TIMEOUT, &mut forming).await;
+                is_join_unanswered = answer.is_err();
+                answer.unwrap_or(Ok(()))
+            } else {
+                Ok(())
+            }
         }
     };
     drop(forming);

@@ -1,5 +1,9 @@
 //! The members of clusters of real processes: nodes join, move, leave, are removed, and find each other by DNS.
 
+use std::io::Write;
+use std::net::TcpListener;
+use std::thread;
+
 use harness::cluster::{Cluster, node, wait_until_formed};
 use harness::node::{Node, free_address, get, try_get};
 use harness::wait::eventually;
@@ -318,6 +322,34 @@ fn a_ready_member_stops_gracefully_although_its_join_is_unanswered() {
     assert_eq!(member.wait().code(), Some(1), "{}", member.log());
     member.expect_log("with `.remove 3` in the shell");
     cluster.nodes[0].wait_until(|node| voters(node) == ["1", "2"]);
+}
+
+/// A join also fails if another running node has the same id. A removal would then remove that node.
+#[test]
+fn a_member_does_not_leave_if_its_join_fails_while_it_stops() {
+    let mut cluster = Cluster::form(3);
+    let member = &mut cluster.nodes[2];
+    member.stop();
+    // The node probes its join addresses one after the other, and waits for each as long as this listener is silent.
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let addresses = vec![listener.local_addr().unwrap().to_string(); 30].join(",");
+    member.set_flags(&["-node-id", "3", "-join", &addresses, "-raft-cluster-remove-shutdown"]);
+    member.start();
+    let earlier = member.log().len();
+    member.signal(libc::SIGTERM);
+    member.wait_until(|node| node.log()[earlier..].contains("received SIGTERM"));
+
+    thread::spawn(move || {
+        let mut kept_open = Vec::new();
+        for mut connection in listener.incoming().flatten() {
+            // The write fails if the node has already given up on this connection.
+            let _ = connection.write_all(b"HTTP/1.1 200 OK\r\n\r\n");
+            kept_open.push(connection);
+        }
+    });
+    assert_eq!(member.wait().code(), Some(1), "{}", member.log());
+    member.expect_log("appears to be serving HTTP");
+    assert_eq!(voters(&cluster.nodes[0]), ["1", "2", "3"]);
 }
 
 /// Exit code 0 would tell the operator that the node is no member any more.
