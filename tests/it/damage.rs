@@ -2,6 +2,8 @@
 //! it. No client sees a wrong value.
 
 use std::fs::{self, File};
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::process::{Command, Output};
 use std::time::SystemTime;
@@ -230,6 +232,36 @@ fn a_single_node_rebuilds_a_damaged_wal_from_its_log() {
     node.wait_until(|node| try_get(&node.agent(), &node.url("/readyz")).is_ok_and(|answer| answer.status == 200));
     assert_eq!((balance(&node, "weak"), problem(&node, "damaged")), (BALANCE.into(), None));
     assert!(!node.log().contains("Restore"), "{}", node.log());
+}
+
+#[test]
+fn a_node_that_is_stopped_just_before_it_restarts_itself_stays_down() {
+    // The process writes its profile after the node has ended, and before it restarts. A full pipe holds it there.
+    let directory = tempfile::tempdir().unwrap();
+    let profile = directory.path().join("profile");
+    assert!(Command::new("mkfifo").arg(&profile).status().unwrap().success());
+    let mut pipe = File::options().read(true).write(true).custom_flags(libc::O_NONBLOCK).open(&profile).unwrap();
+    while pipe.write(&[0; 4096]).is_ok() {}
+    let flags = ["-attest-int", "100ms", "-raft-snap-int", "1h", "-cpu-profile", profile.to_str().unwrap()];
+    let mut node = Node::started(&flags);
+    node.execute("CREATE TABLE t(id INTEGER PRIMARY KEY, balance TEXT)");
+    node.execute(&format!("INSERT INTO t VALUES (1000, '{BALANCE}')"));
+    Harm::ValueInWal.inflict(&node);
+    assert_ne!(node.post("/snapshot", "").status, 200);
+    node.wait_until(|node| try_get(&node.agent(), &node.url("/readyz")).is_err());
+
+    // Signals are handled in turn, so the line about the second one shows that the first one has taken effect.
+    for (signal, line) in [(libc::SIGTERM, "received SIGTERM"), (libc::SIGHUP, "received SIGHUP")] {
+        node.signal(signal);
+        node.expect_log(line);
+    }
+    drop(pipe);
+    assert_eq!(node.wait().code(), Some(1));
+    node.expect_log("the node was asked to stop, so it doesn't start again");
+
+    node.set_flags(&[]);
+    node.start();
+    assert_eq!(balance(&node, "weak"), BALANCE);
 }
 
 #[test]

@@ -74,10 +74,17 @@ fn main() -> ExitCode {
         }
     };
     stop_on_panic(log_writer.clone());
-    let ended = serve(config, given, &log_writer);
+    let stop = watch::Sender::new(false);
+    let ended = serve(config, given, stop.clone(), &log_writer);
     log_writer.flush(LOG_FLUSH_TIMEOUT);
     match ended {
         End::Exit(code) => code,
+        // The new program wouldn't know of a signal that this one has already received, and would keep running.
+        End::StartAgain(_) if *stop.borrow() => {
+            tracing::error!("the node was asked to stop, so it doesn't start again; it recovers at its next start");
+            log_writer.flush(LOG_FLUSH_TIMEOUT);
+            ExitCode::FAILURE
+        }
         End::StartAgain(mut command) => {
             // `exec` returns only if it fails, for example because the program's file is gone.
             let error = command.exec();
@@ -95,8 +102,8 @@ enum End {
     StartAgain(Command),
 }
 
-/// Runs a node until it ends. `arguments` are those of this process.
-fn serve(config: Config, arguments: Vec<OsString>, log_writer: &LogWriter) -> End {
+/// Runs a node until it ends. `arguments` are those of this process. SIGTERM and SIGINT set `stop` to true.
+fn serve(config: Config, arguments: Vec<OsString>, stop: watch::Sender<bool>, log_writer: &LogWriter) -> End {
     // Read the program's path at the start. If an upgrade replaces the file while the node runs, the system no longer
     // reports this path.
     let program = std::env::current_exe();
@@ -112,7 +119,7 @@ fn serve(config: Config, arguments: Vec<OsString>, log_writer: &LogWriter) -> En
     log::begin(&config.log, log_writer, profiles.trace());
     // Handle signals before the first line is logged, so that a signal sent after that line always stops the node
     // gracefully.
-    let (stop, stopped) = watch::channel(false);
+    let stopped = stop.subscribe();
     let runtime = match signals::listen(stop, log_writer.clone()).and_then(|()| os::runtime()) {
         Ok(runtime) => runtime,
         Err(error) => return End::Exit(failed(&error)),
