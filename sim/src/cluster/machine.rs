@@ -281,11 +281,6 @@ impl Machine {
         })
     }
 
-    /// Whether the data directory was left by rqlite, and hasn't been emptied since.
-    pub fn began_with_rqlite(&self) -> bool {
-        !self.state().inherited.is_empty()
-    }
-
     /// Writes the `peers.json` with which the next process recovers.
     pub fn give_peers(&self, peers: &str) {
         let file = Path::new(DATA).join("raft/peers.json");

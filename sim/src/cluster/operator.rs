@@ -130,10 +130,7 @@ pub async fn work(mut random: Random, machines: Vec<Machine>, gap_ms: (u64, u64)
 /// Writes a `peers.json` for all nodes that have any data of the cluster, even if they were removed before. The other
 /// nodes join the recovered cluster as new ones.
 pub fn give_peers<'a>(machines: impl Iterator<Item = &'a Machine>, shared: &Shared) {
-    let (survivors, others): (Vec<&Machine>, Vec<&Machine>) = machines.partition(|machine| machine.has_data());
-    // A node that hasn't finished taking over the files of rqlite refuses to follow a recovered cluster. The guide
-    // tells the operator to give it an empty directory (`docs/guide/migrate-from-rqlite.md`).
-    others.into_iter().filter(|machine| machine.began_with_rqlite()).for_each(Machine::wipe);
+    let survivors: Vec<&Machine> = machines.filter(|machine| machine.has_data()).collect();
     let peer = |machine: &&Machine| {
         let id = machine.name();
         let is_voter = machine.name().starts_with('n');

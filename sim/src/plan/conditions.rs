@@ -3,8 +3,6 @@
 //!
 //! Source: `docs/guide/clusters.md#clusters-across-zones-and-regions`.
 
-use std::time::Duration;
-
 /// The worst conditions in a run. Each link and each disk draws its own value, up to these limits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Conditions {
@@ -20,11 +18,5 @@ impl Conditions {
     /// Returns the factor by which clients multiply their timeouts under these conditions.
     pub fn slowdown(&self) -> u32 {
         1 + ((self.round_trip_ms + self.sync_ms) / 200) as u32
-    }
-
-    /// Returns the time that the distance can add to a leader's confirmation of its leadership by a quorum. That is two
-    /// round trips, because a round of messages that is already under way doesn't count, and has to end first.
-    pub fn confirmation_time(&self) -> Duration {
-        2 * Duration::from_millis(self.round_trip_ms)
     }
 }

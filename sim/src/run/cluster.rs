@@ -239,14 +239,7 @@ impl Cluster {
             let balancer = balancer::run(client("balancer"), random("balancer"), self.log.clone(), shared.clone());
             add("balancer", balancer.boxed_local());
         }
-        let check = final_checks::check_everything(
-            client("check"),
-            machines,
-            options,
-            store.as_ref(),
-            self.main.as_ref(),
-            shared,
-        );
+        let check = final_checks::check_everything(client("check"), machines, options, store.as_ref(), shared);
         add("check", check.boxed_local());
         if options.upgrades() {
             add("upgrades", upgrades::work(random("upgrades"), machines.clone(), shared.clone()).boxed_local());

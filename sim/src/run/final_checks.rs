@@ -30,20 +30,15 @@ const TRIES: usize = 60;
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Timeout of requests that a node can answer without work.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How often a new leader confirms its leadership between finding the end of the log archive and adding to it: once
-/// before it writes the manifest, and once before it publishes the segment.
-const CONFIRMATIONS: u32 = 2;
 /// A read that goes through the log.
 const STRONG_READ: &str = "/db/query?level=strong&q=SELECT%201";
 
-/// Waits until all faults are healed, then checks everything. If the cluster is a neighbour, `main` is the cluster
-/// whose object store it shares.
+/// Waits until all faults are healed, then checks everything.
 pub async fn check_everything(
     mut client: Client,
     machines: &[Machine],
     options: &Options,
     store: Option<&Store>,
-    main: Option<&Shared>,
     shared: &Shared,
 ) {
     let names: Vec<String> = machines.iter().map(|machine| machine.name().to_string()).collect();
@@ -96,11 +91,6 @@ pub async fn check_everything(
         let changed = index_in_status(&mut client, 0, "/store/db_applied_index").await;
         let changed = shared.history().record_check(changed);
         if let Some(index) = changed {
-            // A neighbour makes its first backup once it has seen a heartbeat of the main cluster, and a restart delays
-            // those heartbeats. The time limit for the backup therefore begins at the main cluster's last restart.
-            if let Some(main) = main {
-                main.wait_for(Phase::Checking).await;
-            }
             store.check(index, options, shared).await;
             if let Some(every) = store.archive_interval() {
                 let random = Random::new(shared.history().next_id()).fork("history");
@@ -117,7 +107,7 @@ pub async fn check_everything(
                 let worlds = [false, true].map(|is_upgraded| machines[0].restorer(&random, is_upgraded));
                 archive::check(
                     &worlds,
-                    (index, ready, every * 2 + CONFIRMATIONS * options.conditions.confirmation_time()),
+                    (index, ready, every * 2),
                     [clocks_agree, is_alone, is_unbroken],
                     &store.lost(),
                     random,
