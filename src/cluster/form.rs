@@ -161,9 +161,10 @@ pub fn form<'a>(
 /// Waits for the database during a takeover from rqlite, on a node whose own rqlite data wasn't chosen. Until the
 /// database arrives, this node knows no members, and [`form`] would create a new cluster.
 ///
-/// If no leader calls, the cluster may have removed this node. The node then joins again through `members`, provided
-/// that the command line has `-join` or a discovery mode. `has_left` means that the removal is already known, so there
-/// is no need to wait for a leader's call first.
+/// If no leader calls, the cluster may have removed this node, or may have been recovered without it. The node then
+/// joins again, provided that the command line has `-join` or a discovery mode. It asks `members`, which are the
+/// addresses at the time of the takeover, and the addresses of `-join`, because a recovery can change all addresses.
+/// `has_left` means that the removal is already known, so there is no need to wait for a leader's call first.
 pub fn await_takeover<'a>(
     store: &'a Store,
     client: &'a Client,
@@ -176,6 +177,8 @@ pub fn await_takeover<'a>(
         if has_left {
             tracing::info!("this node had left the cluster of rqlite, and joins again");
         }
+        let is_other = |address: &&String| !members.contains(address) && *address != store.members().raft_addr();
+        let addresses: Vec<String> = members.iter().chain(options.join.iter().filter(is_other)).cloned().collect();
         let mut asked = Instant::now();
         while !store.members().has_peers().await? {
             sleep(Duration::from_millis(50)).await;
@@ -183,14 +186,15 @@ pub fn await_takeover<'a>(
             if is_called || asked.elapsed() < if has_left { REJOIN_INTERVAL } else { LEADER_TIMEOUT } {
                 continue;
             }
-            if !has_left && joining.logged.is_new("takeover", "") {
+            let is_explained = store.members().follow_later_incarnation(&addresses).await? || has_left;
+            if !is_explained && joining.logged.is_new("takeover", "") {
                 tracing::warn!(
                     "no leader has sent the database to this node for {LEADER_TIMEOUT:?}; start the other nodes. If they are \
                      running, this node has a new address or was removed: start it with -join"
                 );
             }
             if !options.join.is_empty() || options.discovery.is_some() {
-                joining.round(client, members).await?;
+                joining.round(client, &addresses).await?;
             }
             asked = Instant::now();
         }

@@ -17,8 +17,8 @@ use super::entry::{LogPosition, Member};
 /// Prefix of the name of each candidacy. The winner's name becomes the cluster's incarnation.
 const PREFIX: &str = "rqlite-";
 
-/// Describes a running node whose incarnation isn't the name of a candidacy.
-const HAS_OTHER_DATA: &str = "runs this program, but not with its data from rqlite, or was recovered or booted since";
+/// Describes a running node that names no candidacy.
+const HAS_OTHER_DATA: &str = "runs this program, but not with its data from rqlite";
 
 /// The candidacy that a node supports. The candidate may be the node itself.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -56,7 +56,8 @@ impl Ballot {
 pub(crate) enum Seen {
     Rqlite,
     Waiting(Ballot),
-    /// The node has finished the takeover, or never had one. The string is its incarnation.
+    /// The node has finished the takeover, or never had one. The string is the incarnation with which its takeover
+    /// ended, even if the node was recovered or booted since. Without a takeover, it is the node's present incarnation.
     Running(String),
 }
 
@@ -134,9 +135,8 @@ pub(crate) fn next(id: &str, own: &Ballot, members: &[Member], seen: &BTreeMap<S
                 }
             };
         }
-        // The candidate runs, but its incarnation doesn't come from a takeover. Either the cluster was recovered or
-        // booted after the takeover, or the candidate has lost its data. This node can't tell which. In the second case
-        // it may hold the last copy of the data, so the operator has to decide.
+        // The candidate runs, but has no record of a takeover, so it has probably lost its directory. This node may
+        // then hold the last copy of the data, and the operator has to decide.
         Some(Choice { candidate, .. }) if matches!(seen.get(candidate), Some(Seen::Running(_))) => {
             return NextMove::Wait(format!(
                 "for the operator: node {candidate}, whose data this node has agreed to, {HAS_OTHER_DATA}. If the \
@@ -256,7 +256,7 @@ mod tests {
             seen.insert(id.to_string(), theirs);
             assert_eq!(next("0", &ballot(2, 9), &members(3), &seen), NextMove::Wait(want.into()));
         };
-        let other = "runs this program, but not with its data from rqlite, or was recovered or booted since";
+        let other = "runs this program, but not with its data from rqlite";
         let want =
             format!("until 2 of the 3 voters run this program: node 1 at h:1 {other}, node 2 at h:2 doesn't answer");
         check("1", Seen::Running(String::new()), &want);
@@ -265,14 +265,14 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_a_recovery_has_left_behind_says_what_to_do() {
+    fn a_node_whose_candidate_has_lost_its_directory_says_what_to_do() {
         let undecided = ballot(2, 9);
         let choice = Choice { candidate: "1".into(), incarnation: incarnation(undecided.position, 7) };
         let own = Ballot { choice: Some(choice), ..undecided };
         let patient = NextMove::Wait("for node 1, whose data this node has agreed to".into());
         assert_eq!(next("0", &own, &members(3), &BTreeMap::new()), patient);
 
-        let seen = BTreeMap::from([("1".to_string(), Seen::Running("name of a recovery".into()))]);
+        let seen = BTreeMap::from([("1".to_string(), Seen::Running(String::new()))]);
         let NextMove::Wait(why) = next("0", &own, &members(3), &seen) else { panic!("the node must keep its data") };
         assert!(why.contains("start this node with an empty directory and -join"), "{why}");
     }

@@ -105,8 +105,12 @@ impl<'a> Search<'a> {
                 _ if callers.contains(address) => {}
                 _ => continue,
             }
-            let state =
-                theirs.takeover.map_or(Seen::Running(theirs.incarnation), |theirs| Seen::Waiting(ballot(theirs)));
+            let state = match theirs.takeover {
+                Some(takeover) => Seen::Waiting(ballot(takeover)),
+                // The node has joined with an empty directory, or runs an older release.
+                None if theirs.takeover_incarnation.is_empty() => Seen::Running(theirs.incarnation),
+                None => Seen::Running(theirs.takeover_incarnation),
+            };
             seen.entry(theirs.node_id).or_insert(state);
         }
         // Announce this node only if no node is seen running. A running cluster, of rqlite or of this server, needs

@@ -255,6 +255,63 @@ fn a_member_that_is_away_stays_and_comes_later_at_another_address() {
     sample.check();
 }
 
+/// Lets two of three nodes take over and accept a write, and stops them. Returns the third node, which still has the
+/// files of rqlite.
+fn take_over_without_one(sample: &mut Sample) -> Node {
+    let late = sample.nodes.remove(0);
+    sample.start();
+    sample.nodes[0].execute("CREATE TABLE later(a)");
+    sample.nodes.iter_mut().for_each(Node::kill);
+    late
+}
+
+/// Recovers the stopped nodes of `sample` with a `peers.json` that lists only these nodes. Then checks that the `late`
+/// node joins them, and gets all data.
+fn recover_and_expect_join(mut sample: Sample, mut late: Node, ids: [Value; 2]) {
+    let peers: Vec<_> =
+        sample.nodes.iter().zip(ids).map(|(node, id)| json!({"id": id, "address": node.raft()})).collect();
+    for node in &sample.nodes {
+        fs::write(node.data_dir.join("raft/peers.json"), json!(peers).to_string()).unwrap();
+    }
+    sample.start();
+    late.start();
+    late.wait_until(|late| late.post("/db/query?level=none", r#"["SELECT * FROM later"]"#).is_success());
+    assert!(late.data_dir.join("takeover/rqlite/raft.db").exists());
+
+    // From here on, it is an ordinary member.
+    late.kill();
+    late.start();
+    late.execute("INSERT INTO later VALUES(1)");
+    sample.nodes.push(late);
+    sample.check();
+}
+
+#[test]
+fn a_member_that_comes_after_a_recovery_joins_the_recovered_cluster() {
+    let mut sample = Sample::unpack("three-one-far-behind");
+    let ids = [1, 2].map(|at| sample.expected["nodes"][at]["id"].clone());
+    let late = take_over_without_one(&mut sample);
+    recover_and_expect_join(sample, late, ids);
+}
+
+#[test]
+fn a_member_that_still_waits_for_the_database_joins_a_recovered_cluster() {
+    let mut sample = Sample::unpack("three-one-far-behind");
+    let ids = [1, 2].map(|at| sample.expected["nodes"][at]["id"].clone());
+    let mut late = take_over_without_one(&mut sample);
+    // One running node tells the result of the takeover. It can't send the database before it has won an election, and
+    // these timeouts keep it from beginning one.
+    sample.nodes[0].add_flags(&["-raft-heartbeat-timeout=1h", "-raft-election-timeout=1h"]);
+    sample.nodes[0].spawn();
+    late.spawn();
+    late.expect_log("rqlite's files are kept in");
+    assert_eq!(late.status("store.db_applied_index"), 0);
+    late.kill();
+    sample.nodes[0].kill();
+    sample.nodes[0].add_flags(&["-raft-heartbeat-timeout=1s", "-raft-election-timeout=1s"]);
+    recover_and_expect_join(sample, late, ids);
+}
+
 #[test]
 fn a_new_node_does_no_harm_to_an_rqlite_and_forms_no_cluster_beside_it() {
     let address = harness::node::free_address();

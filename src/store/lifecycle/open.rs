@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 
 use super::fatal::Fatal;
 use super::parts::{Opened, Parts};
-use super::takeover;
+use super::takeover::{self, Takeover};
 use crate::membership::members::hand_over::votes_alone;
 use crate::membership::recovery;
 use crate::statements::memory;
@@ -150,6 +150,7 @@ fn client(world: &World, options: &Options, machine: &Machine) -> peer::Client {
         lease_ms: Some(options.timing.leader_lease_timeout.as_millis() as u64),
         statement_bytes: Some(memory::for_statement(options.memory)),
         run: draw_id(world),
+        takeover_incarnation: options.takeover.as_ref().map_or("", Takeover::incarnation).into(),
         ..Hello::default()
     };
     let identity = Arc::new(Identity::new(introduction, machine.cluster().clone()));

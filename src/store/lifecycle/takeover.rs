@@ -3,14 +3,22 @@
 //! One node has replayed rqlite's log. As after a boot, its database becomes a checkpoint without a log, and that
 //! checkpoint lists all members. The other nodes begin with nothing but the name of the cluster's incarnation. They can
 //! thus vote, but only the node with the database can be elected, and it then sends them a snapshot.
+//!
+//! The cluster may be recovered or booted before that snapshot has reached a node. The cluster then has another
+//! incarnation, and refuses the node. Because the node has no data that could be mixed with the cluster's, it may give
+//! up its incarnation, and continue as a new node ([`Members::follow_later_incarnation`]).
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use futures::future::join_all;
+
+use crate::members::{self, Members};
 use crate::origin::Origin;
 use crate::{Error, Options, draw_id};
 use rqlite_base::format_version;
 use rqlite_base::world::World;
+use rqlite_peer::Hello;
 use rqlite_raft::applied::Applied;
 use rqlite_raft::attestation::{self, INITIAL_DIGEST};
 use rqlite_raft::convert::log_id;
@@ -24,6 +32,15 @@ pub enum Takeover {
     Install(Replayed),
     /// This node isn't ready until it has received the database from another node of this incarnation.
     Receive(String),
+}
+
+impl Takeover {
+    /// Returns the incarnation with which the cluster began.
+    pub(crate) fn incarnation(&self) -> &str {
+        match self {
+            Self::Install(Replayed { incarnation, .. }) | Self::Receive(incarnation) => incarnation,
+        }
+    }
 }
 
 /// The result of replaying rqlite's log.
@@ -60,6 +77,39 @@ pub(crate) fn begin(world: &World, options: &Options, machine: &mut Machine) -> 
         }
     };
     begun.map_err(|fault| Error::Stopped(fault.to_string()))
+}
+
+impl Members {
+    /// Lets a node that still waits for the database of a takeover continue as a new node, if one of the nodes at
+    /// `addresses` shows that the cluster of that takeover has been recovered or booted since. A new node adopts the
+    /// incarnation of the leader that calls it. Returns whether this call has made the node a new one.
+    pub async fn follow_later_incarnation(&self, addresses: &[String]) -> Result<bool, members::Error> {
+        let ours = self.identity().hello();
+        if ours.incarnation.is_empty() || ours.incarnation != ours.takeover_incarnation {
+            return Ok(false);
+        }
+        let hellos = join_all(addresses.iter().map(|address| self.client().probe(address))).await;
+        let has_moved_on = |theirs: &Hello| {
+            theirs.takeover_incarnation == ours.incarnation
+                && !theirs.cluster_id.is_empty()
+                && theirs.incarnation != ours.incarnation
+        };
+        let Some(witness) = hellos.into_iter().flatten().find(has_moved_on) else { return Ok(false) };
+        let forgetting = self.raft.machine.call(move |machine| {
+            let applied = machine.applied().clone();
+            // The database may have arrived while the other nodes were asked.
+            if applied.last_applied.is_some() {
+                return Ok(false);
+            }
+            tracing::info!(
+                "node {} shows that the cluster was recovered or booted after the takeover, so this node continues as \
+                 a new node",
+                witness.node_id
+            );
+            machine.replace_applied(Applied { incarnation: String::new(), ..applied }).map(|()| true)
+        });
+        forgetting.await.map_err(|fault| members::Error::Stopped(fault.to_string()))
+    }
 }
 
 fn first_state(world: &World, options: &Options, Replayed { index, incarnation, members, .. }: &Replayed) -> Applied {
