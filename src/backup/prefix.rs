@@ -54,6 +54,9 @@ pub(crate) fn process_of(nonce: &str) -> &str {
 /// takes the timeline that this label names.
 pub(crate) const TIMELINE: &str = "rqlite-line";
 
+/// Label of a heartbeat that a restarted node has [touched](Heartbeat::touch): a random number.
+const TOUCHED: &str = "rqlite-touched";
+
 /// Returns how often the heartbeat is rewritten if a backup is made in each `interval`.
 pub(crate) fn heartbeat_interval(interval: Duration) -> Duration {
     interval.clamp(HEARTBEAT_INTERVAL_MIN, HEARTBEAT_INTERVAL_MAX)
@@ -182,18 +185,26 @@ impl BackupPrefix {
     /// Fails while a twin may be running: a node with a copy of this node's disk, or with the original disk. A
     /// heartbeat that this node has left before a restart looks like a twin's, so this waits to see whether the
     /// heartbeat still changes. `interval` is the [`heartbeat_interval`].
+    ///
+    /// Another cluster may be watching the same heartbeat, and would count this wait as part of an outage. The wait
+    /// therefore begins with a [touch](Heartbeat::touch), which shows that this cluster is running again.
     pub(crate) async fn wait_for_twin(
         &mut self,
         bucket: &dyn Bucket,
         heartbeat: &Heartbeat,
         interval: Duration,
+        capabilities: Capabilities,
     ) -> Result<(), Failure> {
         if self.is_claimed {
             return Ok(());
         }
         let there = head_if_allowed(bucket, &heartbeat_name(&heartbeat.name)).await.map_err(Failure::Head)?;
         let Some(there) = there.filter(|there| heartbeat.is_from_twin(&there.labels)) else { return Ok(()) };
-        let (changes, silent) = self.watch(&there.labels, None);
+        let there = if self.watched.is_none() { heartbeat.touch(bucket, there, capabilities).await } else { there };
+        // A touch comes from a node that waits like this one, and so doesn't show a twin that makes backups.
+        let mut labels = there.labels.clone();
+        labels.remove(TOUCHED);
+        let (changes, silent) = self.watch(&labels, None);
         self.found = Some(there);
         if silent >= interval * 2 {
             return Ok(());
@@ -213,7 +224,7 @@ impl BackupPrefix {
             return Ok(());
         }
         sweep(bucket, split(&heartbeat_name(&heartbeat.name)).0, heartbeat.world.clock.now()).await;
-        let claimed = heartbeat.write(bucket, self.found.clone(), capabilities).await;
+        let claimed = heartbeat.write(bucket, heartbeat.content(), self.found.clone(), capabilities).await;
         match claimed {
             Err(Error::Changed) => *self = Self::default(),
             _ => self.is_claimed = claimed.is_ok(),
@@ -288,13 +299,30 @@ impl Heartbeat {
         (labels, text.into())
     }
 
+    /// Rewrites the heartbeat `there`, which another process of this cluster has written, with a new [`TOUCHED`] label.
+    /// Other clusters see a change, and so know that this cluster is running. All other labels stay, because the other
+    /// process may be a twin, and a recovery reads from them which of two twins makes the backups.
+    ///
+    /// Returns the newest known heartbeat of such a process. A failure is only logged, because it merely makes other
+    /// clusters wait for this node's first heartbeat of its own.
+    async fn touch(&self, bucket: &dyn Bucket, there: ObjectInfo, capabilities: Capabilities) -> ObjectInfo {
+        let (_, text) = self.content();
+        let mut labels = there.labels.clone();
+        labels.insert(TOUCHED.into(), format!("{:016x}", self.world.entropy.next_u64()));
+        if let Err(error) = self.write(bucket, (labels, text), Some(there.clone()), capabilities).await {
+            tracing::debug!("cannot touch the heartbeat of {}: {error}", self.name);
+        }
+        let touched = bucket.head(&heartbeat_name(&self.name)).await.ok().flatten();
+        touched.filter(|touched| self.is_from_twin(&touched.labels)).unwrap_or(there)
+    }
+
     async fn write(
         &self,
         bucket: &dyn Bucket,
+        (labels, text): (Labels, Bytes),
         before: Option<ObjectInfo>,
         capabilities: Capabilities,
     ) -> Result<(), Error> {
-        let (labels, text) = self.content();
         let size = text.len() as u64;
         let content = stream::iter([Ok(text)]);
         match publish(bucket, &heartbeat_name(&self.name), labels, before, capabilities, size, content).await {
@@ -349,18 +377,54 @@ mod tests {
         for _ in 0..=CHANGES_TO_PROVE_ALIVE {
             assert_eq!(original.renew(&bucket, &mut None).await, Ok(true));
             assert_eq!(prefix.find(&bucket, "db", "production").await, Ok(Some("db".into())));
-            let early = prefix.wait_for_twin(&bucket, &copy, interval).await;
+            let early = prefix.wait_for_twin(&bucket, &copy, interval, Capabilities::USUAL).await;
             let changes = prefix.watched.as_ref().unwrap().changes;
             assert_eq!(matches!(early, Err(Failure::Early)), changes < CHANGES_TO_PROVE_ALIVE, "{early:?}");
         }
-        assert!(matches!(prefix.wait_for_twin(&bucket, &copy, interval).await, Err(Failure::Twin(_))));
+        assert!(matches!(
+            prefix.wait_for_twin(&bucket, &copy, interval, Capabilities::USUAL).await,
+            Err(Failure::Twin(_))
+        ));
 
         // The original node is lost. Only the copy has to wait: the original would recognise its own heartbeat.
         let mut prefix = BackupPrefix::default();
-        assert!(matches!(prefix.wait_for_twin(&bucket, &copy, interval).await, Err(Failure::Early)));
-        assert!(BackupPrefix::default().wait_for_twin(&bucket, &original, interval).await.is_ok());
+        assert!(matches!(
+            prefix.wait_for_twin(&bucket, &copy, interval, Capabilities::USUAL).await,
+            Err(Failure::Early)
+        ));
+        assert!(BackupPrefix::default().wait_for_twin(&bucket, &original, interval, Capabilities::USUAL).await.is_ok());
         advance(interval * 2).await;
-        assert!(prefix.wait_for_twin(&bucket, &copy, interval).await.is_ok());
+        assert!(prefix.wait_for_twin(&bucket, &copy, interval, Capabilities::USUAL).await.is_ok());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_that_waits_for_a_twin_shows_other_clusters_that_it_is_running() {
+        let directory = tempfile::tempdir().unwrap();
+        let bucket = Folder::open(&os::world(), directory.path());
+        let interval = HEARTBEAT_INTERVAL_MAX;
+        let before_restart = Heartbeat { timeline: Some("timeline".into()), ..heartbeat("1") };
+        assert_eq!(before_restart.renew(&bucket, &mut None).await, Ok(true));
+        let stored_labels = async || bucket.head(&heartbeat_name("db")).await.unwrap().unwrap().labels;
+        let written = stored_labels().await;
+        let mut neighbour = BackupPrefix::default();
+        assert_eq!(neighbour.find(&bucket, "db", "test").await, Ok(None));
+
+        // The node is back just before its cluster would count as lost.
+        advance(LOST_AFTER - interval).await;
+        let mut restarted = BackupPrefix::default();
+        let waited = restarted.wait_for_twin(&bucket, &heartbeat("2"), interval, Capabilities::USUAL).await;
+        assert!(matches!(waited, Err(Failure::Early)));
+        advance(interval).await;
+        assert_eq!(neighbour.find(&bucket, "db", "test").await, Ok(Some("db.test".into())));
+        let touched = stored_labels().await;
+        assert!(written.iter().all(|(label, value)| touched[label] == *value), "{written:?} became {touched:?}");
+
+        // Neither the node's own touch nor that of a copy of its disk makes the wait longer.
+        let mut copy = BackupPrefix::default();
+        assert!(copy.wait_for_twin(&bucket, &heartbeat("3"), interval, Capabilities::USUAL).await.is_err());
+        advance(interval).await;
+        assert!(restarted.wait_for_twin(&bucket, &heartbeat("2"), interval, Capabilities::USUAL).await.is_ok());
+        assert_eq!(restarted.claim(&bucket, &heartbeat("2"), Capabilities::USUAL).await, Ok(()));
     }
 
     #[tokio::test]

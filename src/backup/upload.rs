@@ -99,7 +99,8 @@ impl<'a> Upload<'a> {
         // copy of this node.
         if store.members().is_alone().await == Ok(true) {
             let interval = prefix::heartbeat_interval(settings.interval);
-            match self.memory.prefix.wait_for_twin(self.bucket, &self.heartbeat, interval).await {
+            let capabilities = self.backups.capabilities();
+            match self.memory.prefix.wait_for_twin(self.bucket, &self.heartbeat, interval, capabilities).await {
                 // If the comparison has failed, report that failure instead of waiting silently.
                 Err(Failure::Early) if compared.is_err() => {}
                 waited => waited?,
