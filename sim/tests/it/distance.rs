@@ -3,13 +3,20 @@
 //!
 //! Source: `docs/guide/clusters.md#clusters-across-zones-and-regions`.
 
+use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
+use bucket::Outcome;
+use parking_lot::Mutex;
+use serde_json::json;
+use sim::nemesis::lasting::LastingFault;
 use sim::plan::conditions::Conditions;
+use sim::world::clock;
 use tokio::time::{Instant, sleep};
 
-use crate::script::{self, CALL_TIMEOUT, Node, expect_success};
+use crate::script::{self, BACKUP, CALL_TIMEOUT, NAME, Node, Scene, expect_success};
 
 const FAR: Conditions = Conditions { round_trip_ms: 400, bytes_per_second: None, sync_ms: 0 };
 const SLOW: Conditions = Conditions { round_trip_ms: 0, bytes_per_second: None, sync_ms: 300 };
@@ -37,6 +44,39 @@ fn a_failover_on_a_fast_network_takes_little_more_than_the_heartbeat_timeout() {
 #[test]
 fn distant_nodes_with_slow_disks_elect_a_new_leader() {
     script::three_nodes("0..4", FAR_AND_SLOW, |nodes| fail_over(nodes, Duration::from_secs(13)));
+}
+
+/// The leader asks whether a segment exists, compresses the entries, checks that it still leads, and then sends the
+/// segment. That check must not cost a round trip to the other nodes.
+#[test]
+fn a_leader_with_a_lease_publishes_a_log_segment_without_asking_distant_nodes() {
+    const ROUND_TRIP: Duration = Duration::from_millis(150);
+    script::with_store("0..1", async |scene: Scene| {
+        let settings = scene.settings(true, NAME, &json!({"history": {"every": "1s"}}));
+        let mut nodes = scene.start_three(&settings, BACKUP).await;
+        nodes[0].write().await;
+        nodes.iter().for_each(|node| node.afflict(LastingFault::SlowLinks(ROUND_TRIP), &nodes));
+        let leader = nodes.iter_mut().find(|node| node.leads()).expect("there is a leader");
+        leader.wait_for_archive().await;
+
+        let delays = Arc::new(Mutex::new(Vec::new()));
+        let recorded = delays.clone();
+        let mut asked_at = BTreeMap::new();
+        scene.decide(move |what, key| {
+            match what {
+                "HeadObject" if key.contains("/log/") => _ = asked_at.insert(key.to_string(), clock::elapsed()),
+                "PutObject" => recorded.lock().extend(asked_at.remove(key).map(|at| clock::elapsed() - at)),
+                _ => {}
+            }
+            Some(Outcome::Done)
+        });
+        for _ in 0..5 {
+            leader.write().await;
+            leader.wait_for_archive().await;
+        }
+        let delays = delays.lock();
+        assert!(delays.len() >= 5 && delays.iter().all(|delay| *delay < ROUND_TRIP), "{delays:?}");
+    });
 }
 
 #[test]

@@ -111,7 +111,14 @@ impl Archiver {
     }
 
     /// Fails if another node leads by now.
+    ///
+    /// Asking a quorum takes up to two round trips, by which the segment would be late. A valid read lease gives the
+    /// same answer at once, unless the machine was suspended and its clock has stood still. The lease is therefore
+    /// enough only if the object store would also refuse to replace a segment that a newer leader has written.
     async fn confirm_leadership(&self) -> Result<(), Failure> {
+        if self.capabilities().is_conditional && self.store.leadership().has_read_lease() {
+            return Ok(());
+        }
         Ok(self.store.archive().archive_progress(QUORUM_TIMEOUT).await.map(drop)?)
     }
 }
