@@ -71,7 +71,7 @@ fn a_full_queue_refuses_after_the_time_that_the_client_gives_it() {
     accepted(&node.post(QUEUE, insert(1)));
     let refused = node.post("/db/execute?queue&timeout=1ms", insert(2));
     assert_eq!((refused.status, refused.text().as_str()), (503, "too busy\n"));
-    accepted(&node.post("/db/execute?queue&wait", insert(3)));
+    accepted(&node.post_expensive("/db/execute?queue&wait&timeout=1h", insert(3)));
     assert_eq!(node.query("SELECT a FROM t ORDER BY rowid"), [json!([20_000_000]), json!([1]), json!([3])]);
 }
 

@@ -72,7 +72,7 @@ fn a_queued_request_that_fits_into_no_batch_is_refused() {
     let statement = format!("[\"SELECT 1\"{}]", ",1e0".repeat(30_000));
     let body = |count| format!("[{}]", vec![statement.as_str(); count].join(","));
     assert_eq!(node.post("/db/execute?queue", body(1)).status, 200);
-    let answer = node.post("/db/execute?queue", body(1020));
+    let answer = node.post_expensive("/db/execute?queue", body(1020));
     assert_eq!((answer.status, answer.text().as_str()), (413, "request too large\n"));
 }
 

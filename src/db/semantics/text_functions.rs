@@ -298,9 +298,8 @@ fn length_of_first(text: &[u8]) -> usize {
 }
 
 #[cfg(test)]
-#[allow(clippy::disallowed_methods)]
 mod tests {
-    use std::time::Instant;
+    use std::time::Duration;
 
     use proptest::prelude::*;
     use rusqlite::types::Value;
@@ -393,6 +392,15 @@ mod tests {
         assert_eq!(found, "yay");
     }
 
+    /// Returns the processor time that this thread has used. Unlike the time on a clock, it doesn't grow while other
+    /// processes keep the machine busy.
+    fn thread_time() -> Duration {
+        let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+        // SAFETY: `time` is a valid place for the result.
+        assert_eq!(unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &raw mut time) }, 0);
+        Duration::new(time.tv_sec.try_into().unwrap(), time.tv_nsec.try_into().unwrap())
+    }
+
     /// With SQLite's own functions, each of these calls takes minutes.
     #[test]
     fn long_patterns_take_no_time() {
@@ -401,7 +409,7 @@ mod tests {
         let text = "a".repeat(8 << 20);
         let half = "a".repeat(4 << 20);
         let all: String = (0x4e00..0x9e00).map(|c| char::from_u32(c).unwrap()).collect::<String>().repeat(20);
-        let began = Instant::now();
+        let began = thread_time();
         for (sql, pattern) in [
             ("SELECT instr(?1, ?2 || 'b')", &half),
             ("SELECT length(replace(?1, ?2 || 'b', 'c'))", &half),
@@ -409,6 +417,7 @@ mod tests {
         ] {
             let _: i64 = connection.query_row(sql, [&text, pattern], |row| row.get(0)).unwrap();
         }
-        assert!(began.elapsed().as_secs() < 30, "{:?}", began.elapsed());
+        let used = thread_time() - began;
+        assert!(used.as_secs() < 30, "{used:?}");
     }
 }

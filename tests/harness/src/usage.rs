@@ -1,10 +1,17 @@
 //! The memory and CPU time that a process uses, as Linux reports them in `/proc`: see proc(5).
 
 use std::collections::BTreeMap;
-use std::fs;
+use std::sync::mpsc;
 use std::time::Duration;
+use std::{fs, mem, thread};
 
-use crate::node::Node;
+use ureq::Agent;
+
+use crate::node::{Answer, Node, try_post};
+use crate::wait::WAIT_TIMEOUT;
+
+/// An idle node uses less CPU time than this within [`WAIT_TIMEOUT`].
+const IDLE_TIME_MAX: Duration = Duration::from_secs(1);
 
 impl Node {
     /// Returns the peak resident memory of the process in bytes, since its start or since [`Node::forget_peak_memory`].
@@ -46,6 +53,27 @@ impl Node {
     /// Whether all its threads wait for an event. A thread that waits for a processor or for the disk isn't asleep.
     pub fn is_asleep(&self) -> bool {
         self.of_threads("stat").iter().all(|stat| stat.rsplit_once(") ").unwrap().1.starts_with('S'))
+    }
+
+    /// Like [`Node::post`], for a request that takes much computing. On a busy machine, such a request can take longer
+    /// than any fixed time. The limit of [`WAIT_TIMEOUT`] therefore applies to the CPU time that the node uses, and to
+    /// the time since the node was last seen computing.
+    #[track_caller]
+    pub fn post_expensive(&self, path: &str, body: String) -> Answer {
+        let agent: Agent = Agent::config_builder().http_status_as_error(false).build().into();
+        let url = self.url(path);
+        let began = self.processor_time();
+        let (sender, answers) = mpsc::channel();
+        thread::spawn(move || sender.send(try_post(&agent, &url, body.as_bytes())));
+        let mut used = Duration::ZERO;
+        loop {
+            if let Ok(answer) = answers.recv_timeout(WAIT_TIMEOUT) {
+                return answer.unwrap_or_else(|error| panic!("POST {path}: {error}\n{}", self.log()));
+            }
+            let before = mem::replace(&mut used, self.processor_time() - began);
+            assert!(used < WAIT_TIMEOUT, "POST {path} has used {used:?} of CPU time\n{}", self.log());
+            assert!(used - before > IDLE_TIME_MAX, "POST {path} hangs\n{}", self.log());
+        }
     }
 
     /// Reads this file of each thread.
