@@ -447,9 +447,9 @@ fn discovery(args: &Arguments, addresses: &check::Addresses, cwd: &Path) -> Opti
         _ => return None,
     };
     let config = args.text("disco-config");
-    let (config, file) = (config.into(), Secret::new(absolute(cwd, config)));
+    let file = Secret::new(absolute(cwd, config));
     let port = go::split_host_port(&addresses.raft_addr).and_then(|(_, port)| port.parse().ok()).unwrap_or(0);
-    Some(discovery::Options { mode, config, file, key: args.text("disco-key").to_string(), port })
+    Some(discovery::Options { mode, config: config.into(), file, key: args.text("disco-key").to_string(), port })
 }
 
 /// Returns the absolute path, without `.` and `..`. As in Go's `filepath.Abs`, the processing is purely lexical:

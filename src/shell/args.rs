@@ -169,7 +169,9 @@ pub(crate) fn parse(arguments: &[String], env: impl Fn(&str) -> Option<String>) 
         return Err(Error::Arguments("error: -v prints the version, so nothing was run".into()));
     }
     if given.version {
-        let (version, commit, release) = (version::RQLITE_VERSION, version::COMMIT, version::RELEASE);
+        let version = version::RQLITE_VERSION;
+        let commit = version::COMMIT;
+        let release = version::RELEASE;
         return Ok(Outcome::Print(format!(
             "Version {version}, commit {commit}, built on unknown, release {release}\n"
         )));

@@ -144,9 +144,10 @@ impl Negotiation<'_> {
         let mut members = self.survey.members.clone();
         let mut rebuilt: Option<Own> = None;
         let mut may_stand_since = None;
-        // `undecided` is another node that waits for an operator's `-takeover-from`. `own_doubt` is the reason if this
-        // node waits for that flag itself.
-        let (mut undecided, mut own_doubt): (Option<String>, Option<String>) = (None, None);
+        // Another node that waits for an operator's `-takeover-from`.
+        let mut undecided: Option<String> = None;
+        // The reason, if this node waits for that flag itself.
+        let mut own_doubt: Option<String> = None;
         let mut waiting = Waiting { why: String::new(), log_at: Instant::now() };
         loop {
             let seen = self.search.ask_all(&mut members).await;
@@ -195,7 +196,8 @@ impl Negotiation<'_> {
                         // never have seen.
                         Err(error @ Error::Undecided(_)) if self.has_other_voters() => {
                             tracing::error!("{error}");
-                            (self.ballot.lock().copy, own_doubt) = (Report::Undecided, Some(error.to_string()));
+                            self.ballot.lock().copy = Report::Undecided;
+                            own_doubt = Some(error.to_string());
                         }
                         own => rebuilt = Some(own?),
                     }

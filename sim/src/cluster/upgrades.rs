@@ -15,7 +15,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// client.
 pub async fn work(mut random: Random, machines: Vec<Machine>, shared: Shared) {
     shared.wait_for(Phase::Chaos).await;
-    let (mut waiting, mut last): (_, Vec<Machine>) = (machines.clone(), Vec::new());
+    let mut waiting = machines.clone();
+    let mut last: Vec<Machine> = Vec::new();
     // Operators often upgrade the voters first, and the read replicas last.
     if random.fork("replicas").chance(1, 2) {
         last.extend(waiting.extract_if(.., |machine| machine.name().starts_with('r')));

@@ -29,7 +29,8 @@ pub fn tables(connection: &Connection) -> Result<Vec<Table>> {
          WHERE l.type IN ('table', 'virtual') AND l.name NOT GLOB 'sqlite_*'",
     )?;
     let table = |row: &rusqlite::Row<'_>| {
-        let (name, is_without_rowid): (String, bool) = (row.get(0)?, row.get(2)?);
+        let name: String = row.get(0)?;
+        let is_without_rowid: bool = row.get(2)?;
         let mut columns = connection.prepare_cached("SELECT name, hidden FROM pragma_table_xinfo(?)")?;
         let columns = columns.query_map([&name], |row| Ok((row.get::<_, String>(0)?, row.get::<_, u8>(1)?)))?;
         // Ignore errors: a full-text index whose content table was dropped may even fail to list its columns.

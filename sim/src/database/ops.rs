@@ -43,7 +43,8 @@ pub fn mark_in(values: &Value) -> Option<Mark> {
 /// Reads the mark of a database.
 pub fn mark(connection: &Connection) -> rusqlite::Result<Mark> {
     let mark = |row: &Row<'_>| {
-        let (seq, op): (Option<i64>, Option<i64>) = (row.get(1)?, row.get(2)?);
+        let seq: Option<i64> = row.get(1)?;
+        let op: Option<i64> = row.get(2)?;
         Ok(Mark { count: row.get(0)?, last: seq.zip(op.map(|op| op as OpId)) })
     };
     or_empty(connection.prepare_cached(MARK).and_then(|mut statement| statement.query_row([], mark)))

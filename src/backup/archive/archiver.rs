@@ -480,7 +480,9 @@ impl Job for Archiver {
     }
 
     fn forget(memory: &mut ArchiveMemory) {
-        (memory.position, memory.has_tried, memory.pages) = Default::default();
+        memory.position = None;
+        memory.has_tried = false;
+        memory.pages = PagesMemory::default();
     }
 
     fn removed_message(name: &str) -> String {

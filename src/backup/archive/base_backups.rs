@@ -318,8 +318,8 @@ impl Archiver {
             Box::new(move |number, page| image.read(number + 1, page))
         };
         let mut source = Source { page_size, page_count, changed: None, reads_all: true, read_page };
-        let (objects, past): (Arc<dyn Bucket>, _) =
-            (self.background_bucket()?.into(), self.store.archive().recent_past().clone());
+        let objects: Arc<dyn Bucket> = self.background_bucket()?.into();
+        let past = self.store.archive().recent_past().clone();
         let new_path = Arc::new(move || past.scratch_path());
         let mut hashed_at = Instant::now();
         let predecessor = match (memory.last.take().filter(|last| Some(&last.name) == before.as_ref()), &before) {

@@ -282,14 +282,13 @@ impl Collector {
                 let is_moved = timeline.roots().any(|other| other.index == *index);
                 !is_moved && self.watch.elapsed(Watched::MissingRoot(root.name.clone())) < scope.grace()
             });
-            let (moved, due, named) = Default::default();
             lines.push(Surveyed {
                 line: line.clone(),
                 timeline,
                 missing,
-                moved,
-                due,
-                named,
+                moved: Default::default(),
+                due: Default::default(),
+                named: Default::default(),
                 is_tended,
                 has_ended: false,
                 first_kept: 0,

@@ -212,8 +212,15 @@ impl Timeline {
     /// Returns the timeline in `directory`, without any objects.
     pub(crate) fn new(directory: &str) -> Self {
         let name = directory.trim_end_matches('/').rsplit('/').next().unwrap_or_default().into();
-        let (bases, kept, proofs, retired) = Default::default();
-        Self { directory: directory.into(), name, bases, kept, proofs, retired, known_segment: None }
+        Self {
+            directory: directory.into(),
+            name,
+            bases: Default::default(),
+            kept: Default::default(),
+            proofs: Default::default(),
+            retired: Default::default(),
+            known_segment: None,
+        }
     }
 
     /// Looks up the timeline in `directory`. If it doesn't exist, the result has no base backups.

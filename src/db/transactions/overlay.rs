@@ -184,8 +184,12 @@ impl Overlay {
         // SQLite can't prepare libSQL's ALTER COLUMN, so it is described here.
         if let Some(AlterColumn { definition, .. }) = AlterColumn::of(sql) {
             definition.map_err(SqlError::generic)?;
-            let (parameters, columns) = Default::default();
-            return Ok(Description { parameters, columns, is_explain: false, is_readonly: false });
+            return Ok(Description {
+                parameters: Default::default(),
+                columns: Default::default(),
+                is_explain: false,
+                is_readonly: false,
+            });
         }
         let connection = &self.writer.connection;
         let prepare = || connection.prepare(sql, 0);

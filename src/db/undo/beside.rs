@@ -47,8 +47,8 @@ pub fn restore_beside(states: &States, source: &str, name: &str) -> Result<Prove
         false => identifier(&it.name),
     });
     let target = column("main", name);
-    let (mut columns, mut values): (Vec<_>, _) =
-        (table.columns.iter().map(|name| identifier(name)).collect(), table.values("t"));
+    let mut columns: Vec<_> = table.columns.iter().map(|name| identifier(name)).collect();
+    let mut values = table.values("t");
     let is_free = |rowid: &&str| table.has_rowid && !table.columns.iter().any(|name| name.eq_ignore_ascii_case(rowid));
     if let Some(rowid) = ROWID_NAMES.into_iter().find(is_free) {
         columns.push(rowid.into());

@@ -67,8 +67,18 @@ impl<'a> Migration<'a> {
                 "name the virtual table {owner}, not a table in which it keeps its data"
             )));
         }
-        let (linked, old, new, labels, dropped, created, target) = Default::default();
-        let mut migration = Self { states, wanted, reach, linked, old, new, labels, dropped, created, target };
+        let mut migration = Self {
+            states,
+            wanted,
+            reach,
+            linked: Default::default(),
+            old: Default::default(),
+            new: Default::default(),
+            labels: Default::default(),
+            dropped: Default::default(),
+            created: Default::default(),
+            target: Default::default(),
+        };
         migration.link()?;
         migration.find_work();
         Ok(migration)

@@ -115,7 +115,8 @@ impl<'a> Pages<'a> {
                 if each(next) {
                     return Ok(true);
                 }
-                (next, left) = (number(&self.read(next)?, 0)?, left.checked_sub(1).ok_or(Unknown)?);
+                next = number(&self.read(next)?, 0)?;
+                left = left.checked_sub(1).ok_or(Unknown)?;
             }
         }
         Ok(false)
@@ -163,7 +164,8 @@ impl<'a> Pages<'a> {
             for leaf in 0..number(&bytes, 4)? as usize {
                 each(number(&bytes, 8 + 4 * leaf)?);
             }
-            (trunk, left) = (number(&bytes, 0)?, left.checked_sub(1).ok_or(Unknown)?);
+            trunk = number(&bytes, 0)?;
+            left = left.checked_sub(1).ok_or(Unknown)?;
         }
         Ok(())
     }

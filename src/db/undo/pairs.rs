@@ -228,7 +228,9 @@ impl<'a> Planner<'a> {
                     }
                     None if is_linked => {}
                     None if present.has(old) => {
-                        (pair.after, pair.now, pair.way) = (None, describe(NOW, Some(old))?, Way::Confirm);
+                        pair.after = None;
+                        pair.now = describe(NOW, Some(old))?;
+                        pair.way = Way::Confirm;
                     }
                     None => return Ok(None),
                 }

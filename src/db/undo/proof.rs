@@ -126,7 +126,8 @@ impl Planner<'_> {
             let mut lost = None;
             let mut removed = 0;
             if let Some(now) = now {
-                (lost, removed) = (states.differing(now, Some(result))?, going("w.n0 NOT NULL")?);
+                lost = states.differing(now, Some(result))?;
+                removed = going("w.n0 NOT NULL")?;
                 let place = super::all((0..now.place.len()).map(|at| format!("w.n{at}=l.p{at}")));
                 let others = lost.as_ref().map(|lost| {
                     format!("{lost} l WHERE NOT EXISTS(SELECT 1 FROM main.change w WHERE {} AND {place})", pair.going())

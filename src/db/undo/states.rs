@@ -110,19 +110,18 @@ impl States {
         stop.watch(&connection);
         fingerprint::install(&connection)?;
         let after = if files.after.is_some() { AFTER } else { NOW };
-        let (schemas, result, result_schema, changed, plan, names) = Default::default();
         let mut states = Self {
             connection,
             files,
             stop,
             after,
-            schemas,
+            schemas: Default::default(),
             planned: None,
-            result,
-            result_schema,
-            changed,
-            plan,
-            names,
+            result: Default::default(),
+            result_schema: Default::default(),
+            changed: Default::default(),
+            plan: Default::default(),
+            names: Default::default(),
         };
         states.prepare_scratch("main", 4096)?;
         for state in [BEFORE, after, NOW] {

@@ -445,7 +445,8 @@ fn a_virtual_table_that_triggers_feed_stays_in_step() {
     let write = "UPDATE t SET a=a||a";
     let viewed = "UPDATE t SET views=1 WHERE id=5";
     let texts = "SELECT group_concat(a) FROM f";
-    let (deleted, gone) = ("DELETE FROM t WHERE id=5", "it was deleted since");
+    let deleted = "DELETE FROM t WHERE id=5";
+    let gone = "it was deleted since";
     let follows = "triggers keep it in step with a row that can't go back";
     let setup = format!("{table}{}{rows}", feed("new.id"));
     check(

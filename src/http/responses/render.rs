@@ -114,8 +114,18 @@ impl Render {
         json.key("results");
         json.open(b'[');
         let start = json.mark();
-        let (statement, broken, memory, held, refusal) = Default::default();
-        Render(Box::new(Writer { options, json, start, statement, broken, results: 0, slow, memory, held, refusal }))
+        Render(Box::new(Writer {
+            options,
+            json,
+            start,
+            statement: Default::default(),
+            broken: Default::default(),
+            results: 0,
+            slow,
+            memory: Default::default(),
+            held: Default::default(),
+            refusal: Default::default(),
+        }))
     }
 
     /// Charges large rows to this share of the memory for reads.

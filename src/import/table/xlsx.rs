@@ -279,11 +279,12 @@ impl<R: Read + Seek> Parts<R> {
                     }
                     is_phonetic |= element.local_name().as_ref() == b"rPh";
                     text.clear();
-                    (depth, continues) = (depth + 1, visit(element.local_name().as_ref(), Node::Start(&element))?);
+                    depth += 1;
+                    continues = visit(element.local_name().as_ref(), Node::Start(&element))?;
                 }
                 Event::End(element) => {
-                    (depth, continues) =
-                        (depth - 1, is_phonetic || visit(element.local_name().as_ref(), Node::End(&text))?);
+                    depth -= 1;
+                    continues = is_phonetic || visit(element.local_name().as_ref(), Node::End(&text))?;
                     is_phonetic &= element.local_name().as_ref() != b"rPh";
                 }
                 Event::Text(piece) => text += &piece.xml10_content().map_err(unreadable)?,

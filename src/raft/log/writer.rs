@@ -237,8 +237,7 @@ pub(crate) struct Active {
 impl Active {
     /// Continues writing to `segment`, whose file is `file`.
     pub(crate) fn new(segment: &Segment, file: Box<dyn File>) -> Self {
-        let (segment, zeroed) = (segment.without_offsets(), segment.end);
-        Self { segment, file, offsets: Vec::new(), buffer: Vec::new(), zeroed }
+        Self { segment: segment.without_offsets(), file, offsets: Vec::new(), buffer: Vec::new(), zeroed: segment.end }
     }
 
     fn write_buffer(&mut self) -> Result<(), Error> {

@@ -167,7 +167,8 @@ impl Machine {
 
     fn capture(&mut self, on: bool) -> Result<Response, Fault> {
         if on != self.applied.captures {
-            (self.applied.captures, self.applied.delivered) = (on, self.applied.changes);
+            self.applied.captures = on;
+            self.applied.delivered = self.applied.changes;
             self.set_capture()?;
         }
         Ok(Response::Done)

@@ -141,8 +141,14 @@ impl Moment {
 
 impl WriteLock {
     pub(crate) fn new(world: &World, timeouts: Timeouts) -> Self {
-        let (lock, line, holder, clock) = Default::default();
-        Self { world: world.clone(), timeouts, lock, line, holder, clock }
+        Self {
+            world: world.clone(),
+            timeouts,
+            lock: Default::default(),
+            line: Default::default(),
+            holder: Default::default(),
+            clock: Default::default(),
+        }
     }
 
     /// Waits until a single write may go ahead. The caller keeps the guard until its write is applied. However many

@@ -162,7 +162,8 @@ fn measure(directory: &Path, source: &Path, size: u64) -> anyhow::Result<Column>
             Command::new(programs::rqlited()).arg("-restore-from").arg(&config).args(["-at", &at(index)]).arg(file),
         )
     };
-    let (_, restore) = (restore(base, &earlier)?, restore(newest, &restored)?);
+    restore(base, &earlier)?;
+    let restore = restore(newest, &restored)?;
     let pages = changed_pages(&earlier, &restored)? as f64;
     [earlier, restored].iter().try_for_each(fs::remove_file)?;
     let [base_time, recent, restore] = [base_time, recent, restore].map(|time| time.as_secs_f64());

@@ -36,7 +36,8 @@ impl SimDisk {
             Kind::File(_) if !wanted.contains(number) => (*number, Inode::new(Kind::File(Content::default()), 0)),
             _ => (*number, inode.clone()),
         };
-        let (inodes, disk): (BTreeMap<_, _>, _) = (state.inodes.iter().map(copy).collect(), Self::new(state.changes));
+        let inodes: BTreeMap<_, _> = state.inodes.iter().map(copy).collect();
+        let disk = Self::new(state.changes);
         disk.state().replace((inodes, state.next_inode));
         disk.power_fail(mode);
         disk

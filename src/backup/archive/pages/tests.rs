@@ -72,19 +72,18 @@ impl Site {
         let path = directory.path().to_path_buf();
         let count = AtomicU64::new(0);
         let new_path = Arc::new(move || Ok(path.join(count.fetch_add(1, Ordering::Relaxed).to_string())));
-        let (file, changed, bases) = Default::default();
         Self {
             world,
             directory,
             bucket,
             new_path,
             random: seed,
-            file,
-            changed,
+            file: Default::default(),
+            changed: Default::default(),
             predecessor: None,
             renew_after: HOUR,
             keys: Vec::new(),
-            bases,
+            bases: Default::default(),
         }
     }
 

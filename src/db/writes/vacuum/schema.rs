@@ -93,7 +93,8 @@ fn root(file: &mut File<'_>, node: &Node, n: usize) -> Result<Option<Root>, Stop
     let mut part = record..cell.range.end;
     let mut next = 0;
     if let Some(at) = cell.overflow {
-        (part.end, next) = (at, number(&content, at)?);
+        part.end = at;
+        next = number(&content, at)?;
     }
     while (bytes.len() as u64) < length_of(kind) {
         if offset < part.len() as u64 {
@@ -103,7 +104,9 @@ fn root(file: &mut File<'_>, node: &Node, n: usize) -> Result<Option<Root>, Stop
             offset += 1;
         } else {
             offset -= part.len() as u64;
-            (holder, content, part) = (next, file.read(next)?, 4..file.usable);
+            holder = next;
+            content = file.read(next)?;
+            part = 4..file.usable;
             next = number(&content, 0)?;
         }
     }

@@ -298,8 +298,8 @@ impl Undo {
     /// stays at the same path until that load has ended.
     async fn prepare(&self, plan: &mut Option<TemporaryFile>) -> Result<Prepared, Error> {
         self.executor.check_writable()?;
-        let (disk, path): (_, PathBuf) =
-            (self.world.disk.clone(), plan.as_ref().expect("there is a plan").path().into());
+        let disk = self.world.disk.clone();
+        let path: PathBuf = plan.as_ref().expect("there is a plan").path().into();
         let is_sent_ahead = self.world.chaos.should_inject("undo: a small plan travels as a load");
         let lane = Lane::background(&*self.world.lanes, "load", ());
         let source = path.clone();

@@ -338,7 +338,8 @@ fn vacuum_damaged(writer: &mut Writer, damage: &[(u32, u32, u8)], bytes: u32) {
     let mut page = Box::new([0; rusqlite::PAGE_BYTES_MAX]);
     for (number, at, value) in damage {
         // Don't damage the file header before the fields of the freelist, or SQLite would refuse the whole file.
-        let (number, first) = (1 + number % count, if number % count == 0 { 32 } else { 0 });
+        let first = if number % count == 0 { 32 } else { 0 };
+        let number = 1 + number % count;
         if number != rusqlite::locked_page(&writer.connection.raw) {
             let size = rusqlite::read_page(&writer.connection.raw, number, &mut page).unwrap();
             page[first + *at as usize % (size - first)] = *value;
