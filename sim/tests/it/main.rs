@@ -12,6 +12,7 @@ mod bandwidth;
 mod broken_forwarding;
 mod checkpoint;
 mod cluster_outage;
+mod deposed_archiver;
 mod determinism;
 mod disk;
 mod distance;

@@ -73,6 +73,7 @@ impl Archiver {
         memory: &mut ArchiveMemory,
     ) -> Result<TimelineCursor, Failure> {
         self.keeper.forget_timeline();
+        let placeholder = TimelineState::Beginning { after: previous.clone() }.encode();
         let FirstBase { timeline: name, object, base } = match self.first_base(bucket, progress).await {
             Some(found) => found,
             None => self.upload_first(bucket, progress, previous, memory).await?,
@@ -83,7 +84,7 @@ impl Archiver {
             // The timeline's name is committed only after its base backup is complete. Any copy of this node's disk
             // that knows the name, and so could continue the timeline, therefore has all the writes in that base
             // backup.
-            Ok::<_, Failure>(self.store.archive().set_archived(Some(name.clone()), base.index).await?)
+            self.change_timeline(&placeholder, name.clone(), base.index).await
         };
         recording.await.inspect_err(|_| self.keeper.forget_timeline())?;
         let directory = timelines::directory(&self.location, &progress.cluster_id, &name);
@@ -91,6 +92,26 @@ impl Archiver {
         self.world.chaos.note(Event::TimelineBegun);
         let at = self.position_after(name, object, &base);
         Ok(TimelineCursor { base: DatedEntry { index: base.index, time: at.compared }, ..at })
+    }
+
+    /// Changes the timeline in the replicated state from `expected` to `new`, and records that the archive has the
+    /// entries up to `archived`.
+    ///
+    /// The object store can hold up a round for so long that another node leads in between, and begins a timeline. If
+    /// this node then leads again, its round must not replace that timeline. This function therefore fails with
+    /// [`Failure::Early`] unless the state is still the `expected` one, and the next round starts from the new state.
+    async fn change_timeline(&self, expected: &str, new: String, archived: u64) -> Result<(), Failure> {
+        // Only with a lease is this node sure to have applied the entries of all earlier leaders.
+        let current = if self.store.leadership().has_read_lease() {
+            self.store.log().applied_end().timeline
+        } else {
+            self.store.archive().archive_progress(QUORUM_TIMEOUT).await?.timeline
+        };
+        if current != expected {
+            return Err(Failure::Early);
+        }
+        self.store.archive().set_archived(Some(new), archived).await?;
+        Ok(())
     }
 
     /// Records in the manifest that the `timeline` begins with `base`, whose name is `object`.
@@ -151,8 +172,8 @@ impl Archiver {
         let keeps_log = !mem::replace(&mut memory.has_tried, true) && may_follow(progress);
         let archived = if keeps_log { progress.archived } else { progress.changed.max(progress.fingerprint_since) };
         let timeline = TimelineState::Beginning { after: previous.clone() }.encode();
+        self.change_timeline(&progress.timeline, timeline.clone(), archived).await?;
         let progress = ArchiveProgress { timeline, archived, ..progress.clone() };
-        self.store.archive().set_archived(Some(progress.timeline.clone()), archived).await?;
         let (mut base, backup) = self.store.archive().base_backup(QUORUM_TIMEOUT).await?;
         if base.timeline != progress.timeline {
             // While this node waited for its checkpoint, another leader has begun the timeline.
