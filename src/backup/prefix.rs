@@ -54,8 +54,12 @@ pub(crate) fn process_of(nonce: &str) -> &str {
 /// takes the timeline that this label names.
 pub(crate) const TIMELINE: &str = "rqlite-line";
 
-/// Label of a heartbeat that a restarted node has [touched](Heartbeat::touch): a random number.
+/// Label of a heartbeat that a restarted node has [touched](Heartbeat::touch): the name of that node's process.
 const TOUCHED: &str = "rqlite-touched";
+
+/// Number of heartbeat intervals for which a copy of a disk leaves the prefix to a twin that has restarted. The twin
+/// waits two intervals itself, and then needs time to prepare its backup.
+const INTERVALS_FOR_RESTART: u32 = 5;
 
 /// Returns how often the heartbeat is rewritten if a backup is made in each `interval`.
 pub(crate) fn heartbeat_interval(interval: Duration) -> Duration {
@@ -70,6 +74,10 @@ pub(crate) struct BackupPrefix {
     /// The heartbeat that was found under that name.
     found: Option<ObjectInfo>,
     watched: Option<Watched>,
+    /// The last other process of this cluster that has touched the heartbeat.
+    toucher: Option<String>,
+    /// When this node has last seen a new touch of such a process, which means that a twin has restarted.
+    twin_restarted_at: Option<Instant>,
     /// Whether this leader has written a heartbeat under that name.
     is_claimed: bool,
     /// Whether this cluster has moved to `NAME.CLUSTER` because it saw that the owner of `NAME` is running.
@@ -188,6 +196,9 @@ impl BackupPrefix {
     ///
     /// Another cluster may be watching the same heartbeat, and would count this wait as part of an outage. The wait
     /// therefore begins with a [touch](Heartbeat::touch), which shows that this cluster is running again.
+    ///
+    /// A twin may be watching too. If the original node restarts beside a running copy, both wait for the same silence,
+    /// and the copy has begun to wait first. A node that knows that it is the copy therefore waits longer after a touch.
     pub(crate) async fn wait_for_twin(
         &mut self,
         bucket: &dyn Bucket,
@@ -200,13 +211,28 @@ impl BackupPrefix {
         }
         let there = head_if_allowed(bucket, &heartbeat_name(&heartbeat.name)).await.map_err(Failure::Head)?;
         let Some(there) = there.filter(|there| heartbeat.is_from_twin(&there.labels)) else { return Ok(()) };
-        let there = if self.watched.is_none() { heartbeat.touch(bucket, there, capabilities).await } else { there };
-        // A touch comes from a node that waits like this one, and so doesn't show a twin that makes backups.
+        let there = if self.watched.is_none() {
+            self.toucher = there.labels.get(TOUCHED).cloned();
+            heartbeat.touch(bucket, there, capabilities).await
+        } else {
+            there
+        };
+        // A touch comes from a node that waits like this one, and so doesn't count as a change of the heartbeat.
         let mut labels = there.labels.clone();
-        labels.remove(TOUCHED);
+        let toucher = labels.remove(TOUCHED).filter(|toucher| *toucher != heartbeat.process);
+        if toucher.is_some() && toucher != self.toucher {
+            self.toucher = toucher;
+            self.twin_restarted_at = Some(Instant::now());
+        }
         let (changes, silent) = self.watch(&labels, None);
         self.found = Some(there);
-        if silent >= interval * 2 {
+        // The heartbeat's writer wasn't this node's previous process if it ran at the same time as this process, or if
+        // it wrote a timeline that this node's log doesn't continue.
+        let timelines = labels.get(TIMELINE).zip(heartbeat.timeline.as_ref());
+        let is_copy = changes > 0 || timelines.is_some_and(|(theirs, ours)| theirs != ours);
+        let is_twin_restarting =
+            self.twin_restarted_at.is_some_and(|at| at.elapsed() < interval * INTERVALS_FOR_RESTART);
+        if silent >= interval * 2 && !(is_copy && is_twin_restarting) {
             return Ok(());
         }
         Err(if changes >= CHANGES_TO_PROVE_ALIVE { Failure::Twin(heartbeat.name.clone()) } else { Failure::Early })
@@ -308,7 +334,7 @@ impl Heartbeat {
     async fn touch(&self, bucket: &dyn Bucket, there: ObjectInfo, capabilities: Capabilities) -> ObjectInfo {
         let (_, text) = self.content();
         let mut labels = there.labels.clone();
-        labels.insert(TOUCHED.into(), format!("{:016x}", self.world.entropy.next_u64()));
+        labels.insert(TOUCHED.into(), self.process.clone());
         if let Err(error) = self.write(bucket, (labels, text), Some(there.clone()), capabilities).await {
             tracing::debug!("cannot touch the heartbeat of {}: {error}", self.name);
         }
@@ -425,6 +451,41 @@ mod tests {
         advance(interval).await;
         assert!(restarted.wait_for_twin(&bucket, &heartbeat("2"), interval, Capabilities::USUAL).await.is_ok());
         assert_eq!(restarted.claim(&bucket, &heartbeat("2"), Capabilities::USUAL).await, Ok(()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_running_copy_leaves_the_prefix_to_an_original_that_restarts() {
+        let interval = HEARTBEAT_INTERVAL_MAX;
+        let on = |process: &str, timeline: &str| Heartbeat { timeline: Some(timeline.into()), ..heartbeat(process) };
+        // The copy knows what it is either from its timeline, or from a heartbeat that was written while it ran.
+        for (copy, has_seen_heartbeat) in [(on("copy", "other"), false), (heartbeat("copy"), true)] {
+            let directory = tempfile::tempdir().unwrap();
+            let bucket = Folder::open(&os::world(), directory.path());
+            let may_claim = async |prefix: &mut BackupPrefix, heartbeat: &Heartbeat| {
+                prefix.wait_for_twin(&bucket, heartbeat, interval, Capabilities::USUAL).await.is_ok()
+            };
+            let original = on("original", "first");
+            assert_eq!(original.renew(&bucket, &mut None).await, Ok(true));
+            let mut of_copy = BackupPrefix::default();
+            assert!(!may_claim(&mut of_copy, &copy).await);
+            if has_seen_heartbeat {
+                assert_eq!(original.renew(&bucket, &mut None).await, Ok(true));
+                assert!(!may_claim(&mut of_copy, &copy).await);
+            }
+
+            advance(interval).await;
+            let restarted = on("restarted", "first");
+            let mut of_restarted = BackupPrefix::default();
+            assert!(!may_claim(&mut of_restarted, &restarted).await);
+            assert!(!may_claim(&mut of_copy, &copy).await);
+            advance(interval * 2).await;
+            assert!(!may_claim(&mut of_copy, &copy).await);
+            assert!(may_claim(&mut of_restarted, &restarted).await);
+
+            // If the original is lost before it has claimed the prefix, the copy gets it after all.
+            advance(interval * (INTERVALS_FOR_RESTART - 2)).await;
+            assert!(may_claim(&mut of_copy, &copy).await);
+        }
     }
 
     #[tokio::test]
