@@ -145,7 +145,9 @@ pub(crate) fn next(id: &str, own: &Ballot, members: &[Member], seen: &BTreeMap<S
             ));
         }
         Some(Choice { candidate, .. }) if ballot(candidate).is_none_or(|theirs| theirs.choice == own.choice) => {
-            return NextMove::Wait(format!("for node {candidate}, whose data this node has agreed to"));
+            let absent = members.iter().find(|member| member.id == *candidate && !seen.contains_key(candidate));
+            let why = absent.map_or_else(String::new, |absent| format!(": {}", list(&[absent], seen)));
+            return NextMove::Wait(format!("for node {candidate}, whose data this node has agreed to{why}"));
         }
         _ => {}
     }
@@ -269,7 +271,8 @@ mod tests {
         let undecided = ballot(2, 9);
         let choice = Choice { candidate: "1".into(), incarnation: incarnation(undecided.position, 7) };
         let own = Ballot { choice: Some(choice), ..undecided };
-        let patient = NextMove::Wait("for node 1, whose data this node has agreed to".into());
+        let patient =
+            NextMove::Wait("for node 1, whose data this node has agreed to: node 1 at h:1 doesn't answer".into());
         assert_eq!(next("0", &own, &members(3), &BTreeMap::new()), patient);
 
         let seen = BTreeMap::from([("1".to_string(), Seen::Running(String::new()))]);

@@ -295,7 +295,7 @@ fn a_member_that_comes_after_a_recovery_joins_the_recovered_cluster() {
 }
 
 #[test]
-fn a_member_that_still_waits_for_the_database_joins_a_recovered_cluster() {
+fn a_member_without_the_database_refuses_a_recovery_and_joins_the_recovered_cluster() {
     let mut sample = Sample::unpack("three-one-far-behind");
     let ids = [1, 2].map(|at| sample.expected["nodes"][at]["id"].clone());
     let mut late = take_over_without_one(&mut sample);
@@ -308,6 +308,15 @@ fn a_member_that_still_waits_for_the_database_joins_a_recovered_cluster() {
     assert_eq!(late.status("store.db_applied_index"), 0);
     late.kill();
     sample.nodes[0].kill();
+
+    // A recovery of this node would begin a cluster without data.
+    let peers = late.data_dir.join("raft/peers.json");
+    fs::write(&peers, json!([{"id": sample.expected["nodes"][0]["id"], "address": late.raft()}]).to_string()).unwrap();
+    late.spawn();
+    assert_eq!(late.wait().code(), Some(1));
+    late.expect_log("so it has no data to recover");
+    fs::remove_file(peers).unwrap();
+
     sample.nodes[0].add_flags(&["-raft-heartbeat-timeout=1s", "-raft-election-timeout=1s"]);
     recover_and_expect_join(sample, late, ids);
 }

@@ -86,6 +86,21 @@ const START_TIMEOUT: Duration = Duration::from_secs(3);
 /// Pause between two probes of such a node.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// Fails if the file exists. This is for a node that still waits for the database of a takeover from rqlite. The node
+/// looks like a member, but has no data, so a recovery of such nodes would begin an empty cluster.
+pub(crate) fn refuse_before_takeover(disk: &dyn Disk, raft: &Path) -> Result<(), Error> {
+    let path = raft.join("peers.json");
+    if read_small(disk, &path).map_err(Error::Read)?.is_none() {
+        return Ok(());
+    }
+    Err(Error::Refused(format!(
+        "this node hasn't received the database of the takeover from rqlite yet, so it has no data to recover: remove {}, \
+         recover the other nodes with a file that leaves this one out, and start this node with -join. If no node with \
+         the database is left, -undo-takeover brings back this node's files of rqlite",
+        path.display()
+    )))
+}
+
 /// Fails if the file exists although the old cluster may still be alive: either a majority of its voters is running, or
 /// a member that the file leaves out is. The recovered node would form a second cluster, and both clusters would accept
 /// writes.
