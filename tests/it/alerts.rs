@@ -168,8 +168,10 @@ fn lose_a_node(cluster: &mut Cluster) {
 
 /// Removes a segment from the middle of the log archive, and changes a byte of the full backup.
 fn spoil_store(node: &Node, store: &Path) {
-    let segments =
-        || files(store).into_iter().filter(|path| path.parent().unwrap().ends_with("log")).collect::<Vec<_>>();
+    // The directory also has a lock file, and a temporary file while a segment is being uploaded.
+    let is_segment =
+        |path: &PathBuf| path.parent().unwrap().ends_with("log") && path.extension() == Some("gz".as_ref());
+    let segments = || files(store).into_iter().filter(is_segment).collect::<Vec<_>>();
     node.wait_until(|node| {
         node.execute("INSERT INTO t(balance) VALUES (1)");
         segments().len() >= 4
