@@ -190,19 +190,20 @@ fn a_node_that_does_not_know_the_log_archive_asks_the_leader() {
 #[test]
 fn a_recovery_point_since_the_last_checkpoint_needs_no_store() {
     let directory = tempfile::tempdir().unwrap();
-    configure(&directory, "50ms");
+    // With this interval, the node uploads and checks only on request. A check would find the truncated base backups,
+    // and would make a checkpoint for a new one.
+    configure(&directory, "1h");
     let mut node = Node::new(directory.path(), &["-auto-backup", &config_file(&directory), "-recent-past", "0s"]);
     node.start();
     node.execute("CREATE TABLE t(a)");
-    wait_for_archive(&node);
     // Each backup makes a checkpoint.
-    eventually("there is a backup", || get(&node, "/status?key=auto_backups.last_index").json() != "0");
+    assert_eq!(node.post("/auto-backup?full", "").status, 200);
     node.execute("INSERT INTO t VALUES(1)");
     let recent = now();
     node.execute("INSERT INTO t VALUES(2)");
     let older = now();
     node.execute("DELETE FROM t");
-    wait_for_archive(&node);
+    assert_eq!(node.post("/auto-backup", "").status, 200);
     // Truncate the base backups. The objects still exist, so the log archive continues, but they can't be read.
     let archive = directory.path().join("backups/db.gz.history");
     let spoil = "find \"$0\" -path '*/base/*.gz' -exec truncate -s 20 {} +";
