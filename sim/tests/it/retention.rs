@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use bucket::Listings;
+use bucket::{Listings, Outcome};
 use serde_json::json;
 use tokio::time::sleep;
 
@@ -109,6 +109,9 @@ fn a_full_store_gets_room_without_an_upload() {
 fn locked_objects_go_when_their_lock_has_ended_and_raise_no_alarm() {
     script::with_store("0..2", async |scene: Scene| {
         scene.objects.set_lock(Duration::from_secs(60));
+        // If the answer to an upload is lost, `last_error` reports that until the next round. Here every error must be
+        // the fault of the locks, so uploads to the archive succeed. All other requests still fail at random.
+        scene.decide(|what, key| (what == "PutObject" && key.contains(".history/")).then_some(Outcome::Done));
         let mut node = scene.start_first(&json!({"history": {"every": "1s", "base_every": "4s", "keep": "10s"}})).await;
         node.write().await;
         node.wait_for_archive().await;
