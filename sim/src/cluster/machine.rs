@@ -12,6 +12,7 @@ use std::time::Duration;
 use generator::rqlite::Files;
 use parking_lot::{Mutex, MutexGuard};
 use rqlite::db::database::generation_of;
+use rqlite::raft::applied::Applied;
 use rqlite::world::disk::replace_small;
 use rqlite::world::host::{Facts, Host};
 use rqlite::world::runtime::{run_gated, scope};
@@ -272,12 +273,20 @@ impl Machine {
             return false;
         }
         let data = Path::new(DATA);
+        let is_from_rqlite = !self.state().inherited.is_empty();
         self.disk.undisturbed(|| {
+            // A node that waits for the database of a takeover has a larger `db.state`, with the name of the
+            // incarnation. It has no data all the same, and the guide says to leave it out of a recovery.
+            let has_applied = || {
+                let stored = rqlite::db::state::read(&self.disk, &data.join("db.state")).ok().flatten();
+                let applied = stored.and_then(|stored| Applied::decode(&stored.applied).ok());
+                applied.is_some_and(|applied| applied.last_applied.is_some())
+            };
             let segments = self.disk.list(&data.join("raft/log")).unwrap_or_default();
             let state = self.disk.open(&data.join("db.state"), Open::Read).and_then(|state| state.len()).unwrap_or(0);
             // Once all entries are applied and checkpointed, the log can be purged completely. Then only `db.state`
             // shows them.
-            state > EMPTY || segments.iter().any(|name| name.ends_with(".seg"))
+            state > EMPTY && (!is_from_rqlite || has_applied()) || segments.iter().any(|name| name.ends_with(".seg"))
         })
     }
 
