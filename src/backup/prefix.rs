@@ -74,6 +74,8 @@ pub(crate) struct BackupPrefix {
     /// The heartbeat that was found under that name.
     found: Option<ObjectInfo>,
     watched: Option<Watched>,
+    /// Whether this process has [touched](Heartbeat::touch) the heartbeat.
+    has_touched: bool,
     /// The last other process of this cluster that has touched the heartbeat.
     toucher: Option<String>,
     /// When this node has last seen a new touch of such a process, which means that a twin has restarted.
@@ -198,7 +200,8 @@ impl BackupPrefix {
     /// therefore begins with a [touch](Heartbeat::touch), which shows that this cluster is running again.
     ///
     /// A twin may be watching too. If the original node restarts beside a running copy, both wait for the same silence,
-    /// and the copy has begun to wait first. A node that knows that it is the copy therefore waits longer after a touch.
+    /// and the copy has begun to wait first. A node that knows that it is the copy therefore waits longer after a
+    /// touch. Without the touch the copy would take over the backups, so each call tries again until one has succeeded.
     pub(crate) async fn wait_for_twin(
         &mut self,
         bucket: &dyn Bucket,
@@ -210,20 +213,25 @@ impl BackupPrefix {
             return Ok(());
         }
         let there = head_if_allowed(bucket, &heartbeat_name(&heartbeat.name)).await.map_err(Failure::Head)?;
-        let Some(there) = there.filter(|there| heartbeat.is_from_twin(&there.labels)) else { return Ok(()) };
-        let there = if self.watched.is_none() {
-            self.toucher = there.labels.get(TOUCHED).cloned();
-            heartbeat.touch(bucket, there, capabilities).await
-        } else {
-            there
-        };
+        let Some(mut there) = there.filter(|there| heartbeat.is_from_twin(&there.labels)) else { return Ok(()) };
+        let toucher = there.labels.get(TOUCHED).filter(|toucher| **toucher != heartbeat.process);
+        if toucher.is_some() && toucher != self.toucher.as_ref() {
+            self.toucher = toucher.cloned();
+            // A touch that is already there at the first look may be of any age.
+            self.twin_restarted_at = self.watched.is_some().then(Instant::now);
+        }
+        if !self.has_touched {
+            match heartbeat.touch(bucket, &there, capabilities).await {
+                Ok(touched) => {
+                    self.has_touched = true;
+                    there = touched.unwrap_or(there);
+                }
+                Err(error) => tracing::debug!("cannot touch the heartbeat of {}: {error}", heartbeat.name),
+            }
+        }
         // A touch comes from a node that waits like this one, and so doesn't count as a change of the heartbeat.
         let mut labels = there.labels.clone();
-        let toucher = labels.remove(TOUCHED).filter(|toucher| *toucher != heartbeat.process);
-        if toucher.is_some() && toucher != self.toucher {
-            self.toucher = toucher;
-            self.twin_restarted_at = Some(Instant::now());
-        }
+        labels.remove(TOUCHED);
         let (changes, silent) = self.watch(&labels, None);
         self.found = Some(there);
         // The heartbeat's writer wasn't this node's previous process if it ran at the same time as this process, or if
@@ -329,17 +337,19 @@ impl Heartbeat {
     /// Other clusters see a change, and so know that this cluster is running. All other labels stay, because the other
     /// process may be a twin, and a recovery reads from them which of two twins makes the backups.
     ///
-    /// Returns the newest known heartbeat of such a process. A failure is only logged, because it merely makes other
-    /// clusters wait for this node's first heartbeat of its own.
-    async fn touch(&self, bucket: &dyn Bucket, there: ObjectInfo, capabilities: Capabilities) -> ObjectInfo {
+    /// Returns the heartbeat as it is stored afterwards, if it can be read and is still that of such a process.
+    async fn touch(
+        &self,
+        bucket: &dyn Bucket,
+        there: &ObjectInfo,
+        capabilities: Capabilities,
+    ) -> Result<Option<ObjectInfo>, Error> {
         let (_, text) = self.content();
         let mut labels = there.labels.clone();
         labels.insert(TOUCHED.into(), self.process.clone());
-        if let Err(error) = self.write(bucket, (labels, text), Some(there.clone()), capabilities).await {
-            tracing::debug!("cannot touch the heartbeat of {}: {error}", self.name);
-        }
+        self.write(bucket, (labels, text), Some(there.clone()), capabilities).await?;
         let touched = bucket.head(&heartbeat_name(&self.name)).await.ok().flatten();
-        touched.filter(|touched| self.is_from_twin(&touched.labels)).unwrap_or(there)
+        Ok(touched.filter(|touched| self.is_from_twin(&touched.labels)))
     }
 
     async fn write(
@@ -361,11 +371,13 @@ impl Heartbeat {
 
 #[cfg(test)]
 mod tests {
+    use async_trait::async_trait;
     use tokio::time::advance;
 
     use super::*;
+    use rqlite_base::world::UnixTime;
     use rqlite_objects::folder::Folder;
-    use rqlite_objects::put;
+    use rqlite_objects::{Content, Listing, Upload, put};
     use rqlite_os as os;
 
     fn heartbeat(process: &str) -> Heartbeat {
@@ -486,6 +498,64 @@ mod tests {
             advance(interval * (INTERVALS_FOR_RESTART - 2)).await;
             assert!(may_claim(&mut of_copy, &copy).await);
         }
+    }
+
+    /// An object store that can be read, but fails each write.
+    struct Unwritable<'a>(&'a Folder);
+
+    #[async_trait]
+    impl Bucket for Unwritable<'_> {
+        async fn head(&self, name: &str) -> Result<Option<ObjectInfo>, Error> {
+            self.0.head(name).await
+        }
+
+        async fn read(&self, name: &str) -> Result<(ObjectInfo, Content), Error> {
+            self.0.read(name).await
+        }
+
+        async fn write(&self, _: &str, _: &Labels, _: Condition, _: u64) -> Result<Box<dyn Upload>, Error> {
+            Err(Error::Changed)
+        }
+
+        async fn names(&self, prefix: &str) -> Result<Vec<String>, Error> {
+            self.0.names(prefix).await
+        }
+
+        fn list_under(&self, directory: &str, after: &str) -> Listing {
+            self.0.list_under(directory, after)
+        }
+
+        async fn remove(&self, name: &str) -> Result<(), Error> {
+            self.0.remove(name).await
+        }
+
+        async fn remove_unfinished(&self, name: &str, now: UnixTime) -> Result<(), Error> {
+            self.0.remove_unfinished(name, now).await
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_restarted_original_keeps_its_prefix_although_its_first_touch_fails() {
+        let directory = tempfile::tempdir().unwrap();
+        let bucket = Folder::open(&os::world(), directory.path());
+        let interval = HEARTBEAT_INTERVAL_MAX;
+        let on = |process: &str, timeline: &str| Heartbeat { timeline: Some(timeline.into()), ..heartbeat(process) };
+        let may_claim = async |prefix: &mut BackupPrefix, bucket: &dyn Bucket, heartbeat: &Heartbeat| {
+            prefix.wait_for_twin(bucket, heartbeat, interval, Capabilities::USUAL).await.is_ok()
+        };
+        assert_eq!(on("original", "first").renew(&bucket, &mut None).await, Ok(true));
+        let copy = on("copy", "other");
+        let mut of_copy = BackupPrefix::default();
+        assert!(!may_claim(&mut of_copy, &bucket, &copy).await);
+
+        advance(interval).await;
+        let restarted = on("restarted", "first");
+        let mut of_restarted = BackupPrefix::default();
+        assert!(!may_claim(&mut of_restarted, &Unwritable(&bucket), &restarted).await);
+        assert!(!may_claim(&mut of_restarted, &bucket, &restarted).await);
+        advance(interval * 2).await;
+        assert!(!may_claim(&mut of_copy, &bucket, &copy).await);
+        assert!(may_claim(&mut of_restarted, &bucket, &restarted).await);
     }
 
     #[tokio::test]
