@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
 use generator::rqlite::{self as theirs, Entry, Files, Request};
-use harness::node::{Node, get, write_config};
+use harness::node::{Node, get, try_get, write_config};
 use harness::programs::program;
 use serde_json::{Value, json};
 
@@ -268,11 +268,7 @@ fn take_over_without_one(sample: &mut Sample) -> Node {
 /// Recovers the stopped nodes of `sample` with a `peers.json` that lists only these nodes. Then checks that the `late`
 /// node joins them, and gets all data.
 fn recover_and_expect_join(mut sample: Sample, mut late: Node, ids: [Value; 2]) {
-    let peers: Vec<_> =
-        sample.nodes.iter().zip(ids).map(|(node, id)| json!({"id": id, "address": node.raft()})).collect();
-    for node in &sample.nodes {
-        fs::write(node.data_dir.join("raft/peers.json"), json!(peers).to_string()).unwrap();
-    }
+    give_peers(&sample.nodes, &ids);
     sample.start();
     late.start();
     late.wait_until(|late| late.post("/db/query?level=none", r#"["SELECT * FROM later"]"#).is_success());
@@ -294,11 +290,9 @@ fn a_member_that_comes_after_a_recovery_joins_the_recovered_cluster() {
     recover_and_expect_join(sample, late, ids);
 }
 
-#[test]
-fn a_member_without_the_database_refuses_a_recovery_and_joins_the_recovered_cluster() {
-    let mut sample = Sample::unpack("three-one-far-behind");
-    let ids = [1, 2].map(|at| sample.expected["nodes"][at]["id"].clone());
-    let mut late = take_over_without_one(&mut sample);
+/// Like [`take_over_without_one`], but the third node has finished its takeover, and lacks only the database.
+fn take_over_without_sending_the_database(sample: &mut Sample) -> Node {
+    let mut late = take_over_without_one(sample);
     // One running node tells the result of the takeover. It can't send the database before it has won an election, and
     // these timeouts keep it from beginning one.
     sample.nodes[0].add_flags(&["-raft-heartbeat-timeout=1h", "-raft-election-timeout=1h"]);
@@ -308,17 +302,84 @@ fn a_member_without_the_database_refuses_a_recovery_and_joins_the_recovered_clus
     assert_eq!(late.status("store.db_applied_index"), 0);
     late.kill();
     sample.nodes[0].kill();
+    sample.nodes[0].add_flags(&["-raft-heartbeat-timeout=1s", "-raft-election-timeout=1s"]);
+    late
+}
+
+#[test]
+fn a_member_without_the_database_refuses_to_recover_alone_and_joins_the_recovered_cluster() {
+    let mut sample = Sample::unpack("three-one-far-behind");
+    let ids = [1, 2].map(|at| sample.expected["nodes"][at]["id"].clone());
+    let mut late = take_over_without_sending_the_database(&mut sample);
 
     // A recovery of this node would begin a cluster without data.
-    let peers = late.data_dir.join("raft/peers.json");
-    fs::write(&peers, json!([{"id": sample.expected["nodes"][0]["id"], "address": late.raft()}]).to_string()).unwrap();
+    give_peers(std::slice::from_ref(&late), &[sample.expected["nodes"][0]["id"].clone()]);
     late.spawn();
     assert_eq!(late.wait().code(), Some(1));
     late.expect_log("so it has no data to recover");
-    fs::remove_file(peers).unwrap();
+    fs::remove_file(late.data_dir.join("raft/peers.json")).unwrap();
 
-    sample.nodes[0].add_flags(&["-raft-heartbeat-timeout=1s", "-raft-election-timeout=1s"]);
     recover_and_expect_join(sample, late, ids);
+}
+
+/// Gives each of `nodes` a `peers.json` that lists all of them, with these `ids`.
+fn give_peers(nodes: &[Node], ids: &[Value]) {
+    let peers: Value = nodes.iter().zip(ids).map(|(node, id)| json!({"id": id, "address": node.raft()})).collect();
+    for node in nodes {
+        fs::write(node.data_dir.join("raft/peers.json"), peers.to_string()).unwrap();
+    }
+}
+
+#[test]
+fn a_member_without_the_database_takes_part_in_a_recovery() {
+    let mut sample = Sample::unpack("three-one-far-behind");
+    let ids = [0, 1, 2].map(|at| sample.expected["nodes"][at]["id"].clone());
+    let late = take_over_without_sending_the_database(&mut sample);
+    sample.nodes.insert(0, late);
+    give_peers(&sample.nodes, &ids);
+    sample.start();
+    sample.nodes[0].execute("INSERT INTO later VALUES(1)");
+    sample.check();
+}
+
+#[test]
+fn members_without_the_database_elect_no_leader_of_an_empty_cluster() {
+    let mut sample = Sample::unpack("three-one-far-behind");
+    // These timeouts keep the node with the database from beginning an election, and so from sending the database.
+    for node in &mut sample.nodes {
+        node.add_flags(&["-raft-heartbeat-timeout=1h", "-raft-election-timeout=1h"]);
+        node.spawn();
+    }
+    let has_store = |node: &Node| {
+        let status = try_get(&node.agent(), &node.url("/status"));
+        status.is_ok_and(|status| status.is_success() && status.json()["store"]["db_applied_index"].is_u64())
+    };
+    sample.nodes.iter().for_each(|node| node.wait_until(has_store));
+    let mut nodes = Vec::new();
+    let mut ids = Vec::new();
+    for (mut node, described) in sample.nodes.into_iter().zip(sample.expected["nodes"].as_array().unwrap()) {
+        let lacks_database = node.status("store.db_applied_index") == 0;
+        node.kill();
+        if lacks_database {
+            node.add_flags(&["-raft-heartbeat-timeout=1s", "-raft-election-timeout=1s"]);
+            nodes.push(node);
+            ids.push(described["id"].clone());
+        }
+    }
+    assert_eq!(nodes.len(), 2);
+
+    give_peers(&nodes, &ids);
+    nodes.iter_mut().for_each(Node::spawn);
+    for node in &nodes {
+        node.expect_log("so there is no leader unless a voter in");
+        node.wait_until(has_store);
+    }
+    // The write waits for a leader for several election timeouts.
+    let answer = nodes[0].post("/db/execute", r#"["CREATE TABLE later(a)"]"#);
+    assert!(answer.text().contains("leader not found"), "{}", answer.text());
+    for node in &nodes {
+        assert_eq!(node.status("store.raft.term"), 0);
+    }
 }
 
 #[test]

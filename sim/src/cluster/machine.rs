@@ -16,7 +16,7 @@ use rqlite::raft::applied::Applied;
 use rqlite::world::disk::replace_small;
 use rqlite::world::host::{Facts, Host};
 use rqlite::world::runtime::{run_gated, scope};
-use rqlite::world::{Disk, Entropy, Event, LeaseTerm, Open, World};
+use rqlite::world::{Disk, Entropy, Event, LeaseTerm, World};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
@@ -265,28 +265,22 @@ impl Machine {
         self.disk.undisturbed(|| self.disk.list(&Path::new(DATA).join("tmp")).unwrap_or_default())
     }
 
-    /// Whether the next process will find any data of the cluster on this machine. The node must not be running.
+    /// Whether the next process will find anything of the cluster on this machine. That may be no more than the name of
+    /// the incarnation, for example while the node waits for the database of a takeover. The node must not be running.
     pub fn has_data(&self) -> bool {
-        /// Maximum size of a `db.state` to which no entry was applied.
-        const EMPTY: u64 = 80;
         if self.state().is_to_be_wiped {
             return false;
         }
         let data = Path::new(DATA);
-        let is_from_rqlite = !self.state().inherited.is_empty();
         self.disk.undisturbed(|| {
-            // A node that waits for the database of a takeover has a larger `db.state`, with the name of the
-            // incarnation. It has no data all the same, and the guide says to leave it out of a recovery.
-            let has_applied = || {
-                let stored = rqlite::db::state::read(&self.disk, &data.join("db.state")).ok().flatten();
-                let applied = stored.and_then(|stored| Applied::decode(&stored.applied).ok());
-                applied.is_some_and(|applied| applied.last_applied.is_some())
-            };
             let segments = self.disk.list(&data.join("raft/log")).unwrap_or_default();
-            let state = self.disk.open(&data.join("db.state"), Open::Read).and_then(|state| state.len()).unwrap_or(0);
             // Once all entries are applied and checkpointed, the log can be purged completely. Then only `db.state`
             // shows them.
-            state > EMPTY && (!is_from_rqlite || has_applied()) || segments.iter().any(|name| name.ends_with(".seg"))
+            let stored = rqlite::db::state::read(&self.disk, &data.join("db.state")).ok().flatten();
+            let applied = stored.and_then(|stored| Applied::decode(&stored.applied).ok()).unwrap_or_default();
+            applied.last_applied.is_some()
+                || !applied.incarnation.is_empty()
+                || segments.iter().any(|name| name.ends_with(".seg"))
         })
     }
 

@@ -54,6 +54,12 @@ pub async fn send_heartbeats(store: Store) {
 }
 
 /// Starts an election whenever a timeout expires. Returns when Raft stops.
+///
+/// After a takeover from rqlite, a node is no candidate until it has received the database. Usually it knows no members
+/// before that. But a recovery with `peers.json` names members, and if none of them had the database, they would elect
+/// the leader of an empty cluster.
 pub async fn hold_elections(store: Store) {
-    store.parts.raft.hold_elections().await;
+    let raft = &store.parts.raft;
+    let is_from_takeover = store.parts.options.takeover.is_some();
+    raft.hold_elections(|| !is_from_takeover || raft.log.last().is_some()).await;
 }

@@ -168,7 +168,7 @@ async fn recover(
 ) -> Result<(Log, Machine), Error> {
     let directory = options.data_dir.join("raft");
     if options.takeover.is_some() && machine.applied().last_applied.is_none() && log.last().is_none() {
-        recovery::refuse_before_takeover(&*world.disk, &directory)?;
+        recovery::check_without_database(&*world.disk, &directory)?;
     }
     recovery::check_cluster_is_down(&*world.disk, &directory, client, machine.applied(), &log).await?;
     let disk = world.disk.clone();

@@ -86,17 +86,20 @@ const START_TIMEOUT: Duration = Duration::from_secs(3);
 /// Pause between two probes of such a node.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Fails if the file exists. This is for a node that still waits for the database of a takeover from rqlite. The node
-/// looks like a member, but has no data, so a recovery of such nodes would begin an empty cluster.
-pub(crate) fn refuse_before_takeover(disk: &dyn Disk, raft: &Path) -> Result<(), Error> {
+/// Checks the file for a node that still waits for the database of a takeover from rqlite. Such a node looks like a
+/// member, but has no data, and would lead an empty cluster. It therefore starts no election
+/// ([`crate::leadership::timing::hold_elections`]), and the file has to list another node that can.
+pub(crate) fn check_without_database(disk: &dyn Disk, raft: &Path) -> Result<(), Error> {
+    const NO_DATABASE: &str = "this node hasn't received the database of the takeover from rqlite yet";
+    const REMEDY: &str = "If no node with the database is left, -undo-takeover brings back this node's files of rqlite";
     let path = raft.join("peers.json");
-    if read_small(disk, &path).map_err(Error::Read)?.is_none() {
+    let Some(bytes) = read_small(disk, &path).map_err(Error::Read)? else { return Ok(()) };
+    if parse(&bytes)?.len() > 1 {
+        tracing::warn!("{NO_DATABASE}, so there is no leader unless a voter in {} has it. {REMEDY}", path.display());
         return Ok(());
     }
     Err(Error::Refused(format!(
-        "this node hasn't received the database of the takeover from rqlite yet, so it has no data to recover: remove {}, \
-         recover the other nodes with a file that leaves this one out, and start this node with -join. If no node with \
-         the database is left, -undo-takeover brings back this node's files of rqlite",
+        "{NO_DATABASE}, so it has no data to recover: {} has to list a node that has the database. {REMEDY}",
         path.display()
     )))
 }
