@@ -207,9 +207,9 @@ pub(crate) fn check(ours: &Hello, theirs: &Hello) -> Result<(), String> {
     }
     if ours.incarnation != theirs.incarnation {
         return Err(format!(
-            "nodes {} and {node} have data from before and after a recovery or boot: if both are being recovered, stop \
-             them and give both the same raft/peers.json. If there is a leader, remove the older data directory and let that \
-             node join anew",
+            "nodes {} and {node} have data from before and after a recovery or boot: if both are being recovered, \
+             restart only the node that has missed the recovery, with the other's raft/peers.info as its \
+             raft/peers.json. If there is a leader, remove the older data directory and let that node join anew",
             ours.node_id
         ));
     }

@@ -139,10 +139,9 @@ fn an_empty_node_does_not_complete_a_recovery() {
     give_peers(&cluster, &[0, 1]);
     let forgotten = file(&cluster.nodes[1], "peers.json");
     let kept = cluster.directory.path().join("kept");
-    let peers = fs::read(&forgotten).unwrap();
     fs::remove_file(&forgotten).unwrap();
     start(&mut cluster, &[0, 1]);
-    eventually("a hint", || cluster.nodes[0].log().contains("give both the same raft/peers.json"));
+    eventually("a hint", || cluster.nodes[0].log().contains("restart only the node that has missed the recovery"));
 
     cluster.nodes[1].kill();
     fs::rename(&cluster.nodes[1].data_dir, &kept).unwrap();
@@ -155,7 +154,8 @@ fn an_empty_node_does_not_complete_a_recovery() {
     cluster.nodes[1].kill();
     fs::remove_dir_all(&cluster.nodes[1].data_dir).unwrap();
     fs::rename(&kept, &cluster.nodes[1].data_dir).unwrap();
-    fs::write(&forgotten, peers).unwrap();
+    // This is what the hint says. The first node must not get the file again, because that would be a second recovery.
+    fs::copy(file(&cluster.nodes[0], "peers.info"), &forgotten).unwrap();
     start(&mut cluster, &[1]);
     for node in &mut cluster.nodes[..2] {
         wait_until_formed(node);
