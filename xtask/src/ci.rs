@@ -14,7 +14,6 @@
 //! After a step or a slice has failed, the remaining steps and slices still run.
 
 mod own_code;
-mod record;
 mod slices;
 mod steps;
 mod time_box;
@@ -23,8 +22,8 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 
+use crate::record::{self, Pass, Record, Tree};
 use crate::step::run_all;
-use record::{Pass, Record, Tree};
 use slices::{SLICES, Slice};
 
 struct Options {

@@ -23,6 +23,7 @@ mod older;
 mod packages;
 #[cfg(test)]
 mod promises;
+mod record;
 mod report;
 mod sbom;
 mod servers;
@@ -58,7 +59,7 @@ const VERBS: &[Verb] = &[
     ("fix", "formats the code, and applies clippy's automatic fixes", fix::run),
     (
         "sim",
-        "--seed N | --seeds A..B | --promises | --minutes M, [--twice] [--report FILE]; or --every-operation N: runs the simulation",
+        "[--count N | --seed N | --seeds A..B] [--minutes M] [--twice] [--report FILE] [--record]; or --promises, or --every-operation N: runs the simulation, by default with 500 new seeds",
         |arguments| {
             anyhow::ensure!(sim::run(arguments)?, "a seed failed");
             Ok(())

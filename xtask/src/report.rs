@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write};
+use std::ops::Range;
 use std::process::Command;
 use std::time::Duration;
 
@@ -14,8 +15,7 @@ pub type Counts = BTreeMap<String, u64>;
 /// The results of all runs.
 #[derive(Default)]
 pub struct Sweep {
-    /// Which seeds were run, in words.
-    pub seeds: String,
+    pub seeds: Range<u64>,
     pub took: Duration,
     pub passed: u64,
     pub failed: Vec<Failure>,
@@ -124,7 +124,7 @@ impl Sweep {
 
     /// Returns the page. `version` says what was run, and when.
     pub fn page(&self, version: &str) -> String {
-        let mut page = format!("# Simulation\n\n{version}, {}\n\n{}\n", self.seeds, self.summary());
+        let mut page = format!("# Simulation\n\n{version}, `--seeds {:?}`\n\n{}\n", self.seeds, self.summary());
         if !self.failed.is_empty() {
             page += "\n## Failed\n\n```text\n";
             for Failure { verdict, replay, .. } in &self.failed {
@@ -190,7 +190,7 @@ mod tests {
         let replay = "sim --seed 8".into();
         let failure = Failure { verdict, replay, seed: 8, extra: Vec::new() };
         let sweep = Sweep {
-            seeds: "`--seeds 7..10`".into(),
+            seeds: 7..10,
             took: Duration::from_secs(90),
             passed: 2,
             failed: vec![failure],

@@ -1,9 +1,10 @@
 //! `cargo xtask sim`: runs seeds of the simulation in child processes, and reports the results.
 //!
-//! A *sweep* runs a range of seeds. The simulation counts the rare events in each run. A long sweep fails if an
-//! expected event never happened; a short sweep only reports that it is too short to check this. With `--minutes`, the
-//! results are also written to a report, and the sweep uses new seeds each time unless `--seeds A..` says where to
-//! begin.
+//! A *sweep* runs a range of seeds. Unless `--seed` or `--seeds` names them, these are seeds that no earlier sweep has
+//! run: a seed that has passed once finds nothing new until the code changes.
+//!
+//! The simulation counts the rare events in each run. A long sweep fails if an expected event never happened; a short
+//! sweep only reports that it is too short to check this. With `--minutes`, the results are also written to a report.
 //!
 //! `--promises` runs a few seeds, and shows how often they have checked the four promises that the design is built on.
 //! For each promise, one of these seeds fails if the promise's planted bug is switched on.
@@ -32,6 +33,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, anyhow, bail, ensure};
 
 use crate::cache;
+use crate::record::{self, Tree};
 use crate::report::{self, Counts, Coverage, Failure, Sweep};
 use crate::step::{ROOT, cargo_for_tests, run_to};
 use child::Ended;
@@ -45,6 +47,7 @@ const SHRINK_TIME: Duration = Duration::from_secs(180);
 /// Runs what the arguments ask for. Returns false if a seed failed, or if a long sweep didn't reach everything.
 pub fn run(arguments: &[String]) -> anyhow::Result<bool> {
     let mut options = options::parse(arguments)?;
+    let tree = options.is_recorded.then(Tree::now).transpose()?;
     let binary = build_in(Path::new(ROOT), &cache::target())?;
     if let Variation::Operations(seed) = options.variation {
         let ran = run_once(&binary, seed, &["--fail-at".into()], None)?;
@@ -64,7 +67,17 @@ pub fn run(arguments: &[String]) -> anyhow::Result<bool> {
     // run.
     let running = directory(&binary)?.join(format!("running-{}", std::process::id()));
     std::fs::copy(&binary, &running)?;
+    // Later changes of the checkout don't affect the copy.
+    let commit = tree.map(|before| anyhow::Ok(before.tested_commit(&Tree::now()?))).transpose()?;
+    if options.variation == Variation::Seeds {
+        println!("the first seed is {}", options.seeds.start);
+    }
     let mut sweep = sweep(&options, &binary, &running)?;
+    match commit {
+        Some(Some(commit)) => record::note_sweep(&commit, &sweep.seeds, sweep.failed.len())?,
+        Some(None) => println!("the sweep is not recorded: there were uncommitted changes when it began"),
+        None => {}
+    }
     if let Some(Failure { seed, extra, .. }) = sweep.failed.first() {
         sweep.smallest = shrink::shrink(&binary, &running, &directory(&binary)?, *seed, extra, SHRINK_TIME);
         println!("{}", sweep.smallest.as_deref().unwrap_or("the first failed seed can't be shrunk"));
@@ -88,6 +101,7 @@ pub fn run(arguments: &[String]) -> anyhow::Result<bool> {
         return Ok(sweep.failed.is_empty());
     }
     let coverage = sweep.coverage();
+    println!("to repeat this sweep: cargo xtask sim --seeds {:?}", sweep.seeds);
     println!("{coverage}");
     Ok(sweep.failed.is_empty() && !matches!(coverage, Coverage::Missed(_)))
 }
@@ -143,7 +157,7 @@ fn sweep(options: &Options, binary: &Path, running: &Path) -> anyhow::Result<Swe
         workers.into_iter().try_for_each(|worker| worker.join().expect("no thread panics"))
     })?;
     let (sweep, left) = state.into_inner().expect("no thread panics");
-    Ok(Sweep { seeds: format!("`--seeds {:?}`", options.seeds.start..left.start), took: started.elapsed(), ..sweep })
+    Ok(Sweep { seeds: options.seeds.start..left.start, took: started.elapsed(), ..sweep })
 }
 
 /// Builds the simulation of the workspace at `root` in the directory `target`, and returns the path of its binary.

@@ -62,7 +62,7 @@ pub const SLICES: &[Slice] = &[
         steps: &[
             // The time must suffice for the number of seeds that the coverage check needs (`report::SWEEP_MIN`). If it
             // doesn't, the sweep reports that coverage was not checked.
-            Step { name: "sweep", minutes: 18, work: Work::Xtask(&["sim", "--seeds", "0.."]) },
+            Step { name: "sweep", minutes: 18, work: Work::Xtask(&["sim", "--record"]) },
             xtask("the same seed gives the same run", &["sim", "--seeds", "0..10", "--twice"]),
             Step {
                 name: "clusters that share a store",

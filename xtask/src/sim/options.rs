@@ -1,5 +1,6 @@
 //! The arguments of `cargo xtask sim`. An argument that would have no effect is refused rather than ignored.
 
+use std::num::NonZeroU32;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -20,9 +21,13 @@ pub const PROMISES: [(&str, u32); 4] = [
     ("an unchanged database isn't uploaded again", 28),
 ];
 
+/// Number of seeds in a sweep for which no length is given.
+const DEFAULT_COUNT: u64 = 500;
+
 /// Only one argument of each of these lists may be given.
-const EXCLUSIVE: [&[&str]; 4] = [
-    &["--seed", "--seeds", "--promises", "--every-operation"],
+const EXCLUSIVE: [&[&str]; 5] = [
+    &["--seed", "--seeds", "--count", "--promises", "--every-operation"],
+    &["--record", "--seed", "--seeds", "--promises", "--every-operation"],
     &["--minutes", "--seed", "--promises"],
     &["--report", "--promises", "--every-operation"],
     &["--twice", "--every-operation"],
@@ -38,6 +43,8 @@ pub struct Options {
     /// and other sweeps write none.
     pub report: Option<PathBuf>,
     pub is_twice: bool,
+    /// Whether to note the seeds and the number of failures in `.ci/passed` (`--record`).
+    pub is_recorded: bool,
 }
 
 /// What changes from one run to the next.
@@ -66,7 +73,14 @@ impl Variation {
 }
 
 pub fn parse(arguments: &[String]) -> anyhow::Result<Options> {
-    let mut options = Options { variation: Variation::Seeds, seeds: 0..0, time: None, report: None, is_twice: false };
+    let mut options = Options {
+        variation: Variation::Seeds,
+        seeds: 0..0,
+        time: None,
+        report: None,
+        is_twice: false,
+        is_recorded: false,
+    };
     let mut rest = arguments.iter().map(String::as_str);
     let mut given = Vec::new();
     while let Some(argument) = rest.next() {
@@ -78,11 +92,7 @@ pub fn parse(arguments: &[String]) -> anyhow::Result<Options> {
         options.take(argument, &mut rest).with_context(|| argument.to_string())?;
     }
     if options.variation == Variation::Seeds && options.seeds.is_empty() {
-        let needed = "one of --seed N, --seeds A..B, --promises, --minutes M, --every-operation N is needed";
-        ensure!(options.time.is_some(), needed);
-        // Use the current time in milliseconds as the first seed. A sweep runs far fewer than one seed per millisecond,
-        // so a later sweep never repeats the seeds of an earlier one.
-        options.seeds = SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis() as u64..u64::MAX;
+        options.seeds = new_seeds(if options.time.is_some() { u64::MAX } else { DEFAULT_COUNT })?;
     }
     ensure!(options.seeds.end < u64::MAX || options.time.is_some(), "--seeds A.. needs --minutes M");
     Ok(options)
@@ -93,6 +103,11 @@ impl Options {
         let mut value = || rest.next().context("it needs a value");
         match argument {
             "--twice" => self.is_twice = true,
+            "--record" => self.is_recorded = true,
+            "--count" => {
+                self.seeds =
+                    new_seeds(value()?.parse::<NonZeroU32>().ok().context("it takes a number above 0")?.get().into())?
+            }
             "--promises" => {
                 self.variation = Variation::Promises(promising_seeds()?);
                 self.seeds = 0..8;
@@ -119,6 +134,13 @@ impl Options {
     }
 }
 
+/// Returns `count` seeds that no earlier sweep has run. The first one is the current time in milliseconds, and a sweep
+/// runs far fewer than one seed per millisecond.
+fn new_seeds(count: u64) -> anyhow::Result<Range<u64>> {
+    let first = SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis() as u64;
+    Ok(first..first.saturating_add(count))
+}
+
 /// Returns eight seeds: those noted in the patches of [`PROMISES`], followed by the lowest other seeds.
 fn promising_seeds() -> anyhow::Result<[u64; 8]> {
     let mutants = mutant::read(Path::new(ROOT))?;
@@ -140,12 +162,24 @@ mod tests {
     }
 
     #[test]
+    fn a_sweep_takes_new_seeds_unless_it_is_given_some() {
+        let now = new_seeds(1).unwrap().start;
+        let [usual, counted, timed] = ["--record", "--count 7", "--minutes 1"].map(|line| parsed(line).unwrap().seeds);
+        assert!(usual.start >= now && counted.start >= now && timed.start >= now);
+        assert_eq!((usual.count(), counted.count(), timed.end), (500, 7, u64::MAX));
+        assert_eq!(parsed("--seeds 0..10").unwrap().seeds, 0..10);
+    }
+
+    #[test]
     fn an_argument_without_an_effect_is_refused() {
         for (line, why) in [
             ("--seed 1 --seed 2", "--seed can't be used with another --seed"),
             ("--seed 1 --seeds 2..3", "--seeds can't be used with --seed"),
             ("--promises --seed 1", "--seed can't be used with --promises"),
             ("--every-operation 1 --twice", "--twice can't be used with --every-operation"),
+            ("--seeds 1..9 --count 3", "--count can't be used with --seeds"),
+            ("--seeds 1..9 --record", "--record can't be used with --seeds"),
+            ("--count 0", "--count: it takes a number above 0"),
             ("--minutes 0", "--minutes: it takes a number above 0"),
             ("--minutes nan", "--minutes: it takes a number above 0"),
             ("--seeds 5..5", "--seeds: there is no seed in 5..5, which doesn't include its end"),

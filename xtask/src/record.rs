@@ -1,7 +1,9 @@
-//! Reads and writes the file `.ci/passed`, which records on which commit and day each slice last passed.
+//! Reads and writes the file `.ci/passed`, which records on which commit and day each slice last passed, and how
+//! the last sweep of the simulation went.
 
 use std::fmt::{self, Display};
 use std::fs;
+use std::ops::Range;
 use std::process::Command;
 use std::str::FromStr;
 
@@ -16,8 +18,17 @@ const HEAD: &str = "\
 # The columns: slice, commit (with + if the checkout changed during the run), day in UTC, minutes of its random steps.
 ";
 
-/// The last pass of each slice, in the order in which they passed.
-pub struct Record(Vec<Pass>);
+/// Begins the line about the last sweep.
+const SWEEP: &str = "last sweep: ";
+
+#[derive(Default)]
+pub struct Record {
+    /// The last pass of each slice, in the order in which they passed.
+    passes: Vec<Pass>,
+    /// Describes the last sweep of new seeds. A sweep that has failed is noted too, so that a later one that passes by
+    /// chance can't hide the failure from the history of the file.
+    sweep: Option<String>,
+}
 
 pub struct Pass {
     pub slice: String,
@@ -45,19 +56,19 @@ impl Record {
     }
 
     pub fn of(&self, slice: &str) -> Option<&Pass> {
-        self.0.iter().find(|pass| pass.slice == slice)
+        self.passes.iter().find(|pass| pass.slice == slice)
     }
 
     pub fn add(&mut self, pass: Pass) {
-        self.0.retain(|earlier| earlier.slice != pass.slice);
-        self.0.push(pass);
+        self.passes.retain(|earlier| earlier.slice != pass.slice);
+        self.passes.push(pass);
     }
 
     /// Returns the first of these slices that has never passed, or else the one whose pass is the oldest.
     pub fn oldest<'a>(&self, slices: impl Iterator<Item = &'a str>) -> Option<&'a str> {
         slices.min_by_key(|slice| {
-            let line = self.0.iter().position(|pass| pass.slice == *slice);
-            line.map(|line| (&self.0[line].day, line))
+            let line = self.passes.iter().position(|pass| pass.slice == *slice);
+            line.map(|line| (&self.passes[line].day, line))
         })
     }
 }
@@ -66,8 +77,12 @@ impl FromStr for Record {
     type Err = anyhow::Error;
 
     fn from_str(text: &str) -> anyhow::Result<Self> {
-        let mut record = Self(Vec::new());
+        let mut record = Self::default();
         for line in text.lines().filter(|line| !line.starts_with('#') && !line.trim().is_empty()) {
+            if let Some(sweep) = line.strip_prefix(SWEEP) {
+                record.sweep = Some(sweep.into());
+                continue;
+            }
             let [slice, commit, day, minutes] = line.split_whitespace().collect::<Vec<_>>()[..] else {
                 bail!("this line doesn't have four columns: {line}");
             };
@@ -81,11 +96,11 @@ impl FromStr for Record {
 impl Display for Record {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(HEAD)?;
-        for Pass { slice, commit, day, minutes } in &self.0 {
+        for Pass { slice, commit, day, minutes } in &self.passes {
             let minutes = minutes.map_or("-".into(), |minutes| minutes.to_string());
             writeln!(f, "{slice:<17} {commit:<8} {day} {minutes}")?;
         }
-        Ok(())
+        self.sweep.iter().try_for_each(|sweep| writeln!(f, "\n{SWEEP}{sweep}"))
     }
 }
 
@@ -113,6 +128,13 @@ impl Tree {
     }
 }
 
+/// Notes that `seeds` were run on `commit`, and how many of them have failed.
+pub fn note_sweep(commit: &str, seeds: &Range<u64>, failures: usize) -> anyhow::Result<()> {
+    let count = seeds.end - seeds.start;
+    let sweep = format!("{commit} on {}, seeds {seeds:?}, {failures} of {count} failed", today()?);
+    Record { sweep: Some(sweep), ..Record::read()? }.write()
+}
+
 pub fn today() -> anyhow::Result<String> {
     output(Command::new("date").args(["-u", "+%F"]))
 }
@@ -132,11 +154,20 @@ mod tests {
 
     #[test]
     fn a_pass_replaces_the_earlier_one() {
-        let mut record = Record(vec![pass("a", "2026-01-01", Some(20.0)), pass("b", "2026-01-02", None)]);
+        let mut record =
+            Record { passes: vec![pass("a", "2026-01-01", Some(20.0)), pass("b", "2026-01-02", None)], sweep: None };
         record.add(pass("a", "2026-01-03", Some(0.5)));
         let read: Record = record.to_string().parse().unwrap();
-        let described: Vec<_> = read.0.iter().map(Pass::described).collect();
+        let described: Vec<_> = read.passes.iter().map(Pass::described).collect();
         assert_eq!(described, ["1234567 on 2026-01-02", "1234567 on 2026-01-03, 0.5 min"]);
+    }
+
+    #[test]
+    fn the_last_sweep_stays_when_a_slice_passes() {
+        let sweep = "last sweep: 1234567 on 2026-01-01, seeds 5..9, 1 of 4 failed\n";
+        let mut record: Record = sweep.parse().unwrap();
+        record.add(pass("a", "2026-01-03", None));
+        assert!(record.to_string().ends_with(sweep));
     }
 
     #[test]
@@ -147,7 +178,8 @@ mod tests {
 
     #[test]
     fn slices_rotate_also_on_one_day() {
-        let mut record = Record(vec![pass("a", "2026-02-01", None), pass("c", "2026-01-31", None)]);
+        let mut record =
+            Record { passes: vec![pass("a", "2026-02-01", None), pass("c", "2026-01-31", None)], sweep: None };
         let mut order = String::new();
         for _ in 0..8 {
             let oldest = record.oldest(["a", "b", "c", "d"].into_iter()).unwrap();
