@@ -260,10 +260,17 @@ impl BackupPrefix {
         sweep(bucket, split(&heartbeat_name(&heartbeat.name)).0, heartbeat.world.clock.now()).await;
         let claimed = heartbeat.write(bucket, heartbeat.content(), self.found.clone(), capabilities).await;
         match claimed {
-            Err(Error::Changed) => *self = Self::default(),
-            _ => self.is_claimed = claimed.is_ok(),
+            // This process keeps renewing the heartbeat of an earlier claim while it prepares a backup. If that takes
+            // longer than the heartbeat's interval, the heartbeat has always changed by now.
+            Err(Error::Changed) if heartbeat.is_stored(bucket).await? => {}
+            Err(Error::Changed) => {
+                *self = Self::default();
+                return claimed;
+            }
+            _ => claimed?,
         }
-        claimed
+        self.is_claimed = true;
+        Ok(())
     }
 }
 
@@ -309,8 +316,17 @@ impl Heartbeat {
 
     /// Whether another process with the same cluster id has written the heartbeat `there`.
     fn is_from_twin(&self, there: &Labels) -> bool {
-        let is_ours = there.get(NONCE).is_some_and(|nonce| process_of(nonce) == self.process);
-        there.get(CLUSTER) == Some(&self.cluster) && !is_ours
+        there.get(CLUSTER) == Some(&self.cluster) && !self.has_written(there)
+    }
+
+    fn has_written(&self, there: &Labels) -> bool {
+        there.get(NONCE).is_some_and(|nonce| process_of(nonce) == self.process)
+    }
+
+    /// Whether this process has written the heartbeat that is in the object store now.
+    async fn is_stored(&self, bucket: &dyn Bucket) -> Result<bool, Error> {
+        let there = head_if_allowed(bucket, &heartbeat_name(&self.name)).await?;
+        Ok(there.is_some_and(|there| self.has_written(&there.labels)))
     }
 
     /// Returns the labels and the body of a new heartbeat.
@@ -402,6 +418,18 @@ mod tests {
         assert_eq!(prefix.find(&bucket, "db", "copy").await, Ok(None));
         advance(Duration::from_secs(100)).await;
         assert_eq!(prefix.find(&bucket, "db", "copy").await, Ok(Some("db".into())));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_the_heartbeat_of_another_process_defeats_a_claim() {
+        for (writer, outcome) in [("1", Ok(())), ("2", Err(Error::Changed))] {
+            let directory = tempfile::tempdir().unwrap();
+            let bucket = Folder::open(&os::world(), directory.path());
+            let mut prefix = BackupPrefix::default();
+            assert_eq!(prefix.find(&bucket, "db", "production").await, Ok(Some("db".into())));
+            assert_eq!(heartbeat(writer).renew(&bucket, &mut None).await, Ok(true));
+            assert_eq!(prefix.claim(&bucket, &heartbeat("1"), Capabilities::USUAL).await, outcome);
+        }
     }
 
     #[tokio::test(start_paused = true)]
