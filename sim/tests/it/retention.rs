@@ -85,6 +85,24 @@ fn lives_share_their_pages_and_their_monthly_backups() {
 }
 
 #[test]
+fn a_successor_whose_clock_is_behind_keeps_the_recent_past_of_its_predecessor() {
+    script::with_store("0..1", async |scene: Scene| {
+        let more = json!({"history": {"every": "1s", "base_every": "4s", "keep": "40s"}, "if_exists": true});
+        let settings = scene.settings(true, NAME, &more);
+        let mut first = scene.start("first", settings.clone(), FLAGS, 0).await;
+        work(&mut first, 70).await;
+        let point = first.wait_for_archive().await;
+        first.lose().await;
+        scene.remove_heartbeat();
+
+        let mut successor = scene.start("successor", settings, FLAGS, -MONTH_MS).await;
+        work(&mut successor, 24).await;
+        successor.lose().await;
+        assert_eq!(scene.restored(NAME, &json!({"at": point})).await, first.rows);
+    });
+}
+
+#[test]
 fn a_full_store_gets_room_without_an_upload() {
     script::with_store("0..2", async |scene: Scene| {
         let mut node = scene.start_first(&json!({"history": {"every": "1s", "base_every": "2s", "keep": "60s"}})).await;

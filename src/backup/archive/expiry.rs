@@ -43,6 +43,23 @@ pub(super) fn first_kept(bases: &[Age], keep: Duration) -> Option<usize> {
     newest_old?.checked_sub(1)
 }
 
+/// What is known of the end of a timeline that the cluster doesn't write any more.
+#[derive(Clone, Copy)]
+pub(super) struct End {
+    /// When it ended, by the clock of a leader.
+    pub time: UnixTime,
+    /// When its last base backup was written, by the clock of the object store.
+    pub written: UnixTime,
+    /// Whether [`first_kept`] is one of its base backups, or one of an earlier timeline.
+    pub has_kept_bases: bool,
+}
+
+/// Whether a timeline had ended before the `oldest` base backup to keep was made, so that all of it has expired. The
+/// two times may come from different leaders, so the order of the timelines and the object store's clock have to agree.
+pub(super) fn has_ended_before(end: End, oldest: Age) -> bool {
+    !end.has_kept_bases && end.written <= oldest.written && end.time <= oldest.time
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -82,6 +99,17 @@ mod tests {
         }
         // All base backups were really made on one day.
         assert_eq!(removed(|_| 0, |day| -day * DAY), 0);
+    }
+
+    #[test]
+    fn no_single_clock_lets_a_timeline_expire() {
+        let [early, time, late] = [10, 20, 30].map(UnixTime::from_secs);
+        let oldest = Age { time, written: time, watched: Duration::ZERO };
+        let end = End { time: early, written: early, has_kept_bases: false };
+        assert!(has_ended_before(end, oldest));
+        assert!(!has_ended_before(End { time: late, ..end }, oldest));
+        assert!(!has_ended_before(End { written: late, ..end }, oldest));
+        assert!(!has_ended_before(End { has_kept_bases: true, ..end }, oldest));
     }
 
     #[test]

@@ -26,7 +26,7 @@ use std::time::Duration;
 use futures::TryStreamExt;
 use tokio::time::Instant;
 
-use super::expiry::{Age, first_kept};
+use super::expiry::{Age, End, first_kept, has_ended_before};
 use super::names::NamedBases;
 use super::needed::{Needed, Staying};
 use super::pages::{Inventory, ObjectId, list_objects};
@@ -317,9 +317,13 @@ impl Collector {
             let is_own = *line == scope.manifest.lines[scope.own];
             let margin = if line.standing == Standing::Former { Duration::ZERO } else { RIVAL_SILENCE };
             let watched = self.watch.elapsed(Watched::End { path: line.path(), ended_ms: line.ended_ms });
-            let ended = UnixTime::from_millis(line.ended_ms);
+            let end = End {
+                time: UnixTime::from_millis(line.ended_ms) + margin,
+                written: timeline.bases.last().map_or(UnixTime::EPOCH, |base| base.object.written),
+                has_kept_bases: surveyed.is_in_lineage(scope) && expired < timeline.bases.len(),
+            };
             let has_ended = !is_own
-                && (watched >= scope.keep + margin || first.is_some_and(|first| ended + margin <= ages[first].time));
+                && (watched >= scope.keep + margin || first.is_some_and(|first| has_ended_before(end, ages[first])));
             let mut count = 0;
             if surveyed.is_in_lineage(scope) {
                 // A predecessor may have gone on writing after the next line had begun. Its last two base backups stay
