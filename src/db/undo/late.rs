@@ -78,11 +78,23 @@ impl Planner<'_> {
                 return Ok(Settled::Outdated);
             }
             self.mark_touched(pair, now)?;
+            if self.has_touched_a_moved_row(pair, now)? {
+                return Ok(Settled::Outdated);
+            }
             self.locate(pair, now, Scope::Touched)?;
         }
         self.find_dependencies()?;
         let settlement = self.try_until_accepted(Scope::Touched, |states| Plan::begin_settlement(states, plan))?;
         Ok(Settled::Revised(self.report()?, settlement))
+    }
+
+    /// Whether a marked row is one of which the write has changed only the hidden rowid, as `REPLACE` does. The plan
+    /// has such a row twice: it removes the row, and adds it again with its old rowid. A settlement would drop only the
+    /// removal, and so bring back a row that somebody has just changed or deleted.
+    fn has_touched_a_moved_row(&self, pair: &Pair, now: &Table) -> Result<bool> {
+        let added = format!("SELECT old FROM main.change w WHERE {} AND new IS NULL", pair.going());
+        let moved = format!("main.change w WHERE {} AND old IS NULL AND new IN ({added})", Scope::Touched.rows(pair));
+        Ok(now.hides_rowid && self.states.exists(&moved)?)
     }
 
     /// Marks the rows that the plan reverts, and that were written to after the plan was made. Also marks a deleted row

@@ -42,6 +42,21 @@ fn values_go_back_whatever_has_happened_to_the_others() {
 }
 
 #[test]
+fn a_row_that_was_only_moved_keeps_what_is_written_while_the_undo_is_planned() {
+    let setup = "CREATE TABLE t(name UNIQUE); INSERT INTO t VALUES('a'), ('b'), ('c')";
+    let write = "DELETE FROM t WHERE name='a'; REPLACE INTO t VALUES('b')";
+    for (meanwhile, names) in
+        [("DELETE FROM t WHERE name='b'", "a,c"), ("UPDATE t SET name='d' WHERE name='b'", "a,c,d")]
+    {
+        let mut fixture = Fixture::new(setup, write, None);
+        if fixture.restore_during(meanwhile).is_none() {
+            fixture.restore(&[]).unwrap();
+        }
+        assert_eq!(fixture.value("SELECT group_concat(name ORDER BY name) FROM t"), names);
+    }
+}
+
+#[test]
 fn a_conflict_names_its_columns() {
     let setup = "CREATE TABLE t(id INTEGER PRIMARY KEY, a, b, c); INSERT INTO t VALUES(1, 1, 1, 1)";
     let report = Fixture::new(setup, "UPDATE t SET a=2, b=2", Some("UPDATE t SET b=3, c=3")).plan(&[]).unwrap().report;
