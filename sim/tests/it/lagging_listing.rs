@@ -5,6 +5,7 @@ use std::time::Duration;
 use bucket::{Listings, Outcome};
 use serde_json::{Value, json};
 use sim::cluster::object_store::BUCKET;
+use tokio::time::sleep;
 
 use crate::script::{self, NAME, Scene};
 
@@ -32,7 +33,30 @@ fn a_leader_continues_its_new_timeline_that_no_listing_or_manifest_shows() {
         node.write().await;
         let after = node.wait_for_archive().await;
 
-        let timeline = |point: &str| point.split('/').next().unwrap().to_string();
         assert_eq!(timeline(&after), timeline(&before));
     });
+}
+
+/// A new leader doesn't know the name of the first base backup, so it can only wait for the listing.
+#[test]
+fn the_next_leader_waits_for_a_listing_before_it_gives_a_timeline_up() {
+    script::with_store("0..1", async |scene: Scene| {
+        scene.decide(|_, _| Some(Outcome::Done));
+        scene.objects.set_listings(Listings { lag: Duration::from_secs(600), cut_after: None });
+        let mut node = scene.start_first(&json!({"history": {"every": "1s"}})).await;
+        node.write().await;
+        let before = node.wait_for_archive().await;
+
+        node.kill().await;
+        scene.objects.remove(BUCKET, &format!("{NAME}.owner/manifest.json"));
+        node.start().await;
+        node.write().await;
+        sleep(Duration::from_secs(3)).await;
+        scene.objects.set_listings(Listings { lag: Duration::ZERO, cut_after: None });
+        assert_eq!(timeline(&node.wait_for_archive().await), timeline(&before));
+    });
+}
+
+fn timeline(point: &str) -> &str {
+    point.split('/').next().unwrap()
 }

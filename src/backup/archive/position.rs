@@ -1,6 +1,10 @@
 //! Finds out where a leader continues the archive: after the end of the timeline if the cluster's log has its last
 //! entry, and otherwise in a new timeline.
 
+use std::time::Duration;
+
+use tokio::time::sleep;
+
 use futures::StreamExt;
 
 use super::archiver::{ArchiveMemory, Archiver, TimelineCursor};
@@ -12,6 +16,9 @@ use rqlite_objects::{Bucket, Error, ListedObject};
 use rqlite_store::archive::{ArchiveProgress, BaseBackup};
 use rqlite_store::points::TimelineEntry;
 use rqlite_store::timeline::TimelineState;
+
+/// How long a leader waits for a listing to show a timeline that seems to be gone.
+const LISTING_LAG: Duration = Duration::from_secs(5);
 
 /// Returns a sequence number for the segment that begins at `first`, for the case that there is no previous number to
 /// continue from. The number is far from all others, so the search for gaps never mistakes this segment for the
@@ -46,6 +53,12 @@ impl Archiver {
                 && let Some(object) = bucket.head(&name).await?
             {
                 found.add(ListedObject { name, size: object.size, ..ListedObject::default() });
+            }
+            // Giving a timeline up leaves a gap for good. If nothing but a listing says that it is gone, that listing may
+            // merely lag.
+            if found.bases.is_empty() {
+                sleep(LISTING_LAG).await;
+                found = self.open_timeline(bucket, &directory).await?;
             }
             let why = match self.resume(bucket, &found, progress).await {
                 // Neither passes by itself, so waiting would stop the archive for good.
