@@ -1,6 +1,7 @@
 //! Nodes lose their data, or are lost for good, and an operator recovers the others with `peers.json`
 //! (`docs/design/hazards.md#h19`).
 
+use std::path::Path;
 use std::time::Duration;
 
 use hyper::Method;
@@ -33,6 +34,21 @@ fn a_node_that_comes_back_empty_does_not_vote_in_its_old_place() {
         for node in &mut nodes {
             node.wait_for_values(&[1, 2, 3]).await;
         }
+    });
+}
+
+/// A node that joins a recovered cluster first stores the name of the new incarnation.
+#[test]
+fn a_node_with_a_damaged_first_page_joins_a_recovered_cluster() {
+    script::machines(["n1", "n2"], |mut nodes| async move {
+        form(&mut nodes[..1]).await;
+        give_peers(&[&nodes[0]]).await;
+        let [first, joiner] = &mut nodes;
+        joiner.join(first).await;
+        sleep(Duration::from_secs(1)).await;
+        assert!(joiner.disk.rot(Path::new("/data/db/1.sqlite"), 500_000));
+        first.start().await;
+        joiner.wait_for_values(&[1]).await;
     });
 }
 

@@ -159,13 +159,15 @@ impl Database {
     }
 
     /// Replaces the replicated state that [`Database::applied`] returns. The database must be in the state of its last
-    /// checkpoint.
+    /// checkpoint. This also works if the main file is damaged.
     pub fn replace_applied(&mut self, applied: &[u8]) -> Result<(), Fault> {
-        if self.condition != Condition::Usable {
-            return self.write_state(DbState { applied: applied.to_vec().into(), ..self.state.clone() });
+        let is_usable = self.condition == Condition::Usable;
+        assert!(self.is_clean() || !is_usable, "the replicated state is replaced in the middle of a checkpoint");
+        self.write_state(DbState { applied: applied.to_vec().into(), ..self.state.clone() })?;
+        if is_usable {
+            self.tell_past();
         }
-        assert!(self.is_clean(), "the replicated state is replaced in the middle of a checkpoint");
-        self.write_clean(applied.to_vec())
+        Ok(())
     }
 
     /// Records that reading the data directory requires format version `level` from now on.
