@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use hyper::Method;
+use sim::nemesis::lasting::LastingFault;
 use tokio::time::sleep;
 
 use crate::script::{self, form};
@@ -24,5 +25,20 @@ fn an_earlier_removal_stops_no_node() {
         sleep(Duration::from_secs(15)).await;
         leader.insert(1_000).await;
         replica.wait_for_values(&Vec::from_iter(1..=1_000)).await;
+    });
+}
+
+#[test]
+fn a_node_that_has_just_joined_is_not_reaped_before_its_first_answer() {
+    script::machines(["n1", "r1"], |mut nodes| async move {
+        nodes[0].flags = &["-raft-reap-read-only-node-timeout=8s"];
+        form(&mut nodes[..1]).await;
+        sleep(Duration::from_secs(10)).await;
+        nodes[1].afflict(LastingFault::SlowLinks(Duration::from_millis(400)), &nodes);
+        let [leader, replica] = &mut nodes;
+        replica.join(leader).await;
+        sleep(Duration::from_secs(6)).await;
+        leader.insert(2).await;
+        replica.wait_for_values(&[1, 2]).await;
     });
 }

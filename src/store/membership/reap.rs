@@ -2,6 +2,7 @@
 //!
 //! Source: `docs/reference/server.md`.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -35,7 +36,7 @@ pub async fn watch(store: Store) {
     if *options == Options::default() {
         return;
     }
-    let mut leading = None;
+    let mut leading: Option<Leading> = None;
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         if !store.is_leader() {
@@ -47,6 +48,10 @@ pub async fn watch(store: Store) {
             world.chaos.note(Event::MemberTakenForDead);
             match store.members().remove(node.as_str(), REMOVE_TIMEOUT).await {
                 Ok(()) => {
+                    // The node may join again before the next check.
+                    if let Some(leading) = &mut leading {
+                        leading.heard.remove(&node);
+                    }
                     tracing::info!("successfully reaped {kind} node {node}: it was unreachable for too long");
                     metrics.store.nodes_reaped_ok.increment();
                 }
@@ -62,8 +67,9 @@ pub async fn watch(store: Store) {
 /// The term in which this node was last seen to lead.
 struct Leading {
     term: u64,
-    /// When the node was first seen to lead in that term.
-    since: Instant,
+    /// When each follower last answered in that term, or else when it was first seen as a member. Raft's own record
+    /// isn't enough: it is empty both for a follower that has always been silent, and for one that has just joined.
+    heard: BTreeMap<NodeId, Instant>,
 }
 
 /// Returns the members that have been silent for too long.
@@ -72,12 +78,15 @@ fn dead(raft: &Raft, options: &Options, leading: &mut Option<Leading>) -> Vec<(N
     // Raft knows the followers' answers only for the current term, so restart the clock if the term has changed since
     // the last check.
     leading.take_if(|leading| leading.term != state.term());
-    let led = leading.get_or_insert(Leading { term: state.term(), since: Instant::now() }).since.elapsed();
+    let Leading { heard, .. } = leading.get_or_insert(Leading { term: state.term(), heard: BTreeMap::new() });
+    let before = std::mem::take(heard);
     let dead = state.followers().filter_map(|Follower { id, node, is_voter, answered, .. }| {
         // A joining voter that is still catching up has no vote yet, but gets the timeout for voters.
         let (limit, kind) =
             if is_voter || node.wants_vote { (options.voters, "voting") } else { (options.others, "non-voting") };
-        let silent = answered.map_or(led, |ago| ago.min(led));
+        let since = before.get(id).copied().unwrap_or_else(Instant::now);
+        let silent = answered.unwrap_or(Duration::MAX).min(since.elapsed());
+        heard.insert(id.clone(), Instant::now() - silent);
         (!limit.is_zero() && silent > limit).then(|| (id.clone(), kind))
     });
     dead.collect()
