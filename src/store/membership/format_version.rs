@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 
 use super::members::Members;
 use crate::Error;
-use rqlite_base::format_version::{self, FIRST, LATEST};
+use rqlite_base::format_version::{self, FIRST};
 use rqlite_raft::observed::Observed;
 
 /// How long a request waits for the cluster to switch to a format version that all members already support.
@@ -49,7 +49,7 @@ impl FormatVersion {
         let known =
             |id: &str| self.members.introduction(id).map_or(FIRST, |hello| format_version::named(hello.format_version));
         // Also limit the version to this node's own, because a leader that is being removed isn't among the members.
-        let next = self.members.list().iter().map(|member| known(&member.id)).min()?.min(LATEST);
+        let next = self.members.list().iter().map(|member| known(&member.id)).min()?.min(known(self.members.id()));
         (next > self.current()).then_some(next)
     }
 }
