@@ -6,13 +6,14 @@ pub mod balancer;
 pub mod elections;
 pub mod http;
 pub mod loads;
+pub mod named_points;
 mod overload;
 pub mod past;
 pub mod progress;
 pub mod reads;
 mod registers;
 pub mod stream;
-mod transactions;
+pub mod transactions;
 pub mod undo;
 pub mod writes;
 

@@ -6,5 +6,6 @@ pub mod endpoint;
 pub mod machine;
 pub mod object_store;
 pub mod operator;
+pub mod recovery;
 pub mod shared;
 pub mod upgrades;

@@ -116,6 +116,10 @@ impl Nemesis {
             self.is_finished = true;
             self.machines.iter_mut().for_each(|nemesis| nemesis.finish(sim, now));
         }
+        for name in self.shared.take_restarts() {
+            let named = self.machines.iter_mut().filter(|nemesis| nemesis.machine.name() == name);
+            named.for_each(|nemesis| nemesis.finish(sim, now));
+        }
         self.react(now);
         let kept_down = self.machines.iter_mut().filter(|nemesis| self.shared.must_be_down(nemesis.machine.name()));
         kept_down.for_each(|nemesis| nemesis.put_down(sim, now, End::Kill));
@@ -187,14 +191,12 @@ impl Nemesis {
         self.network.leader = history.leader().map(str::to_string);
     }
 
-    /// Ends all faults for the rest of the run.
+    /// Ends all faults for the rest of the run. Silent corruption stays, because the nodes have to repair it.
     pub fn end(&mut self, sim: &mut turmoil::Sim<'_>, now: Duration) {
         self.heal(sim, now);
         // Remove the size limit of the disks. Otherwise a node that needs a snapshot, and has no space for it, would
         // never recover.
         self.machines.iter().for_each(|nemesis| nemesis.machine.disk.set_size(None));
-        // Remove silent corruption too, because the final checks read the database of each node and expect no error.
-        self.machines.iter().for_each(|nemesis| nemesis.machine.disk.end_rot());
     }
 
     /// Ends all present faults.

@@ -1,6 +1,7 @@
 //! One run of one seed, from the first line of the trace to the verdict.
 
 mod cluster;
+mod exercises;
 mod final_checks;
 mod phases;
 mod takeover;

@@ -153,6 +153,11 @@ impl Client {
         }
     }
 
+    /// Makes this client forget all servers but the one that it would call next. It then asks for no redirects.
+    pub fn pinned(self) -> Self {
+        Self { servers: vec![self.servers[self.at].clone()], at: 0, ..self }
+    }
+
     /// Multiplies this client's timeouts by `slowdown`. Timeouts below a second stay as they are, because they are
     /// meant to expire.
     pub fn patient(self, slowdown: u32) -> Self {

@@ -25,6 +25,7 @@ use crate::database::ops::{OpId, append};
 use crate::nemesis::lasting::LastingFault;
 use crate::plan::options::Options;
 use crate::random::Random;
+use crate::world::log::NodeLogs;
 
 /// Longest time from the failure of a node until everything works again. An election takes about a second with the
 /// default timeouts, and four times as long in some runs. The limit is below the 30 seconds for which a call to a dead
@@ -64,11 +65,11 @@ const CALLS: [Call; 7] = [
 ];
 
 /// Runs the checks of this module. All nodes must be working when it is called.
-pub async fn check(client: &mut Client, machines: &[Machine], options: &Options, shared: &Shared) {
+pub async fn check(client: &mut Client, machines: &[Machine], options: &Options, log: &NodeLogs, shared: &Shared) {
     let mut random = Random::new(shared.history().next_id()).fork("progress");
     if random.chance(1, 2) {
         let stopped = &machines[random.below(machines.len() as u64) as usize];
-        check_stop(client, stopped, shared).await;
+        check_stop(client, stopped, options, log, shared).await;
     }
     let Some(members) = wait_until_synced(client, machines, shared).await else { return };
     let mut voters: Vec<&String> = members.iter().filter(|member| member.is_voter).map(|member| &member.id).collect();
@@ -116,7 +117,7 @@ pub async fn check(client: &mut Client, machines: &[Machine], options: &Options,
 }
 
 /// Checks that a node flushes its queued writes before it stops.
-async fn check_stop(client: &mut Client, machine: &Machine, shared: &Shared) {
+async fn check_stop(client: &mut Client, machine: &Machine, options: &Options, log: &NodeLogs, shared: &Shared) {
     let leaders = || shared.history().reached.count(Event::TermWithLeader);
     let before = leaders();
     let leads = shared.history().leader() == Some(machine.name());
@@ -130,9 +131,17 @@ async fn check_stop(client: &mut Client, machine: &Machine, shared: &Shared) {
         return;
     }
     machine.ask_to_stop();
-    let deadline = Instant::now() + SLOW_RECOVERY_TIMEOUT;
+    let asked = Instant::now();
+    let deadline = asked + SLOW_RECOVERY_TIMEOUT;
+    let earlier = log.warnings().len();
+    let mut warned_after = None;
     let result = loop {
-        let result = queued::check(machine.name(), &ids, shared.history().operations());
+        if log.warnings()[earlier..].iter().any(|line| line.contains("not all queued writes were written")) {
+            warned_after.get_or_insert(asked.elapsed());
+        }
+        // Only slow links or disks can make so few writes take that long.
+        let is_out_of_time = options.conditions.slowdown() > 1 && warned_after >= Some(queued::TIME_LIMIT);
+        let result = queued::check(machine.name(), &ids, is_out_of_time, shared.history().operations());
         if result.is_ok() || Instant::now() > deadline {
             break result;
         }
@@ -146,15 +155,15 @@ async fn check_stop(client: &mut Client, machine: &Machine, shared: &Shared) {
     }
 }
 
-struct Member {
-    id: String,
-    is_voter: bool,
+pub struct Member {
+    pub id: String,
+    pub is_voter: bool,
     is_leader: bool,
 }
 
 /// Waits until each node has everything that was committed, and returns the members. `None`: some node wasn't ready in
 /// time, which is a violation.
-async fn wait_until_synced(client: &mut Client, machines: &[Machine], shared: &Shared) -> Option<Vec<Member>> {
+pub async fn wait_until_synced(client: &mut Client, machines: &[Machine], shared: &Shared) -> Option<Vec<Member>> {
     let deadline = Instant::now() + 2 * SLOW_RECOVERY_TIMEOUT;
     for machine in machines {
         loop {

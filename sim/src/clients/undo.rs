@@ -8,10 +8,12 @@ use rqlite::world::Event;
 use tokio::time::sleep;
 
 use super::http::Client;
+use super::writes;
 use crate::checks::operations::{Answer, Index, Operations, Target, Work};
 use crate::cluster::shared::{Phase, Shared};
+use crate::database::execute::statement;
 use crate::database::generated;
-use crate::database::ops::OpId;
+use crate::database::ops::{OpId, append};
 use crate::plan::workload::Workload;
 use crate::random::Random;
 
@@ -23,6 +25,10 @@ pub async fn run(mut client: Client, mut random: Random, workload: Workload, sha
     shared.wait_for(Phase::Chaos).await;
     while shared.phase() == Phase::Chaos {
         sleep(Duration::from_millis(random.between(100, 1_500))).await;
+        if random.chance(1, 4) {
+            undo_contested(&mut client, &mut random, shared).await;
+            continue;
+        }
         let Some((op, name)) = mistake(shared.history().operations(), &mut random) else { continue };
         let before = shared.history().operations().index_of[&op] - 1;
         let (target, parameters) = match random.below(16) {
@@ -52,6 +58,44 @@ pub async fn run(mut client: Client, mut random: Random, workload: Workload, sha
         }
     }
     shared.finish_client();
+}
+
+/// Undoes an update of several rows, of which a later write changes one again. That write comes before the undo, or
+/// while the undo is being planned. The generator's writes seldom meet in the same value.
+async fn undo_contested(client: &mut Client, random: &mut Random, shared: &Shared) -> Option<()> {
+    const CREATE: &str = r#"CREATE TABLE IF NOT EXISTS "contested"(k TEXT PRIMARY KEY, a, b, c)"#;
+    const FILL: &str = r#"INSERT OR IGNORE INTO "contested"(k) VALUES ('one'), ('two')"#;
+    let update = |columns: &str, rows: &str| {
+        format!(
+            r#"UPDATE "contested" SET {} WHERE {rows}"#,
+            columns.replace('?', &shared.history().next_id().to_string())
+        )
+    };
+    write(client, &[CREATE, FILL], shared).await?;
+    let (mistake, index) = write(client, &[&update("a = ?, b = ?", "TRUE")], shared).await?;
+
+    let later = update(random.one_of(["a = ?", "c = ?", "a = ?, b = ?", "b = ?, c = ?"]), "k = 'one'");
+    let [write_delay, undo_delay] = [100, 300].map(|most_ms| Duration::from_millis(random.below(most_ms)));
+    let mut other = client.sibling();
+    let writing = async {
+        sleep(write_delay).await;
+        write(&mut other, &[&later], shared).await
+    };
+    let undoing = async {
+        sleep(undo_delay).await;
+        restore(client, Target::Write(mistake), &format!("write={index}"), shared).await
+    };
+    futures::join!(writing, undoing).0?;
+    shared.history().reached.note(Event::ContestedUndo);
+    Some(())
+}
+
+/// Runs statements in a transaction. Returns its operation and its index if it was applied.
+async fn write(client: &mut Client, texts: &[&str], shared: &Shared) -> Option<(OpId, Index)> {
+    let op = shared.history().next_id();
+    let statements = [append(op)].into_iter().chain(texts.iter().map(|sql| statement(sql, vec![]))).collect();
+    writes::execute(client, statements, true, Duration::from_secs(5), shared).await?;
+    Some((op, *shared.history().operations().index_of.get(&op)?))
 }
 
 /// Whether none of the entries at `indexes` has changed the tables of the generated schema.

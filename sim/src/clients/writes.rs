@@ -211,7 +211,7 @@ fn path(endpoint: &str, transaction: bool) -> String {
     format!("{endpoint}?raft_index{}", if transaction { "&transaction" } else { "" })
 }
 
-fn body(statements: &[Statement]) -> Bytes {
+pub fn body(statements: &[Statement]) -> Bytes {
     let statement = |statement: &Statement| {
         let mut parts = vec![json!(statement.sql)];
         parts.extend(statement.parameters.iter().cloned());

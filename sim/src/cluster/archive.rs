@@ -75,13 +75,41 @@ impl Observer for RestoreObserver {
     }
 }
 
-/// Checks the log archive at the end of a run.
+/// Checks that the change at the index `changed` is archived within `delay_max`. That time counts from when the change
+/// was applied, the nodes were `ready`, and their leader had found the end of the timeline. The change may be the last
+/// of the three, because a leader also writes by itself, for example with `-auto-optimize-int`.
+pub async fn check_in_time(world: &World, changed: Index, ready: Duration, delay_max: Duration, shared: &Shared) {
+    let Some((_, archived)) = wait_until_archived(world, changed, shared).await else { return };
+    let mut history = shared.history();
+    let applied = history.applied_at.get(&changed).map_or(Duration::ZERO, |(elapsed, _)| *elapsed);
+    let due = applied.max(ready).max(history.archive_found) + delay_max;
+    if archived > due {
+        history.record_violation(format!(
+            "archive: the change at {changed} was archived after {archived:?}, and not by {due:?}"
+        ));
+    }
+}
+
+/// Returns the ranges once they have the change at `changed`, and when it was archived. `None` after a violation.
+async fn wait_until_archived(world: &World, changed: Index, shared: &Shared) -> Option<(Vec<Range>, Duration)> {
+    let mut tries = 0..600;
+    loop {
+        match find(world, changed, shared).await {
+            Ok((found, Some(archived))) => return Some((found, archived - EPOCH)),
+            _ if tries.next().is_some() => tokio::time::sleep(Duration::from_millis(100)).await,
+            found => {
+                let all = found.map(|(found, _)| found.iter().map(Range::describe).collect::<Vec<_>>());
+                let violation = format!("archive: the change at {changed} isn't archived; there is {all:?}");
+                return shared.history().record_check(Err(violation));
+            }
+        }
+    }
+}
+
+/// Checks the log archive at the end of a run, whose last change is at the index `changed`.
 ///
-/// First waits until the last change, at the index `changed`, is archived. That may take up to `delay_max`, counted
-/// from when the nodes were `ready` and their leader had found the end of the timeline.
-///
-/// Then restores recovery points of the timelines, each with the SQLite that it needs: `worlds` has a world with the
-/// old SQLite and a world with the new one.
+/// Restores recovery points of the timelines, each with the SQLite that it needs: `worlds` has a world with the old
+/// SQLite and a world with the new one.
 ///
 /// - `clocks_agree`: no node's clock has jumped. A restore by time must then have everything that was applied before
 ///   that time, and nothing from long after it.
@@ -91,31 +119,14 @@ impl Observer for RestoreObserver {
 ///   gone, but the leader has to make the newest recovery point restorable again.
 pub async fn check(
     worlds: &[World; 2],
-    (changed, ready, delay_max): (Index, Duration, Duration),
+    changed: Index,
     [clocks_agree, is_alone, is_unbroken]: [bool; 3],
     lost: &[String],
     mut random: Random,
     shared: &Shared,
 ) {
     let [world, _] = worlds;
-    let mut tries = 0..600;
-    let (found, archived) = loop {
-        let found = find(world, changed, shared).await;
-        match found {
-            Ok((found, Some(archived))) => break (found, archived - EPOCH),
-            _ if tries.next().is_some() => tokio::time::sleep(Duration::from_millis(100)).await,
-            _ => {
-                let all = found.map(|(found, _)| found.iter().map(Range::describe).collect::<Vec<_>>());
-                let violation = format!("archive: the change at {changed} isn't archived; there is {all:?}");
-                return shared.history().record_violation(violation);
-            }
-        }
-    };
-    let due = ready.max(shared.history().archive_found) + delay_max;
-    if archived > due {
-        let violation = format!("archive: the change at {changed} was archived after {archived:?}, and not by {due:?}");
-        return shared.history().record_violation(violation);
-    }
+    let Some((found, _)) = wait_until_archived(world, changed, shared).await else { return };
     let is_lost = |why: &str| lost.iter().any(|name| why.contains(name) || begins_within(name, why));
     if !lost.is_empty()
         && let Err(why) = wait_until_healed(worlds, changed, shared).await
@@ -160,11 +171,13 @@ pub async fn check(
         for index in [range.first.index - 1, range.last.index + 1] {
             let point = RecoveryPoint::Entry { timeline: range.timeline.name.clone(), index };
             let restored = check_point(world, &(index..=index), &point, Path::new("/no-moment"), false, shared).await;
-            // The index after the end may have become valid, because the leader may have archived another entry
-            // meanwhile.
-            let is_there =
-                async || find(world, index, shared).await.is_ok_and(|(found, _)| found.iter().any(|it| it.has(&point)));
-            if restored.is_ok() && !is_there().await {
+            // The leader may have archived the index after the end meanwhile, and that entry may even have expired
+            // again. The index before the beginning may be that of a kept base backup.
+            let has_grown = |now: &Range| {
+                now.timeline.name == range.timeline.name && (range.last.index + 1..=now.last.index).contains(&index)
+            };
+            let is_new = async || find(world, index, shared).await.is_ok_and(|(now, _)| now.iter().any(has_grown));
+            if restored.is_ok() && !range.has(&point) && !is_new().await {
                 return shared.history().record_violation(format!("archive: {point:?} isn't there, but was restored"));
             }
         }

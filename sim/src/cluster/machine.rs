@@ -1,6 +1,7 @@
 //! One simulated machine and the node on it. The machine outlives the node's processes.
 
 mod command_line;
+mod damage;
 mod observer;
 mod power;
 
@@ -11,7 +12,6 @@ use std::time::Duration;
 
 use generator::rqlite::Files;
 use parking_lot::{Mutex, MutexGuard};
-use rqlite::db::database::generation_of;
 use rqlite::raft::applied::Applied;
 use rqlite::world::disk::replace_small;
 use rqlite::world::host::{Facts, Host};
@@ -87,6 +87,8 @@ struct ProcessState {
     last_appended: u64,
     /// Whether an operator told the node to recover alone, although its cluster runs.
     is_recovering_alone: bool,
+    /// See [`Machine::leave_behind`].
+    is_left_behind: bool,
     /// SQL that is still to be run on this node alone, to make its database differ from the others. `is_corrupted` says
     /// whether that has happened.
     spoil: Option<&'static str>,
@@ -251,7 +253,7 @@ impl Machine {
             state.was_full |= self.disk.was_full();
             history.reached.note(Event::Stop);
             let is_disturbed = state.is_disturbed || history.disturbed.iter().any(|node| stops::blames(&reason, node));
-            history.record_check(stops::check(&reason, is_disturbed));
+            history.record_check(stops::check(&reason, is_disturbed || state.is_left_behind));
         }
     }
 
@@ -296,6 +298,11 @@ impl Machine {
     pub fn mislead(&self) {
         self.give_peers(&serde_json::json!([{"id": self.name, "address": self.raft_addr()}]).to_string());
         self.state().is_recovering_alone = true;
+    }
+
+    /// Notes that the cluster was recovered without this node. From now on the node may stop, because it is refused.
+    pub fn leave_behind(&self) {
+        self.state().is_left_behind = true;
     }
 
     /// Whether a recovery with `peers.json` was completed on this machine.
@@ -369,29 +376,6 @@ impl Machine {
         self.ask_to_stop();
     }
 
-    /// Runs `sql` on this node alone, so that its data differs from that of the others.
-    pub fn spoil(&self, sql: &'static str) {
-        self.state().spoil = Some(sql);
-    }
-
-    /// Flips a bit in the database file whose name ends in `suffix`. `millionths` is the position of the bit, in
-    /// millionths of the file's length. Returns false if the file is missing or empty.
-    pub fn flip_bit(&self, suffix: &str, millionths: u64) -> bool {
-        let directory = Path::new(DATA).join("db");
-        let names = self.disk.undisturbed(|| self.disk.list(&directory)).unwrap_or_default();
-        let Some(name) = names.iter().find(|name| name.ends_with(suffix) && generation_of(name).is_some()) else {
-            return false;
-        };
-        self.shared.trace.line(format_args!("{} fault a bit flips in {name}, at {millionths} millionths", self.name));
-        self.disk.rot(&directory.join(name), millionths)
-    }
-
-    /// Makes one write to the database files land in the wrong place. The first `after` writes from now on still
-    /// succeed.
-    pub fn misdirect(&self, after: u64) {
-        self.disk.misdirect(&Path::new(DATA).join("db/"), after);
-    }
-
     /// Installs the new version, which the node's next process runs.
     pub fn install(&self) {
         self.state().is_to_be_upgraded = true;
@@ -423,6 +407,8 @@ impl Machine {
             self.disk.wipe();
             self.disk.undisturbed(|| self.prepare_disk());
             state.inherited.clear();
+            // Like any node that joins, this one has an empty database until it has caught up.
+            self.shared.history().hides_emptiness = false;
         }
         state.has_ended = false;
         state.lease = None;
@@ -459,11 +445,11 @@ impl Machine {
     }
 
     /// Returns a [`World`] for restoring recovery points on this machine's disk, with the old SQLite or the upgraded
-    /// one. Also removes the size limit of the disk.
-    pub fn restorer(&self, seed: &Random, is_upgraded: bool) -> World {
+    /// one. The restored states are checked against the history of the cluster `of`. Also removes the size limit of
+    /// the disk.
+    pub fn restorer(&self, seed: &Random, is_upgraded: bool, of: &Shared) -> World {
         self.disk.set_size(None);
-        let observer =
-            Box::new(archive::RestoreObserver { disk: self.disk.clone(), shared: self.shared.clone(), is_upgraded });
+        let observer = Box::new(archive::RestoreObserver { disk: self.disk.clone(), shared: of.clone(), is_upgraded });
         let rates = Random::new(self.options.seed).fork("chaos");
         let trace = self.shared.trace.clone();
         let chaos = Arc::new(SimChaos::new("archive", rates, seed.fork("chaos"), trace, observer));

@@ -6,6 +6,7 @@
 //! its objects may move to cold storage, and it may reach its quota. Nodes also crash and restart while they upload.
 
 mod checks;
+mod removals;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -15,7 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bucket::{Faults, Listings, Objects, Outcome};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use rqlite::backup::archive::archiver::FIRST_BACKOFF_FACTOR;
 use rqlite::world::disk::replace_small;
 use rqlite::world::{Event, Net};
@@ -40,6 +41,8 @@ pub const BUCKET: &str = "backups";
 const NAME: &str = "db.sqlite3.gz";
 /// Name and content of an object that belongs to somebody else.
 const OTHER: (&str, &[u8]) = ("db.sqlite3.gz.2025", b"nobody touches this");
+/// Stands for the content of a backup that rqlite has made.
+const OF_RQLITE: &[u8] = b"the last backup of rqlite";
 const KEYS: (&str, &str) = ("AKIDEXAMPLE", "secret");
 
 /// For encrypted backups: the public key, the secret key, and the path of the file with the secret key.
@@ -122,6 +125,15 @@ pub struct Store {
     /// Whether the bucket has ever reached its quota. Retention has no grace period while the bucket is full, so the
     /// grace period can't be checked then.
     has_been_full: Arc<AtomicBool>,
+    named_points: Arc<Mutex<Vec<NamedPoint>>>,
+}
+
+/// A name that a cluster has given to its state at `index`.
+#[derive(Clone)]
+pub struct NamedPoint {
+    pub name: String,
+    pub index: Index,
+    pub cluster: Shared,
 }
 
 /// Decides which requests fail.
@@ -212,7 +224,14 @@ impl Store {
         });
         let objects = Objects::with(faults.clone());
         objects.put(BUCKET, OTHER.0, OTHER.1, BTreeMap::new());
-        Self { storage, objects, faults, lost: Arc::default(), has_been_full: Arc::default() }
+        Self {
+            storage,
+            objects,
+            faults,
+            lost: Arc::default(),
+            has_been_full: Arc::default(),
+            named_points: Arc::default(),
+        }
     }
 
     /// Answers requests until the run ends.
@@ -345,6 +364,16 @@ impl Store {
     /// Returns the names of the objects that [`Store::lose_objects`] has hit.
     pub fn lost(&self) -> Vec<String> {
         self.lost.lock().clone()
+    }
+
+    /// The names that were given, and that no client has tried to remove.
+    pub fn named_points(&self) -> MutexGuard<'_, Vec<NamedPoint>> {
+        self.named_points.lock()
+    }
+
+    /// Leaves a backup as rqlite makes it, in the place of the cluster's backups.
+    pub fn put_backup_of_rqlite(&self) {
+        self.objects.put(BUCKET, NAME, OF_RQLITE, [("x-rqlite-auto-backup-id".into(), "7".into())].into());
     }
 
     /// Whether a node may still be waiting for an answer that never comes. Such a fault outlasts the chaos phase, until

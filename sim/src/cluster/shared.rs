@@ -1,6 +1,7 @@
 //! What all parts of a run share: its phase, its history, and the orders for the operator.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -87,6 +88,8 @@ struct Stage {
     busy_clients: u64,
     /// Machines that must stay down.
     kept_down: Vec<String>,
+    /// Machines that the nemesis is to restart at its next step.
+    restarts: Vec<String>,
 }
 
 impl Shared {
@@ -208,8 +211,8 @@ impl Shared {
         self.stage().is_quiet = is_quiet;
     }
 
-    /// Takes the machine `name` down, and keeps it down until the next restart of all nodes. Call this only in
-    /// [`Phase::Healed`].
+    /// Takes the machine `name` down, and keeps it down until the next restart of all nodes. Call this only after
+    /// the faults have ended.
     pub fn keep_down(&self, name: &str) {
         self.stage().kept_down.push(name.into());
     }
@@ -217,6 +220,19 @@ impl Shared {
     /// Ends [`Shared::keep_down`], so that all machines start at the next restart of all nodes.
     pub fn keep_none_down(&self) {
         self.stage().kept_down.clear();
+    }
+
+    /// Kills the nodes on the machines `names`, and starts them again, all in the same step.
+    pub async fn restart(&self, names: impl IntoIterator<Item = &str>) {
+        self.stage().restarts.extend(names.into_iter().map(String::from));
+        while !self.stage().restarts.is_empty() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    }
+
+    /// Returns the machines for which [`Shared::restart`] waits.
+    pub fn take_restarts(&self) -> Vec<String> {
+        std::mem::take(&mut self.stage().restarts)
     }
 
     /// Whether [`Shared::keep_down`] applies to the machine `name`.
@@ -264,6 +280,16 @@ impl Shared {
     pub async fn wait_for(&self, phase: Phase) {
         while self.phase() < phase {
             tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    }
+
+    /// Records that the model must have the content of the database `file` at one of the `indexes`. `what` begins the
+    /// message if it doesn't.
+    pub fn claim_file(&self, what: &str, indexes: RangeInclusive<Index>, file: &[u8]) {
+        let opened = self.scratch.open(file);
+        match opened.and_then(|found| Claim::of_database(what.into(), indexes, &found.connection, false)) {
+            Ok(claim) => self.history().claim(claim),
+            Err(error) => self.history().record_violation(format!("{what} can't be read: {error}")),
         }
     }
 

@@ -3,6 +3,8 @@
 //!
 //! Source: `docs/guide/clusters.md#clusters-across-zones-and-regions`.
 
+use std::time::Duration;
+
 /// The worst conditions in a run. Each link and each disk draws its own value, up to these limits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Conditions {
@@ -18,5 +20,12 @@ impl Conditions {
     /// Returns the factor by which clients multiply their timeouts under these conditions.
     pub fn slowdown(&self) -> u32 {
         1 + ((self.round_trip_ms + self.sync_ms) / 200) as u32
+    }
+
+    /// Returns how much longer a round of the log archive can take under these conditions. A round with a base backup
+    /// waits for a quorum about five times, and for a checkpoint with about ten fsyncs. The next round begins only
+    /// afterwards, however short the interval is.
+    pub fn round_time(&self) -> Duration {
+        Duration::from_millis(5 * (self.round_trip_ms + self.sync_ms) + 10 * self.sync_ms)
     }
 }

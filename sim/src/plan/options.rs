@@ -136,6 +136,20 @@ impl Options {
         self.has_flag("-raft-reap-read-only-node-timeout")
     }
 
+    /// Whether the object store has a backup of rqlite when the run begins. That backup isn't a real database, so the
+    /// run must have no other cluster, which might restore it.
+    pub fn has_backup_of_rqlite(&self) -> bool {
+        let is_replaced = self.storage.is_some_and(|storage| !storage.is_timestamped);
+        is_replaced && self.origin == Origin::Rqlite && self.disaster.is_none() && self.neighbour.is_none()
+    }
+
+    /// Whether a client gives names to recovery points. Retention finds the names in a listing, so `keep` has to be
+    /// longer than listings lag (`docs/design/retention.md#names-are-objects-of-their-own`).
+    pub fn names_points(&self) -> bool {
+        let is_fit = |it: Storage| it.archive_ms.is_some() && it.keep_ms.is_none_or(|keep| keep > it.lag_ms);
+        self.workload.names_points && self.storage.is_some_and(is_fit)
+    }
+
     /// The options of a random run.
     pub fn draw(seed: u64) -> Self {
         let random = Random::new(seed);
@@ -282,6 +296,7 @@ impl Options {
         workload.generated = random.one_of([0, 15, 40, 80]);
         workload.undoes = workload.generated > 0 && random.chance(2, 3);
         workload.travels = random.chance(1, 2);
+        workload.names_points = random.fork("names").chance(3, 4);
         if workload.probe_levels == PROBED && random.fork("probes").chance(1, 3) {
             workload.probe_levels = &[IN_SYNC, FRESH, "none"];
         }

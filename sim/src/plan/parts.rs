@@ -27,6 +27,7 @@ const PARTS: &[Part] = &[
     ("transactions", |options| options.workload.transactions = 0),
     ("undo", |options| options.workload.undoes = false),
     ("time-travel", |options| options.workload.travels = false),
+    ("named-points", |options| options.workload.names_points = false),
     ("after-elections", |options| options.workload.follows_elections = false),
     ("generated", |options| (options.workload.generated, options.workload.undoes) = (0, false)),
     ("lull", |options| options.workload.lull_ms = None),

@@ -31,6 +31,7 @@ pub const WRITES: Workload = Workload {
     schema_seed: 0,
     undoes: false,
     travels: false,
+    names_points: false,
     follows_elections: false,
     queue_is_transaction: false,
     lull_ms: None,
@@ -79,6 +80,8 @@ pub struct Workload {
     pub undoes: bool,
     /// Whether one more client runs time-travel queries and backups of earlier states.
     pub travels: bool,
+    /// Whether one more client gives names to recovery points, if the run has a log archive.
+    pub names_points: bool,
     /// Whether additional clients send requests to each new leader right after its election.
     pub follows_elections: bool,
     /// Whether the nodes have `-write-queue-tx`. A queued write that fails would then roll back the other writes of its

@@ -8,12 +8,13 @@ use futures::future::{LocalBoxFuture, join_all};
 use rqlite::world::Event;
 use rqlite::world::runtime::scope;
 
+use super::exercises::Exercises;
 use super::final_checks;
 use super::phases::Phases;
 use crate::checks::invariants::{model, warnings};
 use crate::checks::operations::Index;
 use crate::clients::http::{Client, HTTP_PORT};
-use crate::clients::{self, balancer, elections, past, undo};
+use crate::clients::{self, balancer, elections, named_points, past, undo};
 use crate::cluster::endpoint::{self, Endpoint};
 use crate::cluster::machine::{self, Machine};
 use crate::cluster::object_store::{self, Store};
@@ -70,6 +71,7 @@ impl Clusters {
         let outsider = Shared::new(trace, 0);
         let weather = Random::new(options.seed).fork("weather");
         let store = options.storage.map(|storage| Store::new(storage, weather, &outsider));
+        store.iter().filter(|_| options.has_backup_of_rqlite()).for_each(Store::put_backup_of_rqlite);
         Self { all: Rc::default(), outsider, store, is_seeded, log }
     }
 
@@ -132,6 +134,8 @@ impl Clusters {
             self.log.warnings().iter().try_for_each(|warning| warnings::check(warning, has_lost))?;
         }
         for Cluster { shared, heritage, .. } in self.all.borrow().iter().rev() {
+            // A lost cluster has no hook any more that would end the run at a violation.
+            shared.history().violation().map_or(Ok(()), Err)?;
             if let Some(Heritage { from, promised }) = heritage {
                 let claim = model::inherited(&shared.history(), *promised, &shared.scratch)?;
                 from.history().claim(claim);
@@ -226,6 +230,9 @@ impl Cluster {
             add("quota", store.lag_and_fill_up(random("quota"), shared).boxed_local());
             add("monitoring", store.watch(client("monitoring"), shared).boxed_local());
         }
+        if let Some(store) = store.as_ref().filter(|_| options.names_points()) {
+            add("names", named_points::run(client("names"), random("names"), store, shared).boxed_local());
+        }
         if options.workload.travels {
             add("past", past::travel(client("past"), random("past"), options, shared).boxed_local());
         }
@@ -239,8 +246,26 @@ impl Cluster {
             let balancer = balancer::run(client("balancer"), random("balancer"), self.log.clone(), shared.clone());
             add("balancer", balancer.boxed_local());
         }
-        let check = final_checks::check_everything(client("check"), machines, options, store.as_ref(), shared);
-        add("check", check.boxed_local());
+        let check =
+            final_checks::check_everything(client("check"), machines, options, store.as_ref(), &self.log, shared);
+        let exercises = Exercises {
+            client: client("exercises"),
+            machines,
+            options,
+            store: store.as_ref().filter(|_| options.neighbour.is_none()),
+            log: &self.log,
+            shared,
+        };
+        let choices = random("exercises");
+        let checks = async move {
+            check.await;
+            if is_drawn && !shared.is_lost() && shared.history().violation().is_none() {
+                shared.trace.line(format_args!("phase of the exercises"));
+                let result = exercises.run(choices).await;
+                shared.history().record_check(result);
+            }
+        };
+        add("check", checks.boxed_local());
         if options.upgrades() {
             add("upgrades", upgrades::work(random("upgrades"), machines.clone(), shared.clone()).boxed_local());
         }

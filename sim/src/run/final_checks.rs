@@ -14,7 +14,7 @@ use crate::checks::invariants;
 use crate::clients::http::{Answer, CallOptions, Client, Disconnect};
 use crate::clients::loads::disconnect_during_load;
 use crate::clients::reads::{LEVELS, read_at};
-use crate::clients::{backups, progress, writes};
+use crate::clients::{backups, named_points, progress, writes};
 use crate::cluster::archive;
 use crate::cluster::machine::Machine;
 use crate::cluster::object_store::Store;
@@ -24,6 +24,7 @@ use crate::database::ops::append;
 use crate::plan::options::{Options, Origin};
 use crate::random::Random;
 use crate::world::clock;
+use crate::world::log::NodeLogs;
 
 /// How often a healed node is asked before it counts as not answering.
 const TRIES: usize = 60;
@@ -39,6 +40,7 @@ pub async fn check_everything(
     machines: &[Machine],
     options: &Options,
     store: Option<&Store>,
+    log: &NodeLogs,
     shared: &Shared,
 ) {
     let names: Vec<String> = machines.iter().map(|machine| machine.name().to_string()).collect();
@@ -53,12 +55,15 @@ pub async fn check_everything(
         }
         machines.iter().for_each(Machine::correct_addresses);
         wait_for_the_end_of_an_upgrade(&mut client, shared).await;
+        for machine in machines.iter().filter(|machine| machine.disk.has_rotted()) {
+            check_damage_is_repaired(&mut client, machine, shared).await;
+        }
         check_nothing_hangs(&mut client, &names, shared).await;
         if let Some(store) = store.filter(|store| store.archive_interval().is_some()) {
             check_archive_catches_up(&mut client, store, shared).await;
         }
         if !machines[0].is_scripted() {
-            progress::check(&mut client, machines, options, shared).await;
+            progress::check(&mut client, machines, options, log, shared).await;
         }
         shared.enter(Phase::Checking);
         // Wait until the old processes have ended.
@@ -91,8 +96,12 @@ pub async fn check_everything(
         let changed = index_in_status(&mut client, 0, "/store/db_applied_index").await;
         let changed = shared.history().record_check(changed);
         if let Some(index) = changed {
-            store.check(index, options, shared).await;
             if let Some(every) = store.archive_interval() {
+                let world = machines[0].restorer(&Random::new(index), false, shared);
+                archive::check_in_time(&world, index, ready, 2 * every + options.conditions.round_time(), shared).await;
+            }
+            store.check(index, options, shared).await;
+            if store.archive_interval().is_some() {
                 let random = Random::new(shared.history().next_id()).fork("history");
                 let clocks_agree = machines.iter().all(|machine| machine.clock.is_right());
                 let is_alone =
@@ -104,18 +113,14 @@ pub async fn check_everything(
                     && shared.history().reached.count(Event::ArchiveGivenUpOnFullDisk) == 0
                     && store.lost().is_empty()
                     && shared.history().booted.is_empty();
-                let worlds = [false, true].map(|is_upgraded| machines[0].restorer(&random, is_upgraded));
-                archive::check(
-                    &worlds,
-                    (index, ready, every * 2),
-                    [clocks_agree, is_alone, is_unbroken],
-                    &store.lost(),
-                    random,
-                    shared,
-                )
-                .await;
+                let worlds = [false, true].map(|is_upgraded| machines[0].restorer(&random, is_upgraded, shared));
+                archive::check(&worlds, index, [clocks_agree, is_alone, is_unbroken], &store.lost(), random, shared)
+                    .await;
             }
         }
+    }
+    if let Some(store) = store.filter(|_| !options.cluster.is_neighbour) {
+        named_points::check_named_points(&machines[0], store, shared).await;
     }
     if options.delivers_changes {
         check_changes_arrive(&mut client, shared).await;
@@ -164,6 +169,25 @@ async fn wait_for_the_end_of_an_upgrade(client: &mut Client, shared: &Shared) {
         let is_done = |answer: &Answer| (answer.status == 200).then_some(());
         let _ = ask_until(client, 0, (Method::GET, STRONG_READ, ""), SHORT_TIMEOUT, is_done).await;
     }
+}
+
+/// Checks that a node gets rid of the damaged pages of its main file by itself, even if no request reads them.
+///
+/// Source: `docs/guide/troubleshooting.md#the-database-file-is-damaged`.
+async fn check_damage_is_repaired(client: &mut Client, machine: &Machine, shared: &Shared) {
+    let was_damaged = machine.has_damaged_page();
+    for _ in 0..3 * TRIES {
+        client.switch_to_machine(machine.name());
+        let is_ready = client.get("/readyz", SHORT_TIMEOUT).await.is_ok_and(|answer| answer.status == 200);
+        if is_ready && !machine.has_damaged_page() {
+            shared.history().reached.add(Event::DamageRepaired, was_damaged.into());
+            // Wrong bytes in other files are noticed only when they are read. That would disturb the later checks.
+            return machine.disk.end_rot();
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+    let state = if machine.has_damaged_page() { "has a damaged page" } else { "isn't ready" };
+    shared.history().record_violation(format!("repair: {} still {state} after all faults ended", machine.name()));
 }
 
 /// Checks that no request which a client has abandoned still blocks new requests.

@@ -120,8 +120,9 @@ fn without_merges(states: [&Lines; 4], is_complete: bool) -> Result<[Lines; 4], 
     let mut results = rows(result);
     let present = visible[2].clone();
     for later in only_in(now, after) {
-        let candidates =
-            new.iter().enumerate().filter(|(_, new)| new.may_be(&later) && present.count(&new.line()) == 0);
+        // A table without a key may have several equal rows, of which a later write has changed only one.
+        let is_gone = |new: &Row| present.count(&new.line()) < visible[1].count(&new.line());
+        let candidates = new.iter().enumerate().filter(|(_, new)| new.may_be(&later) && is_gone(new));
         let merges = candidates.flat_map(|(position, new)| {
             let triples = old.iter().filter(|old| old.may_be(new)).flat_map(|old| {
                 results.iter().enumerate().filter(|(_, got)| got.cells[1] == later.cells[1]).map(move |got| (old, got))

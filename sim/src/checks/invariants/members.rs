@@ -1,7 +1,8 @@
 //! The cluster makes no change that its members aren't ready for:
 //!
 //! - a member becomes a voter only after it has received a part of the log;
-//! - the format version rises only when all members know the new version;
+//! - the format version rises only when all members know the new version, or when no member can apply the log with
+//!   the old SQLite any more;
 //! - the first election after a recovery with `peers.json` waits for all recovered nodes;
 //! - an unresponsive member is reaped (removed by the leader) only after the whole timeout;
 //! - a node that reports that it has left the cluster is no longer a member.
@@ -55,8 +56,10 @@ impl Members {
             let Some(member) = self.by_name.get(id.as_str()) else { continue };
             let risen = now.format_version;
             let known = member.format_version;
+            // Only `Recompute` changes both the SQLite and the format version.
+            let is_recompute = !before.fingerprint.is_empty() && before.fingerprint != now.fingerprint;
             ensure!(
-                risen == before.format_version || risen <= known,
+                risen == before.format_version || risen <= known || is_recompute,
                 "members: the format version rises to {risen}, but {id} knows only {known}"
             );
             let votes = [old, now.membership.membership()].map(|members| members.voter_ids().any(|voter| voter == *id));

@@ -55,6 +55,17 @@ pub fn check_in_sync(node: &str, applied: Index, seen: Index) -> Result<(), Stri
     Ok(())
 }
 
+/// Checks a read at a `level` that needs the confirmation of a quorum. If the read `took` less than the `round_trip`
+/// to that quorum, the confirmation was asked for before the read began. Another leader could have acknowledged a write
+/// in between, so this is wrong even if the read's result happens to be right.
+pub fn check_confirmed(level: &str, took: Duration, round_trip: Duration) -> Result<(), String> {
+    ensure!(
+        took >= round_trip,
+        "reads: a {level} one took {took:?}, but no quorum can confirm it in under {round_trip:?}"
+    );
+    Ok(())
+}
+
 /// Checks that all rows of one answer show the state `first`, even if the database was replaced while they were read.
 pub fn check_rows(rows: impl Iterator<Item = Option<Mark>>, first: Mark) -> Result<(), String> {
     match rows.enumerate().find(|(_, mark)| *mark != Some(first)) {

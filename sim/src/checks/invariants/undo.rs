@@ -99,6 +99,16 @@ mod tests {
         assert!(check("b|c|a", "a|c|a", Some(&complete)).is_err() && check("b|c|a", "a|a|a", None).is_err());
     }
 
+    #[test]
+    fn one_of_two_equal_rows_can_be_merged() {
+        let rows = |one: &str, two: &str| [format!("row|t|{one}@1"), format!("row|t|{two}@2")].map(|row| (row, 1));
+        let [before, after, now, merged, overwritten] =
+            [("1|a", "1|b"), ("1|x", "1|x"), ("1|x", "2|x"), ("1|a", "2|b"), ("1|a", "1|b")]
+                .map(|(one, two)| Lines::from_iter(rows(one, two)));
+        assert_eq!(check(&Target::Write(1), [&before, &after, &now, &merged], None), Ok(()));
+        assert!(check(&Target::Write(1), [&before, &after, &now, &overwritten], None).is_err());
+    }
+
     /// An undo removes no rows unless it can bring back all old rows.
     #[test]
     fn a_row_of_ops_is_in_the_way_only_with_the_same_key() {

@@ -19,7 +19,10 @@ pub fn check(warning: &str, has_lost: bool) -> Result<(), String> {
     );
     let reason = warning.split_once("it is unknown whether they were written: ").map(|(_, reason)| reason);
     let is_refusal = matches!(reason, Some("insufficient disk space" | "store not ready" | "leader not found"));
-    ensure!(!is_refusal && !warning.contains("writes are lost"), "warnings: the queue had only to wait: {warning}");
+    ensure!(
+        !is_refusal && !warning.contains("queued writes are lost"),
+        "warnings: the queue had only to wait: {warning}"
+    );
     Ok(())
 }
 

@@ -8,7 +8,7 @@ use bucket::{Name, Object};
 use rqlite::backup::archive::pages::needed_objects;
 use rqlite::world::Event;
 
-use super::{AGE, BUCKET, NAME, OTHER, Store, is_own};
+use super::{AGE, BUCKET, NAME, OF_RQLITE, OTHER, Store, is_own};
 use crate::checks::invariants::uploads::{self, Upload};
 use crate::checks::invariants::{retention, roots};
 use crate::checks::operations::Index;
@@ -68,6 +68,9 @@ impl Store {
                 .history()
                 .record_violation("uploads: the backup of the lost cluster was replaced without a copy".into());
         }
+        if options.has_backup_of_rqlite() {
+            shared.history().record_check(self.check_backup_of_rqlite());
+        }
         if let Some((name, _)) = backups.last().filter(|_| self.storage.losses > 1) {
             self.check_replaced(name, shared).await;
         }
@@ -91,6 +94,13 @@ impl Store {
         let expired = self.objects.removed().into_iter().filter(|(_, name)| has_expired(name));
         let mut names = self.objects.names().into_iter().chain(expired);
         names.any(|(_, name)| versions(&name).any(|object| object.metadata.contains_key("rqlite-copy-of")))
+    }
+
+    /// Checks that the backup of rqlite is still in its place, or was copied.
+    fn check_backup_of_rqlite(&self) -> Result<(), String> {
+        let has_it = |name: &str| self.objects.get(BUCKET, name).is_some_and(|object| plain(&object.body) == OF_RQLITE);
+        let is_kept = has_it(NAME) || has_it(&format!("{NAME}.rqlite"));
+        is_kept.then_some(()).ok_or("uploads: the backup of rqlite was replaced without a copy".into())
     }
 
     /// Removes the newest backup, `name`, and waits for the next one.
@@ -206,7 +216,7 @@ impl Store {
 const ENCRYPTED: &[u8] = b"age-encryption.org/";
 
 /// Returns an object's content without its encryption.
-fn plain(body: &[u8]) -> Vec<u8> {
+pub(super) fn plain(body: &[u8]) -> Vec<u8> {
     if !body.starts_with(ENCRYPTED) {
         return body.into();
     }

@@ -76,6 +76,16 @@ impl SimDisk {
         self.state().has_rotted
     }
 
+    /// Whether the node sees a wrong byte in the file at `path` now.
+    pub fn is_rotten(&self, path: &Path) -> bool {
+        let Some(right) = self.content(path) else { return false };
+        let mut seen = right.clone();
+        let mut state = self.state();
+        let inode = state.find(path).expect("the file was just read");
+        state.inode(inode).rot.spoil(&mut seen, 0);
+        seen != right
+    }
+
     /// Lets the node see the right bytes again.
     pub fn end_rot(&self) {
         self.state().inodes.values_mut().for_each(|inode| inode.rot = Rot::default());

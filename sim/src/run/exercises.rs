@@ -1,0 +1,124 @@
+//! An *exercise* brings about a situation for which the manual makes a promise, and checks that promise.
+//!
+//! Random faults create some of these situations too. But while several faults overlap, almost any request may fail,
+//! so no check can demand that a particular one succeeds. Exercises therefore come last in a run, when nothing else
+//! disturbs the cluster. Unlike a directed test, they meet the flags, the conditions and the past that the seed has
+//! given to the cluster. No later check depends on the state in which they leave it.
+
+mod members;
+mod quorum;
+mod store;
+
+use std::time::Duration;
+
+use rqlite::world::Event;
+use tokio::time::{Instant, sleep};
+
+use crate::checks::operations::Index;
+use crate::clients::http::Client;
+use crate::clients::{progress, writes};
+use crate::cluster::machine::Machine;
+use crate::cluster::object_store::Store;
+use crate::cluster::shared::Shared;
+use crate::database::ops::append;
+use crate::plan::options::Options;
+use crate::random::Random;
+use crate::world::log::NodeLogs;
+
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Longest wait for something that the cluster has to do by itself.
+const WAIT_MAX: Duration = Duration::from_secs(90);
+
+/// The result of an exercise. The error is the violation.
+type Checked<T = ()> = Result<T, String>;
+
+/// A cluster that has passed its final checks.
+pub struct Exercises<'a> {
+    pub client: Client,
+    pub machines: &'a [Machine],
+    pub options: &'a Options,
+    /// The object store, unless another running cluster uses it too.
+    pub store: Option<&'a Store>,
+    pub log: &'a NodeLogs,
+    pub shared: &'a Shared,
+}
+
+impl<'a> Exercises<'a> {
+    /// Runs the exercises that the seed chooses, among those that the cluster is large enough for.
+    pub async fn run(&self, mut random: Random) -> Checked {
+        let members = progress::wait_until_synced(&mut self.client.sibling(), self.machines, self.shared).await;
+        let Some(members) = members else { return Ok(()) };
+        let votes = |machine: &&Machine| members.iter().any(|member| member.is_voter && member.id == machine.name());
+        let mut voters: Vec<&Machine> = self.machines.iter().filter(votes).collect();
+        random.shuffle(&mut voters);
+        let follower = voters.iter().find(|voter| voter.name() != self.leader().name());
+        let cluster = &self.options.cluster;
+
+        self.time_quorum_reads(&voters, &mut random).await?;
+        match (random.below(6), follower) {
+            (0, Some(_)) => self.cut_off_a_node(voters[0]).await,
+            (1, Some(follower)) if voters.len() > 2 => self.restart_the_leader(follower).await,
+            (2, Some(follower)) if voters.len() > 2 => self.let_a_node_differ(follower).await,
+            // `-join` has to name all voters, and it names only those that have formed the cluster.
+            (3, Some(_)) if cluster.late == 0 => self.move_all_nodes().await,
+            (4, Some(follower)) if cluster.voters > 2 => self.recover_without(follower).await,
+            _ => self.exercise_the_store(&mut random).await,
+        }
+    }
+
+    fn leader(&self) -> &'a Machine {
+        let history = self.shared.history();
+        let leader = self.machines.iter().find(|machine| history.leader() == Some(machine.name()));
+        leader.expect("the final checks have needed a leader")
+    }
+
+    fn note(&self, event: Event) {
+        self.shared.history().reached.note(event);
+    }
+
+    fn count(&self, event: Event) -> u64 {
+        self.shared.history().reached.count(event)
+    }
+
+    fn client_of(&self, machine: &Machine) -> Client {
+        let mut client = self.client.sibling();
+        client.switch_to_machine(machine.name());
+        client
+    }
+
+    async fn is_ready(&self, machine: &Machine) -> bool {
+        self.client_of(machine).get("/readyz", CALL_TIMEOUT).await.is_ok_and(|answer| answer.status == 200)
+    }
+
+    /// Sends one write. Returns whether it was acknowledged.
+    async fn try_write(&self, machine: &Machine) -> bool {
+        let statements = vec![append(self.shared.history().next_id())];
+        writes::execute(&mut self.client_of(machine).pinned(), statements, true, CALL_TIMEOUT, self.shared)
+            .await
+            .is_some()
+    }
+
+    /// Sends writes until one is acknowledged, and returns its index.
+    async fn write(&self, machine: &Machine) -> Checked<Index> {
+        let violation = format!("progress: no write through {} in an exercise", machine.name());
+        wait_until(&violation, async || self.try_write(machine).await).await?;
+        Ok(self.shared.history().baseline())
+    }
+}
+
+/// Waits until `is_done`, or returns the `violation` after [`WAIT_MAX`].
+async fn wait_until(violation: &str, is_done: impl AsyncFnMut() -> bool) -> Checked {
+    wait_within(WAIT_MAX, violation, is_done).await
+}
+
+async fn wait_within(limit: Duration, violation: &str, mut is_done: impl AsyncFnMut() -> bool) -> Checked {
+    let deadline = Instant::now() + limit;
+    while !is_done().await {
+        if Instant::now() > deadline {
+            return Err(violation.into());
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}

@@ -1,0 +1,107 @@
+//! Exercises that end with the loss of all nodes, and with recoveries from the object store.
+//!
+//! Source: `docs/guide/disaster-recovery.md`, `docs/guide/point-in-time-recovery.md#if-objects-are-removed`,
+//! `docs/guide/troubleshooting.md#the-database-file-is-damaged`.
+
+use std::time::Duration;
+
+use rqlite::backup::recovery::{RecoverySource, Target};
+use rqlite::world::Event;
+use tokio::time::sleep;
+
+use super::{CALL_TIMEOUT, Checked, Exercises, wait_until, wait_within};
+use crate::checks::operations::Index;
+use crate::cluster::machine::Machine;
+use crate::cluster::object_store::Store;
+use crate::cluster::recovery::recover;
+use crate::plan::options::Origin;
+use crate::random::Random;
+
+/// Time for the last requests of the nodes to reach the object store.
+const LAST_REQUESTS: Duration = Duration::from_millis(200);
+/// A restarted single node waits for up to two minutes before it claims the backups, and records that within another.
+const TWIN_WAIT: Duration = Duration::from_secs(200);
+
+impl Exercises<'_> {
+    pub(super) async fn exercise_the_store(&self, random: &mut Random) -> Checked {
+        // A cluster that began with an earlier state is a fork. The operator has to choose between it and its origin.
+        let is_fork = self.options.origin == Origin::Store && self.options.storage.is_some_and(|it| it.at != "latest");
+        let Some(store) = self.store.filter(|_| !is_fork) else { return Ok(()) };
+        let has_archive = store.archive_interval().is_some();
+        // A single node that begins a timeline after a restart looks like a copy of its own disk, until it has waited
+        // for that copy's heartbeat.
+        wait_within(TWIN_WAIT, "recovery: the cluster stays its own rival", async || !store.has_rival()).await?;
+        let written = self.write(self.leader()).await?;
+        match (random.below(4), self.machines) {
+            (0, _) if has_archive => self.remove_the_timeline(store).await?,
+            (1 | 2, [only]) if has_archive && store.lost().is_empty() => self.damage_the_only_node(only).await?,
+            _ => {}
+        }
+        let violation = format!("archive: the change at {written} never reaches the store");
+        wait_until(&violation, async || self.reported_index(has_archive).await >= Some(written)).await?;
+
+        self.machines.iter().for_each(|machine| machine.gate.close_after(0));
+        sleep(LAST_REQUESTS).await;
+        match self.recover_newest(written, "recovery: the newest state", random).await {
+            Ok(()) => self.note(Event::NewestStateRecovered),
+            Err(why) => return Err(format!("recovery: the newest state is refused: {why}")),
+        }
+        self.recover_without_the_end(store, random).await;
+        Ok(())
+    }
+
+    /// Returns the index up to which the leader says that the object store has all writes.
+    async fn reported_index(&self, has_archive: bool) -> Option<Index> {
+        let status = self.client_of(self.leader()).get("/status?key=auto_backups", CALL_TIMEOUT).await.ok()?.json()?;
+        if has_archive { status["history"]["index"].as_u64() } else { status["last_index"].as_str()?.parse().ok() }
+    }
+
+    /// Removes all objects of the log archive. While clients go on writing, the leader must make a new base backup.
+    async fn remove_the_timeline(&self, store: &Store) -> Checked {
+        store.remove_archive(self.shared);
+        self.note(Event::TimelineRemoved);
+        wait_until("archive: it was removed, and doesn't begin again", async || {
+            self.try_write(self.leader()).await;
+            sleep(Duration::from_secs(2)).await;
+            let source = Target::Only(RecoverySource::Archive);
+            let mut random = Random::new(self.shared.history().next_id());
+            recover(self.leader(), source, &mut random, self.shared).await.is_ok()
+        })
+        .await
+    }
+
+    /// Damages a page of a node that no other node can repair. It must notice that, and refuse writes from then on.
+    async fn damage_the_only_node(&self, node: &Machine) -> Checked {
+        // Without a checkpoint, the WAL may have a newer version of the page, which would heal it.
+        wait_until("stops: no checkpoint in an exercise", async || {
+            self.client_of(node).post("/snapshot", "", CALL_TIMEOUT).await.is_ok_and(|answer| answer.status < 300)
+        })
+        .await?;
+        node.damage_a_page();
+        let is_found = async || !node.has_damaged_page() || !self.is_ready(node).await;
+        wait_until("repair: the only node stays ready with a damaged page", is_found).await?;
+        if self.try_write(node).await && node.has_damaged_page() {
+            return Err("repair: the only node takes a write, although it knows of a damaged page".into());
+        }
+        self.note(Event::OnlyNodeDamaged);
+        Ok(())
+    }
+
+    /// Removes the newest objects. A recovery must then be refused, or still reach what the manifest records. Only the
+    /// loss of the log segments after that can't be detected.
+    async fn recover_without_the_end(&self, store: &Store, random: &mut Random) {
+        let recorded = store.recorded_index(self.shared);
+        let lost_entries = random.below(recorded + 1) / random.one_of([1, 4, 16]);
+        store.remove_from(recorded - lost_entries, self.shared);
+        if self.recover_newest(recorded, "recovery: the state without the newest objects", random).await.is_err() {
+            self.note(Event::LostEndRefused);
+        }
+    }
+
+    /// Recovers the newest state, which the model must have at `index` or later. Returns why the recovery has failed.
+    async fn recover_newest(&self, index: Index, what: &str, random: &mut Random) -> Result<(), String> {
+        let file = recover(self.leader(), Target::Latest, random, self.shared).await?;
+        self.shared.claim_file(what, index..=Index::MAX, &file);
+        Ok(())
+    }
+}
