@@ -1,4 +1,4 @@
-//! The log archive in an object store whose listings don't show new objects for a while.
+//! Backups and the log archive in an object store whose listings don't show new objects for a while.
 
 use std::time::Duration;
 
@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use sim::cluster::object_store::BUCKET;
 use tokio::time::sleep;
 
+use crate::retention::FLAGS;
 use crate::script::{self, NAME, Scene};
 
 /// After a failed upload, the leader looks up the end of its timeline again. Usually the manifest names the base
@@ -54,6 +55,40 @@ fn the_next_leader_waits_for_a_listing_before_it_gives_a_timeline_up() {
         sleep(Duration::from_secs(3)).await;
         scene.objects.set_listings(Listings { lag: Duration::ZERO, cut_after: None });
         assert_eq!(timeline(&node.wait_for_archive().await), timeline(&before));
+    });
+}
+
+/// A manifest that was derived from a lagging listing lacks the predecessor. It isn't out of date for that.
+#[test]
+fn a_recovery_takes_no_backup_of_an_unknown_predecessor_for_the_newest() {
+    script::with_store("0..1", async |scene: Scene| {
+        scene.decide(|_, _| Some(Outcome::Done));
+        let settings = scene.settings(true, NAME, &json!({"timestamp": true, "if_exists": true}));
+        let mut first = scene.start("first", settings.clone(), FLAGS, 0).await;
+        first.write().await;
+        first.wait_for_backup().await;
+        let id = first.status("store.cluster_id").await;
+        first.lose().await;
+        scene.remove_heartbeat();
+        let of_first = scene.objects.names();
+
+        let mut successor = scene.start("successor", settings, FLAGS, 5_000).await;
+        successor.write().await;
+        successor.wait_for_backup().await;
+        successor.pause();
+        sleep(Duration::from_secs(1)).await;
+        let name = format!("{NAME}.owner/manifest.json");
+        let stored = scene.objects.get(BUCKET, &name).unwrap();
+        let mut manifest: Value = serde_json::from_slice(&stored.body).unwrap();
+        manifest["lines"].as_array_mut().unwrap().retain(|line| line["cluster"] != id);
+        manifest["backups"].as_object_mut().unwrap().remove(id.as_str().unwrap());
+        scene.objects.put(BUCKET, &name, manifest.to_string(), stored.metadata);
+        for (_, key) in scene.objects.names().iter().filter(|name| name.1.ends_with(NAME) && !of_first.contains(name)) {
+            scene.objects.remove(BUCKET, key);
+        }
+
+        let refusal = successor.recover("latest").await.unwrap_err();
+        assert!(refusal.contains("the newest full backup") && refusal.contains("is missing"), "{refusal}");
     });
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bucket::Listings;
+use bucket::{Listings, Outcome};
 use hyper::Method;
 use serde_json::{Value, json};
 use sim::clients::http::Client;
@@ -97,5 +97,32 @@ fn a_named_point_outlasts_retention_failovers_and_a_recovery() {
         successor.start().await;
         work(&mut successor, 40).await;
         assert_eq!(scene.restored(NAME, &json!({"at": "second"})).await, named[1].1);
+    });
+}
+
+#[test]
+fn a_named_point_is_restored_although_retention_moves_it_meanwhile() {
+    script::with_store("0..1", async |scene: Scene| {
+        scene.decide(|_, _| Some(Outcome::Done));
+        let mut node = scene.start_first(&json!({"history": {"every": "1s"}})).await;
+        for point in ["first", "second"] {
+            node.write().await;
+            name(&mut node, point).await;
+        }
+        node.pause();
+        sleep(Duration::from_secs(1)).await;
+
+        // The base backup of the first name is the oldest one. It moves when the restore wants to read it.
+        let objects = scene.objects.clone();
+        let (_, oldest) = objects.names().into_iter().find(|(_, key)| key.contains("/base/")).unwrap();
+        scene.decide(move |what, key| {
+            if let Some(root) = objects.get(BUCKET, key).filter(|_| what == "GetObject" && key == oldest) {
+                objects.put(BUCKET, &key.replace("/base/", "/kept/"), root.body, root.metadata);
+                objects.remove(BUCKET, key);
+            }
+            Some(Outcome::Done)
+        });
+        assert_eq!(node.recover("first").await, Ok(()));
+        assert_eq!(count(&scene, "/kept/"), 1);
     });
 }

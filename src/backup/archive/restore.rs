@@ -153,6 +153,32 @@ impl Replaying<'_> {
         location: &Location,
         point: &RecoveryPoint,
     ) -> Result<Restored, RestoreError> {
+        let (ranges, unreadable) = self.ranges_for(location, point).await?;
+        let restored = async { self.restore_in(choose(&ranges, &unreadable, point)?, point).await }.await;
+        if !matches!(restored, Err(RestoreError::Removed(_) | RestoreError::NotFound(_))) {
+            return restored;
+        }
+        // Retention may have moved the base backup of this point to `kept/` since it was listed.
+        let keeps_it = |range: &Range| range.kept_at(point).is_some();
+        let (now, _) = self.ranges_for(location, point).await.unwrap_or_default();
+        match now.iter().find(|range| keeps_it(range)) {
+            Some(range) if !ranges.iter().any(keeps_it) => {
+                let directory = &self.directory.join("kept");
+                let Self { world, bucket, access, received, on_progress, .. } = self;
+                let mut again =
+                    Replaying { world, bucket, directory, access, received, on_progress: &mut **on_progress };
+                Box::pin(again.restore_in(range, point)).await
+            }
+            _ => restored,
+        }
+    }
+
+    /// Finds out where the timelines that may have `point` begin and end.
+    async fn ranges_for(
+        &mut self,
+        location: &Location,
+        point: &RecoveryPoint,
+    ) -> Result<(Vec<Range>, Vec<Unreadable>), RestoreError> {
         let all = manifest::all_timelines(&**self.bucket, location.name()).await?;
         let mut timelines: Vec<Timeline> = all.into_iter().map(|described| described.timeline).collect();
         if timelines.is_empty() {
@@ -164,8 +190,7 @@ impl Replaying<'_> {
         {
             timelines.retain(|timeline| timeline.name == *name);
         }
-        let (ranges, unreadable) = ranges_of(&**self.bucket, timelines).await?;
-        self.restore_in(choose(&ranges, &unreadable, point)?, point).await
+        Ok(ranges_of(&**self.bucket, timelines).await?)
     }
 
     /// Restores `point`, which `range` has.

@@ -212,7 +212,10 @@ async fn load(
             // used the prefix since. The backup or the heartbeat then names a cluster or timeline that the manifest
             // lacks.
             let knows_all = |manifest: &Manifest| {
-                maker.iter().chain(&heartbeat.cluster).all(|cluster| manifest.knows(cluster))
+                // A backup from before those in the manifest shows nothing of the kind. It is the newest one only
+                // because the later ones are lost.
+                let maker = maker.as_ref().filter(|_| !found.is_some_and(|found| found.precedes(manifest)));
+                maker.into_iter().chain(&heartbeat.cluster).all(|cluster| manifest.knows(cluster))
                     && heartbeat.timeline.iter().all(|name| manifest.lines.iter().any(|line| line.timeline == *name))
             };
             match stored.map(|stored| stored.manifest).filter(knows_all) {

@@ -44,6 +44,16 @@ impl FullBackup {
             && manifest.backups.values().any(|record| record.name == self.name)
     }
 
+    /// Whether its sequence number shows that it was made before a backup with another name that the `manifest`
+    /// records.
+    pub(crate) fn precedes(&self, manifest: &Manifest) -> bool {
+        let number = self.labels.as_ref().map_or(0, identity::number);
+        let is_later = |record: &BackupRecord| {
+            record.name != self.name && !record.is_copy && identity::number(&record.labels) > number
+        };
+        number > 0 && manifest.backups.values().any(is_later)
+    }
+
     pub(crate) fn state(&self) -> Option<DatabaseState> {
         identity::state(self.labels.as_ref()?)
     }

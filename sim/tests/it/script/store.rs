@@ -13,6 +13,7 @@ use rqlite::world::runtime::scope;
 use serde_json::{Value, json};
 use sim::clients::http::Client;
 use sim::cluster::object_store::{self, BUCKET, CONFIG, HOST, PORT};
+use sim::cluster::recovery::recover;
 use sim::cluster::shared::Shared;
 use sim::plan::cluster::Cluster;
 use sim::plan::options::Options;
@@ -258,6 +259,16 @@ impl Node {
     /// Returns the rows that this node has, or gets from its leader; see [`read`].
     pub async fn read(&mut self, level: &str) -> Option<Result<Vec<String>, String>> {
         read(&mut self.client, level).await
+    }
+
+    /// Recovers the state `at` from the object store on this node's machine.
+    pub async fn recover(&self, at: &str) -> Result<(), String> {
+        recover(&self.machine, at.parse()?, &mut Random::new(0), &self.shared).await.map(drop)
+    }
+
+    /// Pauses the node's process for good.
+    pub fn pause(&self) {
+        self.machine.gate.close_after(0);
     }
 
     /// Lets each job on the lanes with this name take `time`.
