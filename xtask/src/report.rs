@@ -6,8 +6,9 @@ use std::ops::Range;
 use std::process::Command;
 use std::time::Duration;
 
-/// A sweep with at least this many seeds must reach everything that `sim/src/reached.rs` requires.
-pub const SWEEP_MIN: u64 = 200;
+/// A sweep with at least this many seeds must reach everything that `sim/src/reached.rs` requires. The rarest
+/// events happen in one run of a hundred, so fewer new seeds would often miss one by chance.
+pub const SWEEP_MIN: u64 = 500;
 
 /// How often each event happened, by the event's name.
 pub type Counts = BTreeMap<String, u64>;
@@ -177,7 +178,7 @@ mod tests {
             Sweep { passed, reached: [("boots".into(), boots)].into(), ..Sweep::default() }.coverage().to_string()
         };
         assert!(
-            coverage(SWEEP_MIN - 1, 0).starts_with("coverage NOT CHECKED: that takes 200 runs, and 199 have passed")
+            coverage(SWEEP_MIN - 1, 0).starts_with("coverage NOT CHECKED: that takes 500 runs, and 499 have passed")
         );
         assert_eq!(coverage(SWEEP_MIN, 0), "coverage FAILED: never reached: boots");
         assert_eq!(coverage(SWEEP_MIN, 1), Coverage::Complete.to_string());
@@ -222,7 +223,7 @@ n1: power loss
 
 ## Never reached
 
-These make a sweep fail from 200 runs on.
+These make a sweep fail from 500 runs on.
 
 - boots
 - loads + undo

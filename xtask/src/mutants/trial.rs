@@ -10,9 +10,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 
 use super::mutant::Mutant;
-use crate::report::SWEEP_MIN;
 use crate::sim::child;
 
+/// Number of seeds within which each bug must be found.
+const SEEDS_MAX: u64 = 200;
 /// Several times as long as the slowest seed takes without a bug.
 const SEED_TIME_MAX: Duration = Duration::from_secs(120);
 
@@ -26,7 +27,7 @@ pub enum Start {
     Zero,
 }
 
-/// Fails unless each of the `mutants` is found by one of the seeds of a full sweep. `program` is the simulation that
+/// Fails unless each of the `mutants` is found by one of the first [`SEEDS_MAX`] seeds. `program` is the simulation that
 /// contains them.
 pub fn run(program: &Path, mutants: &[&Mutant], start: Start) -> anyhow::Result<()> {
     let trial = Trial { program, start, healthy: Mutex::default() };
@@ -48,7 +49,7 @@ pub fn run(program: &Path, mutants: &[&Mutant], start: Start) -> anyhow::Result<
         workers.into_iter().map(|worker| worker.join().expect("no run panics")).collect::<anyhow::Result<Vec<_>>>()
     })?;
     let survivors = survivors.concat();
-    ensure!(survivors.is_empty(), "none of the first {SWEEP_MIN} seeds finds {}", survivors.join(", "));
+    ensure!(survivors.is_empty(), "none of the first {SEEDS_MAX} seeds finds {}", survivors.join(", "));
     println!(
         "seeds have found all {} bugs; to repeat one: PLANTED=NUMBER {} --seed SEED",
         mutants.len(),
@@ -69,7 +70,7 @@ impl Trial<'_> {
     /// different check fails first doesn't count.
     fn search(&self, mutant: &Mutant) -> anyhow::Result<Option<String>> {
         let first = if self.start == Start::Zero { 0 } else { mutant.seed };
-        for seed in [first].into_iter().chain((0..SWEEP_MIN).filter(|seed| *seed != first)) {
+        for seed in [first].into_iter().chain((0..SEEDS_MAX).filter(|seed| *seed != first)) {
             let Some(verdict) = self.failure(seed, Some(mutant)).filter(|verdict| mutant.is_found_in(verdict)) else {
                 continue;
             };

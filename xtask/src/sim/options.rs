@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use anyhow::{Context, bail, ensure};
 
 use crate::mutants::mutant;
+use crate::report::SWEEP_MIN;
 use crate::step::ROOT;
 
 /// Ways in which an operation can fail: values for `--error` of the simulation.
@@ -20,9 +21,6 @@ pub const PROMISES: [(&str, u32); 4] = [
     ("a restore overwrites", 90),
     ("an unchanged database isn't uploaded again", 28),
 ];
-
-/// Number of seeds in a sweep for which no length is given.
-const DEFAULT_COUNT: u64 = 500;
 
 /// Only one argument of each of these lists may be given.
 const EXCLUSIVE: [&[&str]; 5] = [
@@ -92,7 +90,7 @@ pub fn parse(arguments: &[String]) -> anyhow::Result<Options> {
         options.take(argument, &mut rest).with_context(|| argument.to_string())?;
     }
     if options.variation == Variation::Seeds && options.seeds.is_empty() {
-        options.seeds = new_seeds(if options.time.is_some() { u64::MAX } else { DEFAULT_COUNT })?;
+        options.seeds = new_seeds(if options.time.is_some() { u64::MAX } else { SWEEP_MIN })?;
     }
     ensure!(options.seeds.end < u64::MAX || options.time.is_some(), "--seeds A.. needs --minutes M");
     Ok(options)
