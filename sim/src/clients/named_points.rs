@@ -19,7 +19,7 @@ use crate::cluster::shared::{Phase, Shared};
 use crate::random::Random;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// Number of names that stay until the end of a run, when each of them is restored.
+/// Number of names that this client leaves. Each of them is restored at the end of the run.
 const NAMES_MAX: usize = 3;
 
 /// Gives names, and removes some of them again, until the chaos phase ends.
@@ -31,11 +31,10 @@ pub async fn run(mut client: Client, mut random: Random, store: &Store, shared: 
             return;
         }
         let name = format!("point-{:x}", random.next());
-        let path = format!("/recovery-points?name={name}");
         client.switch_to(random.below(client.servers() as u64) as usize);
-        let Some(index) = give_name(&mut client, &path, shared).await else { continue };
+        let Some(index) = give_name(&mut client, &name, shared).await else { continue };
         if random.chance(1, 4) {
-            let _ = client.call(Method::DELETE, &path, "", CALL_TIMEOUT).await;
+            let _ = client.call(Method::DELETE, &path(&name), "", CALL_TIMEOUT).await;
         } else {
             store.named_points().push(NamedPoint { name, index, cluster: shared.clone() });
         }
@@ -43,16 +42,20 @@ pub async fn run(mut client: Client, mut random: Random, store: &Store, shared: 
 }
 
 /// Returns the index of the state that has got the name, if the request has succeeded.
-async fn give_name(client: &mut Client, path: &str, shared: &Shared) -> Option<Index> {
+pub async fn give_name(client: &mut Client, name: &str, shared: &Shared) -> Option<Index> {
     let baseline = shared.history().baseline();
-    let answer = client.post(path, "", CALL_TIMEOUT).await.ok().filter(|answer| answer.status == 200)?;
+    let answer = client.post(&path(name), "", CALL_TIMEOUT).await.ok().filter(|answer| answer.status == 200)?;
     let index: Index = answer.json()?["at"].as_str()?.split_once('/')?.1.parse().ok()?;
     let mut history = shared.history();
     let seen = history.operations().last_index(baseline);
     if index < seen {
-        history.record_violation(format!("names: {path} names the state at {index}, after index {seen} was seen"));
+        history.record_violation(format!("names: {name} names the state at {index}, after index {seen} was seen"));
     }
     Some(index)
+}
+
+fn path(name: &str) -> String {
+    format!("/recovery-points?name={name}")
 }
 
 /// Restores each named point on `machine`, including those of a lost cluster.

@@ -245,10 +245,17 @@ impl Store {
         *self.faults.main.lock() = main.clone();
     }
 
+    /// Whether the cluster owns the backup prefix, and has a backup with the clients' schema. A periodic VACUUM can
+    /// cause a backup before there is a schema. A stale answer returns the backup before the last, so both count.
     pub fn has_backup(&self, shared: &Shared) -> bool {
+        let backups = self.backups(shared);
+        let mut newest = backups.iter().rev().take(2).filter_map(|(_, object)| uploads::read(&object.metadata).ok());
         let is_owner = |sign: bucket::Object| sign.metadata.values().any(|value| is_own(value, shared));
         self.objects.get(BUCKET, &format!("{NAME}.owner/sign")).is_some_and(is_owner)
-            && !self.backups(shared).is_empty()
+            && !backups.is_empty()
+            && newest.all(|upload| {
+                shared.history().operations().state_at(upload.changed.1).is_some_and(|state| state.mark.count > 0)
+            })
     }
 
     /// Prepares the object store and the backup settings for the `successor` of a lost cluster. Returns the lowest

@@ -56,13 +56,15 @@ impl<'a> Exercises<'a> {
         let cluster = &self.options.cluster;
 
         self.time_quorum_reads(&voters, &mut random).await?;
-        match (random.below(6), follower) {
+        self.outlive_a_named_point().await?;
+        match (random.below(7), follower) {
             (0, Some(_)) => self.cut_off_a_node(voters[0]).await,
             (1, Some(follower)) if voters.len() > 2 => self.restart_the_leader(follower).await,
             (2, Some(follower)) if voters.len() > 2 => self.let_a_node_differ(follower).await,
             // `-join` has to name all voters, and it names only those that have formed the cluster.
             (3, Some(_)) if cluster.late == 0 => self.move_all_nodes().await,
             (4, Some(follower)) if cluster.voters > 2 => self.recover_without(follower).await,
+            (5, Some(follower)) => self.damage_a_follower(follower).await,
             _ => self.exercise_the_store(&mut random).await,
         }
     }
@@ -89,6 +91,17 @@ impl<'a> Exercises<'a> {
 
     async fn is_ready(&self, machine: &Machine) -> bool {
         self.client_of(machine).get("/readyz", CALL_TIMEOUT).await.is_ok_and(|answer| answer.status == 200)
+    }
+
+    /// Damages a page of the node's main file.
+    async fn damage(&self, node: &Machine) -> Checked {
+        // Without a checkpoint, the WAL may have a newer version of the page, which would heal it.
+        wait_until("stops: no checkpoint in an exercise", async || {
+            self.client_of(node).post("/snapshot", "", CALL_TIMEOUT).await.is_ok_and(|answer| answer.status < 300)
+        })
+        .await?;
+        node.damage_a_page();
+        Ok(())
     }
 
     /// Sends one write. Returns whether it was acknowledged.

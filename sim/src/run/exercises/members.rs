@@ -59,6 +59,16 @@ impl Exercises<'_> {
         self.write(follower).await.map(drop)
     }
 
+    /// Damages a page of an idle follower. No write meets or replaces that page, so the follower has to find the damage
+    /// and to ask for another node's database by itself.
+    pub(super) async fn damage_a_follower(&self, follower: &Machine) -> Checked {
+        self.damage(follower).await?;
+        let violation = format!("repair: {} stays damaged, although the other nodes are sound", follower.name());
+        wait_until(&violation, async || !follower.has_damaged_page() && self.is_ready(follower).await).await?;
+        self.note(Event::DamageRepaired);
+        self.write(follower).await.map(drop)
+    }
+
     /// Restarts all nodes at new addresses. They must find each other again.
     pub(super) async fn move_all_nodes(&self) -> Checked {
         self.machines.iter().for_each(|machine| self.shared.move_away(machine.name()));

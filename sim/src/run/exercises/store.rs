@@ -1,4 +1,4 @@
-//! Exercises that end with the loss of all nodes, and with recoveries from the object store.
+//! Exercises about what can be recovered from the object store.
 //!
 //! Source: `docs/guide/disaster-recovery.md`, `docs/guide/point-in-time-recovery.md#if-objects-are-removed`,
 //! `docs/guide/troubleshooting.md#the-database-file-is-damaged`.
@@ -9,10 +9,11 @@ use rqlite::backup::recovery::{RecoverySource, Target};
 use rqlite::world::Event;
 use tokio::time::sleep;
 
-use super::{CALL_TIMEOUT, Checked, Exercises, wait_until, wait_within};
+use super::{CALL_TIMEOUT, Checked, Exercises, WAIT_MAX, wait_until, wait_within};
 use crate::checks::operations::Index;
+use crate::clients::named_points;
 use crate::cluster::machine::Machine;
-use crate::cluster::object_store::Store;
+use crate::cluster::object_store::{NamedPoint, Store};
 use crate::cluster::recovery::recover;
 use crate::plan::options::Origin;
 use crate::random::Random;
@@ -23,6 +24,24 @@ const LAST_REQUESTS: Duration = Duration::from_millis(200);
 const TWIN_WAIT: Duration = Duration::from_secs(200);
 
 impl Exercises<'_> {
+    /// Names the present state, and lets retention pass over it. The names of the chaos phase seldom get that old.
+    pub(super) async fn outlive_a_named_point(&self) -> Checked {
+        let keep = self.options.storage.and_then(|storage| storage.keep_ms).map(Duration::from_millis);
+        let Some((store, keep)) = self.store.zip(keep.filter(|keep| *keep < WAIT_MAX)) else { return Ok(()) };
+        let Some(interval) = store.archive_interval() else { return Ok(()) };
+        // Each name makes a base backup. The first of them expires when two later ones are older than `keep`.
+        for name in ["first", "second", "third"] {
+            self.write(self.leader()).await?;
+            let index = named_points::give_name(&mut self.client_of(self.leader()), name, self.shared).await;
+            let point = index.map(|index| NamedPoint { name: name.into(), index, cluster: self.shared.clone() });
+            store.named_points().extend(point);
+        }
+        sleep(2 * (keep + interval)).await;
+        named_points::check_named_points(self.leader(), store, self.shared).await;
+        Ok(())
+    }
+
+    /// Loses all nodes once the object store has their last write, and recovers from it.
     pub(super) async fn exercise_the_store(&self, random: &mut Random) -> Checked {
         // A cluster that began with an earlier state is a fork. The operator has to choose between it and its origin.
         let is_fork = self.options.origin == Origin::Store && self.options.storage.is_some_and(|it| it.at != "latest");
@@ -72,12 +91,7 @@ impl Exercises<'_> {
 
     /// Damages a page of a node that no other node can repair. It must notice that, and refuse writes from then on.
     async fn damage_the_only_node(&self, node: &Machine) -> Checked {
-        // Without a checkpoint, the WAL may have a newer version of the page, which would heal it.
-        wait_until("stops: no checkpoint in an exercise", async || {
-            self.client_of(node).post("/snapshot", "", CALL_TIMEOUT).await.is_ok_and(|answer| answer.status < 300)
-        })
-        .await?;
-        node.damage_a_page();
+        self.damage(node).await?;
         let is_found = async || !node.has_damaged_page() || !self.is_ready(node).await;
         wait_until("repair: the only node stays ready with a damaged page", is_found).await?;
         if self.try_write(node).await && node.has_damaged_page() {
