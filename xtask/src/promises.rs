@@ -42,11 +42,16 @@ fn tests(source: &str) -> Vec<&str> {
     names
 }
 
-/// Returns everything that a mark may name: each test, and each invariant as `invariants::NAME`.
+/// Returns everything that a mark may name: each test, each invariant as `invariants::NAME`, and each function of the
+/// simulation as `random::NAME`.
 fn checks(texts: &BTreeMap<PathBuf, String>) -> BTreeSet<String> {
     let mut checks = BTreeSet::new();
     for (path, source) in texts.iter().filter(|(path, _)| path.extension().is_some_and(|ending| ending == "rs")) {
         checks.extend(tests(source).into_iter().map(String::from));
+        if path.starts_with("sim/src") {
+            let functions = source.split("fn ").skip(1).filter_map(|rest| rest.split_once('('));
+            checks.extend(functions.map(|(name, _)| format!("random::{name}")));
+        }
         if path.parent() == Some(Path::new(INVARIANTS)) && !path.ends_with("mod.rs") {
             checks.insert(format!("invariants::{}", path.file_stem().unwrap().display()));
         }
@@ -103,6 +108,19 @@ fn every_promise_names_checks_that_exist() {
     }
     assert!(wrong.is_empty(), "{RULES} says how to mark a promise:\n{}", wrong.join("\n"));
     assert!(count > 50, "only {count} promises were found");
+}
+
+#[test]
+fn random_runs_check_each_promise_or_the_design_says_why_not() {
+    let texts = texts();
+    let all = pages(&texts).flat_map(|(_, page)| marks(page));
+    let is_random = |check: &&str| check.starts_with("invariants::") || check.starts_with("random::");
+    let directed: BTreeSet<&str> =
+        all.filter(|(_, named)| !named.iter().any(is_random)).map(|(name, _)| name).collect();
+    let design = &texts[Path::new("docs/design/simulation.md")];
+    let (_, table) = design.split_once("### Promises that random runs don't check").unwrap();
+    let explained = table.lines().filter_map(|row| row.strip_prefix("| `")?.split('`').next()).collect();
+    assert_eq!(directed, explained, "see {RULES}");
 }
 
 #[test]
