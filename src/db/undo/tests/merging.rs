@@ -48,7 +48,7 @@ fn a_row_that_was_only_moved_keeps_what_is_written_while_the_undo_is_planned() {
     for (meanwhile, names) in
         [("DELETE FROM t WHERE name='b'", "a,c"), ("UPDATE t SET name='d' WHERE name='b'", "a,c,d")]
     {
-        let mut fixture = Fixture::new(setup, write, None);
+        let mut fixture = Fixture::new(setup, write, Some(""));
         if fixture.restore_during(meanwhile).is_none() {
             fixture.restore(&[]).unwrap();
         }
