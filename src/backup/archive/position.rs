@@ -3,9 +3,8 @@
 
 use std::time::Duration;
 
-use tokio::time::sleep;
-
 use futures::StreamExt;
+use tokio::time::sleep;
 
 use super::archiver::{ArchiveMemory, Archiver, TimelineCursor};
 use super::timelines::{self, Indexed, SegmentReader, Timeline};

@@ -212,8 +212,8 @@ async fn load(
             // used the prefix since. The backup or the heartbeat then names a cluster or timeline that the manifest
             // lacks.
             let knows_all = |manifest: &Manifest| {
-                // A backup from before those in the manifest shows nothing of the kind. It is the newest one only
-                // because the later ones are lost.
+                // A backup that is older than those in the manifest doesn't make the manifest out of date, whoever has
+                // made it. It was found only because the later backups are lost.
                 let maker = maker.as_ref().filter(|_| !found.is_some_and(|found| found.precedes(manifest)));
                 maker.into_iter().chain(&heartbeat.cluster).all(|cluster| manifest.knows(cluster))
                     && heartbeat.timeline.iter().all(|name| manifest.lines.iter().any(|line| line.timeline == *name))
