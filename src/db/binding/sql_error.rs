@@ -154,7 +154,7 @@ impl From<&str> for SqlError {
 
 impl From<rusqlite::Error> for SqlError {
     fn from(error: rusqlite::Error) -> Self {
-        let code = error.sqlite_error().map_or(ffi::SQLITE_ERROR, |error| error.extended_code);
+        let code = error.sqlite_error().map_or(ffi::SQLITE_ERROR, |error| error.extended_code.get());
         let message = match error {
             rusqlite::Error::SqliteFailure(_, Some(message)) => take_explanation(code).unwrap_or(message),
             // A page that is read without SQL fails without a message, and gets here. The explanation isn't taken, so

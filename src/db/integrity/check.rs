@@ -247,7 +247,7 @@ fn open_untrusted(path: &Path, vfs: &str) -> Result<Raw, SqlError> {
 
 /// Whether `error` comes from evaluating an expression in the schema, and not from reading the file.
 fn is_expression_error(error: &rusqlite::Error) -> bool {
-    error.sqlite_error().is_some_and(|error| error.extended_code & 0xff == ffi::SQLITE_ERROR)
+    error.sqlite_error().is_some_and(|error| error.extended_code.get() & 0xff == ffi::SQLITE_ERROR)
 }
 
 fn describe(error: rusqlite::Error) -> String {

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use rusqlite::types::{FromSql, ToSqlOutput};
+use rusqlite::types::FromSql;
 use rusqlite::{InterruptHandle, Row, params_from_iter};
 
 use super::pages::{ChangedPages, Pages, Unknown};
@@ -354,7 +354,7 @@ impl States {
         let mut insert =
             self.connection.raw.prepare(&format!("INSERT INTO main.{name} VALUES({})", vec!["?"; width].join(",")))?;
         let mut add = |values: &[Value]| {
-            let values = values.iter().map(|value| ToSqlOutput::Borrowed(value.borrow()));
+            let values = values.iter().map(|value| value.borrow());
             insert.execute(params_from_iter(values)).map(drop).map_err(|_| Unknown)
         };
         let found = changed.places((&own.0, own.1), (&other.0, other.1), width, &mut add);

@@ -6,9 +6,9 @@ const CHANGES: &[(&str, &str)] = &[
     // Limit recursion by counting it, and not only by the size of the thread's stack: see
     // `src/stand-ins/sqlite/depth.c`.
     ("SQLITE_PRIVATE int sqlite3Select(\n", "static int selectUncounted(\n"),
-    ("  w.xSelectCallback = selectExpander;", "  w.xSelectCallback = expandCounted;"),
+    ("  pWalker->xSelectCallback = selectExpander;", "  pWalker->xSelectCallback = expandCounted;"),
     (
-        "          sqlite3WalkSelect(pWalker, pFrom->u4.pSubq->pSelect);",
+        "          selectExpanderWalk(pWalker, pFrom->u4.pSubq->pSelect);",
         "          walkViewCounted(pWalker, pFrom->u4.pSubq->pSelect);",
     ),
     (
@@ -117,15 +117,6 @@ const CHANGES: &[(&str, &str)] = &[
     (
         "  }else if( pExpr->op==TK_VARIABLE && (db->flags & SQLITE_EnableQPSG)==0 ){",
         "  }else if( pExpr->op==TK_VARIABLE && samplesParameters(db) ){",
-    ),
-    // A statement remembers on which parameters its plans have depended (`expmask`), and for which of them it only
-    // matters whether the value is 0 or 1 (`smimask`). SQLite puts a parameter into the second group if any one plan
-    // did so, and may then keep a plan that was made for another value. With the patch, a parameter stays out of that
-    // group if any plan depended on its exact value.
-    (
-        "  pB->expmask |= pA->expmask;\n  pB->smimask |= pA->smimask;",
-        "  pB->smimask = (pA->smimask | pB->smimask) & ~(pA->expmask ^ pA->smimask) & ~(pB->expmask ^ pB->smimask);\n  \
-         pB->expmask |= pA->expmask;",
     ),
     // The server may choose the rowid of a new row: see `src/stand-ins/sqlite/rowids.c`.
     (

@@ -127,7 +127,7 @@ static int expandCounted(Walker *pWalker, Select *p){
 /* Walks into the definition of a view. Its expressions may contain subqueries that use other views. */
 static void walkViewCounted(Walker *pWalker, Select *p){
   int nCost = COST_WALKED * sqlite3SelectExprHeight(p);
-  if( !isTooDeep(pWalker->pParse, nCost, VIEWS) ) sqlite3WalkSelect(pWalker, p);
+  if( !isTooDeep(pWalker->pParse, nCost, VIEWS) ) selectExpanderWalk(pWalker, p);
   nDepth -= nCost;
 }
 

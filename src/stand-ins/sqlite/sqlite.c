@@ -43,6 +43,9 @@
 #define HAVE_LOCALTIME_R 1
 #define HAVE_USLEEP 1
 
+/* SQLite's default depends on the platform, and SQL can read the value. */
+#define SQLITE_MAX_MMAP_SIZE 0x7fff0000
+
 /*
 ** The results of the C library's functions differ in the last digits between versions and processors. SQLite calls
 ** these replacements instead, which are defined in `src/stand-ins/sqlite/src/math.rs`.
