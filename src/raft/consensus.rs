@@ -27,6 +27,7 @@ use super::elections::Elections;
 use super::log::Log;
 use super::machine::{Machine, Response};
 use super::network::Network;
+use super::own_name::OwnName;
 use super::snapshot::{SendError, SnapshotSender};
 use super::state::{RaftState, Role};
 use super::state_machine::{OnFatal, StateMachine};
@@ -68,7 +69,7 @@ pub enum Error {
 /// What Raft needs to start.
 pub struct StartOptions<'a> {
     pub world: &'a World,
-    pub node_id: &'a str,
+    pub name: OwnName,
     /// A follower that hears from no leader for this long asks for votes.
     pub heartbeat_timeout: Duration,
     /// A candidate waits this long before it asks again.
@@ -87,6 +88,7 @@ pub struct StartOptions<'a> {
 #[derive(Clone)]
 pub struct Raft {
     pub(super) core: openraft::Raft<TypeConfig, StateMachine>,
+    pub name: Arc<OwnName>,
     /// Receiver of openraft's metrics. It is kept here because each request reads it.
     state: WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
     pub log: Log,
@@ -105,13 +107,13 @@ pub struct Proposed {
 }
 
 /// Watches this node's role, its term and the membership. Unlike [`RaftState`], these don't change with each entry.
-pub struct RoleWatcher(WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>);
+pub struct RoleWatcher(WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>, Arc<OwnName>);
 
 impl Raft {
     /// Applies the entries that were committed before this start, then starts Raft.
     pub fn start(start: StartOptions<'_>) -> BoxFuture<'_, Result<Self, Error>> {
         Box::pin(async move {
-            let StartOptions { world, node_id, heartbeat_timeout, election_timeout, lease_timeout, .. } = start;
+            let StartOptions { world, name, heartbeat_timeout, election_timeout, lease_timeout, .. } = start;
             let StartOptions { client, compresses, mut log, machine, on_fatal, .. } = start;
             // If the node stopped right after a boot, the entries that the boot discarded may still be on disk.
             if let Some(void) = machine.applied().discarded_by_boot {
@@ -136,11 +138,22 @@ impl Raft {
             // openraft's election timer is off, because `src/raft/elections.rs` decides when to start an election.
             let config = Config { enable_elect: false, ..config(heartbeat_timeout, lease_timeout) };
             let config = Arc::new(config.validate()?);
-            let core = openraft::Raft::new(node_id.into(), config, network.clone(), log.clone(), state_machine.clone())
-                .await?;
+            let core =
+                openraft::Raft::new(name.id.clone(), config, network.clone(), log.clone(), state_machine.clone())
+                    .await?;
             let state = core.metrics();
             let contact = Contact::default();
-            Ok(Self { core, state, log, machine, state_machine, network, contact, checkpoint_due })
+            Ok(Self {
+                core,
+                name: Arc::new(name),
+                state,
+                log,
+                machine,
+                state_machine,
+                network,
+                contact,
+                checkpoint_due,
+            })
         })
     }
 
@@ -151,7 +164,7 @@ impl Raft {
 
     /// Returns Raft's current state.
     pub fn state(&self) -> RaftState<'_> {
-        RaftState(self.state.borrow_watched())
+        RaftState(self.state.borrow_watched(), &self.name)
     }
 
     /// Whether this node leads, with or without a quorum.
@@ -239,7 +252,7 @@ impl Raft {
 
     /// Returns a watcher of this node's role, its term and the members.
     pub fn watch_role(&self) -> RoleWatcher {
-        RoleWatcher(self.core.server_metrics())
+        RoleWatcher(self.core.server_metrics(), self.name.clone())
     }
 
     /// Waits until Raft has stopped, and returns the reason.
@@ -377,13 +390,13 @@ impl RoleWatcher {
     /// Whether this node is in the last membership of its log, which may not be committed yet.
     pub fn is_member(&self) -> bool {
         let state = self.0.borrow_watched();
-        state.membership_config.membership().get_node(&state.id).is_some()
+        self.1.find_in(state.membership_config.membership()).is_some()
     }
 
     /// Whether this node is in the last committed membership.
     pub fn is_committed_member(&self) -> bool {
         let state = self.0.borrow_watched();
-        state.committed_membership_config.membership().get_node(&state.id).is_some()
+        self.1.find_in(state.committed_membership_config.membership()).is_some()
     }
 
     /// Waits for the next change. Returns false if Raft has stopped.

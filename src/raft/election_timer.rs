@@ -9,18 +9,18 @@ use super::types::TypeConfig;
 use rqlite_base::world::runtime::draw_seed;
 
 impl Raft {
-    /// Starts a pre-vote whenever one is due and `may_lead` returns true. Returns when Raft stops.
+    /// Starts a pre-vote whenever one is due, this node is a voter, and `may_lead` returns true. Returns when Raft
+    /// stops.
     pub async fn hold_elections(&self, may_lead: impl Fn() -> bool) {
         let started = Instant::now();
         let mut changes = self.watch_role();
         let mut spread = draw_spread();
         while let Ok(due) = self.next_election(started, spread).await {
-            let due = due.filter(|_| may_lead());
+            let due = due.filter(|_| may_lead() && self.name.votes_in(self.state().membership()));
             if due.is_some_and(|due| due <= Instant::now()) {
                 self.network.elections.note_pre_vote();
                 spread = draw_spread();
-                // The trigger does nothing on a non-voter. An error means that Raft has stopped, which the loop's
-                // condition detects.
+                // An error means that Raft has stopped, which the loop's condition detects.
                 let _ = self.core.trigger().elect(true).await;
                 continue;
             }

@@ -24,6 +24,7 @@ mod election_timer;
 mod elections;
 pub mod latency;
 pub mod network;
+pub mod own_name;
 pub mod peer_refusal;
 pub mod rpc;
 pub mod service;

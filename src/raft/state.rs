@@ -6,6 +6,7 @@ use openraft::metrics::RaftMetrics;
 use openraft::{Instant, ServerState};
 use tokio::sync::watch::Ref;
 
+use super::own_name::OwnName;
 use super::types::{LogId, Membership, Node, NodeId, TypeConfig};
 
 /// Role of a node in Raft.
@@ -33,7 +34,7 @@ impl Role {
 /// Raft's current state. It is borrowed instead of copied, because each request reads it. Raft can't publish a new
 /// state until this value is dropped. Never borrow a second `RaftState` while holding one: the second borrow could wait
 /// for Raft, which waits for the first, and that is a deadlock.
-pub struct RaftState<'a>(pub(super) Ref<'a, RaftMetrics<TypeConfig>>);
+pub struct RaftState<'a>(pub(super) Ref<'a, RaftMetrics<TypeConfig>>, pub(super) &'a OwnName);
 
 /// Another member, as its leader sees it.
 pub struct Follower<'a> {
@@ -83,8 +84,11 @@ impl RaftState<'_> {
         self.membership().get_joint_config().iter().flatten()
     }
 
-    /// Whether the node `id` is a voter.
+    /// Whether the node `id` is a voter. This node's own id means this node, and no predecessor with that id.
     pub fn is_voter(&self, id: &str) -> bool {
+        if id == self.1.id.as_str() {
+            return self.1.votes_in(self.membership());
+        }
         self.voters().any(|voter| voter.as_str() == id)
     }
 

@@ -105,6 +105,8 @@ struct NodeFile {
     /// A random name that distinguishes this directory from every other one that a node with this id had. Empty if an
     /// older version wrote the file.
     instance: String,
+    /// Whether the directory got its instance when it was created. Releases before 0.5.0 don't record that.
+    began_with_instance: bool,
     /// Location of the backup (`-auto-restore`) that this node was to start from; empty if there is none.
     begins_with: String,
     /// When the directory `db` was created, if the file system records that. A copy of the data directory has a later
@@ -136,7 +138,11 @@ impl DataDir {
             make_names_durable(disk, path)?;
         }
         let is_preexisting = found.is_some();
-        let mut node = found.unwrap_or_else(|| NodeFile { node_id: node_id.into(), ..NodeFile::default() });
+        let mut node = found.unwrap_or_else(|| NodeFile {
+            node_id: node_id.into(),
+            began_with_instance: true,
+            ..NodeFile::default()
+        });
         if is_preexisting {
             // The directory belongs to this node, so files that are named like its temporary files are its own.
             remove_temporary_files(disk, path).map_err(io(path))?;
@@ -173,6 +179,11 @@ impl DataDir {
     /// except for copies of this one.
     pub fn instance(&self) -> &str {
         &self.node.instance
+    }
+
+    /// Whether the directory is known to have had its instance since it was created.
+    pub fn began_with_instance(&self) -> bool {
+        self.node.began_with_instance
     }
 
     /// Records that the node starts from the backup at `place`, if this is its first start, or if an earlier start was
@@ -216,9 +227,10 @@ impl NodeFile {
         let node_id = node["node_id"].as_str().ok_or_else(|| damaged("it has no node_id"))?;
         let is_complete = node["complete"].as_bool().unwrap_or(false);
         let instance = node["instance"].as_str().unwrap_or_default().into();
+        let began_with_instance = node["began_with_instance"] == true;
         let begins_with = node["begins_with"].as_str().unwrap_or_default().into();
         let created = node["created"].as_u64();
-        Ok(Some(Self { node_id: node_id.into(), is_complete, instance, begins_with, created }))
+        Ok(Some(Self { node_id: node_id.into(), is_complete, instance, began_with_instance, begins_with, created }))
     }
 
     /// Whether the directory at `path`, which contains this file, is a copy of the one that the node used.
@@ -228,8 +240,11 @@ impl NodeFile {
     }
 
     fn write(&self, disk: &dyn Disk, path: &Path) -> Result<(), Error> {
-        let Self { node_id, is_complete, instance, begins_with, created } = self;
+        let Self { node_id, is_complete, instance, began_with_instance, begins_with, created } = self;
         let mut node = json!({"format": FORMAT, "node_id": node_id, "instance": instance, "complete": is_complete});
+        if *began_with_instance {
+            node["began_with_instance"] = json!(true);
+        }
         if !begins_with.is_empty() {
             node["begins_with"] = json!(begins_with);
         }

@@ -522,6 +522,7 @@ async fn open(
             wants_vote: config.cluster.voter,
             instance: data_dir.instance().into(),
         },
+        began_with_instance: data_dir.began_with_instance(),
         https: config.http_tls.is_some(),
         foreign_keys: config.foreign_keys,
         stream_foreign_keys: config.stream_foreign_keys,

@@ -59,6 +59,8 @@ pub struct Options {
     pub data_dir: PathBuf,
     pub node_id: String,
     pub node: Node,
+    /// Whether the data directory is known to have had its instance since it was created.
+    pub began_with_instance: bool,
     /// Whether this node's API uses HTTPS.
     pub https: bool,
     pub foreign_keys: bool,

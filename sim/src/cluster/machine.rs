@@ -87,6 +87,8 @@ struct ProcessState {
     last_appended: u64,
     /// Whether an operator told the node to recover alone, although its cluster runs.
     is_recovering_alone: bool,
+    /// The addresses that the node joins, after [`Machine::replace`].
+    joins: Option<String>,
     /// See [`Machine::leave_behind`].
     is_left_behind: bool,
     /// SQL that is still to be run on this node alone, to make its database differ from the others. `is_corrupted` says
@@ -367,6 +369,13 @@ impl Machine {
         }
         self.shared.trace.line(format_args!("{} is to lose its data", self.name));
         self.ask_to_stop();
+    }
+
+    /// Gives the next process an empty data directory, and lets it join the cluster at `addresses`.
+    pub fn replace(&self, addresses: String) {
+        let mut state = self.state();
+        state.is_to_be_wiped = true;
+        state.joins = Some(addresses);
     }
 
     /// Restarts the node with a version that has another SQLite fingerprint. It is really the same SQLite and computes

@@ -61,12 +61,13 @@ impl Cluster {
         // second node.
         let begins_old = random.fork("versions").chance(1, 5);
         let voters = random.one_of([1, 1, 1, 2, 3, 3, 3, 3, 4, 5]);
-        if voters == 1 && random.chance(2, 3) {
+        if voters == 1 && random.chance(1, 2) {
             return Self { voters, begins_old, ..Self::default() };
         }
         let gap = random.between(500, 4_000);
         let operator_gap = random.between(1_000, 8_000);
-        let late = random.below(2);
+        // A single node may grow into three, of which two can go on without the first.
+        let late = if voters == 1 { random.one_of([0, 1, 2, 2, 2]) } else { random.below(2) };
         let non_voters = random.below(4) / 2;
         let late_ms = random.between(1_000, 30_000);
         let mut mistakes = random.fork("mistakes");

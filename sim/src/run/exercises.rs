@@ -58,6 +58,7 @@ impl<'a> Exercises<'a> {
         self.time_quorum_reads(&voters, &mut random).await?;
         self.outlive_a_named_point().await?;
         match (random.below(7), follower) {
+            (1.., _) if cluster.voters == 1 && voters.len() > 2 => self.replace_the_first_node(&mut random).await,
             (0, Some(_)) => self.cut_off_a_node(voters[0]).await,
             (1, Some(follower)) if voters.len() > 2 => self.restart_the_leader(follower).await,
             (2, Some(follower)) if voters.len() > 2 => self.let_a_node_differ(follower).await,

@@ -54,6 +54,7 @@ mod readiness;
 mod reads_after_restart;
 mod recorded_changes;
 mod removed_node;
+mod replaced_node;
 mod retention;
 mod role_waits;
 mod round_trips;

@@ -81,6 +81,7 @@ impl SingleStore {
             data_dir: DATA.into(),
             node_id: "1".into(),
             node: Default::default(),
+            began_with_instance: true,
             https: false,
             foreign_keys: false,
             stream_foreign_keys: None,

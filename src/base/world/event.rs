@@ -187,6 +187,8 @@ events! {
     QuorumReadsTimed => "exercises: reads that need a quorum",
     NodeCutOff => "exercises: a node without a quorum",
     LeaderRestarted => "exercises: a restart of the leader",
+    FirstNodeReplaced => "exercises: the first node is replaced",
+    PanicSurvived => "exercises: panics",
     AllNodesMoved => "exercises: all nodes move",
     DifferentNodeRepaired => "exercises: a node that differs",
     OldDataRefused => "exercises: data from before a recovery",

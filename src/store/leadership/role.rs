@@ -243,8 +243,8 @@ impl Leadership {
     /// Whether the membership says that this node wants a vote. Returns `None` if this node isn't a member.
     fn wants_vote(&self) -> Option<bool> {
         let state = self.raft.state();
-        let own = state.membership().nodes().find(|(id, _)| id.as_str() == self.options.node_id);
-        own.map(|(_, node)| node.wants_vote).filter(|_| !self.is_removed.load(Ordering::Relaxed))
+        let own = self.raft.name.find_in(state.membership());
+        own.map(|node| node.wants_vote).filter(|_| !self.is_removed.load(Ordering::Relaxed))
     }
 
     /// Records a leader that this node has failed to connect to, or `None` after a call has succeeded. The next answer
@@ -321,7 +321,7 @@ impl Leadership {
     }
 
     fn votes_alone(&self, state: &RaftState<'_>) -> bool {
-        state.voters().all(|voter| voter.as_str() == self.options.node_id)
+        self.raft.name.votes_alone_in(state.membership())
     }
 
     /// Returns the shortest lease timeout of all voters, because the voter with that timeout is the first that may vote

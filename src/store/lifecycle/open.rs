@@ -8,7 +8,6 @@ use futures::future::BoxFuture;
 use super::fatal::Fatal;
 use super::parts::{Opened, Parts};
 use super::takeover::{self, Takeover};
-use crate::membership::members::hand_over::votes_alone;
 use crate::membership::recovery;
 use crate::statements::memory;
 use crate::upkeep::suspect;
@@ -25,6 +24,7 @@ use rqlite_raft::Raft;
 use rqlite_raft::consensus::StartOptions;
 use rqlite_raft::log::{self, Log};
 use rqlite_raft::machine::{Attempt, Machine};
+use rqlite_raft::own_name::OwnName;
 use rqlite_raft::state_machine::OnFatal;
 use rqlite_raft::types::Membership;
 
@@ -53,7 +53,7 @@ impl Store {
             let outcomes = machine.outcomes().clone();
             let start = StartOptions {
                 world,
-                node_id: &options.node_id,
+                name: own_name(world, &options)?,
                 heartbeat_timeout: options.timing.heartbeat_timeout,
                 election_timeout: options.timing.election_timeout,
                 lease_timeout: options.timing.leader_lease_timeout,
@@ -69,12 +69,21 @@ impl Store {
             check_is_no_copy(&client, &options, membership).await?;
             // A sole voter commits an entry as soon as the entry is in its log. Clients may therefore have seen entries
             // beyond the saved commit index, and the whole log must be applied again before reads are answered.
-            let ready_at = if votes_alone(membership, &options.node_id) { last } else { raft.log.saved_committed() };
+            let ready_at = if raft.name.votes_alone_in(membership) { last } else { raft.log.saved_committed() };
             let ready_at = ready_at.max(takeover::ready_at(&options));
             let opened = Opened { raft, client, readers, pins, past, observed, outcomes, fatal, ready_at };
             Ok(Self { parts: Arc::new(Parts::new(world, options, opened)), author: None })
         })
     }
+}
+
+fn own_name(world: &World, options: &Options) -> Result<OwnName, Error> {
+    let was_recovered = recovery::has_run(&*world.disk, &options.data_dir.join("raft"))?;
+    Ok(OwnName {
+        id: options.node_id.as_str().into(),
+        instance: options.node.instance.clone(),
+        may_be_unnamed: !options.began_with_instance || options.takeover.is_some() || was_recovered,
+    })
 }
 
 /// What a node has in its data directory.

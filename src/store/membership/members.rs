@@ -206,7 +206,7 @@ impl Members {
     /// Whether this node is the only member of its cluster.
     pub async fn is_alone(&self) -> Result<bool, Error> {
         let members = self.raft.membership().await?;
-        Ok(members.membership().nodes().map(|(id, _)| id.as_str()).eq([self.id()]))
+        Ok(members.membership().nodes().count() == 1 && self.raft.name.find_in(members.membership()).is_some())
     }
 
     /// Returns the address at which the other nodes call this one.

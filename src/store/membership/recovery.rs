@@ -228,6 +228,11 @@ pub fn run(
     Ok(true)
 }
 
+/// Whether this data directory has taken part in a recovery.
+pub(crate) fn has_run(disk: &dyn Disk, raft: &Path) -> Result<bool, Error> {
+    disk.exists(&raft.join("peers.info")).map_err(Error::Io)
+}
+
 /// Ends the recovery. If the same file appears again, it counts as another recovery.
 fn done(disk: &dyn Disk, raft: &Path, machine: &mut Machine) -> Result<(), Fault> {
     disk.sync_dir(raft).map_err(|error| Fault(format!("{}: {error}", raft.display())))?;

@@ -154,7 +154,9 @@ fn value(value: ValueRef<'_>) -> Value {
 
 fn codes(error: rusqlite::Error) -> Codes {
     let code = match error {
-        rusqlite::Error::SqliteFailure(error, _) | rusqlite::Error::SqlInputError { error, .. } => error.extended_code.get(),
+        rusqlite::Error::SqliteFailure(error, _) | rusqlite::Error::SqlInputError { error, .. } => {
+            error.extended_code.get()
+        }
         other => panic!("{other}"),
     };
     Codes(name(code & 0xff), (code > 0xff).then(|| name(code)))

@@ -70,11 +70,13 @@ impl Machine {
             |flag: &&&str| id.starts_with('r') || !ONLY_FOR_REPLICAS.iter().any(|only| flag.starts_with(only));
         arguments.extend(node.flags.iter().filter(is_meant).map(ToString::to_string));
         arguments.extend(options.cluster.arguments(&id, |name| self.shared.raft_addr(name)));
+        let joins = self.state().joins.clone();
+        arguments.extend(joins.iter().flat_map(|all| [format!("-join={all}"), "-join-attempts=100000".into()]));
         arguments.extend(options.has_flag("-auth").then(|| format!("-join-as={}", USER.0)));
         arguments.extend(options.storage.map(|_| format!("-auto-backup={}", object_store::CONFIG)));
         let restores =
             options.origin == Origin::Store && (options.cluster.is_first(&id) || options.cluster.is_neighbour);
-        arguments.extend(restores.then(|| format!("-auto-restore={}", object_store::CONFIG)));
+        arguments.extend((restores && joins.is_none()).then(|| format!("-auto-restore={}", object_store::CONFIG)));
         if options.delivers_changes && id.starts_with('n') {
             arguments
                 .push(format!("-cdc-config={}", if options.delivery.is_empty() { endpoint::URL } else { CHANGES }));

@@ -11,9 +11,13 @@ use super::{CALL_TIMEOUT, Checked, Exercises, WAIT_MAX, wait_until};
 use crate::clients::{reads, transactions};
 use crate::cluster::machine::Machine;
 use crate::cluster::operator::give_peers;
+use crate::random::Random;
 
 /// How long a node with old data gets to restart, and to ask for admission.
 const JOIN_TIME: Duration = Duration::from_secs(8);
+
+/// Longer than any wait before an election.
+const STALL: Duration = Duration::from_secs(6);
 
 impl Exercises<'_> {
     /// Restarts the leader gracefully. No request to the `follower` may fail meanwhile.
@@ -67,6 +71,37 @@ impl Exercises<'_> {
         wait_until(&violation, async || !follower.has_damaged_page() && self.is_ready(follower).await).await?;
         self.note(Event::DamageRepaired);
         self.write(follower).await.map(drop)
+    }
+
+    /// Replaces the disk of the node that has begun the cluster alone. Its links stall as soon as it has the first
+    /// entries or a snapshot, in which its id may be the only voter. It must not lead, also not after a restart.
+    pub(super) async fn replace_the_first_node(&self, random: &mut Random) -> Checked {
+        let (first, others) = self.machines.split_first().expect("there are three voters");
+        let name = first.name();
+        self.shared.keep_down(name);
+        wait_until("progress: no other leader", async || self.leader().name() != name).await?;
+        self.write(&others[0]).await?;
+
+        first.replace(others.iter().map(Machine::raft_addr).collect::<Vec<_>>().join(","));
+        self.shared.history().members.of(name).has_entries = false;
+        self.shared.keep_none_down();
+        self.shared.restart([name]).await;
+        let deadline = Instant::now() + WAIT_MAX;
+        while !self.shared.history().members.of(name).has_entries && Instant::now() < deadline {
+            sleep(Duration::from_millis(1)).await;
+        }
+        others.iter().for_each(|other| turmoil::hold(name, other.name()));
+        if random.chance(1, 3) {
+            sleep(STALL / 10).await;
+            self.shared.restart([name]).await;
+        }
+        sleep(STALL).await;
+        if self.leader().name() == name {
+            return Err(format!("elections: {name} leads under a membership of its predecessor"));
+        }
+        others.iter().for_each(|other| turmoil::release(name, other.name()));
+        self.note(Event::FirstNodeReplaced);
+        self.write(first).await.map(drop)
     }
 
     /// Restarts all nodes at new addresses. They must find each other again.

@@ -161,14 +161,9 @@ impl Members {
 
     /// Starts an election at once if this node is the only voter, because it needs nobody else's vote.
     pub async fn campaign_if_alone(&self) -> Result<(), Error> {
-        if votes_alone(self.raft.membership().await?.membership(), self.id()) {
+        if self.raft.name.votes_alone_in(self.raft.membership().await?.membership()) {
             self.raft.elect().await?;
         }
         Ok(())
     }
-}
-
-/// Whether the node `id` is the only voter.
-pub(crate) fn votes_alone(membership: &Membership, id: &str) -> bool {
-    membership.voter_ids().eq([id.into()])
 }

@@ -1,0 +1,39 @@
+//! A node that has lost its disk joins again with its id, and passes through the memberships of its predecessor.
+
+use std::time::Duration;
+
+use hyper::Method;
+use tokio::time::sleep;
+
+use crate::script::{self, NODES, expect_success};
+
+#[test]
+fn a_replaced_first_node_does_not_lead_while_it_catches_up() {
+    script::machines(NODES, async |[mut first, mut second, mut third]| {
+        first.start().await;
+        first.insert(1).await;
+        // More entries than the leader sends at once, so the first membership arrives well before the second.
+        for _ in 0..1000 {
+            expect_success(&mut first.client, "/db/execute", r#"["DELETE FROM t WHERE 0"]"#).await;
+        }
+        for node in [&mut second, &mut third] {
+            node.join(&first).await;
+            node.wait_for_values(&[1]).await;
+        }
+        while third.status("store.raft.voter").await != true {}
+        first.wipe().await;
+        second.insert(2).await;
+
+        first.join(&second).await;
+        while first.status("store.nodes").await.as_array().is_none_or(Vec::is_empty) {}
+        NODES[1..].iter().for_each(|other| turmoil::hold("n1", *other));
+        for _ in ["while it runs", "after a restart"] {
+            sleep(Duration::from_secs(5)).await;
+            assert_eq!(first.status("store.nodes").await.as_array().unwrap().len(), 1);
+            assert!(first.call(Method::POST, "/db/execute", r#"["DELETE FROM t WHERE 0"]"#).await.is_err());
+            first.join(&second).await;
+        }
+        NODES[1..].iter().for_each(|other| turmoil::release("n1", *other));
+        first.wait_for_values(&[1, 2]).await;
+    });
+}
