@@ -37,7 +37,7 @@ struct PendingHash {
 
 impl HashQueue {
     pub(crate) fn new(world: &World) -> Self {
-        Self { lane: Lane::start(&*world.lanes, "passwords", ()), waiting: Arc::default() }
+        Self { lane: Lane::start(&*world.lanes, "passwords", ()).vital(), waiting: Arc::default() }
     }
 
     /// Whether the password is right. `digest` is the password's digest, and `from` the client's address.

@@ -5,6 +5,7 @@ use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
@@ -82,7 +83,7 @@ impl AutoBackups {
         Box::pin(async move {
             let interval = self.job.settings.interval;
             tracing::info!("starting upload to {} every {}", self.location, go::Duration::from_std(interval));
-            let memory = BackupMemory { begun: Some(Instant::now()), ..BackupMemory::default() };
+            let memory = || BackupMemory { begun: Some(Instant::now()), ..BackupMemory::default() };
             let archiving = async {
                 if let Some(archiver) = self.archiver() {
                     archiver.watch().await;
@@ -91,7 +92,8 @@ impl AutoBackups {
             let poll_interval = if self.job.settings.is_daily { DAILY_POLL_INTERVAL } else { interval };
             let heartbeat_interval = prefix::heartbeat_interval(interval);
             let manifest_interval = self.archiver().map_or(heartbeat_interval, Archiver::check_interval);
-            let keeping = self.keeper.watch(prefix::heartbeat_interval(manifest_interval.min(interval)));
+            let manifest_interval = prefix::heartbeat_interval(manifest_interval.min(interval));
+            let keeping = self.keep_running(|| self.keeper.watch(manifest_interval).boxed());
             tokio::join!(archiving, self.run(poll_interval, heartbeat_interval, memory), keeping);
         })
     }

@@ -10,6 +10,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
+use futures::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -23,6 +25,7 @@ use super::publish::Capabilities;
 use super::requests::Requests;
 use rqlite_base::go;
 use rqlite_base::metrics::Metrics;
+use rqlite_base::panics::{Panicked, contained};
 use rqlite_base::world::World;
 use rqlite_objects::dialect::{ConditionForm, WriteKind};
 use rqlite_objects::retry::RetryPolicy;
@@ -33,6 +36,9 @@ use rqlite_store::archive::has_begun;
 /// Pause before a failed round is tried again. It doubles after each failure, up to [`BACKOFF_MAX`].
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_secs(600);
+
+/// Pause before a duty that has panicked begins again.
+const PANIC_PAUSE: Duration = Duration::from_secs(10);
 
 /// A new leader that found nothing to upload tries again this soon: the first writes of a cluster often follow its
 /// election.
@@ -187,9 +193,27 @@ where
         self.location.open(&http.with_policy(Arc::new(policy)))
     }
 
-    /// Runs a round in each `interval`, and checks the newest objects in each `monitor_interval`. Never returns.
-    pub(crate) async fn run(&self, interval: Duration, monitor_interval: Duration, memory: <Self as Job>::Memory) {
-        tokio::join!(self.publish(interval, memory), self.monitor(monitor_interval));
+    /// Runs a round in each `interval`, and checks the newest objects in each `monitor_interval`. The rounds begin with
+    /// what `memory` returns. Never returns.
+    pub(crate) async fn run(
+        &self,
+        interval: Duration,
+        monitor_interval: Duration,
+        memory: fn() -> <Self as Job>::Memory,
+    ) {
+        tokio::join!(
+            self.keep_running(|| self.publish(interval, memory()).boxed()),
+            self.keep_running(|| self.monitor(monitor_interval).boxed())
+        );
+    }
+
+    /// Runs a `duty` that never ends. After a panic it begins again, while the other duties go on undisturbed.
+    pub(crate) async fn keep_running<'a>(&self, duty: impl Fn() -> BoxFuture<'a, ()>) {
+        while let Err(Panicked) = contained(duty()).await {
+            self.metrics.uploader.num_panics.increment();
+            tracing::error!("a bug has ended a duty of the automatic backups; it begins again in {PANIC_PAUSE:?}");
+            sleep(PANIC_PAUSE).await;
+        }
     }
 
     async fn publish(&self, interval: Duration, mut memory: <Self as Job>::Memory) {

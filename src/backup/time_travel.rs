@@ -24,6 +24,7 @@ use super::archive::timelines::is_paged;
 use super::error::Cause;
 use super::store_errors::explain;
 use rqlite_base::go::time::rfc3339;
+use rqlite_base::panics::{Panicked, contained};
 use rqlite_base::world::{World, spawn};
 use rqlite_db::temporary::TemporaryDirectory;
 use rqlite_objects::{Bucket, Location};
@@ -65,6 +66,8 @@ pub enum Error {
     TooOld(String),
     #[error("cannot restore this recovery point: {0}")]
     Failed(#[source] Arc<dyn std::error::Error + Send + Sync>),
+    #[error(transparent)]
+    Panicked(#[from] Panicked),
 }
 
 fn failed(error: impl Into<Cause>) -> Error {
@@ -167,7 +170,8 @@ impl TimeTravelCache {
 
     /// Restores a copy, and caches it.
     async fn make(self: Arc<Self>, source: CopySource, point: Key, state: watch::Sender<CopyState>) {
-        let copy = source.copy(&self, &point.at, &state).await;
+        let copy = contained(Box::pin(source.copy(&self, &point.at, &state))).await;
+        let copy = copy.unwrap_or_else(|panicked| Err(panicked.into()));
         if let Err(error @ Error::Failed(_)) = &copy {
             tracing::warn!("a time-travel query has failed: {error}");
         }

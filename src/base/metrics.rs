@@ -229,7 +229,7 @@ maps! {
         snapshot_create_duration, snapshot_persist_duration, snapshot_sync_duration, verify_leader_duration,
     }
     uploader: Uploader = "uploader" {
-        last_upload_age_s, last_upload_bytes, last_verification_ms, last_verified_age_s, num_sum_get_fail,
+        last_upload_age_s, last_upload_bytes, last_verification_ms, last_verified_age_s, num_panics, num_sum_get_fail,
         num_uploads_fail, num_uploads_ok, num_uploads_skipped, num_uploads_skipped_id, num_verifications_fail,
         num_verifications_ok, total_upload_bytes,
     }

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+use crate::panics::contain;
 use crate::world::disk::read_small;
 use crate::world::{Disk, Lane, World};
 
@@ -88,7 +89,7 @@ impl<T: Send + Sync + 'static> Reloaded<T> {
         value: T,
         parse: impl Fn(&[Vec<u8>]) -> Result<T, E> + Send + Sync + 'static,
     ) -> Self {
-        let parse: Parse<T> = Box::new(move |contents| parse(contents).map_err(E::into));
+        let parse: Parse<T> = Box::new(move |contents| contain(|| parse(contents))?.map_err(E::into));
         let value = watch::Sender::new(Arc::new(value));
         Self {
             shared: Arc::new(Shared { files, parse, last: Mutex::new(last), value, rejection: Rejection::default() }),

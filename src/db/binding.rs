@@ -9,5 +9,6 @@ pub(crate) mod schema;
 pub mod setup;
 pub(crate) mod sql_error;
 pub(crate) mod statement;
+mod thread_state;
 pub mod value;
 pub mod vfs;

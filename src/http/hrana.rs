@@ -56,7 +56,6 @@ use baton::Baton;
 use messages::{Cursor, CursorHead, Error, Execute, Pipeline, PipelineResponse, Request, Single, StreamResult};
 use params::StreamParams;
 use responses::{RESPONSE_BYTES_MAX, RequestKey, ResponseBody, Waiters};
-use rqlite_base::panics::contain;
 use rqlite_db::ledger::Ledger;
 use rqlite_store::stream::RequestWrites;
 use runner::{Outcome, Runner};
@@ -253,7 +252,7 @@ impl Work {
             text
         });
         let (body, is_error) = match results {
-            Results::Whole(responses) => contain(|| render(form, baton, responses, ledger))?,
+            Results::Whole(responses) => render(form, baton, responses, ledger),
             Results::Cursor(cursor) => (lines(baton, *cursor, held), false),
         };
         Ok((Completed { body, is_final: is_outcome_known || !had_transaction }, is_error))

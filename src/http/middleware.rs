@@ -2,6 +2,7 @@
 //! and retries.
 
 pub(crate) mod checks;
+mod contained_body;
 pub(crate) mod headers;
 pub mod memory;
 pub(crate) mod origin;

@@ -12,13 +12,12 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 use super::Error;
 use super::refusal::{self, Cause};
 use rqlite_base::go;
-use rqlite_base::world::spawn;
+use rqlite_base::panics::Subtask;
 
 /// Number of attempts that every request gets. The delay between them doubles from [`BACKOFF_MIN`] to [`BACKOFF_MAX`].
 pub(crate) const ATTEMPTS_MIN: u32 = 5;
@@ -246,23 +245,7 @@ impl Backoff {
 }
 
 /// A request in a background task. Dropping it aborts the task, because its retries could take a day.
-pub(crate) struct InFlight<T>(JoinHandle<Result<T, AttemptError>>);
-
-impl<T: Send + 'static> InFlight<T> {
-    pub(crate) fn start(request: impl Future<Output = Result<T, AttemptError>> + Send + 'static) -> Self {
-        Self(spawn(request))
-    }
-
-    pub(crate) async fn outcome(mut self) -> Result<T, AttemptError> {
-        (&mut self.0).await.unwrap_or_else(|_| Err(AttemptError::no_response("the node is stopping".into())))
-    }
-}
-
-impl<T> Drop for InFlight<T> {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
-}
+pub(crate) type InFlight<T> = Subtask<Result<T, AttemptError>>;
 
 #[cfg(test)]
 mod tests {

@@ -120,7 +120,7 @@ impl Raft {
                 log.purge_durably(void).await?;
             }
             let attestation = machine.attestation().clone();
-            let machine = Lane::start(&*world.lanes, "writer", machine);
+            let machine = Lane::start(&*world.lanes, "writer", machine).vital();
             let checkpoint_due = Arc::<Notify>::default();
             let mut state_machine = StateMachine {
                 machine: machine.clone(),

@@ -212,8 +212,8 @@ impl Log {
         };
         Ok(Self {
             shared,
-            writer: Lane::start(&*world.lanes, "raft-log", writer),
-            reads: Lane::start(&*world.lanes, "raft-log-read", world.disk.clone()),
+            writer: Lane::start(&*world.lanes, "raft-log", writer).vital(),
+            reads: Lane::start(&*world.lanes, "raft-log-read", world.disk.clone()).vital(),
             chunk_bytes: options.chunk_bytes,
             pending_bytes: options.pending_bytes,
             chaos: world.chaos.clone(),

@@ -44,6 +44,9 @@ pub enum Error {
         phrases::NOTHING_WRITTEN
     )]
     Conflict,
+    /// A bug has ended the work before it has written anything.
+    #[error(transparent)]
+    Panicked(#[from] rqlite_base::panics::Panicked),
     /// A transaction can't continue. Nothing was written.
     #[error("the transaction has ended, and {nothing}: {0}", nothing = phrases::NOTHING_WRITTEN)]
     TransactionLost(String),

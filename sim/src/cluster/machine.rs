@@ -31,7 +31,7 @@ use crate::world::clock::SimClock;
 use crate::world::disk::SimDisk;
 use crate::world::entropy::{SimEntropy, Unseeded};
 use crate::world::gate::SimGate;
-use crate::world::lanes::SimLanes;
+use crate::world::lanes::{PanicTrigger, SimLanes};
 use crate::world::net::SimNet;
 use crate::world::vfs::{self, Registered};
 
@@ -46,6 +46,7 @@ pub struct Machine {
     pub clock: Arc<SimClock>,
     pub disk: SimDisk,
     pub gate: Arc<SimGate>,
+    pub panic: Arc<PanicTrigger>,
     name: String,
     options: Arc<Options>,
     shared: Shared,
@@ -125,6 +126,7 @@ impl Machine {
             clock,
             disk,
             gate: Arc::default(),
+            panic: Arc::default(),
             name: name.into(),
             options: Arc::new(options.clone()),
             shared: shared.clone(),
@@ -443,7 +445,10 @@ impl Machine {
             net: Arc::new(SimNet::new(&self.name, &self.shared.network, trace.clone())),
             disk: Arc::new(self.disk.clone()),
             entropy: entropy(seed.fork("entropy"), self.is_seeded),
-            lanes: Arc::new(SimLanes::new(seed.fork("lanes"), self.disk.clone(), self.options.lane_longest_ms)),
+            lanes: Arc::new(
+                SimLanes::new(seed.fork("lanes"), self.disk.clone(), self.options.lane_longest_ms)
+                    .with_trigger(self.panic.clone()),
+            ),
             host: Arc::new(SimHost {
                 hosts: self.hosts(),
                 // Half of the processes have a low limit on open files, and so accept only a few clients at once.

@@ -6,6 +6,7 @@
 //! given to the cluster. No later check depends on the state in which they leave it.
 
 mod members;
+mod panics;
 mod quorum;
 mod store;
 
@@ -57,6 +58,9 @@ impl<'a> Exercises<'a> {
 
         self.time_quorum_reads(&voters, &mut random).await?;
         self.outlive_a_named_point().await?;
+        if random.chance(1, 4) {
+            self.survive_panics(&mut random).await?;
+        }
         match (random.below(7), follower) {
             (1.., _) if cluster.voters == 1 && voters.len() > 2 => self.replace_the_first_node(&mut random).await,
             (0, Some(_)) => self.cut_off_a_node(voters[0]).await,

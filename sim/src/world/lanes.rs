@@ -2,7 +2,8 @@
 //! the task first sleeps for the job's *service time*, and then runs the job inline.
 //!
 //! Fault model: service times are random, so that the jobs of different lanes interleave differently in each run. A
-//! slow disk (`SimDisk::set_slowness`) delays every job. A crash loses the jobs that are still waiting.
+//! slow disk (`SimDisk::set_slowness`) delays every job. A crash loses the jobs that are still waiting. A
+//! [`PanicTrigger`] makes a job panic.
 //!
 //! A job that may wait for the network can't run inline, so it runs on a [`worker`] instead.
 //!
@@ -14,6 +15,7 @@
 pub(super) mod worker;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -33,14 +35,35 @@ pub struct SimLanes {
     disk: SimDisk,
     longest_ms: u64,
     may_wait: bool,
+    panic: Arc<PanicTrigger>,
 }
 
-struct Task(mpsc::UnboundedSender<Job>);
+struct Task(mpsc::UnboundedSender<Job>, Arc<PanicTrigger>);
+
+/// Makes one job of a node panic. Only jobs whose panics are contained count (`rqlite::panics`).
+#[derive(Default)]
+pub struct PanicTrigger(AtomicU64);
+
+impl PanicTrigger {
+    /// Makes the `nth` job from now on panic, counted from 1.
+    pub fn arm(&self, nth: u64) {
+        self.0.store(nth, Ordering::Relaxed);
+    }
+
+    /// Ends [`PanicTrigger::arm`]. Returns whether the job has come.
+    pub fn disarm(&self) -> bool {
+        self.0.swap(0, Ordering::Relaxed) == 0
+    }
+}
 
 impl SimLanes {
     /// Lanes on which most jobs take no time, some up to 2 ms, and a few up to `longest_ms`.
     pub fn new(random: Random, disk: SimDisk, longest_ms: u64) -> Self {
-        Self { random: Mutex::new(random), disk, longest_ms, may_wait: false }
+        Self { random: Mutex::new(random), disk, longest_ms, may_wait: false, panic: Arc::default() }
+    }
+
+    pub fn with_trigger(self, panic: Arc<PanicTrigger>) -> Self {
+        Self { panic, ..self }
     }
 }
 
@@ -85,12 +108,16 @@ impl Lanes for SimLanes {
                 }
             }
         });
-        Arc::new(Task(sender))
+        Arc::new(Task(sender, self.panic.clone()))
     }
 
     fn waiting(&self) -> Option<Arc<dyn Lanes>> {
         let random = Random::new(self.random.lock().next());
-        Some(Arc::new(Self { may_wait: true, ..Self::new(random, self.disk.clone(), self.longest_ms) }))
+        Some(Arc::new(Self {
+            may_wait: true,
+            panic: self.panic.clone(),
+            ..Self::new(random, self.disk.clone(), self.longest_ms)
+        }))
     }
 
     fn wait(&self, signal: oneshot::Receiver<()>) {
@@ -102,5 +129,9 @@ impl Jobs for Task {
     fn submit(&self, job: Job) {
         // After a crash the task is gone. Destructors may still submit jobs, but these never run.
         let _ = self.0.send(job);
+    }
+
+    fn injects_panic(&self) -> bool {
+        self.1.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)) == Ok(1)
     }
 }

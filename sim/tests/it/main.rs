@@ -46,6 +46,7 @@ mod lost_nodes;
 mod minimum_progress;
 mod named_points;
 mod node_state;
+mod panics;
 mod planned_restart;
 mod raft_log;
 mod raft_messages;

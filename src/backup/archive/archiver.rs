@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures::FutureExt;
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
@@ -201,11 +202,10 @@ impl Archiver {
     /// Writes, scans and checks the archive. Never returns.
     pub(crate) async fn watch(&self) {
         let every = self.job.settings.every;
-        let now = Instant::now();
-        let memory = ArchiveMemory {
+        let memory = || ArchiveMemory {
             position: None,
-            base_after: now,
-            first_base_after: now,
+            base_after: Instant::now(),
+            first_base_after: Instant::now(),
             has_tried: false,
             first_base: None,
             pages: PagesMemory::default(),
@@ -218,8 +218,8 @@ impl Archiver {
         };
         tokio::join!(
             self.run(every, self.check_interval(), memory),
-            self.scan_periodically(),
-            self.watch_gaps(),
+            self.keep_running(|| self.scan_periodically().boxed()),
+            self.keep_running(|| self.watch_gaps().boxed()),
             comparing
         );
     }

@@ -31,9 +31,8 @@ mod upload;
 #[cfg(test)]
 mod tests;
 
-use tokio::task::JoinHandle;
-
 use crate::fetch::Error;
+use rqlite_base::panics::Subtask;
 use rqlite_base::world::spawn;
 use rqlite_objects as objects;
 
@@ -58,22 +57,5 @@ fn stopping() -> Error {
     objects::Error::Failed("the node is stopping".into()).into()
 }
 
-/// A background task that uses the object store. It keeps running while its owner is busy, and is aborted when it is
-/// dropped.
-struct Task<T>(JoinHandle<Result<T, Error>>);
-
-impl<T: Send + 'static> Task<T> {
-    fn start(work: impl Future<Output = Result<T, Error>> + Send + 'static) -> Self {
-        Self(spawn(work))
-    }
-
-    async fn outcome(mut self) -> Result<T, Error> {
-        (&mut self.0).await.unwrap_or_else(|_| Err(stopping()))
-    }
-}
-
-impl<T> Drop for Task<T> {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
-}
+/// A background task that uses the object store.
+type Task<T> = Subtask<Result<T, Error>>;

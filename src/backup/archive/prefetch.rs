@@ -8,11 +8,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
-use tokio::task::JoinHandle;
 
 use super::timelines::{Indexed, SegmentReader, Segments};
 use crate::fetch::Error;
-use rqlite_base::world::spawn;
+use rqlite_base::panics::Subtask;
 use rqlite_objects::{self as objects, Bucket};
 
 /// Maximum number of segments, and of bytes, that are being downloaded or wait for the reader. A larger segment is
@@ -20,7 +19,7 @@ use rqlite_objects::{self as objects, Bucket};
 const SEGMENTS_MAX: usize = 64;
 const BYTES_MAX: u64 = 8 << 20;
 
-type Download = JoinHandle<Result<Vec<Bytes>, objects::Error>>;
+type Download = Subtask<Result<Vec<Bytes>, objects::Error>>;
 
 /// Segments in the order of a listing. An unreadable segment fails only when the reader reaches it, so the reader
 /// doesn't depend on segments that it never asks for.
@@ -46,7 +45,7 @@ impl Prefetch {
             return Ok(Some((segment, reader)));
         };
         self.bytes -= segment.object.size;
-        let pieces = download.await.unwrap_or_else(|_| Err(objects::Error::Failed("the node is stopping".into())));
+        let pieces = download.outcome().await;
         let reader =
             pieces.map(|pieces| SegmentReader::new(&segment.object.name, stream::iter(pieces).map(Ok).boxed()));
         let reader = reader.map_err(|error| Error::from(error).naming(&segment.object.name));
@@ -63,14 +62,8 @@ impl Prefetch {
             self.bytes += segment.object.size;
             // A spawned task keeps running while the reader is busy. A plain future wouldn't be polled meanwhile, and
             // its request would time out.
-            let download = spawn(async move { bucket.read(&name).await?.1.try_collect().await });
+            let download = Subtask::start(async move { bucket.read(&name).await?.1.try_collect().await });
             self.downloads.push_back((segment, download));
         }
-    }
-}
-
-impl Drop for Prefetch {
-    fn drop(&mut self) {
-        self.downloads.iter().for_each(|(_, download)| download.abort());
     }
 }

@@ -13,6 +13,8 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
+use crate::panics::{self, Panicked};
+
 thread_local! {
     /// A weak reference to the caller of the cancellable job that runs on this thread. The job is cancelled when the
     /// reference is dead. `None` if no cancellable job runs.
@@ -42,6 +44,11 @@ pub trait Jobs: Send + Sync {
     /// should wake tasks only as its last step.
     fn submit_quick(&self, job: Job) {
         self.submit(job);
+    }
+
+    /// Whether the simulation wants the next job to panic. Only jobs whose panics are contained ask this.
+    fn injects_panic(&self) -> bool {
+        false
     }
 }
 
@@ -81,31 +88,47 @@ pub trait Lanes: Send + Sync {
 }
 
 /// A lane that owns some state, such as a connection or a file. Only the lane's jobs can use it.
+///
+/// A job of [contained](crate::panics) work is contained too, unless the lane is [vital](Lane::vital). If such a job
+/// panics, the state is dropped, because it may be half changed. Later jobs then don't run, and the panic continues in
+/// all callers that wait for a result.
 pub struct Lane<S> {
     jobs: Arc<dyn Jobs>,
-    state: Arc<Mutex<S>>,
+    /// `None` after a panic.
+    state: Arc<Mutex<Option<S>>>,
+    is_vital: bool,
 }
 
 impl<S> Clone for Lane<S> {
     fn clone(&self) -> Self {
-        Self { jobs: self.jobs.clone(), state: self.state.clone() }
+        Self { jobs: self.jobs.clone(), state: self.state.clone(), is_vital: self.is_vital }
     }
 }
 
 impl<S: Send + 'static> Lane<S> {
     /// Starts a lane around `state`.
     pub fn start(lanes: &dyn Lanes, name: &str, state: S) -> Self {
-        Self { jobs: lanes.start(name), state: Arc::new(Mutex::new(state)) }
+        Self::new(lanes.start(name), state)
     }
 
     /// Starts a lane for long work (see [`Lanes::start_background`]) around `state`.
     pub fn background(lanes: &dyn Lanes, name: &str, state: S) -> Self {
-        Self { jobs: lanes.start_background(name), state: Arc::new(Mutex::new(state)) }
+        Self::new(lanes.start_background(name), state)
     }
 
     /// Starts a serial queue for short jobs around `state` (see [`Lanes::serial_queue`]).
     pub fn serial_queue(lanes: &dyn Lanes, name: &str, state: S) -> Self {
-        Self { jobs: lanes.serial_queue(name), state: Arc::new(Mutex::new(state)) }
+        Self::new(lanes.serial_queue(name), state)
+    }
+
+    fn new(jobs: Arc<dyn Jobs>, state: S) -> Self {
+        Self { jobs, state: Arc::new(Mutex::new(Some(state))), is_vital: false }
+    }
+
+    /// Makes each panic on this lane end the process, whoever has submitted the job. That is needed if the lane changes
+    /// the node's data, or if the node can't go on without the lane.
+    pub fn vital(self) -> Self {
+        Self { is_vital: true, ..self }
     }
 
     /// Queues `job` and returns at once.
@@ -120,7 +143,17 @@ impl<S: Send + 'static> Lane<S> {
 
     fn job(&self, job: impl FnOnce(&mut S) + Send + 'static) -> Job {
         let state = self.state.clone();
-        Box::new(move || job(&mut state.lock()))
+        let is_contained = !self.is_vital && panics::is_contained();
+        let must_panic = is_contained && self.jobs.injects_panic();
+        Box::new(move || {
+            let mut state = state.lock();
+            let Some(sound) = &mut *state else { return };
+            let mut job = Some(job);
+            if run(is_contained, must_panic, &mut || job.take().expect("it runs once")(sound)).is_err() {
+                // A destructor may panic too, if it checks the state.
+                let _ = panics::contain(|| drop(state.take()));
+            }
+        })
     }
 
     /// Queues `job` and returns at once. The returned channel receives the job's result.
@@ -142,7 +175,7 @@ impl<S: Send + 'static> Lane<S> {
 
     /// Queues `job` and waits for its result. If the caller gives up, the job still runs.
     pub async fn call<R: Send + 'static>(&self, job: impl FnOnce(&mut S) -> R + Send + 'static) -> R {
-        self.begin(job).await.expect("a lane's job panicked")
+        result_of(self.begin(job).await)
     }
 
     /// Like [`Lane::call`], for a job whose result only the caller needs. If the caller's future is dropped,
@@ -153,14 +186,31 @@ impl<S: Send + 'static> Lane<S> {
     /// evidence of a corrupt file.
     pub async fn call_cancellable<R: Send + 'static>(&self, job: impl FnOnce(&mut S) -> R + Send + 'static) -> R {
         let caller = Arc::new(());
-        self.begin(cancellable(&caller, job)).await.expect("a lane's job panicked")
+        result_of(self.begin(cancellable(&caller, job)).await)
     }
 
     /// Like [`Lane::call_cancellable`], for a job that is usually short (see [`Jobs::submit_quick`]).
     pub async fn call_quick_cancellable<R: Send + 'static>(&self, job: impl FnOnce(&mut S) -> R + Send + 'static) -> R {
         let caller = Arc::new(());
-        self.begin_quick(cancellable(&caller, job)).await.expect("a lane's job panicked")
+        result_of(self.begin_quick(cancellable(&caller, job)).await)
     }
+}
+
+/// Runs a job. This function isn't generic, so that it is compiled once and not for each job.
+fn run(is_contained: bool, must_panic: bool, job: &mut dyn FnMut()) -> Result<(), Panicked> {
+    if !is_contained {
+        job();
+        return Ok(());
+    }
+    panics::contain(|| if must_panic { Panicked.resume() } else { job() }).inspect_err(|_| {
+        CALLER.set(None);
+        panics::reset_thread();
+    })
+}
+
+/// Returns the result of a job from [`Lane::begin`]. If the job has panicked, the panic continues in the caller.
+pub fn result_of<R>(received: Result<R, oneshot::error::RecvError>) -> R {
+    received.unwrap_or_else(|_| Panicked.resume())
 }
 
 /// Makes `job` count as cancelled once `caller` is dropped.
@@ -182,4 +232,33 @@ fn answered<S, R>(job: impl FnOnce(&mut S) -> R) -> (impl FnOnce(&mut S), onesho
         let _ = sender.send(job(state));
     };
     (job, receiver)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    struct Inline;
+
+    impl Jobs for Inline {
+        fn submit(&self, job: Job) {
+            job();
+        }
+    }
+
+    #[test]
+    fn a_contained_panic_drops_the_state_and_leaves_the_thread_clean() {
+        let state = Arc::new(());
+        let lane = Lane::new(Arc::new(Inline), state.clone());
+        let job = cancellable(&Arc::new(()), |_: &mut Arc<()>| panic!("a panic of this test"));
+        assert_eq!(panics::contain(|| lane.submit(job)), Ok(()));
+        assert!(Arc::strong_count(&state) == 1 && !is_cancelled());
+        assert!(lane.begin(|_| ()).try_recv().is_err());
+    }
+
+    #[test]
+    fn a_vital_lane_contains_nothing() {
+        let lane = Lane::new(Arc::new(Inline), ()).vital();
+        panics::contain(|| lane.job(|()| assert!(!panics::is_contained()))).unwrap()();
+    }
 }

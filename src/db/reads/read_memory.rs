@@ -78,6 +78,11 @@ thread_local! {
     static RUNNING: RefCell<Option<Account>> = const { RefCell::new(None) };
 }
 
+/// Stops charging this thread's allocations to a read.
+pub(crate) fn reset() {
+    RUNNING.take();
+}
+
 /// How much memory reads may hold, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {

@@ -66,6 +66,20 @@ thread_local! {
     static HELD: RefCell<Held> = const { RefCell::new(Held { blocks: Vec::new(), max: i64::MAX, is_refused: false }) };
 }
 
+/// Ends the limit on the memory that a statement holds. Returns whether the limit has refused an allocation.
+fn release_held() -> bool {
+    let held = HELD.replace(Held { blocks: Vec::new(), max: i64::MAX, is_refused: false });
+    let left = held.blocks.iter().map(|(_, bytes)| bytes).sum();
+    read_memory::WRITTEN.fetch_sub(left, Ordering::Relaxed);
+    held.is_refused
+}
+
+/// Ends all limits of this thread.
+pub(crate) fn reset() {
+    LEFT.set(i64::MAX);
+    release_held();
+}
+
 struct Held {
     /// Address and size of each allocation.
     blocks: Vec<(usize, i64)>,
@@ -222,10 +236,7 @@ impl Budget {
     pub(crate) fn charge_entry<R>(&self, steps: u64, held: i64, work: impl FnOnce() -> R) -> (R, bool) {
         HELD.with_borrow_mut(|now| now.max = held);
         let result = self.charge(steps, work);
-        let held = HELD.replace(Held { blocks: Vec::new(), max: i64::MAX, is_refused: false });
-        let left = held.blocks.iter().map(|(_, bytes)| bytes).sum();
-        read_memory::WRITTEN.fetch_sub(left, Ordering::Relaxed);
-        (result, held.is_refused)
+        (result, release_held())
     }
 
     fn is_over(&self) -> bool {

@@ -51,8 +51,13 @@ pub fn scope<R>(now_ms: u64, seed: &[u8], work: impl FnOnce() -> R) -> R {
     let outer = CURRENT.with(|current| current.borrow_mut().replace(entry));
     assert!(outer.is_none(), "an entry must not be applied inside another entry");
     let result = work();
-    CURRENT.with(|current| *current.borrow_mut() = None);
+    leave();
     result
+}
+
+/// Ends the [`scope`] of this thread.
+pub(crate) fn leave() {
+    CURRENT.set(None);
 }
 
 /// Runs `work` with a fixed sequence of random numbers, derived from `seed`. If this thread is applying an entry, the

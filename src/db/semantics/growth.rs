@@ -142,6 +142,11 @@ pub fn end() -> u64 {
     })
 }
 
+/// Forgets what this thread was counting.
+pub(crate) fn reset() {
+    GROWTH.set(Growth { limit: u64::MAX, ..Growth::default() });
+}
+
 /// Runs `work` for an overlay. That work isn't a log entry, so its temporary files aren't counted against a limit. They
 /// may grow as long as `scratch` has room.
 pub(crate) fn within<R>(scratch: &Arc<Scratch>, work: impl FnOnce() -> R) -> R {

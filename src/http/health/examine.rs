@@ -43,6 +43,9 @@ const BEHIND_AFTER: Duration = Duration::from_secs(60);
 /// How long a repair is reported if there was no space to keep the old file.
 const REPAIR_REPORTED: Duration = Duration::from_secs(24 * 3600);
 
+/// How long a contained panic is reported.
+const PANIC_REPORTED: Duration = Duration::from_secs(3600);
+
 /// The lines of `/readyz`, as rqlite has them. Quirk: a failed step begins with `[+]` too.
 const NO_LEADER: &str = "[+]leader does not exist";
 const NOT_READY: &str = "[+]leader ok\n[+]store not ready";
@@ -83,7 +86,22 @@ pub(super) fn examine(api: &Api, memory: &mut Memory, has_stepped_down: bool) ->
     found.extend(rejected.map(|(at, text)| Problem::new(&kind::FILE_REJECTED, text).about(Subject::File(at)).logged()));
     let undelivered = api.open.get().and_then(|open| open.cdc.as_ref()?.failure());
     found.extend(undelivered.map(|text| Problem::new(&kind::CHANGES_FAIL, text).logged()));
+    found.extend(panics(api, memory));
     found
+}
+
+fn panics(api: &Api, memory: &mut Memory) -> Option<Problem> {
+    let requests = api.metrics.http.num_panics.get();
+    let duties = api.metrics.uploader.num_panics.get();
+    if requests + duties > memory.panics.map_or(0, |(count, _)| count) {
+        memory.panics = Some((requests + duties, Instant::now()));
+    }
+    memory.panics.filter(|(_, noticed)| noticed.elapsed() < PANIC_REPORTED)?;
+    let text = format!(
+        "a bug has ended some work (requests: {requests}, duties of the backups: {duties}); please report the lines \
+         with `panicked` in the log"
+    );
+    Some(Problem::new(&kind::INTERNAL_ERROR, text))
 }
 
 fn not_open(why: &str) -> String {

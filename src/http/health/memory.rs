@@ -46,6 +46,8 @@ pub(super) struct Memory {
     /// The id of the leader that this node called last, and the leader's answer or the error of the call.
     pub(super) called: Option<(String, Result<Description, String>)>,
     pub(super) is_unreadable: bool,
+    /// The number of contained panics, and when the last of them was noticed.
+    pub(super) panics: Option<(i64, Instant)>,
     /// The number of repairs that were noticed.
     pub(super) repairs: u64,
     /// When the last repair was noticed. `None` if the old database file was kept.

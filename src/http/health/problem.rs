@@ -69,6 +69,7 @@ kinds! {
     NOT_CURRENT = "backups_not_current", Warning, "a-recovery-wouldnt-take-this-cluster", Some("a recovery would no longer refuse to choose");
     CHANGES_FAIL = "changes_fail", Error, "changes-arent-delivered", None;
     VACUUM = "vacuum_unfinished", Warning, "a-vacuum-is-unfinished", Some("a VACUUM has run to its end");
+    INTERNAL_ERROR = "internal_error", Error, "a-bug-has-ended-some-work", Some("no bug has ended any work for an hour");
     NO_BACKUPS = "no_backups", Advice, "there-are-no-backups", None;
     NO_RECOVERY_WINDOW = "no_recovery_window", Advice, "there-is-no-recovery-window", None;
 }

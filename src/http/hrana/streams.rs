@@ -2,6 +2,7 @@
 //! stored SQL texts are kept. For all other streams, the [baton](super::baton) holds the whole state.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ use tokio::time::{Instant, sleep};
 use super::responses::{RequestKey, ResponseBody, ResponseCache, SharedResponse, Waiter, Waiters};
 use super::state::Stream;
 use crate::responses::error::{Failure, cause};
+use rqlite_base::panics::contained;
 use rqlite_base::world::runtime::run_to_its_end;
 use rqlite_base::world::spawn;
 use rqlite_store::stream::RequestWrites;
@@ -108,7 +110,8 @@ impl Streams {
             let writes = Arc::<RequestWrites>::default();
             let working = async {
                 join_all(earlier).await;
-                work(kept, watched.clone(), writes.clone()).await
+                // The request may outlive its handler, and a panic must not keep its retries waiting.
+                contained(pin!(work(kept, watched.clone(), writes.clone()))).await?
             };
             let done = tokio::select! {
                 biased;

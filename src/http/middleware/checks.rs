@@ -15,6 +15,7 @@
 use std::convert::Infallible;
 use std::mem;
 use std::net::IpAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -29,6 +30,7 @@ use percent_encoding::percent_decode_str;
 use tokio::time::{Instant, sleep, timeout};
 use tower_service::Service;
 
+use super::contained_body;
 use super::headers::CommonHeaders;
 use super::origin::Guard;
 use super::{proxy, resend, trace};
@@ -92,7 +94,7 @@ impl Service<Request> for Guarded {
             // A request without this extension was forwarded. The forwarding node has already checked the request's
             // origin, and will add the common headers to the response.
             let Some(client) = request.extensions_mut().remove::<Client>() else {
-                return Ok(checks.check(route, None, &mut request).await);
+                return Ok(checks.answer(route, None, &mut request).await);
             };
             let is_http_2 = request.version() == Version::HTTP_2;
             let mut response = if request.headers().len() > HEADERS_MAX {
@@ -100,7 +102,7 @@ impl Service<Request> for Guarded {
             } else if let Some(why) = checks.guard.rejection(request.method(), request.uri(), request.headers()) {
                 response::plain(StatusCode::FORBIDDEN, &why)
             } else {
-                checks.check(route, Some(&client), &mut request).await
+                checks.answer(route, Some(&client), &mut request).await
             };
             if is_http_2 && !request.body().is_end_stream() {
                 Box::pin(client.idle.during(drain(mem::take(request.body_mut())))).await;
@@ -120,6 +122,18 @@ impl Checks {
         let guard = Guard::new(&api.config, &api.world.host.facts().hostname, discovery);
         let headers = CommonHeaders::new(api.auth.is_on(), api.config.http_allow_origin.as_deref());
         Self { api: api.clone(), routes, guard, headers }
+    }
+
+    /// Like [`Checks::check`], but a panic fails only this request.
+    async fn answer(&self, route: Option<&'static Route>, client: Option<&Client>, request: &mut Request) -> Response {
+        let metrics = &self.api.metrics;
+        match panics::contained(pin!(self.check(route, client, request))).await {
+            Ok(response) => response.map(|body| contained_body::wrap(body, metrics)),
+            Err(panicked) => {
+                metrics.http.num_panics.increment();
+                response::failed(Endpoint::Status, &panicked.into(), Options::default())
+            }
+        }
     }
 
     /// Checks a request, and runs its handler. `client` is `None` if another node has forwarded the request. If a check
@@ -174,14 +188,8 @@ impl Checks {
         if request.method() == Method::OPTIONS {
             return Err(response::empty(StatusCode::OK).into());
         }
-        let parsed = panics::contain(|| {
-            let credentials = request.headers().get(AUTHORIZATION).and_then(credentials);
-            (QueryString::parse(request.uri().query().unwrap_or("")), credentials)
-        });
-        let (query, credentials) = parsed.map_err(|panicked| {
-            self.api.metrics.http.num_panics.increment();
-            response::failed(Endpoint::Status, &panicked.into(), Options::default())
-        })?;
+        let credentials = request.headers().get(AUTHORIZATION).and_then(credentials);
+        let query = QueryString::parse(request.uri().query().unwrap_or(""));
         let query = query.map_err(|error| response::plain(StatusCode::BAD_REQUEST, &error.to_string()))?;
         let path = request.uri().path();
         if path.contains('%') && percent_decode_str(path).decode_utf8().is_err() {

@@ -10,7 +10,6 @@ use crate::api::{Body, Call, Endpoint};
 use crate::middleware::memory::Reservation;
 use crate::responses::error::{Failure, cause};
 use crate::server::pace::TooSlow;
-use rqlite_base::panics::contain;
 use rqlite_base::sql::bytes_to_prepare;
 use rqlite_db::command::{BODY_MAX, Statements};
 use rqlite_db::value::StatementResult;
@@ -34,7 +33,7 @@ pub(crate) async fn text_or_json(call: &Call, body: Body) -> Result<Received, Fa
     }
     let (bytes, mut held) = collect(call, body).await?;
     let copied = reserve_for_parsing(call, &mut held, &bytes)?;
-    let statements = contain(|| body::parse_text(&bytes))?;
+    let statements = body::parse_text(&bytes);
     admit(call, &mut held, copied, &statements)?;
     reserve_for_running(call, &mut held, statements.largest(), statements.texts())?;
     Ok(Received { statements, bytes, held })
@@ -45,7 +44,7 @@ pub(crate) async fn json(call: &Call, body: Body) -> Result<Received, Failure> {
     let (bytes, mut held) = collect(call, body).await?;
     let copied = reserve_for_parsing(call, &mut held, &bytes)?;
     let admit = |statements: &_| admit(call, &mut held, copied, statements);
-    let statements = contain(|| body::parse_json(&bytes, admit))??;
+    let statements = body::parse_json(&bytes, admit)?;
     reserve_for_running(call, &mut held, statements.largest(), statements.texts())?;
     Ok(Received { statements, bytes, held })
 }

@@ -21,7 +21,6 @@ use self::rows::{RowError, Rows};
 use super::slow::SlowLog;
 use crate::requests::params::Options;
 use rqlite_base::go::json_writer::{Json, Mark};
-use rqlite_base::panics::{Panicked, contain};
 use rqlite_db::read_memory::{self, Held, Refusal, Share};
 use rqlite_db::value::{Columns, RowSink, StatementResult, ValueRef};
 
@@ -51,8 +50,6 @@ pub(crate) enum Broken {
     /// A part of the response has already been sent: close the connection, so that the client doesn't mistake that part
     /// for the whole response.
     Sent,
-    /// Rendering panicked. A part of the response may or may not have been sent.
-    Panicked,
 }
 
 /// Renders the body of one response.
@@ -62,7 +59,7 @@ pub(crate) enum Broken {
 /// lane.
 pub(crate) struct Render(Box<Writer>);
 
-/// The state of a [`Render`], and the steps that may panic.
+/// The state of a [`Render`].
 struct Writer {
     options: Options,
     json: Json,
@@ -141,13 +138,13 @@ impl Render {
 
     /// Renders the result of a statement in a log entry.
     pub(crate) fn result(&mut self, result: &StatementResult) {
-        let _ = self.step(|writer| writer.write_result(result));
+        self.0.write_result(result);
     }
 
     /// Begins the rows of a read or of a RETURNING clause; only columns of reads can be qualified. The rows and the end
     /// of the result follow through [`RowSink`].
     pub(crate) fn open(&mut self, columns: &Columns, is_read: bool) {
-        let _ = self.step(|writer| writer.begin_rows(columns, is_read));
+        self.0.begin_rows(columns, is_read);
     }
 
     /// Takes the bytes that were rendered so far, or nothing once the response is broken. Bytes that were taken can't
@@ -166,12 +163,7 @@ impl Render {
         if let Some(slow) = self.0.slow.take() {
             slow.report();
         }
-        contain(|| self.0.write_trailer(trailer)).unwrap_or(Err(Broken::Panicked))
-    }
-
-    /// Runs a step of the rendering. After a panic, the response is broken.
-    fn step<T>(&mut self, step: impl FnOnce(&mut Writer) -> T) -> Result<T, Panicked> {
-        contain(|| step(&mut self.0)).inspect_err(|_| self.0.broken = Some(Broken::Panicked))
+        self.0.write_trailer(trailer)
     }
 }
 
@@ -379,15 +371,15 @@ impl RowSink for Render {
     /// If this returns an error, the caller has to end the statement by calling [`RowSink::error`] with the same
     /// message.
     fn row(&mut self, row: &[ValueRef<'_>]) -> Result<(), String> {
-        self.step(|writer| writer.add_row(row)).unwrap_or_else(|_| Err("internal error".into()))
+        self.0.add_row(row)
     }
 
     fn end(&mut self, elapsed: Duration) {
-        let _ = self.step(|writer| writer.close(elapsed));
+        self.0.close(elapsed);
     }
 
     fn error(&mut self, text: &str) {
-        let _ = self.step(|writer| writer.fail(text, true));
+        self.0.fail(text, true);
     }
 
     fn refuse(&mut self, refusal: Refusal) {

@@ -118,7 +118,6 @@ pub(crate) fn finished(body: Result<Bytes, Broken>) -> Result<Response, Failure>
     match body {
         Ok(body) => Ok(ok(JSON, body)),
         Err(Broken::Unsent(text)) => Ok(plain(StatusCode::INTERNAL_SERVER_ERROR, &text)),
-        Err(Broken::Panicked) => Err(Failure::Panicked),
         Err(Broken::Sent) => unreachable!("a part of this response was already sent"),
     }
 }
@@ -132,6 +131,7 @@ impl Failure {
             E::LeaderNotFound | E::QuorumLost => Failure::LeaderNotFound,
             E::LeadershipLost => Failure::LeadershipLost,
             E::EnqueueTimeout => Failure::EnqueueTimeout,
+            E::Panicked(_) => Failure::Panicked,
             E::TooBusy => Failure::TooBusy,
             E::DisallowedPragma => Failure::DisallowedPragma,
             E::Refused(why) => Failure::Refused(why.clone()),

@@ -83,7 +83,7 @@ fn respond(call: &Call, params: &Execution, first: Pending, raft_index: Option<u
     let mut response = if first.is_over() {
         response::finished(first.render.finish(trailer()))?
     } else {
-        response::ok(response::JSON, Body::from_stream(remaining_chunks(first, trailer, call.api.clone())))
+        response::ok(response::JSON, Body::from_stream(remaining_chunks(first, trailer)))
     };
     served_by(call, &mut response);
     Ok(response)
@@ -124,20 +124,16 @@ pub(crate) fn served_by(call: &Call, response: &mut Response) {
 fn remaining_chunks(
     first: Pending,
     trailer: impl Fn() -> Trailer<'static> + Send + 'static,
-    api: Arc<Api>,
 ) -> impl Stream<Item = io::Result<bytes::Bytes>> {
     stream::unfold(Some(first), move |state| {
         let end = trailer();
-        let api = api.clone();
         async move {
             let mut pending = state?;
             if pending.is_over() {
-                let last = pending.render.finish(end).map_err(|broken| {
-                    if broken == Broken::Panicked {
-                        api.metrics.http.num_panics.increment();
-                    }
-                    io::Error::other("the response failed after a part of it was sent")
-                });
+                let last = pending
+                    .render
+                    .finish(end)
+                    .map_err(|_| io::Error::other("the response failed after a part of it was sent"));
                 return Some((last, None));
             }
             let chunk = pending.render.take();

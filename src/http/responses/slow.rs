@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::api::Call;
 use crate::middleware::trace;
 use rqlite_base::go;
-use rqlite_base::world::spawn;
+use rqlite_base::panics::spawn_contained;
 use rqlite_db::command::{Statement, Statements};
 use rqlite_db::value::{Columns, RowSink, ValueRef};
 use rqlite_store::Store;
@@ -65,7 +65,7 @@ impl SlowLog {
         let store = self.store.clone();
         let request_id = self.request_id.clone();
         let took = go::Duration::from_std(elapsed);
-        spawn(async move {
+        spawn_contained(async move {
             let plan = plan(&store, explain).await.unwrap_or_else(|| "unknown".into());
             tracing::warn!("slow statement ({took}, request {request_id}): {text}; its plan: {plan}");
         });

@@ -29,6 +29,7 @@ use crate::statements::proposer::Proposer;
 use crate::statements::write_lock::Hold;
 use crate::upkeep::checkpoint::{Checkpointer, Purge};
 use rqlite_base::sql::dump::TextEncoding;
+use rqlite_base::world::lanes::result_of;
 use rqlite_base::world::{Event, File, Lane, Open, World, spawn};
 use rqlite_db::command::{Author, Kind, Limits, LoadAbort, LoadBegin, LoadChunk, LoadCommit, LoadContent};
 use rqlite_db::execute::Executed;
@@ -310,7 +311,7 @@ impl Loads {
         let mut reading = read(offset, window);
         while offset < size {
             let began = Instant::now();
-            let chunks = reading.await.expect("a lane's job panicked").map_err(failed)?;
+            let chunks = result_of(reading.await).map_err(failed)?;
             offset = chunks.last().map_or(size, |chunk| chunk.offset + chunk.data.len() as u64);
             // Read the next window while the nodes fsync the current one.
             reading = read(offset, window);

@@ -23,6 +23,7 @@ use crate::upkeep::free_space::FreeSpace;
 use crate::{Cause, Error};
 use rqlite_base::sql::dump::TextEncoding;
 use rqlite_base::world::disk::is_full;
+use rqlite_base::world::lanes::result_of;
 use rqlite_base::world::{Disk, File, Lane, Open, World};
 use rqlite_db::check::{MAGIC, prepare};
 use rqlite_db::command::{LoadCommit, LoadContent, Outline};
@@ -125,9 +126,7 @@ impl Uploads {
         // The next piece is received while the one before it is written.
         let mut writing = None;
         let written = async |writing: Option<oneshot::Receiver<io::Result<()>>>, length: u64| match writing {
-            Some(job) => {
-                job.await.expect("a lane's job panicked").map_err(|error| self.spool_error(error, length, announced))
-            }
+            Some(job) => result_of(job.await).map_err(|error| self.spool_error(error, length, announced)),
             None => Ok(()),
         };
         while let Some(bytes) = body.next().await {

@@ -182,7 +182,7 @@ impl Checkpointer {
         if !pins.any_reads_main_file() {
             return Ok(false);
         }
-        let unread = Lane::start(&*self.world.lanes, "spool", ()).call(move |_| pins.unread()).await;
+        let unread = Lane::start(&*self.world.lanes, "spool", ()).vital().call(move |_| pins.unread()).await;
         let wal = self.world.disk.stat(&self.paths.wal(self.readers.generation())).map_or(0, |stat| stat.size);
         if unread < UNREAD_BYTES_MIN || wal >= WAL_MAX.min(unread / 4) {
             return Ok(false);
@@ -196,7 +196,7 @@ impl Checkpointer {
         let pins = self.raft.machine.call(|machine| machine.pins().clone()).await;
         let disk = self.world.disk.clone();
         let directory = self.paths.temporary();
-        let lane = Lane::start(&*self.world.lanes, "spool", ());
+        let lane = Lane::start(&*self.world.lanes, "spool", ()).vital();
         lane.call(move |_| pins.spool(&disk, &directory)).await;
     }
 
@@ -218,15 +218,18 @@ impl Checkpointer {
             match step? {
                 Step::Done(outcome) => break outcome,
                 Step::Sync(wal) => {
-                    let copier = Lane::start(&*self.world.lanes, "checkpoint", ());
+                    let copier = Lane::start(&*self.world.lanes, "checkpoint", ()).vital();
                     let synced = copier.call(move |()| wal.sync()).await;
                     synced.map_err(|error| Fault(format!("checkpoint: {error}")))?;
                 }
                 Step::Keep(keeper) => {
-                    Lane::start(&*self.world.lanes, "checkpoint", ()).call(move |()| keeper.keep_changed()).await;
+                    Lane::start(&*self.world.lanes, "checkpoint", ())
+                        .vital()
+                        .call(move |()| keeper.keep_changed())
+                        .await;
                 }
                 Step::Copy(background) => {
-                    let copier = Lane::start(&*self.world.lanes, "checkpoint", ());
+                    let copier = Lane::start(&*self.world.lanes, "checkpoint", ()).vital();
                     let copying = copier.call(move |()| {
                         let copied = background.copy();
                         (background, copied)

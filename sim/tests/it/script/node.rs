@@ -56,6 +56,10 @@ impl Node {
         self.machine.name()
     }
 
+    pub fn panic(&self) -> &sim::world::lanes::PanicTrigger {
+        &self.machine.panic
+    }
+
     pub fn raft_addr(&self) -> String {
         self.machine.raft_addr()
     }

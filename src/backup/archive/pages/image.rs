@@ -26,6 +26,7 @@ use super::stopping;
 use super::tree::{LINK_BYTES, Link, Unpacker, hash};
 use crate::archive::timelines::damaged;
 use crate::fetch::Error;
+use rqlite_base::panics::spawn_contained;
 use rqlite_base::world::lanes::Lanes;
 use rqlite_base::world::{Disk, spawn};
 use rqlite_db::image::Image;
@@ -399,7 +400,7 @@ fn parts(mut items: Vec<(u32, Link)>) -> Vec<Part> {
 /// Answers the requests of an image until it is dropped.
 async fn serve(bucket: Arc<dyn Bucket>, mut requests: mpsc::UnboundedReceiver<Request>) {
     while let Some(request) = requests.recv().await {
-        spawn(answer(bucket.clone(), request));
+        spawn_contained(answer(bucket.clone(), request));
     }
 }
 

@@ -9,13 +9,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
+use super::Task;
 use super::build::{Batch, Builder, Filled, Plan, ReadPage};
 use super::download::{PagedBase, list_needed};
 use super::map::{Map, NewPath};
 use super::root::{Object, ObjectId, Root};
 use super::tree::{FAN_OUT, Packer, hash};
-use super::{Task, stopping};
 use crate::fetch::Error;
+use rqlite_base::panics::spawn_contained;
+use rqlite_base::world::lanes::result_of;
 use rqlite_base::world::{Lane, World, spawn};
 use rqlite_db::page_set::PageSet;
 use rqlite_objects::{Bucket, Condition, Labels};
@@ -159,7 +161,7 @@ impl Upload {
         }
         let (filled, goes_on) = match self.packing.pop_front() {
             Some(packing) => {
-                let batch = packing.await.map_err(|_| stopping())?;
+                let batch = result_of(packing.await);
                 (self.build(|builder| builder.place(batch)).await?, true)
             }
             None => self.build(Builder::end_level).await.map(|(last, goes_on)| (Vec::from_iter(last), goes_on))?,
@@ -191,7 +193,7 @@ impl Upload {
     /// Gives up, and removes in the background what was sent. Garbage collection finds what is left after a failure.
     pub(crate) fn abandon(self) {
         let Sender { bucket, directory, begun, .. } = self.sender;
-        spawn(async move {
+        spawn_contained(async move {
             for id in begun {
                 bucket.remove(&id.name(&directory)).await.ok()?;
             }

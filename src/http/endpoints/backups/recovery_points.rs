@@ -14,6 +14,7 @@ use crate::responses::response;
 use rqlite_backup::archive::names::NamedPoint;
 use rqlite_backup::named_points::Error;
 use rqlite_base::go::time::rfc3339;
+use rqlite_base::panics::spawn_contained;
 use rqlite_base::point_name;
 use rqlite_base::world::spawn;
 
@@ -55,7 +56,9 @@ pub(crate) async fn handle(call: Call, Params(params): Params<Naming>) -> Result
         }
         // Naming runs in a task of its own, so that it continues if the client disconnects. Under live traffic each
         // attempt needs a new base backup, so a client with a short timeout would otherwise never get its name.
-        Some(name) => describe(&spawn(give_name(call, name, deadline)).await.map_err(|_| Failure::Stopping)??),
+        Some(name) => {
+            describe(&spawn_contained(give_name(call, name, deadline)).await.map_err(|_| Failure::Stopping)???)
+        }
     };
     Ok(response::ok(response::JSON, format!("{answer}\n")))
 }

@@ -84,7 +84,7 @@ pub(crate) async fn read(
 ) -> Result<Response, Failure> {
     match results::read(call, params, reads, held, slow).await {
         Ok(response) => Ok(response),
-        Err(failure @ (Failure::TooBusy | Failure::Panicked)) => Err(failure),
+        Err(failure @ Failure::TooBusy) => Err(failure),
         Err(failure) => proxy::forward_read(call, params.forwarding, bytes, &|| true).await?.ok_or(failure),
     }
 }

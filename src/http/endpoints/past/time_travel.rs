@@ -276,6 +276,7 @@ impl From<Error> for Failure {
         match error {
             Error::Unknown(_) | Error::TooOld(_) => Failure::invalid(error),
             Error::Preparing(_) | Error::Busy => Failure::RetryLater(cause(error)),
+            Error::Panicked(panicked) => panicked.into(),
             Error::Failed(_) => Failure::Internal(cause(error)),
         }
     }

@@ -251,16 +251,6 @@ fn an_infinity_fails_the_request() {
 }
 
 #[test]
-fn a_panic_breaks_only_this_response() {
-    let mut render = Render::new(plain());
-    // No result was begun for this row.
-    assert!(render.row(&[Value::Null.borrow()]).is_err());
-    assert_eq!(render.broken(), Some(&Broken::Panicked));
-    assert!(render.take().is_empty());
-    assert_eq!(render.finish(Trailer::default()), Err(Broken::Panicked));
-}
-
-#[test]
 fn a_failed_request_has_no_results() {
     let mut render = Render::new(Options { timings: true, ..plain() });
     render.result(&write(1, 1));

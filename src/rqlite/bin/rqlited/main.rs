@@ -220,8 +220,8 @@ fn failed(error: &dyn std::error::Error) -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// Installs a hook that logs each panic and aborts the process. The only exception is a panic in code that is marked as
-/// unable to corrupt any state (`src/base/panics.rs`).
+/// Installs a hook that logs each panic and aborts the process. The only exception is a panic in work that changes no
+/// replicated state (`src/base/panics.rs`).
 fn stop_on_panic(log_writer: LogWriter) {
     std::panic::set_hook(Box::new(move |panic| {
         let thread = std::thread::current();

@@ -25,6 +25,7 @@ use crate::transfers::load::Loads;
 use crate::transfers::temporaries::Temporaries;
 use crate::transfers::upload::{Received, Uploads, measure};
 use planning::{Planned, Settlement, Settler, read_up_to};
+use rqlite_base::panics::contained;
 use rqlite_base::world::{Event, Lane, World, spawn};
 use rqlite_db::command::undone::Undone;
 use rqlite_db::command::{self, Kind, LoadCommit, LoadContent, Outline};
@@ -230,7 +231,8 @@ impl Undo {
         };
         for locking in attempts {
             let hold = if *locking == Locking::Throughout { self.lock().await } else { None };
-            let (report, plan, settler) = match self.plan(step, *locking == Locking::ToSettle, permit.clone()).await? {
+            let planning = Box::pin(self.plan(step, *locking == Locking::ToSettle, permit.clone()));
+            let (report, plan, settler) = match contained(planning).await?? {
                 Ok(Planned { report, plan: Some(plan), settler }) if rule.accepts(&report) => (report, plan, settler),
                 planned => return Ok(planned.map(|planned| UndoResult { index: None, report: planned.report })),
             };
@@ -263,7 +265,8 @@ impl Undo {
         if let Some(settler) = settler {
             hold = self.lock().await;
             let room = ENTRY_BYTES_MAX - if let Prepared::InEntry(plan) = &prepared { plan.len() as u64 } else { 0 };
-            let ending = match self.settle(settler, step, path, room).await {
+            let settled = contained(Box::pin(self.settle(settler, step, path, room))).await;
+            let ending = match settled.unwrap_or_else(|panicked| Err(panicked.into())) {
                 Ok(Ok(Settlement::Unchanged)) => None,
                 Ok(Ok(Settlement::Revised(revised, Some(bytes)))) if rule.accepts(&revised) => {
                     self.world.chaos.note(Event::UndoSettled);

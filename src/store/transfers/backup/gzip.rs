@@ -21,6 +21,7 @@ use tokio::sync::oneshot;
 
 use rqlite_base::world::Lane;
 use rqlite_base::world::lanes::Lanes;
+use rqlite_base::world::lanes::result_of;
 use rqlite_db::backup::Piece;
 
 /// Level 2, because zlib-rs's level 1 uses only fixed Huffman codes, and its output is much larger than that of `gzip
@@ -97,7 +98,7 @@ impl Gzip {
     /// Returns the next compressed bytes.
     pub(crate) async fn next_piece(&mut self) -> io::Result<Piece> {
         let block = self.in_flight.pop_front().expect("the caller has pushed all that was wanted");
-        let Block { mut bytes, crc } = block.await.map_err(io::Error::other)??;
+        let Block { mut bytes, crc } = result_of(block.await)?;
         self.begin_blocks();
         self.crc.combine(&crc);
         let is_last = self.has_all_input && self.in_flight.is_empty();
