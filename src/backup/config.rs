@@ -368,9 +368,7 @@ fn azure_settings(mut settings: azure::Settings) -> Result<azure::Settings, Caus
         if key != "path"
             && !value.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-')
         {
-            return Err(
-                format!("invalid {key} {value:?}: Azure allows only lower-case letters, digits and hyphens").into()
-            );
+            return Err(format!("invalid {key}: Azure allows only lower-case letters, digits and hyphens").into());
         }
     }
     if !settings.account_key.is_empty() && !settings.sas_token.is_empty() {
@@ -406,7 +404,7 @@ fn encrypted(location: Location, encrypt_to: Vec<String>, decrypt_with: PathBuf)
     if decrypt_with.as_os_str().is_empty() {
         return Ok(location);
     }
-    if decrypt_with.to_string_lossy().starts_with("AGE-SECRET-KEY-") {
+    if decrypt_with.to_string_lossy().to_uppercase().contains("AGE-SECRET-KEY-") {
         return Err("decrypt_with must be the path of a file with the key, not the key itself".into());
     }
     Ok(Location::Encrypted(Box::new(location), Keys { encrypt_to, decrypt_with }))
@@ -673,5 +671,20 @@ mod tests {
             wrong.unwrap_err().to_string(),
             "at: 12h is neither a time such as 2026-12-21T14:03:00Z, nor TIMELINE/INDEX"
         );
+    }
+
+    #[test]
+    fn a_secret_in_the_wrong_key_is_not_shown() {
+        let azure = r#""type": "azure", "sub": {"container": "c", "path": "p", "account":"#;
+        for fields in [
+            format!(r#"{azure} "HIDDEN=="}}"#),
+            format!(r#"{azure} "a", "endpoint": "AccountName=a;AccountKey=HIDDEN=="}}"#),
+            format!(r#"{azure} "a"}}, "encrypt_to": "AGE-SECRET-KEY-HIDDEN""#),
+            format!(r#"{azure} "a"}}, "decrypt_with": " # created: today\nAGE-SECRET-KEY-HIDDEN""#),
+            r#""type": "s3", "sub": {"bucket": "b", "path": "p", "server_side_encryption": "HIDDEN"}"#.into(),
+        ] {
+            let error = parse_restore(&format!("{{{fields}}}")).unwrap_err().to_string();
+            assert!(!error.contains("HIDDEN") && !error.contains("invalid character"), "{error}");
+        }
     }
 }

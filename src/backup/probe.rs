@@ -159,7 +159,7 @@ fn report(
 
 /// Makes any failure count as a missing permission, for a step that backups can do without.
 fn optional(error: Error) -> Error {
-    Error::Forbidden(error.to_string())
+    Error::Forbidden(error.to_string().into())
 }
 
 async fn read(bucket: &dyn Bucket, name: &str, labels: &Labels) -> Result<(), Error> {

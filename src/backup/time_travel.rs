@@ -27,7 +27,7 @@ use rqlite_base::go::time::rfc3339;
 use rqlite_base::panics::{Panicked, contained};
 use rqlite_base::world::{World, spawn};
 use rqlite_db::temporary::TemporaryDirectory;
-use rqlite_objects::{Bucket, Location};
+use rqlite_objects::{Bucket, Http, Location};
 use rqlite_store::Store;
 use rqlite_store::points::DatedEntry;
 use rqlite_store::replay::PartOfEntry;
@@ -227,7 +227,7 @@ pub struct CopySource {
     world: World,
     store: Store,
     /// `None`: this node has no log archive.
-    location: Option<Location>,
+    archive: Option<(Http, Location)>,
     /// Set if only a part of the last entry is to be applied.
     pub part: Option<PartOfEntry>,
     /// Whether the client has asked for a named recovery point. A name outlives the cluster that has given it, so its
@@ -240,7 +240,7 @@ impl CopySource {
         Self {
             world: world.clone(),
             store: store.clone(),
-            location: archiver.map(|archiver| archiver.location.clone()),
+            archive: archiver.map(|archiver| (archiver.http.unlimited(), archiver.location.clone())),
             part: None,
             is_named: false,
         }
@@ -278,13 +278,13 @@ impl CopySource {
             match self.store.time_travel().restore_recent(own_name, index, self.part).await {
                 Ok(Some(copy)) => return Ok(copy),
                 Ok(None) => {}
-                Err(error) if self.location.is_none() => return Err(failed(error)),
+                Err(error) if self.archive.is_none() => return Err(failed(error)),
                 Err(error) => tracing::debug!("cannot restore log entry {index} without the log archive: {error}"),
             }
         }
-        let Some(location) = &self.location else { return Err(self.not_recent(point)) };
+        let Some(archive) = &self.archive else { return Err(self.not_recent(point)) };
         let _replaying = cache.archive_lock.lock().await;
-        let (bucket, range, point) = self.find(location, point, &timeline, index).await?;
+        let (bucket, range, point) = self.find(archive, point, &timeline, index).await?;
         if !range.timeline.bases.iter().all(|base| is_paged(&base.object.name)) {
             self.store.free_space().ensure_space_for_copy().map_err(failed)?;
         }
@@ -334,7 +334,7 @@ impl CopySource {
     /// `index` is the entry of the recovery point, if it is known to be in the current `timeline`.
     async fn find(
         &self,
-        location: &Location,
+        (http, location): &(Http, Location),
         wanted: &RecoveryPoint,
         timeline: &str,
         index: Option<u64>,
@@ -351,9 +351,8 @@ impl CopySource {
             candidates
                 .splice(..0, [index, changed].map(|index| RecoveryPoint::Entry { timeline: timeline.into(), index }));
         }
-        let (bucket, ranges, _) = ranges(&self.world, location)
-            .await
-            .map_err(|error| failed(explain(&self.world, location, error.into())))?;
+        let (bucket, ranges, _) =
+            ranges(http, location).await.map_err(|error| failed(explain(&self.world, location, error.into())))?;
         let own = if self.is_named { ranges.iter().collect() } else { own(&ranges, timeline) };
         for candidate in &candidates {
             if let Some(range) = own.iter().find(|range| range.has(candidate)) {

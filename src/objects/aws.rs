@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
 
+use super::Error;
 use super::profile::Sections;
-use super::{Error, warn_once};
 use rqlite_base::secret::Secret;
 use rqlite_base::world::World;
 use rqlite_base::world::disk::read_small;
@@ -57,13 +57,13 @@ pub(crate) fn partition(region: &str) -> &'static str {
 
 /// The settings from the environment, with a profile as the fallback for what the environment doesn't set.
 pub(crate) struct Aws<'a> {
-    world: &'a World,
-    profile: Profile,
+    pub world: &'a World,
+    pub profile: &'a Profile,
 }
 
 /// One profile from `~/.aws/credentials` and `~/.aws/config`.
 #[derive(Debug, Default, PartialEq)]
-struct Profile {
+pub(crate) struct Profile {
     access_key_id: Option<String>,
     secret_access_key: Option<Secret>,
     session_token: Option<Secret>,
@@ -71,31 +71,11 @@ struct Profile {
     endpoint_url: Option<Secret>,
     /// A setting from [`UNSUPPORTED`].
     unsupported: Option<&'static str>,
+    /// Why one of the files was skipped.
+    unreadable: Option<String>,
 }
 
-impl<'a> Aws<'a> {
-    /// Reads the profile that `AWS_PROFILE` names, or else the profile `default`.
-    pub(crate) fn read(world: &'a World) -> Result<Self, Error> {
-        let name = non_empty(world.host.env("AWS_PROFILE"));
-        let file = |variable: &str, usual: &str| {
-            let given = non_empty(world.host.env(variable)).map(PathBuf::from);
-            given.or_else(|| Some(Path::new(&world.host.env("HOME")?).join(".aws").join(usual)))
-        };
-        let sections = |path: Option<PathBuf>| -> Result<Sections, Error> {
-            let Some(path) = path else { return Ok(Sections::default()) };
-            let read = read_small(&*world.disk, &path);
-            let bytes = read.map_err(|error| Error::Failed(format!("{}: {error}", path.display())))?;
-            Ok(Sections::parse(&String::from_utf8_lossy(&bytes.unwrap_or_default())))
-        };
-        let credentials = sections(file("AWS_SHARED_CREDENTIALS_FILE", "credentials"))?;
-        let config = sections(file("AWS_CONFIG_FILE", "config"))?;
-        let profile = Profile::of(name.as_deref().unwrap_or("default"), &credentials, &config);
-        if let Some(name) = name.filter(|_| profile == Profile::default()) {
-            return Err(Error::Failed(format!("~/.aws has no profile {name:?} with keys, a region or an endpoint")));
-        }
-        Ok(Self { world, profile })
-    }
-
+impl Aws<'_> {
     /// Returns the URL of the object store, or `None` if it is AWS itself.
     pub(crate) fn endpoint(&self) -> Option<String> {
         let given = |name| non_empty(self.world.host.env(name));
@@ -131,16 +111,43 @@ impl<'a> Aws<'a> {
         let unsupported = unsupported.map(|setting| format!("{setting} in ~/.aws"));
         let token = "AWS_CONTAINER_AUTHORIZATION_TOKEN";
         if let Some(setting) = unsupported.or_else(|| given(token).map(|_| token.into())) {
-            warn_once(format!(
+            tracing::warn!(
                 "{setting} isn't supported and is ignored: the account of the machine or container is used instead; to use \
                  another one, set access_key_id and secret_access_key"
-            ));
+            );
+        }
+        if let Some(why) = &self.profile.unreadable {
+            tracing::warn!("cannot read {why}; the account of the machine or container is used");
         }
         add(builder, INSTANCE_CREDENTIALS)
     }
 }
 
 impl Profile {
+    /// Reads the profile that `AWS_PROFILE` names, or else the profile `default`. A file that can't be read is skipped,
+    /// as by AWS's own tools: `HOME` may be that of another user. `has_keys` says that the configuration has the keys.
+    pub(crate) fn read(world: &World, has_keys: bool) -> Result<Self, Error> {
+        let mut unreadable = None;
+        let mut sections = |variable: &str, usual: &str| {
+            let given = non_empty(world.host.env(variable)).map(PathBuf::from);
+            let path = given.or_else(|| Some(Path::new(&world.host.env("HOME")?).join(".aws").join(usual)))?;
+            let read = read_small(&*world.disk, &path);
+            let bytes = read.map_err(|error| unreadable = Some(format!("{}: {error}", path.display()))).ok()??;
+            Some(Sections::parse(&String::from_utf8_lossy(&bytes)))
+        };
+        let credentials = sections("AWS_SHARED_CREDENTIALS_FILE", "credentials").unwrap_or_default();
+        let config = sections("AWS_CONFIG_FILE", "config").unwrap_or_default();
+        let name = non_empty(world.host.env("AWS_PROFILE"));
+        let profile = Self::of(name.as_deref().unwrap_or("default"), &credentials, &config);
+        match (name.filter(|_| profile == Self::default()), unreadable) {
+            (Some(name), None) => {
+                Err(Error::Failed(format!("~/.aws has no profile {name:?} with keys, a region or an endpoint")))
+            }
+            (Some(_), Some(why)) if !has_keys => Err(Error::Failed(why)),
+            (_, unreadable) => Ok(Self { unreadable, ..profile }),
+        }
+    }
+
     /// Returns the profile `name`. Values in `credentials` take precedence over those in `config`, where the section
     /// may also be called `profile NAME`.
     fn of(name: &str, credentials: &Sections, config: &Sections) -> Self {
@@ -156,12 +163,14 @@ impl Profile {
             region: value("region"),
             endpoint_url: of_s3.or_else(|| value("endpoint_url")).map(Secret::from),
             unsupported: UNSUPPORTED.iter().copied().find(|key| value(key).is_some()),
+            unreadable: None,
         }
     }
 }
 
+/// Also trims the value, because a secret that was made with `echo` ends with a line break.
 fn non_empty(value: Option<String>) -> Option<String> {
-    value.filter(|value| !value.is_empty())
+    value.map(|value| value.trim().to_string()).filter(|value| !value.is_empty())
 }
 
 #[cfg(test)]
@@ -173,7 +182,7 @@ mod tests {
     fn a_profile_without_usable_credentials_leaves_the_account_of_the_machine() {
         let world = world_with(&[("AWS_CONTAINER_CREDENTIALS_FULL_URI", "http://localhost/account")]);
         let profile = Profile { unsupported: Some("role_arn"), ..Profile::default() };
-        let builder = Aws { world: &world, profile }.credentials(AmazonS3Builder::new(), "us-east-1");
+        let builder = Aws { world: &world, profile: &profile }.credentials(AmazonS3Builder::new(), "us-east-1");
         let used = builder.get_config_value(&Key::ContainerCredentialsFullUri);
         assert_eq!(used.as_deref(), Some("http://localhost/account"));
     }

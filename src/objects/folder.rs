@@ -179,7 +179,7 @@ fn remove_empty(disk: &dyn Disk, created_dirs: &[PathBuf]) {
 fn failed(path: &Path, error: &io::Error) -> Error {
     let text = format!("{}: {error}", path.display());
     match error.kind() {
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Error::Full(text),
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Error::Full(text.into()),
         _ => Error::Failed(text),
     }
 }

@@ -1,45 +1,40 @@
 //! Google Cloud Storage, through its JSON API. The library `object_store` is used only to get the credentials, because
 //! it speaks the XML API, which can't write large objects conditionally.
 
+mod credentials;
+mod upload;
+
 use std::any::Any;
 use std::ops::Range;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use chrono::{DateTime, Utc};
 use futures::future::ready;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
-use hyper::header::{AUTHORIZATION, CONTENT_RANGE, CONTENT_TYPE, HeaderName, LOCATION, RANGE};
+use hyper::header::{AUTHORIZATION, HeaderName, RANGE};
 use hyper::{Method, StatusCode, Uri};
 use object_store::client::{HttpRequest, HttpRequestBody, HttpResponse, HttpService};
-use object_store::gcp::{GcpCredentialProvider, GoogleCloudStorage, GoogleCloudStorageBuilder};
+use object_store::gcp::GcpCredentialProvider;
 use serde::Deserialize;
-use serde_json::json;
-use tokio::time::sleep;
 
 use super::download::OpenRange;
 use super::http::{describe, encoded, read_body, stream_of};
-use super::refusal::classify;
-use super::retry::{ATTEMPTS_MIN, AttemptError, BACKOFF_MIN, Transfer, is_transient};
+use super::refusal::Refusal;
+use super::retry::{AttemptError, is_transient};
 use super::rules::{self, Rules};
 use super::{
-    Bucket, Condition, Content, Error, Http, Labels, ListedObject, Listing, ObjectInfo, Upload, cut, warn_once,
+    Bucket, Condition, Content, Error, Http, Labels, ListedObject, Listing, ObjectInfo, Upload, checks, cut,
     with_scheme,
 };
 use rqlite_base::secret::Secret;
 use rqlite_base::world::UnixTime;
-use rqlite_base::world::disk::read_small;
+use upload::ObjectUpload;
 
 const GOOGLE: &str = "https://storage.googleapis.com";
-
-/// Google wants a multiple of 256 KiB, except for the last chunk.
-const CHUNK_BYTES: usize = 8 << 20;
-
-/// Status of a response that asks for the rest of an upload.
-const INCOMPLETE: StatusCode = StatusCode::PERMANENT_REDIRECT;
 
 /// The `sub` section of a configuration file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -66,18 +61,6 @@ pub struct Gcs {
     bucket: String,
 }
 
-/// An upload that sends an object in chunks.
-struct ResumableUpload {
-    gcs: Gcs,
-    /// URL that the bytes are sent to.
-    session: String,
-    /// Number of bytes that the object store has taken.
-    sent: u64,
-    buffered: BytesMut,
-    /// Makes the requests wait for the end of an outage. `None` as long as the upload is small.
-    transfer: Option<Transfer>,
-}
-
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Object {
@@ -99,35 +82,10 @@ struct List {
 
 impl Gcs {
     pub(crate) fn open(http: &Http, settings: &Settings) -> Result<Self, Error> {
-        let failed = |error: object_store::Error| Error::Failed(describe(&error));
-        let builder =
-            || GoogleCloudStorageBuilder::new().with_bucket_name(&settings.bucket).with_http_connector(http.clone());
-        let with_key = |path: &Path| -> Result<GoogleCloudStorage, Error> {
-            let key = read_small(&*http.world().disk, path);
-            let key = key.map_err(|error| Error::Failed(format!("open {}: {error}", path.display())))?;
-            let missing = || Error::Failed(format!("open {}: no such file or directory", path.display()));
-            let key = service_account(path, &key.ok_or_else(missing)?)?;
-            builder().with_service_account_key(key).build().map_err(failed)
-        };
-        let given = http.world().host.env("GOOGLE_APPLICATION_CREDENTIALS").filter(|path| !path.is_empty());
-        let store = if settings.credentials_path != Path::new("") {
-            with_key(&settings.credentials_path)?
-        } else {
-            // An unusable file is only a warning, because the variable may be set for other programs, which support
-            // more kinds of credentials.
-            let ignored = |error: &Error| {
-                warn_once(format!(
-                    "GOOGLE_APPLICATION_CREDENTIALS is ignored, and the account of the machine is used instead: {error}"
-                ));
-            };
-            match given.and_then(|path| with_key(Path::new(&path)).inspect_err(ignored).ok()) {
-                Some(store) => store,
-                None => builder().build().map_err(failed)?,
-            }
-        };
+        checks::name("bucket", &settings.bucket)?;
         let endpoint =
             if settings.endpoint.is_empty() { GOOGLE.into() } else { with_scheme(settings.endpoint.reveal())? };
-        let credentials = store.credentials().clone();
+        let credentials = credentials::find(http, &settings.credentials_path)?;
         Ok(Self {
             http: http.for_bucket(settings.restore_timeout),
             credentials,
@@ -243,20 +201,6 @@ impl Gcs {
     }
 }
 
-/// Returns the content of a file with credentials, if it is the key of a service account.
-fn service_account(path: &Path, content: &[u8]) -> Result<String, Error> {
-    let text = String::from_utf8_lossy(content).into_owned();
-    let json: serde_json::Value = serde_json::from_str(&text).unwrap_or_default();
-    match json["type"].as_str() {
-        None | Some("service_account") => Ok(text),
-        Some(other) => Err(Error::Failed(format!(
-            "{}: credentials of the type {other} aren't supported; use the key of a service account, or run on a machine that \
-             has an account",
-            path.display()
-        ))),
-    }
-}
-
 async fn check_status(response: HttpResponse) -> Result<HttpResponse, Error> {
     let status = response.status();
     if status.is_success() {
@@ -266,10 +210,7 @@ async fn check_status(response: HttpResponse) -> Result<HttpResponse, Error> {
         return Err(Error::Changed);
     }
     let body = read_body(response.into_body()).await.unwrap_or_default();
-    let text: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
-    let message = text["error"]["message"].as_str().map_or_else(String::new, |message| format!(": {message}"));
-    let text = format!("{status}{message}");
-    Err(classify(Some(status.as_u16()), text))
+    Err(Refusal::from_json(status, &body).classify())
 }
 
 #[async_trait]
@@ -332,30 +273,9 @@ impl Bucket for Gcs {
         name: &str,
         labels: &Labels,
         condition: Condition,
-        size: u64,
+        _size: u64,
     ) -> Result<Box<dyn Upload>, Error> {
-        let transfer = (size > 2 * CHUNK_BYTES as u64).then(|| self.http.retries.begin_transfer());
-        let condition = match condition {
-            Condition::None => String::new(),
-            Condition::Absent => "&ifGenerationMatch=0".into(),
-            Condition::Matches(version) => format!("&ifGenerationMatch={version}"),
-        };
-        let endpoint = &self.endpoint;
-        let bucket = &self.bucket;
-        let encoded = encoded(name);
-        let url = format!("{endpoint}/upload/storage/v1/b/{bucket}/o?uploadType=resumable&name={encoded}{condition}");
-        let about = json!({"name": name, "metadata": labels, "contentType": "application/octet-stream"}).to_string();
-        let headers = [(CONTENT_TYPE, "application/json".into())];
-        let response = check_status(self.request(Method::POST, &url, &headers, about.into()).await?).await?;
-        let session = response.headers().get(LOCATION).and_then(|session| session.to_str().ok());
-        let session = session.ok_or_else(|| Error::Failed("the store didn't say where to upload to".into()))?;
-        Ok(Box::new(ResumableUpload {
-            gcs: self.clone(),
-            session: session.into(),
-            sent: 0,
-            buffered: BytesMut::new(),
-            transfer,
-        }))
+        Ok(Box::new(ObjectUpload::new(self.clone(), name, labels, condition)))
     }
 
     async fn names(&self, prefix: &str) -> Result<Vec<String>, Error> {
@@ -377,67 +297,6 @@ impl Bucket for Gcs {
     /// Does nothing, because the object store removes unfinished uploads itself.
     async fn remove_unfinished(&self, _name: &str, _now: UnixTime) -> Result<(), Error> {
         Ok(())
-    }
-}
-
-impl ResumableUpload {
-    /// Sends the first `length` buffered bytes. `total` is the size of the object, if these are its last bytes.
-    async fn send(&mut self, length: usize, total: Option<u64>) -> Result<(), Error> {
-        let mut chunk = self.buffered.split_to(length).freeze();
-        let total = total.map_or_else(|| "*".into(), |total| total.to_string());
-        let mut tries = 0;
-        loop {
-            let range = match chunk.len() as u64 {
-                0 => format!("bytes */{total}"),
-                length => format!("bytes {}-{}/{total}", self.sent, self.sent + length - 1),
-            };
-            let response =
-                self.gcs.request(Method::PUT, &self.session, &[(CONTENT_RANGE, range)], chunk.clone()).await?;
-            if response.status() != INCOMPLETE {
-                self.sent += chunk.len() as u64;
-                return check_status(response).await.map(drop);
-            }
-            // The object store may have taken only a part of the chunk.
-            let taken = response.headers().get(RANGE).and_then(|range| range.to_str().ok()?.rsplit_once('-'));
-            let taken = taken.and_then(|(_, last)| last.parse::<u64>().ok()).map_or(0, |last| last + 1);
-            let new = taken.checked_sub(self.sent).filter(|new| *new <= chunk.len() as u64 && tries < ATTEMPTS_MIN);
-            let new = new.ok_or_else(|| Error::Failed("the store has lost a part of the upload".into()))?;
-            if new == 0 {
-                // The object store has accepted nothing, and wants the whole chunk again.
-                tries += 1;
-                sleep(BACKOFF_MIN * 2_u32.pow(tries)).await;
-                continue;
-            }
-            self.sent = taken;
-            chunk = chunk.split_off(new as usize);
-            if chunk.is_empty() && total == "*" {
-                return Ok(());
-            }
-        }
-    }
-}
-
-#[async_trait]
-impl Upload for ResumableUpload {
-    async fn push(&mut self, bytes: Bytes) -> Result<(), Error> {
-        self.buffered.extend_from_slice(&bytes);
-        // Keep at least one byte for `finish`: the last chunk may have any length, but mustn't be empty.
-        while self.buffered.len() > CHUNK_BYTES {
-            self.transfer.get_or_insert_with(|| self.gcs.http.retries.begin_transfer());
-            self.send(CHUNK_BYTES, None).await?;
-        }
-        Ok(())
-    }
-
-    async fn finish(&mut self) -> Result<(), Error> {
-        let length = self.buffered.len();
-        self.send(length, Some(self.sent + length as u64)).await
-    }
-
-    async fn abort(&mut self) {
-        let retries = self.gcs.http.retries.separate();
-        // If this fails, the object store removes the upload after a week.
-        let _ = retries.run(|| self.gcs.attempt(Method::DELETE, &self.session, &[], Bytes::new())).await;
     }
 }
 

@@ -15,7 +15,6 @@ use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Incoming;
 use hyper::header::{HeaderName, HeaderValue};
 use object_store::ClientOptions;
-use object_store::azure::AzureCredentialProvider;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody, HttpService,
 };
@@ -23,9 +22,11 @@ use parking_lot::Mutex;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::accounts::Accounts;
 use super::bandwidth::{Bandwidth, Priority, Throttle, ThrottledBody};
 use super::dialect::Dialect;
 use super::download::{OpenRange, download, download_in_steps};
+use super::refusal::Refusal;
 use super::retry::{AttemptError, Retries, RetryPolicy, Transfer};
 use super::{Bucket, Content, Error, ObjectInfo};
 use rqlite_base::trust;
@@ -50,9 +51,7 @@ pub struct Http {
     world: World,
     client: web::Client<ThrottledBody>,
     pub(crate) throttle: Throttle,
-    /// Caches the tokens of an identity, because object stores are opened again every few seconds, and Azure limits the
-    /// requests for tokens.
-    pub(crate) azure_identity: Arc<Mutex<Option<AzureCredentialProvider>>>,
+    pub(crate) accounts: Arc<Accounts>,
     /// Header that makes the end of a multipart upload conditional. `object_store` has no option for it.
     condition: Arc<Mutex<Option<(HeaderName, HeaderValue)>>>,
     /// Whether an object store has demanded checksums with writes.
@@ -83,7 +82,7 @@ impl Http {
             world: world.clone(),
             client,
             throttle: Throttle::default(),
-            azure_identity: Arc::default(),
+            accounts: Arc::default(),
             condition: Arc::default(),
             checksums: Arc::default(),
             repeats_encryption: Arc::default(),
@@ -110,14 +109,19 @@ impl Http {
         Self { throttle: Throttle(Some((bandwidth, Priority::Background))), ..self.clone() }
     }
 
+    /// Returns a client for a restore, whose bandwidth is never limited.
+    pub fn unlimited(&self) -> Self {
+        Self { throttle: Throttle::default(), ..self.clone() }
+    }
+
     pub fn bandwidth(&self) -> Option<&Bandwidth> {
         self.throttle.0.as_ref().map(|(bandwidth, _)| &**bandwidth)
     }
 
-    /// Returns the client that requests tokens. Its bandwidth isn't limited. It doesn't refer to the cache of tokens,
-    /// because that cache holds this client, which would make a reference cycle.
+    /// Returns the client that requests tokens. Its bandwidth isn't limited. It doesn't refer to the accounts,
+    /// because an account holds this client, which would make a reference cycle.
     pub(crate) fn for_tokens(&self) -> Self {
-        Self { throttle: Throttle::default(), azure_identity: Arc::default(), ..self.with_policy(Arc::new(RETRY_FOR)) }
+        Self { throttle: Throttle::default(), accounts: Arc::default(), ..self.with_policy(Arc::new(RETRY_FOR)) }
     }
 
     /// Returns a client for one bucket. It shares the connections and what is known about the object store, but not the
@@ -246,42 +250,24 @@ impl std::fmt::Debug for Http {
     }
 }
 
-/// Returns the HTTP status behind an error. The library `object_store` exposes it only in the error's message.
-pub(crate) fn status(error: &(dyn StdError + 'static)) -> Option<u16> {
-    web::root_cause(error).split_once(STATUS_PREFIX)?.1.get(..3)?.parse().ok()
-}
-
 /// Maximum size of a response that isn't an object's content, in bytes. A list of a thousand objects is much shorter.
 const BUFFERED_BYTES_MAX: usize = 16 << 20;
 
 /// Parameters of GET requests whose answer is a list, or the settings of the bucket.
 const LIST_PARAMETERS: [&str; 5] = ["list-type=", "comp=list", "uploads", "versioning", "lifecycle"];
 
-/// Text that `object_store` writes before the status.
-const STATUS_PREFIX: &str = "status code: ";
-
 /// Returns the root cause of an error in short, such as `403 Forbidden: SignatureDoesNotMatch: …`.
 pub(crate) fn describe(error: &(dyn StdError + 'static)) -> String {
+    if let Some(refusal) = Refusal::behind(error) {
+        return refusal.to_string();
+    }
     let text = web::root_cause(error);
     if text.contains("InvalidContentType") {
         // The TLS library's message is `received corrupt message of type InvalidContentType`.
         return "the store doesn't speak TLS; if it is meant to be without encryption, begin the endpoint with http://"
             .into();
     }
-    let Some((_, response)) = text.split_once(STATUS_PREFIX) else { return text };
-    let status = response.split_once(": ").map_or(response, |(status, _)| status);
-    describe_refusal(status.trim_end_matches(':'), response)
-}
-
-/// Returns the `status` of a response, followed by the error code and the message in its XML `body`.
-pub(crate) fn describe_refusal(status: &str, body: &str) -> String {
-    let between = |tag: &str| {
-        let (_, text) = body.split_once(&format!("<{tag}>"))?;
-        // Azure adds lines with the id and the time of the request.
-        text.split_once(&format!("</{tag}>"))?.0.lines().next()
-    };
-    let parts = [Some(status), between("Code"), between("Message")];
-    parts.into_iter().flatten().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(": ")
+    text
 }
 
 /// Escapes a string for a path or a query.
@@ -304,27 +290,18 @@ pub(crate) async fn read_body(body: HttpResponseBody) -> Result<Bytes, AttemptEr
     body.bytes().await.map_err(|error| AttemptError::no_response(describe(&error)))
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// Reads an error response of S3 or Azure.
+pub(crate) async fn refusal_in(response: HttpResponse) -> AttemptError {
+    let status = response.status();
+    // Azure's response to a HEAD request has the error code in a header, because it has no body.
+    let code = header(&response, "x-ms-error-code").to_string();
+    let body = read_body(response.into_body()).await.unwrap_or_default();
+    let refusal = Refusal::from_xml(status, &String::from_utf8_lossy(&body));
+    if body.is_empty() { Refusal { code, ..refusal } } else { refusal }.into()
+}
 
-    #[derive(Debug, thiserror::Error)]
-    #[error("Generic S3 error")]
-    struct Outer(#[source] io::Error);
-
-    #[test]
-    fn errors_tell_the_cause() {
-        let body = "<?xml version=\"1.0\"?><Error><Code>AccessDenied</Code><Message>No.</Message></Error>";
-        check(
-            &format!("Server returned non-2xx status code: 403 Forbidden: {body}"),
-            "403 Forbidden: AccessDenied: No.",
-        );
-        check("Server returned non-2xx status code: 404 Not Found: ", "404 Not Found");
-        check("invalid peer certificate: UnknownIssuer", "invalid peer certificate: UnknownIssuer");
-
-        #[track_caller]
-        fn check(text: &str, want: &str) {
-            assert_eq!(describe(&Outer(io::Error::other(text.to_string()))), want);
-        }
+impl From<object_store::Error> for AttemptError {
+    fn from(error: object_store::Error) -> Self {
+        Refusal::behind(&error).map_or_else(|| Self::no_response(describe(&error)), Self::from)
     }
 }

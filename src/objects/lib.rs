@@ -13,10 +13,12 @@
 //! conditions ([`dialect`]). Large uploads and downloads are retried until an outage ends ([`retry`]). The
 //! [`bandwidth`] can be limited for all kinds of object stores.
 
+mod accounts;
 pub(crate) mod aws;
 pub mod azure;
 pub mod bandwidth;
 mod buffer;
+mod checks;
 mod clients;
 pub mod dialect;
 mod download;
@@ -34,7 +36,7 @@ pub mod rules;
 pub mod s3;
 
 use std::any::Any;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -43,13 +45,13 @@ use bytes::Bytes;
 use futures::TryStreamExt;
 use futures::future::join_all;
 use futures::stream::BoxStream;
-use parking_lot::Mutex;
 
+pub use checks::with_scheme;
 pub use http::Http;
 pub use location::Location;
+pub use refusal::Refusal;
 use rules::Rules;
 
-use rqlite_base::secret;
 use rqlite_base::world::UnixTime;
 
 /// The labels of an object: its user-defined metadata, by name.
@@ -82,28 +84,6 @@ pub fn has_time(name: &str, found: &str) -> bool {
     timed.is_some_and(|(time, rest)| {
         time.bytes().all(|byte| byte.is_ascii_digit()) && rest.strip_prefix('_') == Some(last)
     })
-}
-
-/// Completes the address of an object store. Without a scheme, it gets `https://`.
-pub fn with_scheme(endpoint: &str) -> Result<String, Error> {
-    let endpoint = endpoint.trim_end_matches('/');
-    let Some((scheme, rest)) = endpoint.split_once("://") else { return Ok(format!("https://{endpoint}")) };
-    match scheme.to_ascii_lowercase() {
-        scheme if scheme == "https" || scheme == "http" => Ok(format!("{scheme}://{rest}")),
-        _ => {
-            let endpoint = secret::hide_passwords(endpoint);
-            Err(Error::Failed(format!("endpoint {endpoint}: use https://, or http:// for a store without encryption")))
-        }
-    }
-}
-
-/// Logs a warning about the settings of an object store, but only once, because the object store is opened again for
-/// each backup.
-fn warn_once(text: String) {
-    static LOGGED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
-    if LOGGED.lock().insert(text.clone()) {
-        tracing::warn!("{text}");
-    }
 }
 
 /// Properties of an object.
@@ -153,17 +133,20 @@ pub enum Error {
     /// The object store denies access, and has kept doing so when the request was repeated. S3 also answers this if an
     /// object doesn't exist and the account may not list objects.
     #[error("{0}")]
-    Forbidden(String),
+    Forbidden(Refusal),
     /// The object is in cold storage, from where an operator has to restore it before it can be read.
     #[error("{0}")]
-    Cold(String),
+    Cold(Refusal),
     /// The object store takes no more data, because of a quota or a full disk.
     #[error("{0}")]
-    Full(String),
+    Full(Refusal),
     /// The object store refuses to remove or replace the object, because it is under a retention period or a legal
     /// hold.
     #[error("{0}")]
-    Locked(String),
+    Locked(Refusal),
+    /// Any other refusal.
+    #[error("{0}")]
+    Refused(Refusal),
     /// The object that is to be read doesn't exist.
     #[error("{0}")]
     Missing(String),

@@ -78,8 +78,7 @@ impl Location {
         }
     }
 
-    /// Opens the object store. Settings and credentials that come from the environment or from other files are read
-    /// again each time.
+    /// Opens the object store. The first call checks the settings; see [`super::accounts`].
     pub fn open(&self, http: &Http) -> Result<Box<dyn Bucket>, Error> {
         Ok(match self {
             Self::S3(settings) => Box::new(S3::open(http, settings)?),

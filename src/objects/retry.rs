@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::Error;
-use super::refusal::{self, Cause};
+use super::refusal::{self, Cause, Refusal};
 use rqlite_base::go;
 use rqlite_base::panics::Subtask;
 
@@ -96,6 +96,12 @@ impl AttemptError {
     pub(crate) fn is_transient(&self) -> bool {
         let has_stalled = self.status == Some(400) && self.cause() == Some(Cause::StalledBody);
         has_stalled || self.status.is_none_or(is_transient) && !matches!(self.error, Error::Full(_))
+    }
+}
+
+impl From<Refusal> for AttemptError {
+    fn from(refusal: Refusal) -> Self {
+        Self { status: refusal.status.map(u16::from), error: refusal.classify() }
     }
 }
 
@@ -277,7 +283,7 @@ mod tests {
         let retries = Retries::new(Arc::new(Duration::from_secs(3600)));
         let succeeds = async |refusals: u32| {
             let mut left = 0..refusals;
-            let refused = |_| Err(AttemptError { error: Error::Forbidden("403".into()), status: Some(403) });
+            let refused = |_| Err(AttemptError { error: Error::Forbidden(String::new().into()), status: Some(403) });
             retries.run(|| std::future::ready(left.next().map_or(Ok(()), refused))).await.is_ok()
         };
         assert!(succeeds(8).await);

@@ -21,18 +21,18 @@ use object_store::{
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use super::aws::{Aws, partition};
+use super::aws::{Aws, Profile, partition};
 use super::clients::{Clients, ENCRYPTION_HEADER};
 use super::dialect::unquoted;
 use super::download::OpenRange;
-use super::http::{describe, encoded, header, read_body, status};
+use super::http::{describe, encoded, header, read_body, refusal_in};
 use super::parts::S3Upload;
-use super::refusal::{Cause, classify, is_cold};
+use super::refusal::{Cause, is_cold};
 use super::retry::AttemptError;
 use super::rules::{Rules, S3Lifecycle, S3Versioning};
 use super::{
-    ABANDONED_AFTER, Bucket, Condition, Content, Error, Http, Labels, ListedObject, Listing, ObjectInfo, Upload, cut,
-    has_time, split, with_scheme,
+    ABANDONED_AFTER, Bucket, Condition, Content, Error, Http, Labels, ListedObject, Listing, ObjectInfo, Upload,
+    checks, cut, has_time, split, with_scheme,
 };
 use rqlite_base::secret::Secret;
 use rqlite_base::world::UnixTime;
@@ -65,17 +65,21 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// Checks the settings for new objects. The error names the key.
+    /// Checks the name and the settings for new objects. The error names the key, but not its value, which may be a
+    /// secret in the wrong place.
     pub fn check(&self) -> Result<(), String> {
         let Self { server_side_encryption: encryption, kms_key_id, storage_class: class, .. } = self;
+        if Path::parse(&self.path).is_err() {
+            return Err("invalid path: it has `//`, a part `.` or `..`, or a control character".into());
+        }
         if !["", SSE_S3, SSE_KMS].contains(&encryption.as_str()) {
-            return Err(format!("invalid server_side_encryption {encryption:?}: use \"{SSE_S3}\" or \"{SSE_KMS}\""));
+            return Err(format!("invalid server_side_encryption: use \"{SSE_S3}\" or \"{SSE_KMS}\""));
         }
         if !kms_key_id.is_empty() && encryption != SSE_KMS {
             return Err(format!("kms_key_id needs \"server_side_encryption\": \"{SSE_KMS}\""));
         }
         if !kms_key_id.bytes().all(|byte| byte.is_ascii_graphic()) {
-            return Err(format!("invalid kms_key_id {kms_key_id:?}: use the id, the alias or the ARN of a key"));
+            return Err("invalid kms_key_id: use the id, the alias or the ARN of a key".into());
         }
         if is_cold(class) {
             return Err(format!(
@@ -84,7 +88,7 @@ impl Settings {
             ));
         }
         if !class.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte)) {
-            return Err(format!("invalid storage_class {class:?}: use a name such as \"STANDARD_IA\""));
+            return Err("invalid storage_class: use a name such as \"STANDARD_IA\"".into());
         }
         Ok(())
     }
@@ -174,18 +178,27 @@ struct UnfinishedUpload {
     initiated: DateTime<Utc>,
 }
 
-impl S3 {
-    pub fn open(http: &Http, settings: &Settings) -> Result<Self, Error> {
-        // Each opened bucket gets a client of its own, because uploads to two objects may end at the same time, each
-        // with its own condition.
-        let http = &http.for_bucket(settings.restore_timeout);
-        let aws = Aws::read(http.world())?;
+/// The checked settings of a bucket.
+#[derive(Clone)]
+struct Account {
+    /// Has the source of credentials, which all clients from this builder share.
+    builder: AmazonS3Builder,
+    region: String,
+    url: String,
+}
+
+impl Account {
+    fn new(http: &Http, settings: &Settings, profile: &Profile) -> Result<Self, Error> {
+        let aws = Aws { world: http.world(), profile };
         let region = Some(settings.region.clone()).filter(|region| !region.is_empty());
         let region = region.or_else(|| aws.region()).unwrap_or_else(|| "us-east-1".into());
+        checks::name("region", &region)?;
+        checks::name("bucket", &settings.bucket)?;
         let endpoint = Some(settings.endpoint.reveal().clone()).filter(|endpoint| !endpoint.is_empty());
         let endpoint = endpoint.or_else(|| aws.endpoint()).map(|endpoint| with_scheme(&endpoint)).transpose()?;
         let url = address(endpoint.as_deref(), &region, &settings.bucket, settings.force_path_style)?;
-        let mut builder = AmazonS3Builder::new()
+        checks::url("bucket", &url)?;
+        let builder = AmazonS3Builder::new()
             .with_bucket_name(&settings.bucket)
             .with_region(&region)
             // The URL already contains the bucket, in the host name or in the path.
@@ -196,20 +209,41 @@ impl S3 {
             .with_config(AmazonS3ConfigKey::DisableBulkDelete, "true")
             // The module `retry` does the retries.
             .with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() })
-            .with_http_connector(http.clone());
-        builder = match (settings.access_key_id.as_str(), settings.secret_access_key.reveal().as_str()) {
+            .with_http_connector(http.for_tokens());
+        let builder = match (settings.access_key_id.as_str(), settings.secret_access_key.reveal().as_str()) {
             ("", "") => aws.credentials(builder, &region),
             (id, secret) => builder.with_access_key_id(id).with_secret_access_key(secret),
         };
-        let plain = builder.clone().build().map_err(|error| failed(&error))?;
-        let mut writing = builder.with_credentials(plain.credentials().clone());
+        for (setting, key) in [
+            ("access key id", AmazonS3ConfigKey::AccessKeyId),
+            ("secret access key", AmazonS3ConfigKey::SecretAccessKey),
+            ("session token", AmazonS3ConfigKey::Token),
+        ] {
+            checks::credential(setting, &builder.get_config_value(&key).unwrap_or_default())?;
+        }
+        let credentials = builder.clone().build().map_err(failed)?.credentials().clone();
+        Ok(Self { builder: builder.with_credentials(credentials), region, url })
+    }
+}
+
+impl S3 {
+    pub fn open(http: &Http, settings: &Settings) -> Result<Self, Error> {
+        let of_bucket = Settings { path: String::new(), restore_timeout: None, ..settings.clone() };
+        let profile = Profile::read(http.world(), !settings.access_key_id.is_empty());
+        let Account { builder, region, url } =
+            http.accounts.get(of_bucket, profile, |profile| Account::new(http, settings, profile))?;
+        // Each opened bucket gets a client of its own, because uploads to two objects may end at the same time, each
+        // with its own condition.
+        let http = &http.for_bucket(settings.restore_timeout);
+        let mut writing = builder.with_http_connector(http.clone());
+        let plain = writing.clone().build().map_err(failed)?;
         // The keys are parsed from strings, because the library doesn't export their type.
         for (key, value) in [
             ("aws_server_side_encryption", &settings.server_side_encryption),
             ("aws_sse_kms_key_id", &settings.kms_key_id),
         ] {
             if !value.is_empty() {
-                writing = writing.with_config(key.parse().map_err(|error| failed(&error))?, value);
+                writing = writing.with_config(key.parse().map_err(failed)?, value);
             }
         }
         let encryption =
@@ -222,7 +256,7 @@ impl S3 {
     /// lists, and its other lists end at the first name that it doesn't understand, such as `a//b`.
     async fn list<T: DeserializeOwned>(&self, parameters: &str) -> Result<T, Error> {
         self.request(parameters).await.map_err(|failed| match failed.error {
-            Error::Forbidden(why) => Error::Forbidden(format!("{why}: the account may not list objects")),
+            Error::Forbidden(why) => Error::Forbidden(why.with_hint("the account may not list objects")),
             error => error,
         })
     }
@@ -244,11 +278,7 @@ impl S3 {
         let credential = self.clients.plain.credentials().get_credential().await?;
         AwsAuthorizer::new(&credential, "s3", &self.region).try_authorize(&mut request, None)?;
         let response = self.http.call(request).await.map_err(|error| AttemptError::no_response(describe(&error)))?;
-        let status = response.status();
-        if status.is_success() {
-            return Ok(response);
-        }
-        Err(AttemptError { error: classify(Some(status.as_u16()), status.to_string()), status: Some(status.as_u16()) })
+        if response.status().is_success() { Ok(response) } else { Err(refusal_in(response).await) }
     }
 
     /// Returns the response to a HEAD request for an object. The library passes on only a few of its headers.
@@ -326,9 +356,8 @@ impl S3 {
 fn address(endpoint: Option<&str>, region: &str, bucket: &str, force_path_style: bool) -> Result<String, Error> {
     let aws = format!("https://s3.{region}.{}", partition(region));
     let endpoint = endpoint.unwrap_or(&aws);
-    let uri = endpoint
-        .parse::<Uri>()
-        .map_err(|error| Error::Failed(format!("{}: {error}", Secret::from(endpoint).shown())))?;
+    // A given endpoint has been checked already.
+    let uri = checks::url("region", endpoint)?;
     let scheme = uri.scheme_str().unwrap_or("https");
     let host = uri.host().unwrap_or_default();
     let is_domain = host.contains('.') && host.parse::<std::net::Ipv4Addr>().is_err() && !host.starts_with('[');
@@ -350,21 +379,15 @@ fn found(response: &GetResult) -> ObjectInfo {
 }
 
 fn stream_of(response: GetResult) -> Content {
-    response.into_stream().map_err(|error| failed(&error)).boxed()
+    response.into_stream().map_err(failed).boxed()
 }
 
 fn path(name: &str) -> Result<Path, Error> {
-    Path::parse(name).map_err(|error| failed(&error.into()))
+    Path::parse(name).map_err(|error| failed(error.into()))
 }
 
-fn failed(error: &object_store::Error) -> Error {
-    classify(status(error), describe(error))
-}
-
-impl From<object_store::Error> for AttemptError {
-    fn from(error: object_store::Error) -> Self {
-        Self { error: failed(&error), status: status(&error) }
-    }
+fn failed(error: object_store::Error) -> Error {
+    AttemptError::from(error).error
 }
 
 #[async_trait]
@@ -537,6 +560,7 @@ impl Bucket for S3 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rqlite_os::test_host::world_with;
 
     #[test]
     fn a_list_that_is_cut_off_is_continued_or_fails() {
@@ -573,5 +597,38 @@ mod tests {
         }
         let china = address(None, "cn-north-1", "db", false);
         assert_eq!(china, Ok("https://db.s3.cn-north-1.amazonaws.com.cn".into()));
+    }
+
+    fn settings() -> Settings {
+        Settings { endpoint: "http://127.0.0.1:1".into(), bucket: "b".into(), path: "p".into(), ..Settings::default() }
+    }
+
+    #[tokio::test]
+    async fn a_setting_that_no_request_can_have_is_refused_without_its_value() {
+        let http = Http::new(&world_with(&[])).unwrap();
+        for (wrong, want) in [
+            (Settings { bucket: "secret ".into(), ..settings() }, "invalid bucket"),
+            (Settings { region: "secret\n".into(), ..settings() }, "invalid region"),
+            (Settings { endpoint: "secret:99999".into(), ..settings() }, "invalid endpoint"),
+            (Settings { endpoint: "AccountKey=secret;Blob=https://a".into(), ..settings() }, "invalid endpoint"),
+            (Settings { access_key_id: "secret\n".into(), ..settings() }, "invalid access key id"),
+        ] {
+            let error = S3::open(&http, &wrong).err().unwrap().to_string();
+            assert!(error.starts_with(want) && !error.contains("secret"), "{error}");
+        }
+        assert!(Settings { path: "a//b".into(), ..settings() }.check().is_err());
+    }
+
+    /// Even root can't read a file below `/dev/null`.
+    #[tokio::test]
+    async fn all_uses_share_the_credentials_of_an_untidy_environment() {
+        let variables = &[("AWS_ACCESS_KEY_ID", "id\n"), ("AWS_SECRET_ACCESS_KEY", "key"), ("HOME", "/dev/null")];
+        let http = Http::new(&world_with(variables)).unwrap();
+        let credentials = |http: &Http, path: &str| {
+            S3::open(http, &Settings { path: path.into(), ..settings() }).unwrap().clients.plain.credentials().clone()
+        };
+        let first = credentials(&http, "a");
+        assert!(Arc::ptr_eq(&first, &credentials(&http.unlimited(), "b")));
+        assert_eq!(first.get_credential().await.unwrap().key_id, "id");
     }
 }

@@ -12,6 +12,7 @@ use rqlite::backup::archive::{prove, timelines};
 use rqlite::backup::config;
 use rqlite::db::past::DatabaseFile;
 use rqlite::db::pin::Pins;
+use rqlite::objects::Http;
 use rqlite::world::{Event, Lane, Look, UnixTime, World};
 
 use super::object_store::{CONFIG, is_own};
@@ -250,7 +251,8 @@ fn note_gaps(found: &[Range], shared: &Shared) {
 /// Returns the ranges of this cluster that can be restored, and when the entry at `index` was archived.
 async fn find(world: &World, index: Index, shared: &Shared) -> Result<(Vec<Range>, Option<Duration>), String> {
     let location = config::backup(world, Path::new(CONFIG)).map_err(|error| error.to_string())?.location;
-    let (bucket, mut ranges, _) = ranges(world, &location).await.map_err(|error| error.to_string())?;
+    let http = Http::new(world).expect("the nodes have such a client");
+    let (bucket, mut ranges, _) = ranges(&http, &location).await.map_err(|error| error.to_string())?;
     ranges.retain(|range| is_own(&range.timeline.bases[0].object.name, shared));
     let mut archived = None;
     for range in ranges.iter().filter(|range| range.last.index >= index) {

@@ -61,7 +61,8 @@ impl Archiver {
             }
             let why = match self.resume(bucket, &found, progress).await {
                 // Neither passes by itself, so waiting would stop the archive for good.
-                Err(Failure::Read(fetch::Error::Damaged(why) | fetch::Error::Store(Error::Cold(why)))) => why,
+                Err(Failure::Read(fetch::Error::Damaged(why))) => why,
+                Err(Failure::Read(fetch::Error::Store(Error::Cold(why)))) => why.to_string(),
                 position => match position? {
                     Some(position) => return Ok(position),
                     None => "this node's log doesn't continue it".into(),

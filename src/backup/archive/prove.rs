@@ -15,7 +15,7 @@ use crate::fetch::fetch;
 use rqlite_base::world::disk::remove_all;
 use rqlite_base::world::{Open, World};
 use rqlite_db::past::DatabaseFile;
-use rqlite_objects::{Bucket, Condition, Labels, Location, put};
+use rqlite_objects::{Bucket, Condition, Http, Labels, Location, put};
 use rqlite_store::replay;
 
 /// Replays each timeline from its second newest base backup to the newest, and compares the two. If they are equal,
@@ -27,7 +27,7 @@ pub fn prove<'a>(
     on_progress: OnProgress<'a>,
 ) -> BoxFuture<'a, Result<(), RestoreError>> {
     Box::pin(async move {
-        let (bucket, ranges, unreadable) = ranges(world, location).await?;
+        let (bucket, ranges, unreadable) = ranges(&Http::new(world)?, location).await?;
         let bucket: Arc<dyn Bucket> = bucket.into();
         let mut failed: Vec<String> = unreadable.into_iter().map(|timeline| timeline.why).collect();
         for Range { timeline, .. } in &ranges {

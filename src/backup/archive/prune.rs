@@ -187,7 +187,7 @@ async fn remove(bucket: &dyn Bucket, timeline: &Timeline, needed: &Needed, is_dr
             // Stop here: the locked object may be a root that needs the objects that follow in the listing.
             let why =
                 format!("{} is locked, so its timeline stays; run -prune again when the lock has ended", object.name);
-            return Err(objects::Error::Locked(why).into());
+            return Err(objects::Error::Locked(why.into()).into());
         }
         removed.objects += 1;
         removed.bytes += object.size;

@@ -40,11 +40,8 @@ pub struct Unreadable {
 
 /// Opens the object store of the backups at `location`, and finds out where each timeline begins and ends. There may be
 /// gaps in between.
-pub async fn ranges(
-    world: &World,
-    location: &Location,
-) -> Result<(Box<dyn Bucket>, Vec<Range>, Vec<Unreadable>), Error> {
-    let bucket = location.open(&Http::new(world)?)?;
+pub async fn ranges(http: &Http, location: &Location) -> Result<(Box<dyn Bucket>, Vec<Range>, Vec<Unreadable>), Error> {
+    let bucket = location.open(http)?;
     let all = manifest::all_timelines(&*bucket, location.name()).await?;
     let (ranges, unreadable) =
         ranges_of(&*bucket, all.into_iter().map(|described| described.timeline).collect()).await?;

@@ -72,7 +72,7 @@ pub fn decode_ignoring<T: for<'a> Deserialize<'a>>(
     value: Value,
     ignored: &'static [&'static str],
 ) -> Result<T, ConfigError> {
-    Ok(T::deserialize(Configuration { value, ignored })?)
+    Ok(T::deserialize(Configuration { ignored, ..value.into() })?)
 }
 
 /// Decodes an optional string. As in Go, an empty string means none: `#[serde(deserialize_with = "filled")]`.
@@ -83,6 +83,8 @@ pub fn filled<'de, T: Deserialize<'de> + AsRef<OsStr>, D: Deserializer<'de>>(giv
 /// A part of a configuration file, which is decoded as [`decode`] says.
 struct Configuration {
     value: Value,
+    /// Where the value stands, for messages.
+    field: &'static str,
     ignored: &'static [&'static str],
 }
 
@@ -107,14 +109,14 @@ impl<'de> Deserializer<'de> for Configuration {
                 None => return Err(Error::custom(unknown(&name, fields))),
             }
         }
-        let decoded = decoded.into_iter().map(|(name, value)| (name, value.into()));
+        let decoded = decoded.into_iter().map(|(field, value)| (field, Self { field, ..value.into() }));
         visitor.visit_map(MapDeserializer::<_, Error>::new(decoded.collect::<Vec<(_, Self)>>().into_iter()))
     }
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         match self.value {
             Value::Array(values) => visitor.visit_seq(SeqDeserializer::new(values.into_iter().map(Self::from))),
-            other => other.deserialize_seq(visitor),
+            _ => self.deserialize_any(visitor),
         }
     }
 
@@ -123,7 +125,12 @@ impl<'de> Deserializer<'de> for Configuration {
     }
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        self.value.deserialize_any(visitor)
+        let Value::String(text) = &self.value else { return self.value.deserialize_any(visitor) };
+        // serde quotes a string that has the wrong type. It may be a secret in the wrong field, so name the field instead.
+        let quoted = format!("string {text:?}");
+        let hide =
+            |error: Error| Error::custom(error.to_string().replace(&quoted, &format!("string in {}", self.field)));
+        self.value.deserialize_any(visitor).map_err(hide)
     }
 
     forward_to_deserialize_any! {
@@ -134,7 +141,7 @@ impl<'de> Deserializer<'de> for Configuration {
 
 impl From<Value> for Configuration {
     fn from(value: Value) -> Self {
-        Self { value, ignored: &[] }
+        Self { value, field: "the file", ignored: &[] }
     }
 }
 

@@ -10,8 +10,7 @@ use object_store::client::{HttpRequest, HttpRequestBody, HttpResponse, HttpServi
 use object_store::{PutPayload, RetryConfig};
 use serde::Deserialize;
 
-use crate::http::{describe, describe_refusal, encoded, header, read_body, status};
-use crate::refusal::classify;
+use crate::http::{describe, encoded, refusal_in};
 use crate::retry::AttemptError;
 use crate::{Error, Http};
 use rqlite_base::secret::Secret;
@@ -70,11 +69,12 @@ pub(super) struct Client {
 
 impl Client {
     pub(super) fn open(http: &Http, settings: &Settings) -> Result<Self, Error> {
+        let account = Settings { path: String::new(), restore_timeout: None, ..settings.clone() };
         Ok(Self {
             http: http.for_bucket(settings.restore_timeout),
             container: format!("{}/{}", settings.service().reveal(), settings.container),
             account: settings.account.clone(),
-            credentials: credentials(http, settings)?,
+            credentials: http.accounts.get(account, Ok(()), |()| credentials(http, settings))?,
         })
     }
 
@@ -124,23 +124,11 @@ impl Client {
                 "neither account_key nor sas_token is set, and there is no token for a workload or managed identity: {}",
                 describe(&error)
             );
-            AttemptError { error: Error::Failed(why), status: status(&error).filter(|status| *status != 404) }
+            AttemptError { error: Error::Failed(why), status: AttemptError::from(error).status.filter(|status| *status != 404) }
         })?;
         AzureAuthorizer::new(&credential, &self.account).try_authorize(&mut request)?;
         let response = self.http.call(request).await.map_err(|error| AttemptError::no_response(describe(&error)))?;
-        let status = response.status();
-        if status.is_success() {
-            return Ok(response);
-        }
-        // The response to a HEAD request has the error code only in a header.
-        let code = header(&response, "x-ms-error-code").to_string();
-        let body = read_body(response.into_body()).await.unwrap_or_default();
-        let body = if body.is_empty() { format!("<Code>{code}</Code>") } else { String::from_utf8_lossy(&body).into() };
-        let status_code = Some(status.as_u16());
-        Err(AttemptError {
-            error: classify(status_code, describe_refusal(&status.to_string(), &body)),
-            status: status_code,
-        })
+        if response.status().is_success() { Ok(response) } else { Err(refusal_in(response).await) }
     }
 }
 
@@ -165,10 +153,6 @@ fn credentials(http: &Http, settings: &Settings) -> Result<AzureCredentialProvid
         let builder = builder.with_config(Key::SasKey, settings.sas_token.reveal());
         return build(builder, "sas_token isn't a query string such as sv=…&sig=…");
     }
-    let mut identity = http.azure_identity.lock();
-    if let Some(identity) = &*identity {
-        return Ok(identity.clone());
-    }
     let given = |name: &str| http.world().host.env(name).filter(|value| !value.is_empty());
     // Without these two variables, the library would silently use the machine's identity instead.
     if given("AZURE_FEDERATED_TOKEN_FILE").is_some() && given("AZURE_CLIENT_ID").and(given("AZURE_TENANT_ID")).is_none()
@@ -178,5 +162,5 @@ fn credentials(http: &Http, settings: &Settings) -> Result<AzureCredentialProvid
     let values = IDENTITY.into_iter().filter_map(|(name, key)| Some((key, given(name)?)));
     // Kubernetes sets the authority with a slash at its end.
     let builder = values.fold(builder, |builder, (key, value)| builder.with_config(key, value.trim_end_matches('/')));
-    Ok(identity.insert(build(builder, "account isn't the name of a storage account")?).clone())
+    build(builder, "account isn't the name of a storage account")
 }

@@ -260,10 +260,10 @@ impl Object {
     pub(crate) fn check_listed(&self, listed: &BTreeMap<ObjectId, ListedObject>) -> Result<(), Error> {
         match listed.get(&self.id) {
             None => Err(self.missing()),
-            Some(listed) if listed.is_cold => {
-                Err(objects::Error::Cold(format!("{}, with pages of a base backup, is in cold storage", listed.name))
-                    .into())
-            }
+            Some(listed) if listed.is_cold => Err(objects::Error::Cold(
+                format!("{}, with pages of a base backup, is in cold storage", listed.name).into(),
+            )
+            .into()),
             Some(listed) if listed.size < self.size.into() => Err(damaged(&listed.name, &"it is too short")),
             Some(_) => Ok(()),
         }
