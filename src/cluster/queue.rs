@@ -9,11 +9,14 @@
 //! A batch is written when it has enough requests, or when its first request has waited long enough. All requests in a
 //! batch come from the same user, because the leader checks that user's permission to write. After an error, the batch
 //! is retried only if it was certainly not written. If the outcome is unknown, the batch is dropped, because a retry
-//! could write it twice.
+//! could write it twice. Clients that wait later hear of that too ([`losses`]).
 //!
 //! Source: rqlite `queue/queue.go`, `http/service.go` `runQueue`; `docs/reference/http.md`.
 
+mod losses;
+
 use std::mem;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
@@ -25,6 +28,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout, timeout_at};
 
+use self::losses::Losses;
 use crate as cluster;
 use rqlite_auth::Credentials;
 use rqlite_base::metrics::Metrics;
@@ -96,7 +100,15 @@ pub struct Request<H> {
 
 struct Queued<H> {
     request: Request<H>,
+    waiter: Option<Waiter>,
     sequence_number: i64,
+}
+
+/// A client that waits for its request, and for all earlier ones.
+struct Waiter {
+    client: losses::Client,
+    began: Instant,
+    outcome: oneshot::Sender<Outcome>,
 }
 
 /// Why a batch was not written, or may not have been written.
@@ -108,6 +120,13 @@ pub enum Error {
     /// Another node leads, and could not write the batch or could not be reached.
     #[error(transparent)]
     Remote(#[from] cluster::client::Error),
+    /// The batch was written, but an earlier one was given up.
+    #[error(
+        "this request is done, but earlier queued writes may be lost: check those with the sequence numbers {} to {}",
+        .0.start(),
+        .0.end()
+    )]
+    EarlierLost(RangeInclusive<i64>),
 }
 
 impl Error {
@@ -115,6 +134,7 @@ impl Error {
     fn is_refusal(&self) -> bool {
         use cluster::client::Error as Remote;
         match self {
+            Self::EarlierLost(_) => false,
             Self::Store(error) => error.is_refusal(),
             Self::Remote(error) => {
                 matches!(error, Remote::NotSent(_) | Remote::Moved(_) | Remote::Refused(_) | Remote::Unauthorized)
@@ -141,7 +161,13 @@ impl<H: Send + 'static> Queue<H> {
 
     /// Adds a request to the queue, and returns its sequence number. Returns `None` if the queue is closed, or is still
     /// full after `wait_max`.
-    pub async fn push(&self, request: Request<H>, wait_max: Duration) -> Option<i64> {
+    pub async fn push(&self, mut request: Request<H>, wait_max: Duration) -> Option<i64> {
+        let waiter = request.waiter.take().map(|outcome| {
+            let user = request.credentials.as_ref().map(|it| it.username.clone()).unwrap_or_default();
+            let client =
+                losses::Client { user, address: request.author.ip(), only_waits: request.statements.is_empty() };
+            Waiter { client, began: Instant::now(), outcome }
+        });
         let sender = self.producer.lock().sender.clone()?;
         let slot = match sender.try_reserve() {
             Ok(slot) => slot,
@@ -151,7 +177,7 @@ impl<H: Send + 'static> Queue<H> {
         let sequence_number = producer.next;
         producer.next += 1;
         self.metrics.queue.objects_rx.increment();
-        slot.send(Queued { request, sequence_number });
+        slot.send(Queued { request, waiter, sequence_number });
         Some(sequence_number)
     }
 
@@ -180,7 +206,7 @@ struct Batch<H> {
     credentials: Option<Credentials>,
     /// The author's address is empty if the requests come from several addresses.
     author: Author,
-    waiters: Vec<oneshot::Sender<Outcome>>,
+    waiters: Vec<Waiter>,
     requests: usize,
     last: i64,
     _held: Vec<H>,
@@ -188,21 +214,39 @@ struct Batch<H> {
 
 impl<H> Batch<H> {
     fn new(first: Queued<H>) -> Self {
-        let Queued { request: Request { statements, credentials, author, waiter, held }, sequence_number } = first;
+        let Queued { request: Request { statements, credentials, author, held, .. }, waiter, sequence_number } = first;
         let waiters = waiter.into_iter().collect();
         Self { statements, credentials, author, waiters, requests: 1, last: sequence_number, _held: vec![held] }
     }
 
-    fn add(&mut self, Queued { request, sequence_number }: Queued<H>) {
+    fn add(&mut self, Queued { request, waiter, sequence_number }: Queued<H>) {
         assert_eq!(sequence_number, self.last + 1, "a queued write was lost or overtaken");
         self.statements.append(request.statements);
         if request.author.address != self.author.address {
             self.author.address.clear();
         }
-        self.waiters.extend(request.waiter);
+        self.waiters.extend(waiter);
         self.requests += 1;
         self.last = sequence_number;
         self._held.push(request.held);
+    }
+
+    /// Tells the clients that wait how the batch has ended.
+    fn answer(mut self, outcome: &Outcome, losses: &mut Losses) {
+        self.waiters.retain(|waiter| !waiter.outcome.is_closed());
+        // A write whose own request gets the error needn't fail any later wait.
+        if outcome.is_err() && self.waiters.len() < self.requests {
+            losses.add(self.last + 1 - self.requests as i64..=self.last);
+        }
+        for waiter in self.waiters {
+            let lost = losses.unknown_to(&waiter.client, waiter.began).filter(|_| outcome.is_ok());
+            // The error of a write says nothing about earlier writes.
+            let is_told = lost.is_some() || outcome.is_err() && waiter.client.only_waits;
+            let answer = lost.map_or_else(|| outcome.clone(), |numbers| Err(Arc::new(Error::EarlierLost(numbers))));
+            if waiter.outcome.send(answer).is_ok() && is_told {
+                losses.note_told(waiter.client);
+            }
+        }
     }
 
     /// Whether the batch takes no more requests. A node that `is_stopping` has only seconds left, and a slow cluster
@@ -242,6 +286,7 @@ impl Runner {
         // next batch.
         let mut carried_over = None;
         let mut last = None;
+        let mut losses = Losses::default();
         loop {
             let first = if carried_over.is_some() { carried_over.take() } else { queue.recv().await };
             let Some(first) = first else { return };
@@ -279,10 +324,7 @@ impl Runner {
             if outcome.is_ok() {
                 self.written.store(batch.last, Ordering::Relaxed);
             }
-            for waiter in batch.waiters {
-                // Fails if the client doesn't wait any more.
-                let _ = waiter.send(outcome.clone());
-            }
+            batch.answer(&outcome, &mut losses);
         }
     }
 

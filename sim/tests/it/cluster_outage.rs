@@ -86,6 +86,23 @@ fn a_forwarded_queued_write_is_not_sent_again_if_it_may_still_happen() {
     });
 }
 
+#[test]
+fn a_later_wait_hears_of_queued_writes_that_were_given_up() {
+    script::cluster(1, &["n1", VOTER], &[], async |[mut leader, _], _| {
+        execute(&mut leader, CREATE).await;
+        hand_over(&mut leader, "n1").await;
+        turmoil::partition("n1", VOTER);
+        retry_post(&mut leader, "/db/execute?queue", INSERT).await;
+        while script::get(&mut leader, "/debug/vars").await["http"]["queued_executions_failed"] == 0 {}
+        turmoil::repair("n1", VOTER);
+        execute(&mut leader, CREATE).await;
+        for (body, status) in [(INSERT, 500), ("[]", 500), (INSERT, 200), ("[]", 200)] {
+            let answer = leader.post("/db/execute?queue&wait", body, CALL_TIMEOUT).await.unwrap();
+            assert_eq!((answer.status, answer.text().contains("may be lost")), (status, status == 500), "{body}");
+        }
+    });
+}
+
 /// A leader transfers leadership, and is elected again at once. In its new term, it has never heard from the read
 /// replica, but it must wait for the whole timeout before it reaps the replica.
 #[test]

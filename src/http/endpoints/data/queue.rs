@@ -80,6 +80,7 @@ async fn push(call: &Call, params: &Queued, body: Body) -> Result<i64, Failure> 
                     Error::Store(inner) => Failure::from_store(inner, error.clone()),
                     Error::Remote(client::Error::Unauthorized) => Failure::Unauthorized,
                     Error::Remote(_) => Failure::Transport(error),
+                    Error::EarlierLost(_) => Failure::Internal(error),
                 });
             }
             Ok(Err(_)) => return Err(Failure::Stopping),
