@@ -14,7 +14,7 @@
 ///
 /// An entry that was written under older rules must keep its result, because a node may have to apply it again with
 /// this program: see [`Rules`].
-pub(crate) const RULES_VERSION: u32 = 12;
+pub(crate) const RULES_VERSION: u32 = 13;
 
 /// What comes before the version of our own rules in a fingerprint.
 pub(crate) const RULES: &str = " rules ";
@@ -31,6 +31,9 @@ const MIGRATIONS: u32 = 11;
 /// The first rules under which the writer skips unnecessary work, such as zeroing freed pages and planning statements
 /// again.
 const LESS_WORK: u32 = 12;
+
+/// The first rules under which the rows of a statement keep all their reserved rowids.
+const ROWIDS_TOGETHER: u32 = 13;
 
 /// The behaviours that differ between versions of our own rules. An entry must have the same result whenever it is
 /// applied, so the writer follows the rules that the entry was written under. Each field is true in the current rules.
@@ -71,6 +74,9 @@ pub struct Rules {
     /// changing anything. If false, each write then gets a transaction of its own, which takes more space and leaves a
     /// full-text index in more segments.
     pub shares_after_violations: bool,
+    /// Whether it is a conflict if another write has taken one of several rowids that a statement has reserved. If
+    /// false, that row gets another rowid.
+    pub keeps_rowids_together: bool,
 }
 
 impl Rules {
@@ -97,6 +103,7 @@ impl Rules {
             keeps_freed_pages: version >= LESS_WORK,
             keeps_plans: version >= LESS_WORK,
             shares_after_violations: version >= LESS_WORK,
+            keeps_rowids_together: version >= ROWIDS_TOGETHER,
         }
     }
 }

@@ -6,8 +6,8 @@
 //! the entry ([`replay`]).
 //!
 //! The sequences are only in the leader's memory, and correctness doesn't depend on them. If another row has taken a
-//! reserved rowid by the time of the commit, SQLite chooses a new rowid. The usual comparison of the steps' outcomes
-//! then decides whether that is a conflict.
+//! reserved rowid by the time of the commit, SQLite chooses a new rowid. That is a conflict if the step has several
+//! rowids in that table. Otherwise the usual comparison of the steps' outcomes decides.
 //!
 //! Two more terms are used here:
 //!
@@ -20,7 +20,7 @@
 pub(crate) mod replay;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
@@ -45,9 +45,9 @@ const SPACING_MAX: f64 = 16_384.0;
 const SPACING_GROWTH: f64 = 4.0;
 const SPACING_DECAY: f64 = 63.0 / 64.0;
 
-/// Maximum number of blocks of rowids that one step may reserve. SQLite chooses any further rowids itself. Only a
-/// statement that alternates between automatic rowids and increasing explicit ones needs that many blocks.
-const BLOCKS_MAX: usize = 1000;
+/// Maximum number of ranges of rowids that one step may record. SQLite chooses any further rowids itself. A new range
+/// begins after an explicit rowid, and after a row that was ignored.
+const RUNS_MAX: usize = 1000;
 
 /// Maximum number of passed-over ranges that a sequence remembers.
 const PASSED_OVER_MAX: usize = 4096;
@@ -157,9 +157,10 @@ impl RowidReservations {
 }
 
 impl Reserver {
-    /// Returns the [`RowidChooser`] that reserves the rowids for one step.
-    pub(crate) fn for_step(&self) -> StepReserver<'_> {
-        StepReserver { reserver: self, blocks: Vec::new() }
+    /// Returns the [`RowidChooser`] that reserves the rowids for one step. `counts` are those of an earlier attempt
+    /// at the step, if there was one.
+    pub(crate) fn for_step(&self, counts: Counts) -> StepReserver<'_> {
+        StepReserver { reserver: self, expected: counts, blocks: BTreeMap::new(), runs: Vec::new(), is_split: false }
     }
 
     /// Marks the passed-over rowids in `steps`, before the steps run again in an overlay.
@@ -225,80 +226,88 @@ impl Drop for Committing {
     }
 }
 
+/// How many rowids a step has asked for in each table.
+pub(crate) type Counts = BTreeMap<Bytes, i64>;
+
 /// Reserves the rowids of one step while it runs in an overlay.
 ///
-/// The rowids are reserved in blocks, and each block is as large as all earlier blocks together. A statement that
-/// inserts many rows therefore gets only a few ranges of consecutive rowids, even if other transactions reserve theirs
-/// at the same time.
+/// Only the first rowid in each table comes from the sequence. The others follow it as they would in SQLite, because
+/// clients compute them from the last rowid and the number of rows. If another transaction has reserved one of them
+/// meanwhile, the step is *split*. It then has to run again, and reserves all its rowids at once.
 pub(crate) struct StepReserver<'a> {
     reserver: &'a Reserver,
-    blocks: Vec<Block>,
+    expected: Counts,
+    blocks: BTreeMap<Bytes, Block>,
+    runs: Vec<Rowids>,
+    is_split: bool,
 }
 
-/// Rowids that a step has reserved.
+/// The rowids that a step has reserved in one table.
 struct Block {
-    /// The rowids of the block that the step has used so far.
-    run: Rowids,
-    /// The rowid after the block.
-    end: i64,
-    /// How many rowids of the table the step has used in its earlier blocks.
-    earlier: i64,
+    rowids: Range<i64>,
+    /// How many the step has asked for.
+    count: i64,
 }
 
 impl StepReserver<'_> {
-    /// Returns the rowids that the step has used.
-    pub(crate) fn finish(self) -> Vec<Rowids> {
-        for block in self.blocks.iter().filter(|block| block.run.last() + 1 < block.end) {
-            self.reserver.sequences.by_table.lock().entry(block.run.table.clone()).or_default().take_back(block);
+    /// Returns the rowids that the step has used, or the counts for its next attempt if it was split.
+    pub(crate) fn finish(self) -> Result<Vec<Rowids>, Counts> {
+        if self.is_split {
+            return Err(self.blocks.into_iter().map(|(table, block)| (table, block.count)).collect());
         }
-        self.blocks.into_iter().map(|block| block.run).collect()
+        Ok(self.runs)
+    }
+
+    fn reserve_first(&mut self, table: Bytes, usual: i64, has_autoincrement: bool) {
+        let Reserver { reservations, sequences, transaction } = self.reserver;
+        let mut by_table = sequences.by_table.lock();
+        let sequence = by_table.entry(table.clone()).or_default();
+        let follows_itself = std::mem::replace(&mut sequence.last_transaction, *transaction) == *transaction;
+        let first = usual.max(sequence.next) + if follows_itself { 0 } else { reservations.take_spacing(&table) };
+        sequence.next = first + self.expected.get(&table).unwrap_or(&1);
+        sequence.has_autoincrement = has_autoincrement;
+        self.blocks.insert(table, Block { rowids: first..sequence.next, count: 0 });
     }
 }
 
 impl Sequence {
-    /// Returns the unused rest of a block to the sequence, unless another block was reserved after it.
-    fn take_back(&mut self, block: &Block) {
-        if self.next == block.end {
-            self.next = block.run.last() + 1;
+    /// Extends the `reserved` rowids up to `rowid`. Returns false if that may belong to another transaction.
+    fn extend(&mut self, reserved: &mut Range<i64>, rowid: i64) -> bool {
+        if rowid < self.next {
+            return false;
         }
+        // An explicit rowid may have jumped over the reservations of others.
+        let start = if self.next == reserved.end { reserved.start } else { rowid };
+        self.next = rowid + 1;
+        *reserved = start..self.next;
+        true
     }
 }
 
 impl RowidChooser for StepReserver<'_> {
     fn choose(&mut self, table: &[u8], usual: i64, counter: Option<i64>) -> Option<i64> {
         let usual = usual.max(counter.unwrap_or(0).saturating_add(1)).max(1);
-        if usual >= ROWID_MAX || self.blocks.len() == BLOCKS_MAX {
+        if usual >= ROWID_MAX || self.runs.len() == RUNS_MAX {
             return None;
         }
-        let mut last = self.blocks.iter_mut().rfind(|block| block.run.table == table);
-        if let Some(Block { run, .. }) = last.take_if(|block| (usual..block.end).contains(&(block.run.last() + 1))) {
-            run.count += 1;
-            return Some(run.last());
+        if !self.blocks.contains_key(table) {
+            self.reserve_first(Bytes::copy_from_slice(table), usual, counter.is_some());
         }
-        let Reserver { reservations, sequences, transaction } = self.reserver;
-        let table = Bytes::copy_from_slice(table);
-        let mut by_table = sequences.by_table.lock();
-        let sequence = by_table.entry(table.clone()).or_default();
-        if let Some(block) = &mut last {
-            sequence.take_back(block);
-            block.end = block.run.last() + 1;
+        let block = self.blocks.get_mut(table).expect("it is reserved now");
+        block.count += 1;
+        let rowid = usual.max(block.rowids.start);
+        if !self.is_split && !block.rowids.contains(&rowid) {
+            let mut by_table = self.reserver.sequences.by_table.lock();
+            self.is_split = !by_table.get_mut(table).expect("it has a block").extend(&mut block.rowids, rowid);
         }
-        let follows_itself = std::mem::replace(&mut sequence.last_transaction, *transaction) == *transaction;
-        let first = usual.max(sequence.next) + if follows_itself { 0 } else { reservations.take_spacing(&table) };
-        let earlier = last.as_ref().map_or(0, |block| block.earlier + block.run.count);
-        sequence.next = first + earlier.max(1);
-        sequence.has_autoincrement = counter.is_some();
-        match last.filter(|block| block.end == first) {
-            Some(block) => {
-                block.run.count += 1;
-                block.end = sequence.next;
-            }
+        match self.runs.iter_mut().rfind(|run| run.table == table).filter(|run| run.last() + 1 == rowid) {
+            Some(run) => run.count += 1,
             None => {
-                let run = Rowids { table, first, count: 1, is_passed_over: false };
-                self.blocks.push(Block { run, end: sequence.next, earlier });
+                let table = Bytes::copy_from_slice(table);
+                self.runs.push(Rowids { table, first: rowid, count: 1, is_passed_over: false });
             }
         }
-        Some(first)
+        Some(rowid)
     }
 
     fn note_taken(&mut self, _table: &[u8]) {
@@ -309,5 +318,27 @@ impl RowidChooser for StepReserver<'_> {
 impl Rowids {
     fn last(&self) -> i64 {
         self.first + self.count - 1
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_step_that_another_one_has_split_gets_consecutive_rowids_at_its_second_attempt() {
+        let reservations = Arc::<RowidReservations>::default();
+        let [bulk, other] = [(); 2].map(|()| reservations.begin());
+        let attempt = |counts: Counts| {
+            let mut step = bulk.for_step(counts);
+            let mut last = 0;
+            for _ in 0..3 {
+                last = step.choose(b"t", last + 1, None).unwrap();
+                other.for_step(Counts::new()).choose(b"t", 1, None);
+            }
+            step.finish()
+        };
+        let runs = attempt(attempt(Counts::new()).unwrap_err()).unwrap();
+        assert_eq!(runs, [Rowids { table: "t".into(), first: 5, count: 3, is_passed_over: false }]);
     }
 }

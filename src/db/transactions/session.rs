@@ -22,7 +22,7 @@ use super::ledger::Ledger;
 use super::overlay::Stop;
 pub use super::overlay::{Description, Start};
 use super::overlays::{Opened, Overlays, Ticket};
-use super::rowids::{Committing, Reserver, StepReserver};
+use super::rowids::{Committing, Counts, Reserver, StepReserver};
 use crate::SqlError;
 use crate::binding::value::StatementResult;
 use crate::command::{Limits, Rowids, Step, Transaction};
@@ -301,7 +301,12 @@ impl SessionState {
         Ok(true)
     }
 
-    fn run(&mut self, mut step: Step, last_change: u64) -> Result<Stepped, AbortReason> {
+    fn run(&mut self, step: Step, last_change: u64) -> Result<Stepped, AbortReason> {
+        self.attempt(step, last_change, Counts::new())
+    }
+
+    /// Runs a step. `counts` is empty, unless an earlier attempt didn't get consecutive rowids.
+    fn attempt(&mut self, mut step: Step, last_change: u64, counts: Counts) -> Result<Stepped, AbortReason> {
         let bytes = |step: &Step| step.encoded_len() + size_of::<Step>() + step.rowids.len() * size_of::<Rowids>();
         if self.ledger.used() / STEP_COPIES + bytes(&step) > STEPS_BYTES_MAX {
             let message = format!("the statements of the transaction have more than {} MiB", STEPS_BYTES_MAX >> 20);
@@ -315,9 +320,9 @@ impl SessionState {
         let number = self.steps.len();
         let overlay = &mut opened.overlay;
         let reserver = self.reserver.upgrade();
-        let mut rowids = reserver.as_deref().map(Reserver::for_step);
+        let is_first = counts.is_empty();
+        let mut rowids = reserver.as_deref().map(|reserver| reserver.for_step(counts));
         let ran = entry::scope(*time_ms, seed, || choosing(rowids.as_mut(), || overlay.run(number, &step, limits)));
-        step.rowids = rowids.map_or_else(Vec::new, StepReserver::finish);
         let (mut ran, held) = match ran {
             Ok(ran) => ran,
             Err(Stop::WantsToWrite) => {
@@ -325,6 +330,16 @@ impl SessionState {
                 return Ok(Stepped::WantsToWrite(step));
             }
             Err(stop) => return Err(stop.into()),
+        };
+        step.rowids = match rowids.map_or(Ok(Vec::new()), StepReserver::finish) {
+            Ok(rowids) => rowids,
+            Err(counts) => {
+                // Discard the overlay with the step's rows. The next one begins with the earlier steps.
+                drop((ran, held));
+                self.park(opened);
+                self.close();
+                return if is_first { self.attempt(step, last_change, counts) } else { Err(AbortReason::Conflict) };
+            }
         };
         let is_rolled_back = overlay.is_rolled_back();
         let (has_read, has_written) = overlay.access();

@@ -79,6 +79,40 @@ fn a_single_write_keeps_the_id_of_sqlite_and_the_transaction_notices() {
     }
 }
 
+/// The last id and the number of rows would be as before, although the first row had moved.
+#[test]
+fn the_rows_of_a_statement_keep_all_their_ids_or_conflict() {
+    let node = Node::started(&[]);
+    for key in KEYS {
+        node.execute(&format!("DROP TABLE IF EXISTS t; CREATE TABLE t(id {key}, v)"));
+        let mut bulk = Stream::new(&node);
+        bulk.run("BEGIN CONCURRENT").unwrap();
+        bulk.run("INSERT INTO t(v) VALUES ('a'), ('b'), ('c')").unwrap();
+        let (mut other, next) = begin_insert(&node, "other");
+        let first = bulk.number("SELECT last_insert_rowid() - 2").unwrap();
+        assert!(next > first + 2);
+        node.execute(&format!("INSERT INTO t VALUES ({first}, 'single')"));
+        other.run("COMMIT").unwrap();
+        assert!(bulk.run("COMMIT").unwrap_err().contains("conflict"), "{key}");
+    }
+}
+
+#[test]
+fn statements_that_run_side_by_side_get_consecutive_ids_although_they_ignore_rows() {
+    let node = Node::started(&[]);
+    node.execute("CREATE TABLE t(id INTEGER PRIMARY KEY, client, n CHECK(n % 1000))");
+    let insert = |client: u32| {
+        let mut stream = Stream::new(&node);
+        stream.run("BEGIN CONCURRENT").unwrap();
+        let numbers = "WITH RECURSIVE c(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM c LIMIT 20000)";
+        stream.run(&format!("{numbers} INSERT OR IGNORE INTO t(client, n) SELECT {client}, n FROM c")).unwrap();
+        stream.run("COMMIT").unwrap();
+    };
+    thread::scope(|scope| (0..4).for_each(|client| _ = scope.spawn(move || insert(client))));
+    let spans = node.query("SELECT max(id) - min(id) + 1, count(*) FROM t GROUP BY client");
+    assert_eq!(spans, vec![json!([19_980, 19_980]); 4]);
+}
+
 #[test]
 fn a_row_whose_id_nobody_has_seen_gets_another_one() {
     let node = Node::started(&[]);

@@ -18,6 +18,9 @@ pub(crate) struct ReservedRowids<'a> {
     runs: Vec<(&'a Rowids, i64)>,
     /// The tables with AUTOINCREMENT into which the transaction has inserted.
     counters: BTreeMap<Vec<u8>, Counter>,
+    /// Whether a step has lost one of several rowids in a table. Its outcome may not show that, because it has only
+    /// the last rowid, from which clients compute the others.
+    pub is_split: bool,
 }
 
 /// What a transaction has done to the AUTOINCREMENT counter of a table.
@@ -40,7 +43,7 @@ impl<'a> ReservedRowids<'a> {
     /// Returns `None` if the steps have no reserved rowids.
     pub(crate) fn of(steps: &[Step], reservations: &'a RowidReservations) -> Option<Self> {
         let has_some = steps.iter().any(|step| !step.rowids.is_empty());
-        has_some.then(|| Self { reservations, runs: Vec::new(), counters: BTreeMap::new() })
+        has_some.then(|| Self { reservations, runs: Vec::new(), counters: BTreeMap::new(), is_split: false })
     }
 
     pub(crate) fn begin_step(&mut self, step: &'a Step) {
@@ -92,6 +95,9 @@ impl RowidChooser for ReservedRowids<'_> {
 
     fn note_taken(&mut self, table: &[u8]) {
         self.reservations.note_taken(table);
+        let runs = self.runs.iter().filter(|(run, _)| run.table == table);
+        let ends = runs.flat_map(|(run, _)| [run.first, run.last()]);
+        self.is_split |= ends.clone().min() != ends.max();
         self.counters.get_mut(table).into_iter().for_each(|counter| counter.has_unreserved = true);
     }
 }

@@ -113,6 +113,9 @@ impl Replay<'_> {
         for (number, step) in self.steps.iter().enumerate().filter(|(_, step)| !(self.skips_reads && step.is_read)) {
             rowids.iter_mut().for_each(|rowids| rowids.begin_step(step));
             match choosing(rowids.as_mut(), || run(writer, number, step, self.limits))? {
+                _ if writer.rules.keeps_rowids_together && rowids.as_ref().is_some_and(|rowids| rowids.is_split) => {
+                    return Ok(Err(number));
+                }
                 Some(ran)
                     if !writer.connection.is_autocommit()
                         && ran.outcome.is(&step.outcome, &step.sql, self.precision) =>
