@@ -26,6 +26,7 @@ mod replay;
 mod search;
 mod served;
 mod snapshot;
+mod staging;
 mod work;
 
 // The crate `rqlite` re-exports this crate, so the type keeps `Position` as its public name.

@@ -16,6 +16,7 @@ use super::place::{self, Stop};
 use super::replay::{Failures, Pass, failed};
 use super::served::{self, Reading, Served};
 use super::snapshot::unfinished_merge;
+use super::staging;
 use super::survey::Survey;
 use super::work::Work;
 use rqlite_base::world::World;
@@ -128,6 +129,10 @@ impl Comparison<'_> {
                 );
             }
         }
+        if staging::proves_complete(work, &served)? {
+            let evidence = "db.sqlite is taken, since wal-staging shows that it has all writes".into();
+            return Ok(Verdict::Proved(Account { evidence, warnings: work.write_served(&served)? }));
+        }
         let theirs = match served.read(disk, work.rules, work.file) {
             Err(Error::Damaged { why, .. }) => return self.replay_unchecked(&why),
             reading => reading?,
@@ -154,20 +159,16 @@ impl Comparison<'_> {
         if end == theirs.contents {
             return self.replay_rest(pass);
         }
-        let commits = pass.commits();
         let idle = std::mem::take(&mut pass.idle);
         drop(pass);
         if let Some(why) = self.why_useless(served).filter(|_| !is_counted) {
             return self.replay_unchecked(why);
         }
 
-        let counted = counted.filter(|stop| stop.commits == theirs.commits);
-        let place = place::find(work, &theirs.contents, counted, commits, &end)?;
-        if let Some(equal) = place.as_ref().filter(|place| place.contents == theirs.contents) {
-            let mut pass = work.begin(0)?;
-            pass.advance(equal.commits)?;
-            return self.replay_rest(pass);
-        }
+        let place = match counted.filter(|stop| stop.commits == theirs.commits) {
+            Some(stop) if place::fits(work, &theirs.contents, &stop, &end)? => Some(stop),
+            _ => None,
+        };
         // A request that did nothing in the replay may have done something in rqlite. If it did, the tables match at
         // this place only by coincidence. The walk finds out.
         let idle_before = place.as_ref().map_or(&[][..], |place| &idle[..idle.len().min(place.requests as usize)]);

@@ -237,7 +237,7 @@ pub(crate) fn write_start(
 }
 
 /// Copies the snapshot's database to `file`, and applies its WALs.
-fn write_snapshot(disk: &dyn Disk, snapshot: &Snapshot, rules: Rules, file: &Path) -> Result<(), Error> {
+pub(crate) fn write_snapshot(disk: &dyn Disk, snapshot: &Snapshot, rules: Rules, file: &Path) -> Result<(), Error> {
     copy(disk, &snapshot.database, file)?;
     for wal in &snapshot.wals {
         copy(disk, wal, &with_suffix(file, "-wal"))?;

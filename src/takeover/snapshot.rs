@@ -275,7 +275,7 @@ fn files_of_v10(names: Vec<String>) -> Vec<String> {
     files
 }
 
-fn checked_part(disk: &dyn Disk, path: PathBuf) -> Result<Part, Error> {
+pub(crate) fn checked_part(disk: &dyn Disk, path: PathBuf) -> Result<Part, Error> {
     let sidecar = with_suffix(&path, CHECKSUM);
     let crc32c =
         json(disk, &sidecar).and_then(|Checksum { crc, kind, disabled }| match u32::from_str_radix(&crc, 16) {

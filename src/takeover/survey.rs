@@ -50,6 +50,8 @@ pub struct Survey {
     pub(crate) snapshot: Option<Snapshot>,
     /// Index of the last load after the snapshot. A load replaces the database, so the replay begins there.
     pub(crate) last_load: Option<u64>,
+    /// When the members first changed after the last write, if they did.
+    pub(crate) members_changed_ms: Option<u64>,
     pub(crate) is_v10: bool,
 }
 
@@ -84,6 +86,7 @@ impl Survey {
             directory: directory.into(),
             snapshot,
             last_load: None,
+            members_changed_ms: None,
             is_v10: exists(snapshot::V10)?,
         };
         survey.read_log(disk)?;
@@ -169,7 +172,7 @@ impl Survey {
                 }
                 continue;
             }
-            let Entry { position, content, .. } = Entry::decode(index, value).map_err(&reading)?;
+            let Entry { position, content, time_ms } = Entry::decode(index, value).map_err(&reading)?;
             if self.position == snapshot && position.term < snapshot.term {
                 is_overruled = true;
                 continue;
@@ -191,6 +194,7 @@ impl Survey {
                 Content::Members(members) => {
                     self.ever_members.extend(members.iter().map(|member| member.id.clone()));
                     self.members = members;
+                    self.members_changed_ms = self.members_changed_ms.or(time_ms);
                     continue;
                 }
                 Content::Unknown(what) => return Err(Error::Unprovable(format!("entry {index} of its log {what}"))),
@@ -201,6 +205,7 @@ impl Survey {
                 }
             }
             self.writes += 1;
+            self.members_changed_ms = None;
             self.written_in = position.term;
             self.last_write = position;
         }

@@ -132,27 +132,19 @@ fn the_flag_does_not_overrule_evidence() {
     assert_eq!(take_over(node, "at the end of the log that rqlite's db.sqlite lacks: 1", "SELECT v FROM t"), 2);
 }
 
-/// The file is behind the log by `unapplied` entries. After a checkpoint, its WAL doesn't begin at the snapshot, so
-/// counting the WAL's commits can't show how far the file has got.
+/// The file is behind the log by `unapplied` entries.
 #[test]
 fn what_clients_have_seen_stays_and_the_rest_is_applied_once() {
-    for (has_checkpoint, unapplied) in [(false, 0), (false, 3), (true, 0), (true, 3)] {
+    for unapplied in [0, 3] {
         let mut rqlite = Rqlite::new();
         let insert = "INSERT INTO customers(name) VALUES('ann'), ('bob')";
         rqlite.run(&[CUSTOMERS, insert, insert, VISIT]);
-        if has_checkpoint {
-            rqlite.checkpoint();
-        }
         rqlite.run(&[VISIT, "DELETE FROM customers WHERE 0", VISIT]);
         (0..unapplied).for_each(|_| _ = rqlite.log_only(VISIT));
         let rows =
             |more: u32| format!("SELECT group_concat(concat_ws(' ', id, name, at, visits + {more})) FROM customers");
         let evidence = "only in what depends on time or chance (customers has other values in at, id)";
-        assert_eq!(
-            take_over(rqlite.killed(), evidence, &rows(0)),
-            rqlite.value(&rows(unapplied)),
-            "{has_checkpoint} {unapplied}"
-        );
+        assert_eq!(take_over(rqlite.killed(), evidence, &rows(0)), rqlite.value(&rows(unapplied)), "{unapplied}");
     }
 }
 
@@ -188,19 +180,45 @@ fn a_file_with_a_commit_for_each_write_is_complete() {
 
 #[test]
 fn a_write_that_finds_no_row_in_the_replay_is_not_lost() {
-    for has_checkpoint in [false, true] {
-        let (mut rqlite, visit) = with_customer();
-        if has_checkpoint {
-            rqlite.checkpoint();
-        }
-        assert_eq!(
-            take_over(rqlite.log_only(&visit).killed(), "db.sqlite lacks: 1", "SELECT visits FROM customers"),
-            1
-        );
-    }
+    let (mut rqlite, visit) = with_customer();
+    assert_eq!(take_over(rqlite.log_only(&visit).killed(), "db.sqlite lacks: 1", "SELECT visits FROM customers"), 1);
+    // After a checkpoint, no WAL shows how far the file has got.
+    check_refused(rqlite.checkpoint().killed(), "nothing shows which is right");
     // The file has only the first of two visits, and the replay only the second.
     let (mut rqlite, visit) = with_customer();
     check_refused(rqlite.run(&[&visit]).log_only(VISIT).killed(), "may lack the writes in entries 5 to 5");
+}
+
+/// The tables are as they were before the insert, but the file doesn't lack that write.
+#[test]
+fn a_row_that_was_deleted_by_its_random_key_stays_deleted() {
+    let (mut rqlite, _) = with_customer();
+    rqlite.run(&[&format!("DELETE FROM customers WHERE id = '{}'", rqlite.value("SELECT id FROM customers"))]);
+    assert_eq!(take_over(rqlite.killed(), "a commit for each write", "SELECT count(*) FROM customers"), 0);
+    check_refused(rqlite.checkpoint().killed(), "nothing shows which is right");
+}
+
+/// All entries are from the second 1,600,000,000.
+#[test]
+fn a_staged_wal_counts_only_if_it_follows_the_last_write_and_a_change_of_the_members() {
+    let (mut rqlite, visit) = with_customer();
+    let snapshot = rqlite.checkpoint().file("db.sqlite").1;
+    let wal = rqlite.run(&["INSERT INTO customers(name) VALUES('bob')", &visit]).file("db.sqlite-wal").1;
+    let stopped = |rqlite: &Rqlite, second: u64| {
+        let node = rqlite.killed();
+        let name = format!("wal-staging/{second:015}000000000-000001.wal");
+        let checksum = json!({"crc": format!("{:08x}", crc32c::crc32c(&wal)), "type": "castagnoli"});
+        put(&node, &theirs::snapshot(2, 3, &[("1".into(), node.raft(), true)], snapshot.clone(), true));
+        put(&node, &vec![(format!("{name}.crc32"), checksum.to_string().into()), (name, wal.clone())]);
+        node
+    };
+    let undecided = "nothing shows which is right";
+    check_refused(stopped(rqlite.checkpoint(), 1_600_000_001), undecided);
+    rqlite.log.push((2, Entry::Members(vec![("1".into(), harness::node::free_address(), true)])));
+    check_refused(stopped(&rqlite, 1_599_999_999), undecided);
+    let rows = "SELECT group_concat(id || visits) FROM customers";
+    assert_eq!(take_over(stopped(&rqlite, 1_600_000_001), "wal-staging shows", rows), rqlite.value(rows));
+    check_refused(stopped(rqlite.log_only(&visit), 1_600_000_001), undecided);
 }
 
 #[test]
@@ -221,9 +239,13 @@ fn what_has_failed_in_rqlite_fails_again_and_stops_nothing() {
     // rqlite has no math functions, but SQLite looks for the function of a default only when it needs the value.
     rqlite.run(&["CREATE TABLE t(v, at DEFAULT (floor(1.5)))", "INSERT INTO t VALUES(1000, 1)"]);
     rqlite.log_only("UPDATE t SET v = floor(v * 1.05)").run(&["UPDATE t SET v = CAST(v * 1.05 AS INT)"]);
-    for failed in
-        ["INSERT INTO t(v) VALUES(7)", "ATTACH '/no/where' AS other", "DELETE FROM other.t", "DELETE FROM t LIMIT 1"]
-    {
+    for failed in [
+        "INSERT INTO t(v) VALUES(7)",
+        "UPDATE t SET v = soundex(v)",
+        "ATTACH '/no/where' AS other",
+        "DELETE FROM other.t",
+        "DELETE FROM t LIMIT 1",
+    ] {
         rqlite.log_only(failed);
     }
     assert_eq!(take_over(rqlite.killed(), "has the same tables as db.sqlite", "SELECT group_concat(v) FROM t"), "1050");

@@ -6,6 +6,7 @@
 //! that failed, and these have to fail again.
 
 mod contents;
+mod functions;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -62,14 +63,6 @@ const CARRIED_PRAGMAS: [&str; 10] = [
     "table_info",
     "table_xinfo",
     "user_version",
-];
-
-/// rqlite's SQLite lacks these functions, unless an extension provides them. A write that called one of them has failed
-/// in rqlite.
-const MATH_FUNCTIONS: [&str; 29] = [
-    "acos", "acosh", "asin", "asinh", "atan", "atan2", "atanh", "ceil", "ceiling", "cos", "cosh", "degrees", "exp",
-    "floor", "ln", "log", "log10", "log2", "mod", "pi", "pow", "power", "radians", "sin", "sinh", "sqrt", "tan",
-    "tanh", "trunc",
 ];
 
 /// Converts a request's timeout into VM steps. rqlite's log doesn't say whether a statement timed out. The rate is far
@@ -185,9 +178,7 @@ impl Replay {
             connection.pragma(pragma)?;
         }
         count_commits(&mut connection, CHECKPOINT_FRAMES)?;
-        if rules.is_v10 {
-            remove_math_functions(&connection)?;
-        }
+        functions::remove_others(&connection, rules.is_v10)?;
         connection.set_foreign_keys(rules.foreign_keys);
         // These are SQLite's defaults, with which rqlite runs. Our own limit for LIKE patterns is lower.
         for (limit, value) in
@@ -428,19 +419,6 @@ fn leaves_state(action: AuthAction<'_>) -> bool {
         AuthAction::Attach { filename: ":memory:" } => true,
         _ => false,
     }
-}
-
-/// Removes SQLite's built-in math functions from the connection. Functions of the same names that an extension has
-/// added are kept.
-fn remove_math_functions(connection: &Connection) -> Result<(), SqlError> {
-    let only_built_in = "SELECT name, narg FROM pragma_function_list WHERE builtin \
-                         AND name NOT IN (SELECT lower(name) FROM pragma_function_list WHERE NOT builtin)";
-    let mut statement = connection.raw.prepare(only_built_in)?;
-    let functions: Vec<(String, i32)> = statement.query_map([], |row| row.try_into())?.collect::<Result<_, _>>()?;
-    for (name, arguments) in functions.iter().filter(|(name, _)| MATH_FUNCTIONS.contains(&name.as_str())) {
-        connection.raw.remove_function(name.as_str(), *arguments)?;
-    }
-    Ok(())
 }
 
 /// The replay's authorizer. It denies access to all files other than the database, and ignores the [`IGNORED_PRAGMAS`].
