@@ -6,6 +6,7 @@ mod allocator;
 mod arguments;
 mod disk;
 mod host;
+pub mod journals;
 mod lanes;
 mod memory;
 mod net;

@@ -16,7 +16,6 @@ use super::progress::Progress;
 use super::query_string::escape;
 use super::results::Names;
 use super::session::Session;
-use super::source_file::pending_changes;
 use super::sql::query_outside_transaction;
 use super::target_file::{TargetFile, is_standard_output};
 use rqlite_base::sql::literal;
@@ -32,10 +31,7 @@ pub(crate) async fn backup(session: &mut Session, argument: Option<&str>) -> Res
         return Err(Error::Usage("please specify an output file for the backup".into()));
     }
     let name = names::database_file(name);
-    let why = "belongs to the older file, and would damage the new one; open the older one with sqlite3, or choose another name";
-    if let Some(journal) = pending_changes(&std::fs::canonicalize(&name).unwrap_or_else(|_| name.clone().into())) {
-        return Err(Error::Usage(format!("{journal} {why}")));
-    }
+    os::journals::ensure_none(Path::new(&name)).map_err(Error::Usage)?;
     session.refuse_in_time_travel(".backup")?;
     let mut file = TargetFile::create(Path::new(&name))?;
     session.warn_in_transaction();

@@ -125,15 +125,9 @@ pub(crate) fn is_database(file: &mut File, path: &Path) -> Result<bool, Error> {
 pub(crate) fn copy_database(path: &Path) -> Result<File, Error> {
     match copy(path) {
         Ok(copy) => Ok(copy),
-        Err(source) if pending_changes(path).is_some() => Err(Error::FileInUse { path: path.into(), source }),
+        Err(source) if rqlite_os::journals::find(path).is_some() => Err(Error::FileInUse { path: path.into(), source }),
         Err(_) => File::open(path).map_err(Error::file("open", path)),
     }
-}
-
-/// Returns the path of the WAL or the rollback journal of the database at `path`, if it has one that isn't empty.
-pub(crate) fn pending_changes(path: &Path) -> Option<String> {
-    let journals = ["-wal", "-journal"].map(|suffix| format!("{}{suffix}", path.display()));
-    journals.into_iter().find(|journal| fs::metadata(journal).is_ok_and(|file| file.len() > 0))
 }
 
 fn copy(path: &Path) -> Result<File, Cause> {

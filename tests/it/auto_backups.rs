@@ -494,3 +494,17 @@ fn the_log_says_once_what_an_interval_uploads_a_day() {
     }
     assert_eq!(node.log().matches(" every 100ms uploads up to ").count(), 1, "{}", node.log());
 }
+
+#[test]
+fn a_restore_refuses_a_name_that_has_an_old_journal() {
+    let directory = tempdir().unwrap();
+    let settings = json!({"type": "file", "sub": {"dir": directory.path(), "name": "db"}});
+    let config = write_config(directory.path(), "backup.json", &settings);
+    for (name, journal) in [("a", "a-wal"), ("b", "b-journal")] {
+        std::fs::write(directory.path().join(journal), "of an older file").unwrap();
+        let mut rqlited = Command::new(programs::rqlited());
+        rqlited.args(["-restore-from", &config, "-at", "latest"]).arg(directory.path().join(name));
+        let said = String::from_utf8(rqlited.output().unwrap().stderr).unwrap();
+        assert!(said.contains(&format!("{journal} belongs to the older file")), "{said}");
+    }
+}

@@ -179,12 +179,14 @@ async fn show_restorable(world: &World, location: &Location) -> Result<(), Resto
     }
 }
 
+fn ensure_free(file: &Path) -> Result<(), String> {
+    if file.exists() { Err(format!("{} exists already", file.display())) } else { os::journals::ensure_none(file) }
+}
+
 pub fn restore(path: &Path, at: &str, file: &Path, extensions: &[PathBuf]) -> ExitCode {
     run(async |world| {
         let at = at.parse()?;
-        if file.exists() {
-            return Err(format!("{} exists already", file.display()).into());
-        }
+        ensure_free(file)?;
         let settings = config::Restore { at, ..config::recovery_of(world, path)? };
         let http = Http::new(world)?;
         // Work in a directory on the same disk as `file`, so that the result can be renamed to it.
@@ -209,6 +211,8 @@ pub fn restore(path: &Path, at: &str, file: &Path, extensions: &[PathBuf]) -> Ex
         File::open(&recovered.path).and_then(|database| database.sync_all())?;
         let damage =
             (recovered.source != RecoverySource::Backup).then(|| destroyed_in_file(&*world.disk, &recovered.path));
+        // Another program may have used the name during the download.
+        ensure_free(file)?;
         std::fs::rename(recovered.path, file)?;
         if let Some(damage) = damage.flatten() {
             let advice = "its base backup was made of a damaged file, so choose an earlier recovery point";
