@@ -82,11 +82,33 @@ fn the_endpoint_gets_what_rqlite_would_send() {
     assert!(node.post("/db/execute", body.to_string()).is_success());
     endpoint.wait_for(4);
     let bodies = endpoint.bodies.lock().unwrap().join("\n");
+    // rqlite lacks this field.
+    let bodies = regex_lite::Regex::new(r#""history_id":"\w+","#).unwrap().replace_all(&bodies, "");
     let times = regex_lite::Regex::new(r#""commit_timestamp":\d{13}"#).unwrap();
     insta::assert_snapshot!(times.replace_all(&bodies, r#""commit_timestamp":"…""#));
     let answer = node.request("GET", "/status?key=cdc", &[], Vec::new());
     let status: Value = serde_json::from_slice(answer.body()).unwrap();
     assert_eq!((&status["sink"], &status["is_leader"]), (&json!(endpoint.url), &json!(true)));
+}
+
+#[test]
+fn the_history_changes_when_the_indexes_may_go_back() {
+    let endpoint = Endpoint::start();
+    let mut node = Node::temporary(&["-cdc-config", &endpoint.url, "-node-id", "1"]);
+    let history_at = |node: &mut Node, step: &str| {
+        node.start();
+        node.execute(&format!("CREATE TABLE IF NOT EXISTS t(step); INSERT INTO t VALUES ('{step}')"));
+        let body = || endpoint.bodies.lock().unwrap().iter().find(|body| body.contains(step)).cloned();
+        node.wait_until(|_| body().is_some());
+        node.kill();
+        serde_json::from_str::<Value>(&body().unwrap()).unwrap()["history_id"].take()
+    };
+    let first = history_at(&mut node, "started");
+    assert_eq!(history_at(&mut node, "once more"), first);
+    fs::write(node.data_dir.join("raft/peers.json"), json!([{"id": "1", "address": node.raft()}]).to_string()).unwrap();
+    assert_ne!(history_at(&mut node, "recovered"), first);
+    fs::remove_dir_all(&node.data_dir).unwrap();
+    assert_ne!(history_at(&mut node, "emptied"), first);
 }
 
 #[test]

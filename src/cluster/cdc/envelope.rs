@@ -2,7 +2,7 @@
 //! transaction.
 //!
 //! ```text
-//! {"service_id":"…","node_id":"…","payload":[
+//! {"service_id":"…","node_id":"…","history_id":"…","payload":[
 //!   {"index":3,"commit_timestamp":1795384003589,"events":[
 //!     {"op":"INSERT","table":"foo","new_row_id":1,"after":{"id":1,"name":"fiona"}} ]} ]}
 //! ```
@@ -43,6 +43,8 @@ pub(crate) struct Envelopes {
     reader: Reader,
     settings: Settings,
     node_id: String,
+    /// Names the log that the indexes belong to. It must stay the same between the two passes.
+    pub history_id: String,
     /// Sequence number of the envelope that is being generated.
     current: u64,
     /// Maximum number of transactions in the current envelope.
@@ -63,6 +65,7 @@ impl Envelopes {
             reader,
             settings,
             node_id: node_id.into(),
+            history_id: String::new(),
             current: 0,
             transactions_max: 0,
             json: Json::new(false),
@@ -116,6 +119,8 @@ impl Envelopes {
         }
         self.json.key("node_id");
         self.json.string(self.node_id.as_bytes());
+        self.json.key("history_id");
+        self.json.string(self.history_id.as_bytes());
         self.json.key("payload");
         self.json.open(b'[');
         self.current

@@ -33,6 +33,13 @@ impl RecordedChanges {
         self.machine.call(|machine| Some((machine.changes()?, machine.applied().delivered))).await
     }
 
+    /// Returns a name that changes whenever the indexes of the log may begin again or go back. A recovery from backups
+    /// begins a new cluster, and one with `peers.json` a new incarnation.
+    pub fn history_id(&self) -> String {
+        let rqlite_peer::Hello { cluster_id, incarnation, .. } = self.members.identity().hello();
+        if incarnation.is_empty() { cluster_id } else { format!("{cluster_id}-{incarnation}") }
+    }
+
     /// Tells all nodes that all changes before the change `number` have been delivered.
     pub async fn set_delivered(&self, number: u64) -> Result<(), Error> {
         if self.observed.lock().is_waiting {
