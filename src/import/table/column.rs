@@ -328,9 +328,7 @@ impl Stats {
                 _ => Point,
             },
         };
-        let lengths =
-            self.signs.all().filter(|(sign, _)| matches!(sign, Sign::Decimals(of, _) if *of == decimal)).count();
-        if !is_declared && lengths > 1 && !self.has(Sign::Negative) && self.has(Sign::LastZero(decimal)) {
+        if !is_declared && !self.has(Sign::Negative) && self.has(Sign::Collision(decimal)) {
             return text(
                 Sign::LastZero(decimal),
                 "as numbers, versions such as 1.1 and 1.10 would be the same; --decimal makes numbers",

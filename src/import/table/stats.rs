@@ -32,16 +32,18 @@ pub(super) enum Sign {
     Only(Decimal),
     /// A number whose value depends on the decimal separator, such as `1,234`.
     Ambiguous,
-    /// An integer, if it is read with this decimal separator. The next five signs depend on the separator in the same
+    /// An integer, if it is read with this decimal separator. The next six signs depend on the separator in the same
     /// way.
     Integer(Decimal),
     Fraction(Decimal),
     /// A whole number with a fraction, such as 3.0, which a NUMERIC column would turn into an integer.
     Whole(Decimal),
-    /// The number of digits after the separator.
-    Decimals(Decimal, u8),
+    /// The number has digits after the separator.
+    Decimals(Decimal),
     /// The decimals end with a zero. Programs write 3 as 3.0, but never 3.5 as 3.50.
     LastZero(Decimal),
+    /// An earlier value is the same number with more or fewer decimals, as 1.1 is for 1.10.
+    Collision(Decimal),
     /// The number has thousands separators. The flag says that its first group is shorter than the others, which
     /// distinguishes it from a code with groups of equal length.
     Groups(Decimal, bool),
@@ -99,6 +101,8 @@ pub(super) struct Stats {
     has_twins: bool,
     /// Whether there were too many strings to remember, so that `has_twins` may be false by mistake.
     has_forgotten: bool,
+    /// The number of decimals with which each number was first written, by its separator and its bits.
+    decimals: BTreeMap<(Decimal, u64), usize>,
 }
 
 /// The statistics of a column under two interpretations: one ignores what quotes and cell types declare, and the other
@@ -154,6 +158,7 @@ impl Default for Stats {
             texts: BTreeMap::new(),
             has_twins: false,
             has_forgotten: false,
+            decimals: BTreeMap::new(),
         }
     }
 }
@@ -185,12 +190,28 @@ impl Stats {
         if is_number {
             self.last = number_signs(&numbers, form, &mut add);
             self.sum += self.last;
+            for (decimal, number) in [Decimal::Point, Decimal::Comma].into_iter().zip(&numbers) {
+                if number.as_ref().is_some_and(|number| form.is_untyped() && self.collides(decimal, number, columns)) {
+                    self.signs.add(Sign::Collision(decimal), line, || text.into());
+                }
+            }
         } else {
             text_signs(text, form, &mut add);
         }
         if !self.common.is_empty() {
             self.drop_properties(text, form, is_number);
         }
+    }
+
+    /// Notes how `number` is written, and returns whether an earlier value has written it with other decimals. Only the
+    /// first numbers are remembered: a column of versions has few distinct values.
+    fn collides(&mut self, decimal: Decimal, number: &Number<'_>, columns: usize) -> bool {
+        let key = (decimal, number.real().to_bits());
+        let length = number.decimals.len();
+        if length > 0 && self.decimals.len() * columns < REMEMBERED_MAX {
+            self.decimals.entry(key).or_insert(length);
+        }
+        length > 0 && self.decimals.get(&key).is_some_and(|first| *first != length)
     }
 
     /// Drops the common properties that this value lacks.
@@ -288,7 +309,7 @@ fn number_signs([point, comma]: &[Option<Number<'_>>; 2], form: Form, add: &mut 
         add_if(!is_doubtful, Sign::Fraction(decimal));
         add_if(decimals.len() < 2 && number.real().fract() == 0.0, Sign::Whole(decimal));
         if form.is_untyped() {
-            add_if(!decimals.is_empty(), Sign::Decimals(decimal, decimals.len() as u8));
+            add_if(!decimals.is_empty(), Sign::Decimals(decimal));
             add_if(decimals.len() > 1 && decimals.ends_with('0'), Sign::LastZero(decimal));
             let is_padded = decimals.len() > 1 && decimals.starts_with('0');
             add_if(decimal == Decimal::Comma && (is_padded || number.first_group > 0), Sign::NoList);

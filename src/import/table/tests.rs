@@ -182,7 +182,9 @@ fn options_decide() {
     check("day\n01/02/2024\n", "--dates dmy", "day TEXT\n'2024-02-01'\n");
     check("day\n01/31/2024\n", "--dates dmy", "'01/31/2024', which is no date in the order that --dates names");
     check("id;n\n1;1.234\n2;5,50\n3;7\n", "", "id INTEGER, n NUMERIC\n1,1234\n2,5.5\n3,7\n");
-    check("price\n1.9\n1.10\n", "--decimal point", "price REAL\n1.9\n1.1\n");
+    check("price\n1.1\n1.10\n", "--decimal point", "price REAL\n1.1\n1.1\n");
+    check("price\n49.90\n7.5\n49.90\n", "", "price REAL\n49.9\n7.5\n49.9\n");
+    check("id;price\n1;49,90\n2;7,5\n", "", "price REAL\n1,49.9\n2,7.5\n");
     check("id;weight\n1;1.234\n", "--decimal comma", "id INTEGER, weight INTEGER\n1,1234\n");
     check(
         "id;n\n1;1,5\n2;2.5\n",
