@@ -1,5 +1,7 @@
 //! Requests that are small on the wire and large in memory, for one node or for many clients at once.
 
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::thread;
 
 use harness::cluster::Cluster;
@@ -177,5 +179,24 @@ fn more_parameters_than_a_statement_can_have() {
     let body = repeated(r#"[["INSERT INTO t VALUES(?)","#, "1", "]]", 47 << 20);
     for path in ["/db/execute", "/db/query", "/db/request", "/db/execute?queue"] {
         check(path, &body, |status, text| status == 400 && text.contains("too many"));
+    }
+}
+
+/// The buffer of such a body doubles, so the size of the first chunk decides which allocation is the one too many.
+#[test]
+fn a_body_of_unknown_length_is_refused_before_the_memory_ends() {
+    let mut node = Node::temporary(&[]);
+    node.set_limits(&["-d 400000"]);
+    node.start();
+    for size in [1 << 20, 5000, 6000, 7000] {
+        let mut client = TcpStream::connect(node.url("").trim_start_matches("http://")).unwrap();
+        client
+            .write_all(b"POST /db/execute HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n")
+            .unwrap();
+        let chunk = format!("{size:x}\r\n{}\r\n", " ".repeat(size));
+        // The node closes the connection after its refusal.
+        let _ = (0..(270 << 20) / size).try_for_each(|_| client.write_all(chunk.as_bytes()));
+        let _ = client.read(&mut [0]);
+        node.execute("CREATE TABLE IF NOT EXISTS t(a)");
     }
 }

@@ -69,6 +69,13 @@ impl Memory {
         bytes > self.limit
     }
 
+    /// Returns the answer to the request with `held` if the operating system has no memory for it. A retry makes sense
+    /// only if other requests hold some.
+    pub(crate) fn shortage(&self, held: &Reservation) -> Failure {
+        let is_alone = self.free.load(Ordering::Relaxed) + held.bytes == self.limit;
+        if is_alone { Failure::TooLarge } else { Failure::TooBusy }
+    }
+
     /// Returns a reservation of zero bytes, for a new request.
     pub(crate) fn reservation(&self) -> Reservation {
         Reservation { limit: self.limit, free: self.free.clone(), bytes: 0 }

@@ -17,6 +17,9 @@ use rqlite_db::value::StatementResult;
 /// Memory that the result of one statement takes without its rows, in bytes. Includes a short error text.
 pub(crate) const RESULT_BYTES: usize = size_of::<StatementResult>() + 64;
 
+/// A block of this size comes directly from the operating system. As much is left for the rest of the node.
+const LARGE_BYTES: usize = 16 << 20;
+
 /// The statements of a request, and the memory that it takes.
 pub(crate) struct Received {
     pub statements: Statements,
@@ -92,10 +95,19 @@ pub(crate) async fn nothing(call: &Call, body: Body, why: &str) -> Result<(), Fa
 /// Receives a whole body, and reserves memory for it.
 pub(crate) async fn collect(call: &Call, body: Body) -> Result<(Bytes, Reservation), Failure> {
     let (bytes, held) = read_whole(call, body).await?;
+    // Parsing makes two more copies.
+    ensure_allocatable(call, &held, 2 * bytes.len())?;
     if !call.is_forwarded {
         call.resend.keep(&bytes);
     }
     Ok((bytes, held))
+}
+
+/// Fails if the process may not allocate `bytes` more. A reservation doesn't prove that it may: `ulimit` also counts the
+/// stacks of threads, and what the allocators hold without using it.
+fn ensure_allocatable(call: &Call, held: &Reservation, bytes: usize) -> Result<(), Failure> {
+    let fits = bytes < LARGE_BYTES || call.api.world.host.memory_left() > (bytes + LARGE_BYTES) as u64;
+    if fits { Ok(()) } else { Err(call.api.memory.shortage(held)) }
 }
 
 async fn read_whole(call: &Call, mut body: Body) -> Result<(Bytes, Reservation), Failure> {
@@ -129,7 +141,8 @@ async fn read_whole(call: &Call, mut body: Body) -> Result<(Bytes, Reservation),
                 let capacity = next_capacity(length, announced);
                 // The old buffer still exists while the new one is filled.
                 memory.grow(&mut held, bytes.len() + capacity)?;
-                bytes.reserve_exact(capacity - bytes.len());
+                ensure_allocatable(call, &held, capacity)?;
+                bytes.try_reserve_exact(capacity - bytes.len()).map_err(|_| memory.shortage(&held))?;
             }
             bytes.extend_from_slice(&piece);
         }
