@@ -121,3 +121,39 @@ fn a_recovery_point_needs_the_extensions_of_its_cluster() {
     let value = rusqlite::Connection::open(&file).unwrap().query_row("SELECT a FROM t", [], |row| row.get::<_, i64>(0));
     assert_eq!(value, Ok(42));
 }
+
+/// A module whose tables are declared WITHOUT ROWID and have a shadow table, like those of sqlite-vec with a named key.
+/// They are always empty.
+const KEYED_MODULE: &str = r#"
+    #include <stdlib.h>
+    static void *const *api;
+
+    static int connect(void *db, void *data, int count, char **arguments, void **table, char **message) {
+        *table = calloc(1, 64);
+        return ((int (*)(void *, const char *))api[50])(db, "CREATE TABLE x(id PRIMARY KEY, v) WITHOUT ROWID"); /* declare_vtab */
+    }
+    static int open(void *table, void **cursor) { return !(*cursor = calloc(1, 64)); }
+    static int release(void *object) { return free(object), 0; }
+    static int ok() { return 0; }
+    static int yes() { return 1; }
+
+    static struct { int version; void *methods[23]; } module =
+        {3, {connect, connect, ok, release, release, open, release, ok, ok, yes, ok, [22] = yes}};
+
+    int sqlite3_extension_init(void *db, char **message, void *routines) {
+        api = routines;
+        return ((int (*)(void *, const char *, void *, void *))api[47])(db, "keyed", &module, 0); /* create_module */
+    }
+"#;
+
+#[test]
+fn an_undo_works_beside_a_virtual_table_without_rowids() {
+    let directory = tempfile::tempdir().unwrap();
+    fs::write(directory.path().join("keyed.c"), KEYED_MODULE).unwrap();
+    run("cc", &["-shared", "-fPIC", "-o", "keyed.so", "keyed.c"], directory.path());
+    let node = Node::started(&["-extensions-path", directory.path().join("keyed.so").to_str().unwrap()]);
+    node.execute("CREATE TABLE v_data(a); CREATE VIRTUAL TABLE v USING keyed; CREATE TABLE t AS SELECT 7");
+    let index = &node.post("/db/execute?raft_index", r#"["DELETE FROM t"]"#).json()["raft_index"];
+    let undone = node.post(&format!("/db/restore?write={index}"), "");
+    assert_eq!(node.query("SELECT * FROM t"), [json!([7])], "{}", undone.text());
+}

@@ -68,6 +68,13 @@ impl States {
                 Some(KeyColumn { name: name.filter(|_| is_key)?, collation })
             };
             key.extend(parts.into_iter().filter_map(part));
+            if is_virtual {
+                // A virtual table WITHOUT ROWID lists the index of its key, but SQLite can't describe that index.
+                let declared = found.iter().filter(|column| column.key_position > 0);
+                key = declared
+                    .map(|column| KeyColumn { name: column.name.clone(), collation: "BINARY".into() })
+                    .collect();
+            }
         }
         let alias = found.iter().find(|column| column.key_position > 0 && key.is_empty() && !is_virtual);
         let is_free = |name: &&str| !found.iter().any(|column| column.name.eq_ignore_ascii_case(name));
