@@ -11,6 +11,7 @@
 //!
 //! The modules are declared in the order of their dependencies: each module uses only modules that come after it in
 //! this file.
+#![cfg(feature = "simulation")]
 
 #[cfg(not(tokio_unstable))]
 compile_error!(
