@@ -244,6 +244,7 @@ pub const SLICES: &[Slice] = &[
             xtask("from 0.1.0", &["upgrade", "dd4e581"]),
             xtask("from 0.2.0", &["upgrade", "689cf8c"]),
             xtask("from 0.3.0", &["upgrade", "4e37ddf"]),
+            xtask("from 0.4.0", &["upgrade", "9c24309"]),
         ],
     },
     Slice { name: "console", about: "the console in a browser", steps: &[xtask("all pages", &["console", "--test"])] },
