@@ -122,10 +122,14 @@ fn without_merges(states: [&Lines; 4], is_complete: bool) -> Result<[Lines; 4], 
     for later in only_in(now, after) {
         // A table without a key may have several equal rows, of which a later write has changed only one.
         let is_gone = |new: &Row| present.count(&new.line()) < visible[1].count(&new.line());
+        // The undo has either left the row alone, or made a row that wasn't there. An equal row that it has found in
+        // the table is no result of a merge.
+        let is_new = |got: &Row| visible[3].count(&got.line()) > visible[2].count(&got.line());
+        let is_result = |got: &Row| got.cells[1] == later.cells[1] && (got.line() == later.line() || is_new(got));
         let candidates = new.iter().enumerate().filter(|(_, new)| new.may_be(&later) && is_gone(new));
         let merges = candidates.flat_map(|(position, new)| {
             let triples = old.iter().filter(|old| old.may_be(new)).flat_map(|old| {
-                results.iter().enumerate().filter(|(_, got)| got.cells[1] == later.cells[1]).map(move |got| (old, got))
+                results.iter().enumerate().filter(|(_, got)| is_result(got)).map(move |got| (old, got))
             });
             let found = triples
                 .filter_map(|(old, (at, got))| Some((merge([old, new, &later, got])?, old.line(), position, at)));
