@@ -79,13 +79,7 @@ impl Members {
         if joiner.fingerprint != ours && !members.iter().any(is_member) {
             return Err(Error::OtherFingerprint { ours, theirs: joiner.fingerprint.clone() });
         }
-        // The format version may have risen since the node connected.
-        let known =
-            self.hello(&joiner.id).map_or(format_version::FIRST, |hello| format_version::named(hello.format_version));
-        let required = format_version::named(self.observed.lock().format_version);
-        if known < required {
-            return Err(Error::TooOld(format_version::release(required)));
-        }
+        self.check_format_version(joiner)?;
         if members.iter().any(|member| member.id != joiner.id && member.node.raft_addr == joiner.raft_addr) {
             return Err(Error::DuplicateAddress(joiner.raft_addr.clone()));
         }
@@ -118,6 +112,7 @@ impl Members {
             instance: joiner.instance.clone(),
         };
         let joining = timeout_at(deadline, self.join_lock.lock()).await.map_err(|_| Error::Timeout)?;
+        self.check_format_version(joiner)?;
         self.wait_for_purge(deadline).await?;
         self.change(deadline, |membership| add(membership, &id, &node)).await?;
         drop(joining);
@@ -156,6 +151,14 @@ impl Members {
             counters.num_removed_before_joins.increment();
         }
         Ok(joined)
+    }
+
+    /// The cluster's format version may have risen since the node connected, and can rise until the join holds its lock.
+    fn check_format_version(&self, joiner: &Joiner) -> Result<(), Error> {
+        let known =
+            self.hello(&joiner.id).map_or(format_version::FIRST, |hello| format_version::named(hello.format_version));
+        let required = format_version::named(self.observed.lock().format_version);
+        if known < required { Err(Error::TooOld(format_version::release(required))) } else { Ok(()) }
     }
 
     /// Removes the node `id` from the cluster. Does nothing if the node isn't a member.
