@@ -54,11 +54,16 @@ impl Error {
 
     /// Adds the object's `name` to an error of the object store, unless the message already contains it.
     pub(crate) fn naming(self, name: &str) -> Self {
-        use objects::Error::{Cold, Failed, Forbidden, Missing};
-        let named = |why: String| if why.contains(name) { why } else { format!("cannot read {name}: {why}") };
+        use objects::Error::{Cold, Failed, Forbidden, Missing, Refused};
+        if self.to_string().contains(name) {
+            return self;
+        }
+        let subject = format!("cannot read {name}");
+        let named = |why: String| format!("{subject}: {why}");
         match self {
-            Self::Store(Forbidden(why)) => Self::Store(Forbidden(named(why))),
-            Self::Store(Cold(why)) => Self::Store(Cold(named(why))),
+            Self::Store(Forbidden(why)) => Self::Store(Forbidden(why.with_subject(subject))),
+            Self::Store(Cold(why)) => Self::Store(Cold(why.with_subject(subject))),
+            Self::Store(Refused(why)) => Self::Store(Refused(why.with_subject(subject))),
             Self::Store(Missing(why)) => Self::Store(Missing(named(why))),
             Self::Store(Failed(why)) => Self::Store(Failed(named(why))),
             other => other,

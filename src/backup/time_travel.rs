@@ -24,7 +24,7 @@ use super::archive::timelines::is_paged;
 use super::error::Cause;
 use super::store_errors::explain;
 use rqlite_base::go::time::rfc3339;
-use rqlite_base::panics::{Panicked, contained};
+use rqlite_base::world::panics::{Panicked, contained};
 use rqlite_base::world::{World, spawn};
 use rqlite_db::temporary::TemporaryDirectory;
 use rqlite_objects::{Bucket, Http, Location};

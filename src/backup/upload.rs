@@ -227,7 +227,7 @@ impl<'a> Upload<'a> {
                 Err(Failure::Store(Error::Forbidden(why))) => {
                     self.memory.forbidden_copies += 1;
                     if self.memory.forbidden_copies < COPY_ROUNDS {
-                        return Err(Error::Forbidden(why.into()).into());
+                        return Err(Error::Forbidden(why).into());
                     }
                     tracing::warn!(
                         "replacing the backup that this cluster was loaded from, without a copy of it: {why}"

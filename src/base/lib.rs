@@ -4,7 +4,6 @@ pub mod escape;
 pub mod format_version;
 pub mod go;
 pub mod metrics;
-pub mod panics;
 pub mod phrases;
 pub mod point_name;
 pub mod reload;

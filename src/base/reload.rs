@@ -10,8 +10,8 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use crate::panics::contain;
 use crate::world::disk::read_small;
+use crate::world::panics::contain;
 use crate::world::{Disk, Lane, World};
 
 /// How often the files are read, to see whether they have changed.

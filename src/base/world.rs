@@ -19,6 +19,7 @@ pub mod event;
 pub mod host;
 pub mod lanes;
 pub mod net;
+pub mod panics;
 pub mod runtime;
 pub mod stack;
 

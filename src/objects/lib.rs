@@ -292,7 +292,7 @@ pub trait Upload: Send {
     /// Appends bytes to the object.
     async fn push(&mut self, bytes: Bytes) -> Result<(), Error>;
 
-    /// Completes the object and makes it visible. After [`Error::Failed`], the object may or may not have been
+    /// Completes the object and makes it visible. After a failure, the object may or may not have been
     /// replaced.
     async fn finish(&mut self) -> Result<(), Error>;
 

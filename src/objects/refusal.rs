@@ -52,6 +52,8 @@ pub struct Refusal {
     /// Such as `AccessDenied`. Like the message, it may be empty.
     pub(crate) code: String,
     pub(crate) message: String,
+    /// What has failed, such as `cannot read NAME`, if a caller has added that.
+    pub(crate) subject: Box<str>,
 }
 
 impl Refusal {
@@ -63,7 +65,7 @@ impl Refusal {
             text.split_once(&format!("</{tag}>"))?.0.lines().next()
         };
         let [code, message] = ["Code", "Message"].map(|tag| between(tag).unwrap_or_default().into());
-        Self { status: Some(status), code, message }
+        Self { status: Some(status), code, message, subject: Box::default() }
     }
 
     /// Reads a response of Google's JSON API.
@@ -71,7 +73,7 @@ impl Refusal {
         let body: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
         let fields = [&body["error"]["errors"][0]["reason"], &body["error"]["message"]];
         let [code, message] = fields.map(|field| field.as_str().unwrap_or_default().into());
-        Self { status: Some(status), code, message }
+        Self { status: Some(status), code, message, subject: Box::default() }
     }
 
     /// Returns the response behind an error of the library `object_store`, if there was one.
@@ -81,6 +83,10 @@ impl Refusal {
         // S3 can fail after it has sent the status 200. That counts as a response that broke off.
         let status = failed.status().filter(|status| !status.is_success())?;
         Some(Self::from_xml(status, failed.body().unwrap_or_default()))
+    }
+
+    pub fn with_subject(self, subject: String) -> Self {
+        Self { subject: subject.into(), ..self }
     }
 
     /// Adds to the message what the refusal means.
@@ -113,7 +119,7 @@ impl Refusal {
 
 impl From<String> for Refusal {
     fn from(message: String) -> Self {
-        Self { status: None, code: String::new(), message }
+        Self { status: None, code: String::new(), message, subject: Box::default() }
     }
 }
 
@@ -121,7 +127,7 @@ impl From<String> for Refusal {
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let status = self.status.map(|status| status.to_string()).unwrap_or_default();
-        let parts = [&*status, &self.code, &self.message].into_iter().filter(|part| !part.is_empty());
+        let parts = [&*self.subject, &status, &self.code, &self.message].into_iter().filter(|part| !part.is_empty());
         f.write_str(&Vec::from_iter(parts).join(": "))
     }
 }

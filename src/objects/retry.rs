@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep};
 use super::Error;
 use super::refusal::{self, Cause, Refusal};
 use rqlite_base::go;
-use rqlite_base::panics::Subtask;
+use rqlite_base::world::panics::Subtask;
 
 /// Number of attempts that every request gets. The delay between them doubles from [`BACKOFF_MIN`] to [`BACKOFF_MAX`].
 pub(crate) const ATTEMPTS_MIN: u32 = 5;

@@ -46,7 +46,7 @@ pub enum Error {
     Conflict,
     /// A bug has ended the work before it has written anything.
     #[error(transparent)]
-    Panicked(#[from] rqlite_base::panics::Panicked),
+    Panicked(#[from] rqlite_base::world::panics::Panicked),
     /// A transaction can't continue. Nothing was written.
     #[error("the transaction has ended, and {nothing}: {0}", nothing = phrases::NOTHING_WRITTEN)]
     TransactionLost(String),

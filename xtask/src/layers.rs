@@ -55,10 +55,8 @@ const ORDERS: [(&str, &[&str]); 3] = [
 ];
 
 /// Modules that use no other module, and no other crate of the product.
-const SELF_CONTAINED: [(&str, &[&str]); 2] = [
-    ("base", &["panics", "world", "sql", "secret", "go", "format_version", "version", "unix_time"]),
-    ("db", &["command"]),
-];
+const SELF_CONTAINED: [(&str, &[&str]); 2] =
+    [("base", &["world", "sql", "secret", "go", "format_version", "version", "unix_time"]), ("db", &["command"])];
 
 /// Returns the packages of the workspace, as cargo describes them.
 fn packages() -> Vec<Value> {

@@ -32,8 +32,7 @@ mod upload;
 mod tests;
 
 use crate::fetch::Error;
-use rqlite_base::panics::Subtask;
-use rqlite_base::world::spawn;
+use rqlite_base::world::panics::Subtask;
 use rqlite_objects as objects;
 
 pub(crate) use build::ReadPage;

@@ -11,7 +11,7 @@ use futures::{StreamExt, TryStreamExt};
 
 use super::timelines::{Indexed, SegmentReader, Segments};
 use crate::fetch::Error;
-use rqlite_base::panics::Subtask;
+use rqlite_base::world::panics::Subtask;
 use rqlite_objects::{self as objects, Bucket};
 
 /// Maximum number of segments, and of bytes, that are being downloaded or wait for the reader. A larger segment is

@@ -7,7 +7,7 @@ use super::timelines::{self, Indexed, LastEntry, SegmentReader, Timeline};
 use crate::fetch::Error;
 use crate::manifest;
 use rqlite_base::go::time::rfc3339;
-use rqlite_base::world::{UnixTime, World};
+use rqlite_base::world::UnixTime;
 use rqlite_objects::{Bucket, Http, Location};
 use rqlite_store::archive::BaseBackup;
 use rqlite_store::points::DatedEntry;

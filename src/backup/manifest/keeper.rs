@@ -327,7 +327,7 @@ impl Keeper {
             match super::write(&*bucket, location, &manifest, condition).await {
                 Ok(version) => source.version = version,
                 Err(Error::Forbidden(why)) if is_new => {
-                    self.do_without(source, &why);
+                    self.do_without(source, &why.to_string());
                     return Err(Error::Changed.into());
                 }
                 Err(error) => return Err(error.into()),
@@ -369,7 +369,7 @@ impl Keeper {
             // assume that there is none: if there is one, the conditional write fails.
             Err(Error::Forbidden(_)) if capabilities.is_some_and(|found| found.is_conditional) => None,
             Err(Error::Forbidden(why)) => {
-                self.do_without(source, &why);
+                self.do_without(source, &why.to_string());
                 return Ok(None);
             }
             found => found?,

@@ -13,7 +13,7 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use crate::panics::{self, Panicked};
+use super::panics::{self, Panicked};
 
 thread_local! {
     /// A weak reference to the caller of the cancellable job that runs on this thread. The job is cancelled when the
@@ -89,7 +89,7 @@ pub trait Lanes: Send + Sync {
 
 /// A lane that owns some state, such as a connection or a file. Only the lane's jobs can use it.
 ///
-/// A job of [contained](crate::panics) work is contained too, unless the lane is [vital](Lane::vital). If such a job
+/// A job of [contained](super::panics) work is contained too, unless the lane is [vital](Lane::vital). If such a job
 /// panics, the state is dropped, because it may be half changed. Later jobs then don't run, and the panic continues in
 /// all callers that wait for a result.
 pub struct Lane<S> {

@@ -50,7 +50,7 @@ thread_local! {
 pub fn initialize(temporary: &Path) {
     static ONCE: std::sync::Once = std::sync::Once::new();
     ONCE.call_once(|| {
-        rqlite_base::panics::set_thread_reset(super::thread_state::reset);
+        rqlite_base::world::panics::set_thread_reset(super::thread_state::reset);
         // SAFETY: nothing else in the process has used SQLite yet, because this function is called before each
         // connection is opened. The method tables are read through pointers to structs of the right type, and
         // everything that is installed is static and stays valid.

@@ -21,7 +21,7 @@ pub(super) fn reset() {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rqlite_base::panics::contain;
+    use rqlite_base::world::panics::contain;
 
     #[test]
     fn work_that_has_panicked_leaves_nothing_to_the_next() {

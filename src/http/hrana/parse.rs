@@ -15,7 +15,7 @@ use serde::{Deserialize, Deserializer};
 use crate::middleware::memory::Reservation;
 use crate::requests::body::paired_surrogates;
 use crate::responses::error::{Failure, cause};
-use rqlite_base::panics::contain;
+use rqlite_base::world::panics::contain;
 
 thread_local! {
     /// The memory reservation of the request that this thread is parsing, or the failure with which more memory was

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 use super::responses::{RequestKey, ResponseBody, ResponseCache, SharedResponse, Waiter, Waiters};
 use super::state::Stream;
 use crate::responses::error::{Failure, cause};
-use rqlite_base::panics::contained;
+use rqlite_base::world::panics::contained;
 use rqlite_base::world::runtime::run_to_its_end;
 use rqlite_base::world::spawn;
 use rqlite_store::stream::RequestWrites;

@@ -42,8 +42,8 @@ use crate::responses::response;
 use crate::server::connections::Idle;
 use crate::state::Api;
 use rqlite_auth::{Credentials, Denied};
-use rqlite_base::panics;
 use rqlite_base::world::net::BoxFuture;
+use rqlite_base::world::panics;
 use rqlite_cluster::forward::{ClientAddress, NotLeader};
 
 /// Maximum number of header fields in a request. hyper has the same limit for HTTP/1.1, but none for HTTP/2. With

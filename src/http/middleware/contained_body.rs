@@ -10,7 +10,7 @@ use hyper::body::{Body as HttpBody, Frame};
 
 use crate::api::Body;
 use rqlite_base::metrics::Metrics;
-use rqlite_base::panics::contain;
+use rqlite_base::world::panics::contain;
 
 struct ContainedBody {
     body: Body,

@@ -7,8 +7,8 @@ use std::error::Error;
 use std::sync::Arc;
 
 use crate::requests::body;
-use rqlite_base::panics::Panicked;
 use rqlite_base::phrases;
+use rqlite_base::world::panics::Panicked;
 
 /// The kind of an endpoint. The kind decides how failures are answered, whether requests wait for the store while the
 /// node starts, and which counters record forwarded requests.

@@ -1,21 +1,19 @@
 //! Responses with the results of statements. Rows are sent while further rows are still being read.
 
 use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{Stream, stream};
 use hyper::header::HeaderName;
 
 use super::error::Failure;
-use super::render::{Broken, Render, Trailer};
+use super::render::{Render, Trailer};
 use super::response;
 use super::slow::SlowLog;
 use crate::api::{Body, Call, Response};
 use crate::middleware::memory::Reservation;
 use crate::requests::params::Execution;
 use crate::requests::receive::RESULT_BYTES;
-use crate::state::Api;
 use rqlite_db::execute::Executed;
 use rqlite_db::query::Progress;
 use rqlite_db::read_memory::Refusal;

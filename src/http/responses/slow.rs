@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::api::Call;
 use crate::middleware::trace;
 use rqlite_base::go;
-use rqlite_base::panics::spawn_contained;
+use rqlite_base::world::panics::spawn_contained;
 use rqlite_db::command::{Statement, Statements};
 use rqlite_db::value::{Columns, RowSink, ValueRef};
 use rqlite_store::Store;

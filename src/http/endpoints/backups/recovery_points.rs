@@ -14,9 +14,8 @@ use crate::responses::response;
 use rqlite_backup::archive::names::NamedPoint;
 use rqlite_backup::named_points::Error;
 use rqlite_base::go::time::rfc3339;
-use rqlite_base::panics::spawn_contained;
 use rqlite_base::point_name;
-use rqlite_base::world::spawn;
+use rqlite_base::world::panics::spawn_contained;
 
 parameters! {
     pub(crate) struct Naming {

@@ -29,7 +29,7 @@ use crate::middleware::memory::Reservation;
 use crate::requests::body::{copied_bytes, paired_surrogates};
 use crate::server::connections::{Busy, Idle, MonitoredStream};
 use rqlite_auth::Denied;
-use rqlite_base::panics::contain;
+use rqlite_base::world::panics::contain;
 use rqlite_base::world::spawn;
 
 /// Maximum number of requests in flight. At the limit, the session stops reading messages.

@@ -221,7 +221,7 @@ fn failed(error: &dyn std::error::Error) -> ExitCode {
 }
 
 /// Installs a hook that logs each panic and aborts the process. The only exception is a panic in work that changes no
-/// replicated state (`src/base/panics.rs`).
+/// replicated state (`src/base/world/panics.rs`).
 fn stop_on_panic(log_writer: LogWriter) {
     std::panic::set_hook(Box::new(move |panic| {
         let thread = std::thread::current();

@@ -17,7 +17,7 @@ use super::{Error, Members, pause_before, run_to_completion};
 use crate::leadership::gate::Restriction;
 use rqlite_base::world::Event;
 use rqlite_raft::state::Follower;
-use rqlite_raft::types::{Membership, NodeId};
+use rqlite_raft::types::NodeId;
 
 /// A transfer stops waiting for open transactions and loads if none of them has ended for this long, plus
 /// [`ROUND_TRIPS_OF_A_TRANSACTION`].

@@ -25,7 +25,7 @@ use crate::transfers::load::Loads;
 use crate::transfers::temporaries::Temporaries;
 use crate::transfers::upload::{Received, Uploads, measure};
 use planning::{Planned, Settlement, Settler, read_up_to};
-use rqlite_base::panics::contained;
+use rqlite_base::world::panics::contained;
 use rqlite_base::world::{Event, Lane, World, spawn};
 use rqlite_db::command::undone::Undone;
 use rqlite_db::command::{self, Kind, LoadCommit, LoadContent, Outline};

@@ -11,7 +11,7 @@ use futures::{Stream, stream};
 use super::convert::{Converter, Failure, FileReader, LAYERS_MAX};
 use super::{CHUNK_SIZE, Received, Uploads};
 use crate::Error;
-use rqlite_base::panics::contain;
+use rqlite_base::world::panics::contain;
 use rqlite_base::world::{File, Lane};
 use rqlite_db::temporary::TemporaryFile;
 use rqlite_import::table::{Column, Limits, Options, Table, Value};

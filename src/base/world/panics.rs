@@ -17,7 +17,7 @@ use std::task::Poll;
 
 use tokio::task::JoinHandle;
 
-use crate::world::spawn;
+use super::runtime::spawn;
 
 thread_local! {
     static IS_CONTAINED: Cell<bool> = const { Cell::new(false) };
