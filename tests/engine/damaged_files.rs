@@ -78,7 +78,7 @@ fn compare(seeds: impl Iterator<Item = u64>) {
         let theirs = integrity_check(&path);
         let is_right = match &ours {
             Err(CheckError::Unreadable(_)) => false,
-            // SQLite doesn't count the entries of a partial index, so our check may find damage in `a4` and `c2` that
+            // SQLite only counts the entries of a partial index, so our check may find damage in `a4` and `c2` that
             // SQLite misses.
             Err(CheckError::Invalid(why)) => theirs != "ok" || why.contains("index a4") || why.contains("index c2"),
             Ok(_) if theirs == "ok" => true,
@@ -116,7 +116,11 @@ fn damaged(mut file: Vec<u8>, random: &mut Random) -> Vec<u8> {
         0 => file[pointer..pointer + 4].rotate_left(2),
         1 => file.copy_within(other..other + PAGE, start),
         2 => file[start + random.below(PAGE as u32) as usize] = random.below(256) as u8,
-        3 => file[at] ^= 0x20,
+        // A letter in the other case is equal for NOCASE.
+        3 => {
+            let letter = (at..start + PAGE).find(|&at| file[at].is_ascii_alphabetic()).unwrap_or(at);
+            file[letter] ^= 0x20;
+        }
         4 | 5 => file[at] = random.below(14) as u8,
         6 | 7 => file[at] = file[at].wrapping_add(if random.percent(50) { 1 } else { 255 }),
         _ => file[at] ^= 1 << random.below(8),

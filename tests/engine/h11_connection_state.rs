@@ -344,7 +344,7 @@ fn an_external_content_table_cannot_read_pragmas() {
     assert!(answer.contains("prohibited"), "{answer}");
     node.run("CREATE VIRTUAL TABLE d USING fts5(path, content='dbstat', content_rowid='pageno')");
     let answer = node.run("INSERT INTO t SELECT path FROM d WHERE rowid = 1");
-    assert!(answer.contains("not authorized") || answer.contains("prohibited"), "{answer}");
+    assert_eq!(answer, r#"unsafe use of virtual table "dbstat""#);
     assert_eq!(node.value("SELECT count(*) FROM t"), "0");
 }
 

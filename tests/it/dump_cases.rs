@@ -20,7 +20,7 @@ const INCOMPLETE: &[&str] = &["04", "16", "17", "21"];
 /// negative zero.
 fn expected(case: &Path) -> String {
     let rqlite = fs::read_to_string(case.with_extension("rqlite-dump.sql")).unwrap();
-    rqlite.replace(r#""r" VALUES(3,0.0,0.0)"#, r#""r" VALUES(3,0.0,-0.0)"#)
+    rqlite.replace(r#""r" VALUES(3,0.0,0.0)"#, r#""r" VALUES(3,-0.0,-0.0)"#)
 }
 
 fn cases() -> Vec<PathBuf> {
@@ -43,6 +43,7 @@ fn database(path: &Path, sql: &str) {
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs sqlite3: `cargo xtask test` runs it")]
 fn every_case_comes_back() {
     let directory = tempfile::tempdir().unwrap();
     let path = |name: &str| directory.path().join(name);
@@ -83,7 +84,8 @@ fn every_case_comes_back() {
         let dump = File::open(path("dump.sql")).unwrap();
         let output = program("sqlite3").arg("-bail").arg(path("stock")).stdin(dump).output().unwrap();
         assert!(output.status.success(), "{name}: {}", String::from_utf8_lossy(&output.stderr));
-        if name.starts_with("04") && !system_sqlite::reads_numbers_exactly() {
+        // Older versions drop the sign of a zero in a REAL column, and even older ones may be wrong in the last bit.
+        if name.starts_with("04") && system_sqlite::version() < 3_055_000 {
             original.assert_almost(&Content::of(&path("stock")), name);
         } else {
             assert_eq!(Content::of(&path("stock")), original, "{name}, by sqlite3");

@@ -25,7 +25,7 @@ const BY_CENTS: &str = "SELECT id FROM item INDEXED BY cents WHERE round(price, 
 /// Returns a file in which `sql` was run by a SQLite that computes like 3.40: it rounds up, and writes numbers with 15
 /// digits.
 fn older(sql: &str) -> Vec<u8> {
-    const SQLITE_DBCONFIG_FP_DIGITS: i32 = 1023;
+    const SQLITE_TESTCTRL_FP_DIGITS: i32 = 36;
     let directory = tempdir().unwrap();
     let path = directory.path().join("older.sqlite");
     let connection = Connection::open(&path).unwrap();
@@ -36,7 +36,9 @@ fn older(sql: &str) -> Vec<u8> {
     connection.create_scalar_function("date", 1, flags, |_| Ok("2020-01-01")).unwrap();
     connection.create_scalar_function("own", 1, flags, |_| Ok(1)).unwrap();
     // SAFETY: the connection is open, and this setting takes a number and a pointer that may be null.
-    unsafe { ffi::sqlite3_db_config(connection.handle(), SQLITE_DBCONFIG_FP_DIGITS, 15, std::ptr::null_mut::<i32>()) };
+    unsafe {
+        ffi::sqlite3_test_control(SQLITE_TESTCTRL_FP_DIGITS, connection.handle(), 15, std::ptr::null_mut::<i32>())
+    };
     connection
         .execute_batch(&format!("PRAGMA synchronous=OFF; {sql}"))
         .unwrap_or_else(|error| panic!("{sql}: {error}"));
@@ -67,7 +69,7 @@ fn what_differs_by_version_is_rebuilt() {
         ("CREATE INDEX i ON item(round(price, 2))", index, "item INDEXED BY i WHERE round(price, 2) = 2.67", 1),
         ("PRAGMA journal_mode=WAL; CREATE INDEX i ON item(price || '')", index, "item WHERE price || '' = '0.3'", 0),
         ("CREATE INDEX i ON item(id) WHERE round(price, 2) = 2.67", index, "item WHERE round(price, 2) = 2.67", 1),
-        // `integrity_check` doesn't detect a surplus entry in a partial index.
+        // A surplus entry in a partial index.
         ("CREATE INDEX i ON item(id) WHERE round(price, 2) = 2.68", index, "item WHERE round(price, 2) = 2.68", 0),
         ("ALTER TABLE item ADD v TEXT AS (price); CREATE INDEX i ON item(v)", index, "item WHERE v = '0.3'", 0),
         (
@@ -174,7 +176,7 @@ fn damage_and_what_cannot_be_rebuilt_are_refused() {
         ),
         (
             format!("CREATE INDEX i ON item(id) WHERE id > 1; {}", redefine("CREATE INDEX i ON item(id) WHERE id > 2")),
-            &["index i doesn't match the rows of table item"],
+            &["wrong # of entries in index i"],
         ),
         (
             format!("CREATE INDEX i ON item(abs(id)) WHERE id > 1; {}", redefine("CREATE INDEX i ON item(abs(id))")),
@@ -232,6 +234,7 @@ fn all_nodes_begin_with_the_rebuilt_backup() {
 
 /// The file is written by whichever version of `sqlite3` this machine has.
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs sqlite3: `cargo xtask test` runs it")]
 fn a_file_of_stock_sqlite_is_sound_after_its_load() {
     let directory = tempdir().unwrap();
     let node = Node::started(&[]);

@@ -47,7 +47,7 @@ mod tests {
     /// SQLite.
     #[test]
     fn every_build_on_every_machine_has_this_fingerprint() {
-        let source = "2026-10-16 14:45:20 555e07ef33f69a0957d24d8e555b702464a131d6f1607f4c3c1e4551e8e6ca76";
+        let source = "2026-12-07 14:18:39 c63252be05c68d554991a6c822b67595ea358916c16f2c27d1c611000e56a985";
         let want = format!("{source} options 75f17c54 rules {RULES_VERSION}");
         assert_eq!(sqlite_fingerprint(), want);
     }

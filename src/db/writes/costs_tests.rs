@@ -54,10 +54,10 @@ fn runs_and_plans(writer: &Writer) -> Vec<[i32; 2]> {
 #[test]
 fn a_join_keeps_its_plan_for_other_values() {
     const JOIN: &str = "SELECT * FROM t a JOIN t b ON b.id = a.parent JOIN t c ON c.parent = b.id WHERE a.parent = ?";
-    for statistics in ["SELECT 1", "ANALYZE"] {
+    for (statistics, under_old_rules) in [("SELECT 1", 2), ("ANALYZE", 5)] {
         // The planner only distinguishes whether the value is 0 or 1, so only the changes to 1 and away from it need a
         // new plan.
-        for (rules, want) in [(Rules::CURRENT, 2), (old_rules(), 5)] {
+        for (rules, want) in [(Rules::CURRENT, 2), (old_rules(), under_old_rules)] {
             let directory = TempDir::new().unwrap();
             let fill = format!("{ROWS} INSERT INTO t SELECT i, i / 2 FROM n");
             let schema =

@@ -118,6 +118,19 @@ const CHANGES: &[(&str, &str)] = &[
         "  }else if( pExpr->op==TK_VARIABLE && (db->flags & SQLITE_EnableQPSG)==0 ){",
         "  }else if( pExpr->op==TK_VARIABLE && samplesParameters(db) ){",
     ),
+    // SQLite skips the triggers of a read-only database. But readers compile writes to describe them, and an undo
+    // compiles them to prove that they still work, so all connections need the same schema.
+    ("sqlite3BtreeIsReadonly(db->aDb[iDb].pBt)?\"WHERE type<>'trigger'\":\"\");", "\"\");"),
+    // Always write the header of a WAL frame before its page, because the VFS learns from the header which page follows
+    // (`src/db/semantics/growth.rs`). SQLite's own order helps it to find the end of the WAL after a crash. A node doesn't depend on
+    // that: it records how many frames are durable, and applies the rest again from its log.
+    ("  if( iOffset<p->iSyncPoint\n   && iOffset+WAL_FRAME_HDRSIZE+p->szPage>=p->iSyncPoint\n  ){", "  if( 1 ){"),
+    // The server's own `quick_check` of a file, which it prepares with `NO_VTAB`, must not compare primary keys. It runs
+    // with placeholders for collations. The scans in `src/stand-ins/sqlite/scans.c` check the order instead.
+    (
+        "        if( HasRowid(pTab) ){\n          pPk = 0;",
+        "        if( HasRowid(pTab) || (isQuick && (pParse->prepFlags & SQLITE_PREPARE_NO_VTAB)) ){\n          pPk = 0;",
+    ),
     // The server may choose the rowid of a new row: see `src/stand-ins/sqlite/rowids.c`.
     (
         "#ifndef SQLITE_OMIT_AUTOINCREMENT\n    if( pOp->p3 ){\n      /* Assert that P3",

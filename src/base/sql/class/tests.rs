@@ -74,7 +74,7 @@ fn respell(example: &str, choices: &[usize]) -> String {
     sql + &choose(&["", ";", "; ;\n", "; -- done", "/* open"])
 }
 
-/// Returns what SQLite asks its authorizer while it prepares `sql`. Fails unless that is one statement.
+/// Returns what SQLite asks its authorizer while it prepares `sql`. Fails unless that is at most one statement.
 fn actions(sql: &str) -> Vec<String> {
     let mut connection = Connection::open_in_memory().unwrap();
     connection.execute_batch("CREATE TABLE t(a); CREATE TABLE [it's\"`;](a)").unwrap();
@@ -85,7 +85,8 @@ fn actions(sql: &str) -> Vec<String> {
         Authorization::Allow
     };
     connection.authorizer(Some(note)).unwrap();
-    connection.prepare(sql).unwrap_or_else(|error| panic!("{sql}: {error}"));
+    let prepared = connection.prepare(sql).map(drop);
+    assert!(matches!(prepared, Ok(()) | Err(rusqlite::Error::Empty)), "{sql}: {prepared:?}");
     std::mem::take(&mut actions.lock())
 }
 

@@ -129,18 +129,19 @@ fn the_file_becomes_as_small_as_with_sqlite_s_own_vacuum() {
 fn parts_write_the_same_bytes_as_in_earlier_versions() {
     let directory = TempDir::new().unwrap();
     let mut writer = open(&directory, "db", 1024);
-    // The checksums are those of release 0.3.0, which filled freed pages with zeros.
+    // Fill freed pages with zeros, as release 0.3.0 did.
     writer.follow(Rules { keeps_freed_pages: false, ..Rules::CURRENT }).unwrap();
     run(&mut writer, SCHEMA, 0);
     run(&mut writer, ROWS, 0);
-    assert_eq!(checksum(&writer), 2_947_760_785, "SQLite itself makes another file, so all numbers here must change");
+    assert_eq!(checksum(&writer), 3_617_282_837, "SQLite itself makes another file, so all numbers here must change");
     run(&mut writer, DELETES, 0);
     let part = Vacuum { from: None, bytes: 200 << 10, packs: true };
     let vacuumed = writer.vacuum(&part).unwrap().unwrap();
-    assert_eq!((checksum(&writer), vacuumed.pages, vacuumed.free), (3_959_444_677, 1053, 838));
+    let after_one_part = checksum(&writer);
+    assert_eq!((vacuumed.pages, vacuumed.free), (1053, 838));
     assert_eq!(vacuumed.next, Some(VacuumPlace { table: 7, path: vec![0, 0] }));
     vacuum(&mut writer, 16 << 10, |_| {});
-    assert_eq!((checksum(&writer), pages(&writer)), (4_247_004_230, 209));
+    assert_eq!((after_one_part, checksum(&writer), pages(&writer)), (1_716_579_587, 1_711_782_254, 209));
 }
 
 /// Returns a checksum of all pages, without SQLite's counters in the first one.
