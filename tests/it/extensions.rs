@@ -39,6 +39,7 @@ fn run(program: &str, arguments: &[&str], directory: &Path) {
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs python3: `cargo xtask test` runs it")]
 fn extensions_are_loaded_on_every_connection() {
     let build = tempfile::tempdir().unwrap();
     self::build(build.path());
@@ -136,9 +137,10 @@ const KEYED_MODULE: &str = r#"
     static int release(void *object) { return free(object), 0; }
     static int ok() { return 0; }
     static int yes() { return 1; }
+    static int is_shadow(const char *suffix) { return *suffix == 'd'; }
 
     static struct { int version; void *methods[23]; } module =
-        {3, {connect, connect, ok, release, release, open, release, ok, ok, yes, ok, [22] = yes}};
+        {3, {connect, connect, ok, release, release, open, release, ok, ok, yes, ok, [22] = is_shadow}};
 
     int sqlite3_extension_init(void *db, char **message, void *routines) {
         api = routines;
@@ -156,4 +158,9 @@ fn an_undo_works_beside_a_virtual_table_without_rowids() {
     let index = &node.post("/db/execute?raft_index", r#"["DELETE FROM t"]"#).json()["raft_index"];
     let undone = node.post(&format!("/db/restore?write={index}"), "");
     assert_eq!(node.query("SELECT * FROM t"), [json!([7])], "{}", undone.text());
+
+    // sqlite-vec keeps its vectors in such a table, which SQLite doesn't list as a shadow table.
+    let index = &node.post("/db/execute?raft_index", r#"["CREATE TABLE v_vector_chunks(a)"]"#).json()["raft_index"];
+    let refused = node.post(&format!("/db/restore?write={index}&table=v"), "");
+    assert!(refused.status == 400 && refused.text().contains("may keep data in v_vector_chunks"), "{}", refused.text());
 }

@@ -79,6 +79,15 @@ impl<'a> Migration<'a> {
             created: Default::default(),
             target: Default::default(),
         };
+        for name in wanted {
+            let mut possible = [before, after].into_iter().flat_map(|schema| schema.possible_shadows(name));
+            if let Some(other) = possible.find(|table| !migration.wants(&table.name)) {
+                return Err(Error::Invalid(format!(
+                    "the virtual table {name} may keep data in {}: name that table too, or name no table",
+                    other.name
+                )));
+            }
+        }
         migration.link()?;
         migration.find_work();
         Ok(migration)

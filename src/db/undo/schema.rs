@@ -140,6 +140,17 @@ impl Schema {
         self.get(&object.key()) == Some(object)
     }
 
+    /// Returns the tables in which `owner` may keep data without declaring it, if it is a virtual table of an extension.
+    /// Only their names suggest that, so they may as well belong to the application.
+    pub(super) fn possible_shadows(&self, owner: &str) -> Vec<&Object> {
+        if self.table(owner).and_then(|table| VirtualTable::of(&table.sql)).is_none_or(|table| table.is_built_in()) {
+            return Vec::new();
+        }
+        let prefix = owner.to_ascii_lowercase() + "_";
+        let ordinary = self.objects.iter().filter(|object| object.is_stored() && object.owner.is_none());
+        ordinary.filter(|table| table.key().name.starts_with(&prefix)).collect()
+    }
+
     /// Returns the tables in which the virtual table `owner` keeps its data.
     pub(super) fn shadows(&self, owner: &str) -> Vec<&Object> {
         let is_shadow = |object: &&Object| object.owner.as_ref().is_some_and(|name| name.eq_ignore_ascii_case(owner));

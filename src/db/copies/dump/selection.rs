@@ -8,10 +8,6 @@ use crate::SqlError;
 use crate::binding::connection::Connection;
 use rqlite_base::sql::{VirtualTable, words};
 
-/// SQLite's built-in modules. For these, SQLite knows exactly which tables are shadow tables.
-const MODULES: &[&str] =
-    &["dbstat", "fts3", "fts3tokenize", "fts4", "fts4aux", "fts5", "fts5vocab", "geopoly", "rtree", "rtree_i32"];
-
 /// Returns those of all `objects` that belong to the tables and views that are `named`.
 pub(crate) fn select(connection: &Connection, objects: Vec<Object>, named: &[String]) -> Result<Vec<Object>, SqlError> {
     let tables = objects.iter().filter(|object| object.kind != Kind::IndexOrTrigger);
@@ -35,15 +31,13 @@ pub(crate) fn select(connection: &Connection, objects: Vec<Object>, named: &[Str
         match object.kind {
             Kind::Virtual => {
                 let definition = VirtualTable::of(&String::from_utf8_lossy(&object.sql));
-                let module = definition.as_ref().map_or("", |definition| &definition.module);
+                let is_built_in = definition.as_ref().is_some_and(VirtualTable::is_built_in);
                 needed.extend(definition.as_ref().and_then(VirtualTable::source).map(String::from));
                 let is_shadow = |table: &&String| {
                     let suffix = table.strip_prefix(&name).and_then(|rest| rest.strip_prefix('_'));
                     // The shadow tables of an extension's module aren't known, so include every table whose name begins
                     // with the virtual table's name and an underscore.
-                    suffix.is_some_and(|suffix| {
-                        !MODULES.contains(&module) || (shadows.contains(*table) && !suffix.contains('_'))
-                    })
+                    suffix.is_some_and(|suffix| !is_built_in || (shadows.contains(*table) && !suffix.contains('_')))
                 };
                 selected.extend(tables.keys().filter(is_shadow).cloned());
             }
