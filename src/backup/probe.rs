@@ -47,7 +47,7 @@ enum ProbeError {
         "write: {source}: cannot write {probe}. Check the keys. An account that may write only {backup} can make backups, but \
          can't be tested"
     )]
-    MayNotWrite { source: Error, probe: String, backup: String },
+    MayNotWrite { source: Box<Error>, probe: String, backup: String },
     #[error("{0}: {1}")]
     Step(&'static str, #[source] Error),
 }
@@ -67,17 +67,17 @@ pub fn run<'a>(world: &'a World, path: &'a Path, on_progress: OnProgress<'a>) ->
 async fn steps(world: &World, path: &Path, on_progress: OnProgress<'_>) -> Result<(), ProbeError> {
     let settings = config::backup(world, path)?;
     let location = &settings.location;
-    on_progress(&format!("ok      {} is valid: {location}", path.display()));
     let http = Http::new(world)?;
     super::store_errors::prepare(world, &http, location)?;
     let bucket = location.open(&http)?;
+    on_progress(&format!("ok      {} is valid: {location}", path.display()));
     let probe = probe_name(location);
     let labels = Labels::from([("rqlite-probe".into(), "1".into())]);
 
     let written = put(&*bucket, &probe, &labels, Condition::None, CONTENT.into()).await;
     written.map_err(|error| match error {
         Error::Forbidden(_) => {
-            ProbeError::MayNotWrite { source: error, probe: probe.clone(), backup: location.name().into() }
+            ProbeError::MayNotWrite { source: error.into(), probe: probe.clone(), backup: location.name().into() }
         }
         _ => ProbeError::Step("write", error),
     })?;

@@ -28,6 +28,7 @@ use super::dialect::Dialect;
 use super::download::{OpenRange, download, download_in_steps};
 use super::refusal::Refusal;
 use super::retry::{AttemptError, Retries, RetryPolicy, Transfer};
+use super::token_client::TokenClient;
 use super::{Bucket, Content, Error, ObjectInfo};
 use rqlite_base::trust;
 use rqlite_base::world::World;
@@ -120,8 +121,10 @@ impl Http {
 
     /// Returns the client that requests tokens. Its bandwidth isn't limited. It doesn't refer to the accounts,
     /// because an account holds this client, which would make a reference cycle.
-    pub(crate) fn for_tokens(&self) -> Self {
-        Self { throttle: Throttle::default(), accounts: Arc::default(), ..self.with_policy(Arc::new(RETRY_FOR)) }
+    pub(crate) fn for_tokens(&self) -> TokenClient {
+        let http =
+            Self { throttle: Throttle::default(), accounts: Arc::default(), ..self.with_policy(Arc::new(RETRY_FOR)) };
+        TokenClient(HttpClient::new(http))
     }
 
     /// Returns a client for one bucket. It shares the connections and what is known about the object store, but not the
@@ -214,6 +217,7 @@ impl HttpService for Http {
             HttpError::new(kind, error)
         })?;
         let (head, body) = response.into_parts();
+        self.accounts.note_response(head.status);
         let most = if is_object && head.status.is_success() { usize::MAX } else { BUFFERED_BYTES_MAX };
         let reading: (Incoming, usize, Throttle) = (body, most, self.throttle.for_downloads());
         let frames = stream::unfold(reading, |(mut body, mut most, throttle)| async move {

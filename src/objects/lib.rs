@@ -34,6 +34,7 @@ mod refusal;
 pub mod retry;
 pub mod rules;
 pub mod s3;
+mod token_client;
 
 use std::any::Any;
 use std::collections::BTreeMap;

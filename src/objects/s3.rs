@@ -256,7 +256,9 @@ impl S3 {
     /// lists, and its other lists end at the first name that it doesn't understand, such as `a//b`.
     async fn list<T: DeserializeOwned>(&self, parameters: &str) -> Result<T, Error> {
         self.request(parameters).await.map_err(|failed| match failed.error {
-            Error::Forbidden(why) => Error::Forbidden(why.with_hint("the account may not list objects")),
+            Error::Forbidden(why) if matches!(&*why.code, "" | "AccessDenied") => {
+                Error::Forbidden(why.with_hint("the account may not list objects"))
+            }
             error => error,
         })
     }

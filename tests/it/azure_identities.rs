@@ -2,42 +2,25 @@
 //! object store.
 
 use std::fs;
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpListener;
 use std::process::Command;
-use std::sync::mpsc::{Receiver, channel};
-use std::thread;
+use std::sync::mpsc::Receiver;
 
 use harness::node::write_config;
 use harness::programs;
 use serde_json::json;
 use tempfile::tempdir;
 
+use crate::mock_server::serve;
+
 /// Starts the mock. It grants every request for a token, and has no blobs. Returns its URL, and a channel with the text
 /// of each request.
 fn mock() -> (String, Receiver<String>) {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let url = format!("http://{}", listener.local_addr().unwrap());
-    let (sender, requests) = channel();
-    thread::spawn(move || {
-        for stream in listener.incoming() {
-            let mut stream = BufReader::new(stream.unwrap());
-            let mut request = String::new();
-            while stream.read_line(&mut request).unwrap() > 2 {}
-            let length = request.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
-            stream.by_ref().take(length.unwrap_or(0)).read_to_string(&mut request).unwrap();
-            let token = json!({"access_token": "issued", "expires_in": 3600, "expires_on": "4102444800"}).to_string();
-            let (status, body) = match request.lines().next().unwrap_or_default() {
-                line if line.contains("/token") => ("200 OK", &*token),
-                line if line.contains("comp=list") => ("200 OK", "<EnumerationResults><Blobs/></EnumerationResults>"),
-                _ => ("404 Not Found", ""),
-            };
-            drop(sender.send(request));
-            let head = format!("HTTP/1.1 {status}\r\nConnection: close\r\nContent-Length: {}", body.len());
-            write!(stream.get_mut(), "{head}\r\n\r\n{body}").unwrap();
-        }
-    });
-    (url, requests)
+    let token = json!({"access_token": "issued", "expires_in": 3600, "expires_on": "4102444800"});
+    serve(move |line| match line {
+        _ if line.contains("/token") => ("200 OK", token.to_string()),
+        _ if line.contains("comp=list") => ("200 OK", "<EnumerationResults><Blobs/></EnumerationResults>".into()),
+        _ => ("404 Not Found", String::new()),
+    })
 }
 
 #[test]

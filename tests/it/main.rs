@@ -45,6 +45,7 @@
 
 mod ailments;
 mod database_content;
+mod mock_server;
 mod prometheus;
 mod system_sqlite;
 mod tls;
@@ -83,6 +84,7 @@ mod failed_writes;
 mod flags;
 mod forwarding;
 mod frameworks;
+mod google_uploads;
 mod health;
 mod http_cases;
 mod identity;

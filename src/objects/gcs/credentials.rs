@@ -58,11 +58,24 @@ fn service_account(path: &Path, content: &[u8]) -> Result<String, Error> {
     let text = String::from_utf8_lossy(content).into_owned();
     let json: serde_json::Value = serde_json::from_str(&text).unwrap_or_default();
     match json["type"].as_str() {
+        // The library's error would quote a string, which is the whole key if the file was encoded twice.
+        None if !json.is_object() => Err(Error::Failed(format!("{}: the key isn't a JSON object", path.display()))),
         None | Some("service_account") => Ok(text),
         Some(other) => Err(Error::Failed(format!(
             "{}: credentials of the type {other} aren't supported; use the key of a service account, or run on a machine that \
              has an account",
             path.display()
         ))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_that_was_encoded_twice_is_not_shown() {
+        let refused = service_account(Path::new("key.json"), br#""{\"private_key\": \"secret\"}""#);
+        assert_eq!(refused, Err(Error::Failed("key.json: the key isn't a JSON object".into())));
     }
 }
