@@ -296,7 +296,6 @@ fn a_directory_without_one_of_its_parts_is_refused() {
     }
     fs::write(&node_json, &complete).unwrap();
     check(&node, &aside, &["raft", "db.state", "db"], "raft");
-    fs::write(&node_json, older).unwrap();
     node.start();
     assert_eq!(node.query("SELECT a FROM t"), [serde_json::json!([1])]);
 

@@ -41,7 +41,8 @@ fn a_panic_in_any_job_of_a_request_fails_only_that_request() {
         node.wait_for_values(&[1]).await;
         fail_each_job(&mut node, Method::POST, "/db/load", file).await;
         node.wait_for_values(&[1, 2]).await;
-        assert!(get(&mut node.client, "/status").await.to_string().contains("internal_error"));
+        let status = node.client.get("/status", CALL_TIMEOUT).await.unwrap();
+        assert!(status.status == 200 && status.text().contains("internal_error"), "{status:?}");
     });
 }
 

@@ -33,6 +33,9 @@ fn a_replaced_first_node_does_not_lead_while_it_catches_up() {
             assert!(first.call(Method::POST, "/db/execute", r#"["DELETE FROM t WHERE 0"]"#).await.is_err());
             first.join(&second).await;
         }
+        // It knows no other member that it could ask, and must refuse a recovery all the same.
+        first.expect_refused_recovery().await;
+        first.join(&second).await;
         NODES[1..].iter().for_each(|other| turmoil::release("n1", *other));
         first.wait_for_values(&[1, 2]).await;
     });

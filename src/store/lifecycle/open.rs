@@ -179,7 +179,8 @@ async fn recover(
     if options.takeover.is_some() && machine.applied().last_applied.is_none() && log.last().is_none() {
         recovery::check_without_database(&*world.disk, &directory)?;
     }
-    recovery::check_cluster_is_down(&*world.disk, &directory, client, machine.applied(), &log).await?;
+    let name = own_name(world, options)?;
+    recovery::check_cluster_is_down(&*world.disk, &directory, client, &name, machine.applied(), &log).await?;
     let disk = world.disk.clone();
     let metrics = options.metrics.clone();
     let node = (options.node_id.clone(), options.node.clone());

@@ -39,6 +39,7 @@ use rqlite_peer::{self as peer, Hello};
 use rqlite_raft::applied::Applied;
 use rqlite_raft::log::Log;
 use rqlite_raft::machine::Machine;
+use rqlite_raft::own_name::OwnName;
 use rqlite_raft::types::{LogId, Membership, Node, NodeId, StoredMembership};
 
 /// Why a node isn't recovered and doesn't start. Nothing was changed. Where rqlite has the same error, the message is
@@ -111,6 +112,7 @@ pub(crate) async fn check_cluster_is_down(
     disk: &dyn Disk,
     raft: &Path,
     client: &peer::Client,
+    name: &OwnName,
     applied: &Applied,
     log: &Log,
 ) -> Result<(), Error> {
@@ -124,6 +126,15 @@ pub(crate) async fn check_cluster_is_down(
     // The log may name newer members than the last checkpoint.
     let newer = log.last_membership(applied.last_applied).await.map_err(Error::Io)?;
     let members = newer.unwrap_or_else(|| applied.membership.membership().clone());
+    // If the file lists other nodes, they know the members, and make this check themselves.
+    if listed.len() == 1 && members.get_node(&name.id).is_some() && name.find_in(&members).is_none() {
+        return Err(Error::Refused(format!(
+            "this node has joined with an empty directory and hasn't caught up, so it lacks data, and doesn't know which \
+             nodes may still be running: remove {}, or list a node that has all data. If no such node is left, add \
+             \"force\": true to the node in the file",
+            path.display()
+        )));
+    }
     let ours = client.identity().hello();
     let others: Vec<_> = members.nodes().filter(|(id, _)| id.as_str() != ours.node_id).collect();
     let asked = others.iter().map(|&(id, node)| async {

@@ -121,6 +121,15 @@ impl Node {
         self.kill().await;
     }
 
+    /// Restarts the node with a `peers.json` that names only itself. The node must stop, and the file is removed again.
+    pub async fn expect_refused_recovery(&self) {
+        self.kill().await;
+        self.machine.mislead();
+        self.start().await;
+        sleep(WAIT_TIMEOUT).await;
+        assert!(self.machine.has_ended(), "{} has recovered alone", self.name());
+    }
+
     /// Kills the node, and empties its data directory.
     pub async fn wipe(&self) {
         self.kill().await;
