@@ -36,6 +36,10 @@ use rqlite_base::world::stack;
 /// done with the queue. Also the interval at which the watchdog looks for such threads.
 const LONG_RUN: Duration = Duration::from_millis(5);
 
+/// Memory that must be left beside the stack of another thread. Under `ulimit -d`, stacks would otherwise take all of
+/// it, and the next allocation would abort the process.
+const SPARE_BYTES: u64 = 40 << 20;
+
 /// A thread that has had nothing to do for this long ends. The watchdog pauses after the same time.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -150,7 +154,8 @@ impl Pool {
     }
 
     fn add_thread(self: &Arc<Self>) {
-        let spawned = self.spawn("reader", Self::run);
+        let has_room = crate::memory::left() > stack::BYTES as u64 + SPARE_BYTES;
+        let spawned = if has_room { self.spawn("reader", Self::run) } else { Err(io::ErrorKind::OutOfMemory.into()) };
         let mut state = self.state();
         let was_short = std::mem::replace(&mut state.is_short, spawned.is_err());
         if let Err(error) = spawned {
@@ -160,7 +165,7 @@ impl Pool {
             if !was_short {
                 tracing::warn!(
                     "cannot start another thread for reads, which now wait for each other: {error}; raise the limit on \
-                     threads (`ulimit -u`, or that of the container)"
+                     threads (`ulimit -u`, or that of the container), or on memory (`ulimit -d`)"
                 );
             }
         }
