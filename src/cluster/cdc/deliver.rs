@@ -192,9 +192,11 @@ impl Delivery {
     async fn deliver(&self, term: &mut LeaderTerm) -> io::Result<()> {
         let start = term.position;
         let envelopes = term.envelopes.clone();
-        let history_id = self.store.recorded_changes().history_id();
-        envelopes.submit(|envelopes| envelopes.history_id = history_id);
-        let next = async |max| envelopes.call(move |envelopes| envelopes.batch(start, max)).await;
+        let next = async |max| {
+            let history_id = self.store.recorded_changes().history_id();
+            envelopes.submit(|envelopes| envelopes.history_id = history_id);
+            envelopes.call(move |envelopes| envelopes.batch(start, max)).await
+        };
         let mut batch = next(term.transactions_max).await?;
         if batch.is_partial && batch.changes > 0 {
             if !self.wait(term, self.settings.batch_delay).await {
