@@ -131,7 +131,8 @@ impl Clusters {
     pub fn judge(&self) -> Result<(), String> {
         let has_lost = self.store.as_ref().is_some_and(|store| !store.lost().is_empty());
         if self.all.borrow()[0].options.scenario.is_none() {
-            self.log.warnings().iter().try_for_each(|warning| warnings::check(warning, has_lost))?;
+            let has_lag = self.all.borrow()[0].options.storage.as_ref().is_some_and(|storage| storage.lag_ms > 0);
+            self.log.warnings().iter().try_for_each(|warning| warnings::check(warning, has_lost, has_lag))?;
         }
         for Cluster { shared, heritage, .. } in self.all.borrow().iter().rev() {
             // A lost cluster has no hook any more that would end the run at a violation.

@@ -60,9 +60,16 @@ pub fn check_reported(node: &str, index: u64, uploads: &[Upload]) -> Result<(), 
 }
 
 /// Returns the last `count` backups that the object store has received, the newest first. An upload that was resent
-/// counts once.
+/// counts once. A late upload of a deposed leader doesn't count if a backup with another name has a newer state.
 pub fn newest(backups: &[(String, Object)], count: usize) -> Vec<&(String, Object)> {
-    let mut newest: Vec<_> = backups.iter().rev().collect();
+    let is_overtaken = |(name, object): &(String, Object)| {
+        let Ok(own) = read(&object.metadata) else { return false };
+        let mut earlier = backups.iter().filter(|(other, it)| other != name && it.modified <= object.modified);
+        earlier.any(|(_, it)| {
+            read(&it.metadata).is_ok_and(|it| it.incarnation == own.incarnation && it.changed > own.changed)
+        })
+    };
+    let mut newest: Vec<_> = backups.iter().rev().filter(|backup| !is_overtaken(backup)).collect();
     newest.dedup_by_key(|backup| (backup.0.clone(), backup.1.metadata.clone()));
     newest.into_iter().take(count).collect()
 }

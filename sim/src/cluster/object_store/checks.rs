@@ -107,6 +107,14 @@ impl Store {
     async fn check_replaced(&self, name: &str, shared: &Shared) {
         let before = self.backups(shared).len();
         self.objects.remove(BUCKET, name);
+        // With one backup a day, a new leader would rightly be content with an earlier backup of that day.
+        if self.storage.interval_ms == 0 {
+            for (earlier, _) in self.backups(shared) {
+                if self.objects.get(BUCKET, &earlier).is_some() {
+                    self.objects.remove(BUCKET, &earlier);
+                }
+            }
+        }
         for _ in 0..BACKUP_TIMEOUT.as_secs() {
             tokio::time::sleep(Duration::from_secs(1)).await;
             if self.backups(shared).len() > before {
