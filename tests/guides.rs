@@ -105,11 +105,13 @@ fn check(page: &str) {
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs curl and other programs: `cargo xtask test` runs it")]
 fn readme() {
     check("README.md");
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs curl and other programs: `cargo xtask test` runs it")]
 fn backup_and_restore() {
     check("docs/guide/backup-and-restore.md");
 }
@@ -121,16 +123,19 @@ fn automatic_backups() {
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs curl and other programs: `cargo xtask test` runs it")]
 fn point_in_time_recovery() {
     check("docs/guide/point-in-time-recovery.md");
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs curl and other programs: `cargo xtask test` runs it")]
 fn disaster_recovery() {
     check("docs/guide/disaster-recovery.md");
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs curl and other programs: `cargo xtask test` runs it")]
 fn past() {
     check("docs/guide/time-travel-and-undo.md");
 }
@@ -142,36 +147,43 @@ fn clients() {
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs curl and other programs: `cargo xtask test` runs it")]
 fn clusters() {
     check("docs/guide/clusters.md");
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs curl and other programs: `cargo xtask test` runs it")]
 fn http_api() {
     check("docs/guide/http-api.md");
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs curl and other programs: `cargo xtask test` runs it")]
 fn monitoring() {
     check("docs/guide/monitoring.md");
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs curl and other programs: `cargo xtask test` runs it")]
 fn operations() {
     check("docs/guide/operations.md");
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs curl and other programs: `cargo xtask test` runs it")]
 fn security() {
     check("docs/guide/security.md");
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs curl and other programs: `cargo xtask test` runs it")]
 fn import() {
     check("docs/guide/import.md");
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs curl and other programs: `cargo xtask test` runs it")]
 fn shell() {
     check("docs/guide/shell.md");
 }

@@ -95,6 +95,7 @@ fn no_client_can_checkpoint() {
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs sqlite3: `cargo xtask test` runs it")]
 fn a_write_by_another_program_is_noticed_and_nothing_is_touched() {
     // Two ways to change the file. Each changes a different one of the values that the node has recorded about the
     // file.
@@ -139,6 +140,7 @@ fn a_write_by_another_program_is_noticed_and_nothing_is_touched() {
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs sqlite3: `cargo xtask test` runs it")]
 fn another_process_is_locked_out() {
     let mut node = node();
     node.run("INSERT INTO t VALUES (2)");

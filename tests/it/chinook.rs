@@ -53,6 +53,7 @@ fn content(path: &Path) -> Content {
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs sqlite3: `cargo xtask test` runs it")]
 fn every_way_in_and_out_keeps_it() {
     let directory = tempfile::tempdir().unwrap();
     let original = Content::of(&fixture("chinook.sqlite"));

@@ -146,6 +146,7 @@ fn members(network: &Network) -> Vec<(String, String)> {
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs ip: `cargo xtask test` runs it")]
 fn rqlites_manifests_form_a_cluster() {
     let arguments = [
         "-disco-mode=dns",
@@ -174,6 +175,7 @@ fn rqlites_manifests_form_a_cluster() {
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs ip: `cargo xtask test` runs it")]
 fn rqlites_chart_forms_a_cluster() {
     // The chart's own script removes a file first, and then passes its arguments to the entrypoint.
     let script = r#"rm -f /rqlite/raft/peers.info; exec /bin/docker-entrypoint.sh "$0" "$@""#;
@@ -207,6 +209,7 @@ fn rqlites_chart_forms_a_cluster() {
 
 /// The first node starts alone, and the others join when it is healthy.
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs ip: `cargo xtask test` runs it")]
 fn rqlites_compose_file_forms_a_cluster() {
     let service = |name: &'static str, hostname: &'static str, command: &[&str]| Service {
         name,
@@ -246,6 +249,7 @@ fn rqlites_compose_file_forms_a_cluster() {
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs python3-yaml: `cargo xtask test` runs it")]
 fn our_compose_file_forms_a_cluster() {
     let compose = &read("packaging/compose.yaml")[0];
     let names = ["node1", "node2", "node3"];
@@ -275,6 +279,7 @@ fn our_compose_file_forms_a_cluster() {
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs python3-yaml: `cargo xtask test` runs it")]
 fn our_manifests_form_a_cluster() {
     let manifests = read("packaging/kubernetes.yaml");
     let set = manifests.iter().find(|manifest| manifest["kind"] == "StatefulSet").unwrap();

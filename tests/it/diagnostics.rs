@@ -29,6 +29,7 @@ const OURS: &[&str] = &[
     "uploader.last_upload_age_s",
     "uploader.last_verification_ms",
     "uploader.last_verified_age_s",
+    "uploader.num_panics",
     "uploader.num_verifications_fail",
     "uploader.num_verifications_ok",
 ];

@@ -92,6 +92,7 @@ impl Setup {
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs sqlite3: `cargo xtask test` runs it")]
 fn rowids_come_back_at_the_limits() {
     let setup = Setup::new();
     let dump = setup.comes_back(
@@ -113,6 +114,7 @@ fn rowids_come_back_at_the_limits() {
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs sqlite3: `cargo xtask test` runs it")]
 fn odd_schemas_come_back() {
     let setup = Setup::new();
     let latin =
@@ -137,6 +139,7 @@ fn odd_schemas_come_back() {
 
 /// SQLite's own conversions between real numbers and text have to be exact for this.
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs sqlite3: `cargo xtask test` runs it")]
 fn real_numbers_keep_every_bit() {
     let setup = Setup::new();
     let bits = (0..20_000u64).map(|n| n.wrapping_mul(0x9e37_79b9_7f4a_7c15)).chain((0..64).map(|n| 1 << n));
@@ -151,6 +154,7 @@ fn real_numbers_keep_every_bit() {
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs sqlite3: `cargo xtask test` runs it")]
 fn some_tables_come_with_what_belongs_to_them_only() {
     let setup = Setup::new();
     let script = "CREATE TABLE a(id INTEGER PRIMARY KEY AUTOINCREMENT); CREATE TABLE b(id INTEGER PRIMARY KEY AUTOINCREMENT);
@@ -189,6 +193,7 @@ fn some_tables_come_with_what_belongs_to_them_only() {
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs sqlite3: `cargo xtask test` runs it")]
 fn texts_never_change_with_the_encoding() {
     let setup = Setup::new();
     let database = |encoding: &str, value: &str| {
@@ -221,6 +226,7 @@ fn texts_never_change_with_the_encoding() {
 
 /// Earlier versions wrote the bytes of each string into the dump unescaped, even if they weren't valid UTF-8.
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs sqlite3: `cargo xtask test` runs it")]
 fn older_dumps_load_unless_they_may_be_in_a_code_page() {
     let setup = Setup::new();
     let older = |name: &str, value: &[u8]| {
@@ -241,6 +247,7 @@ fn older_dumps_load_unless_they_may_be_in_a_code_page() {
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs sqlite3: `cargo xtask test` runs it")]
 fn a_dump_that_is_cut_anywhere_changes_nothing() {
     let setup = Setup::new();
     setup.begin_with("PRAGMA user_version=3; CREATE TABLE t(a); INSERT INTO t VALUES('x');");
@@ -255,6 +262,7 @@ fn a_dump_that_is_cut_anywhere_changes_nothing() {
 
 /// An SQL text of more than 16 MiB is loaded by a different code path.
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs sqlite3: `cargo xtask test` runs it")]
 fn the_shell_restores_a_long_dump() {
     let setup = Setup::new();
     setup.begin_with(

@@ -33,6 +33,7 @@ pub fn key(directory: &Path, name: &str) -> (String, String) {
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs age: `cargo xtask test` runs it")]
 fn only_who_has_a_key_can_read_what_is_uploaded() {
     let directory = tempfile::tempdir().unwrap();
     let (key_file, public) = key(directory.path(), "key");
@@ -121,6 +122,7 @@ impl Faults for Unreplaced {
 /// The node saves a copy of a foreign backup before it replaces that backup. On a retry it must recognise its copy,
 /// although the copy is encrypted and so differs from the original.
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs age: `cargo xtask test` runs it")]
 fn a_copy_of_a_foreign_backup_is_known_again() {
     let directory = tempfile::tempdir().unwrap();
     let (file, public) = key(directory.path(), "key");
@@ -144,6 +146,7 @@ fn a_copy_of_a_foreign_backup_is_known_again() {
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs age: `cargo xtask test` runs it")]
 fn wrong_keys_are_found_before_the_first_backup() {
     let directory = tempfile::tempdir().unwrap();
     let (file, public) = key(directory.path(), "key");

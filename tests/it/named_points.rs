@@ -56,6 +56,7 @@ fn a_name_works_wherever_a_recovery_point_does() {
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs age: `cargo xtask test` runs it")]
 fn pruning_an_old_timeline_keeps_its_named_points() {
     let directory = tempdir().unwrap();
     let (key_file, public) = key(directory.path(), "key");

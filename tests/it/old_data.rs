@@ -54,6 +54,7 @@ fn check_file(found: &Path, expected: &Path, what: &str) {
 /// Nothing in a data directory depends on its path or on the node's addresses. Here, both differ from when the data was
 /// written.
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs xz: `cargo xtask test` runs it")]
 fn a_node_goes_on_with_the_data_of_an_older_version() {
     for case in ["stopped", "killed", "loading", "changes", "history"] {
         for (directory, what) in each(case) {
@@ -75,6 +76,7 @@ fn a_node_goes_on_with_the_data_of_an_older_version() {
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs xz: `cargo xtask test` runs it")]
 fn a_cluster_of_an_older_version_goes_on_at_other_addresses() {
     for (directory, what) in each("cluster") {
         let directory = directory.path().join("cluster");
@@ -95,6 +97,7 @@ fn a_cluster_of_an_older_version_goes_on_at_other_addresses() {
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs xz: `cargo xtask test` runs it")]
 fn changes_that_an_older_version_has_not_delivered_arrive() {
     for (directory, what) in each("changes") {
         let endpoint = Endpoint::start();
@@ -111,6 +114,7 @@ fn changes_that_an_older_version_has_not_delivered_arrive() {
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs xz: `cargo xtask test` runs it")]
 fn the_object_store_of_an_older_version_is_read_and_continued() {
     for (directory, what) in each("history") {
         let directory = directory.path().join("history");
@@ -161,6 +165,7 @@ fn name(path: &Path) -> String {
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs xz: `cargo xtask test` runs it")]
 fn backups_of_an_older_version_load() {
     for (directory, what) in each("backups") {
         let directory = directory.path().join("backups");
@@ -182,6 +187,7 @@ fn backups_of_an_older_version_load() {
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs xz: `cargo xtask test` runs it")]
 fn users_of_an_older_version_keep_their_passwords() {
     for (directory, what) in each("users.json") {
         let users = directory.path().join("users.json").display().to_string();

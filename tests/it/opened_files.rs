@@ -89,6 +89,7 @@ fn what_is_no_database_is_refused_and_leaves_nothing() {
 /// Files of other programs may have a rollback journal instead of a WAL, a different page size, or a different
 /// encoding.
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs sqlite3: `cargo xtask test` runs it")]
 fn files_of_all_kinds_are_compared() {
     let directory = tempfile::tempdir().unwrap();
     let mut node = Node::new(directory.path(), &[]);

@@ -117,6 +117,7 @@ fn the_manifests_are_valid() {
 
 /// The packaged setups have no users, so their ports must be reachable only from explicitly allowed sources.
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs python3-yaml: `cargo xtask test` runs it")]
 fn the_packages_are_closed() {
     let compose = &read("packaging/compose.yaml")[0];
     let services = compose["services"].as_object().unwrap();

@@ -31,6 +31,7 @@ fn seeds() -> Range<u64> {
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs sqlite3: `cargo xtask test` runs it")]
 fn random_databases_come_back() {
     let node = Node::started(&["-fk"]);
     for seed in seeds() {
@@ -67,6 +68,7 @@ fn random_databases_come_back() {
 
 /// The generator produces every feature in the lists below, as stock SQLite confirms.
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs sqlite3: `cargo xtask test` runs it")]
 fn the_generator_leaves_nothing_out() {
     let mut features = vec![
         ("UTF-8", "SELECT encoding = 'UTF-8' FROM pragma_encoding".to_string()),

@@ -24,6 +24,7 @@ use crate::system_sqlite;
 const FLAGS: [&str; 4] = ["-write-queue-batch-size", "3", "-write-queue-timeout", "1m"];
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs sqlite3: `cargo xtask test` runs it")]
 fn random_mistakes_are_undone_or_refused() {
     let seeds = env::var("SEEDS").unwrap_or("0..40".into());
     let (first, end) = seeds.split_once("..").expect("SEEDS is a range such as 0..100");

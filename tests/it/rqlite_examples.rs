@@ -54,6 +54,7 @@ fn started(directory: &Path) -> Node {
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs sqlite3: `cargo xtask test` runs it")]
 fn backup_and_dump_in_the_shell() {
     let directory = tempfile::tempdir().unwrap();
     let node = started(directory.path());
@@ -66,6 +67,7 @@ fn backup_and_dump_in_the_shell() {
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs sqlite3: `cargo xtask test` runs it")]
 fn restoring_a_dump_and_a_file_by_curl() {
     for (content_type, file) in [("text/plain", "mydb.dump"), ("application/octet-stream", "mydb.sqlite")] {
         let directory = tempfile::tempdir().unwrap();
@@ -81,6 +83,7 @@ fn restoring_a_dump_and_a_file_by_curl() {
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs sqlite3: `cargo xtask test` runs it")]
 fn restoring_a_file_in_the_shell() {
     let directory = tempfile::tempdir().unwrap();
     made_by_sqlite3(directory.path());
@@ -91,6 +94,7 @@ fn restoring_a_file_in_the_shell() {
 
 /// A dump switches foreign keys off only while it is loaded. If they are switched on afterwards, they stay on.
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs curl: `cargo xtask test` runs it")]
 fn foreign_keys_after_a_dump() {
     let directory = tempfile::tempdir().unwrap();
     let sql = "PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;\nCREATE TABLE parent(id INTEGER PRIMARY KEY);\n\

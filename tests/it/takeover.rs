@@ -174,6 +174,7 @@ fn imitate_rqlite(address: &str) -> Arc<AtomicU64> {
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs xz: `cargo xtask test` runs it")]
 fn what_rqlite_has_written_is_taken_over_whole() {
     let archives = fs::read_dir(SAMPLES).unwrap().map(|file| file.unwrap().file_name().into_string().unwrap());
     let names: Vec<_> = archives.filter_map(|name| Some(name.strip_suffix(".tar.xz")?.to_string())).collect();
@@ -212,6 +213,7 @@ fn the_checksum_of_a_merged_wal_is_no_damage() {
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs xz: `cargo xtask test` runs it")]
 fn too_few_voters_wait_and_change_nothing() {
     for name in ["refused-minority", "refused-replica-alone"] {
         let node = &mut Sample::unpack(name).nodes.swap_remove(0);
@@ -228,6 +230,7 @@ fn too_few_voters_wait_and_change_nothing() {
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs xz: `cargo xtask test` runs it")]
 fn a_rolling_replacement_waits_for_the_last_rqlite() {
     let mut sample = Sample::unpack("three-stopped");
     let largest = imitate_rqlite(&sample.nodes[2].raft());
@@ -242,6 +245,7 @@ fn a_rolling_replacement_waits_for_the_last_rqlite() {
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs xz: `cargo xtask test` runs it")]
 fn a_member_that_is_away_stays_and_comes_later_at_another_address() {
     let mut sample = Sample::unpack("three-one-far-behind");
     let mut late = sample.nodes.remove(0);
@@ -283,6 +287,7 @@ fn recover_and_expect_join(mut sample: Sample, mut late: Node, ids: [Value; 2]) 
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs xz: `cargo xtask test` runs it")]
 fn a_member_that_comes_after_a_recovery_joins_the_recovered_cluster() {
     let mut sample = Sample::unpack("three-one-far-behind");
     let ids = [1, 2].map(|at| sample.expected["nodes"][at]["id"].clone());
@@ -307,6 +312,7 @@ fn take_over_without_sending_the_database(sample: &mut Sample) -> Node {
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs xz: `cargo xtask test` runs it")]
 fn a_member_without_the_database_refuses_to_recover_alone_and_joins_the_recovered_cluster() {
     let mut sample = Sample::unpack("three-one-far-behind");
     let ids = [1, 2].map(|at| sample.expected["nodes"][at]["id"].clone());
@@ -331,6 +337,7 @@ fn give_peers(nodes: &[Node], ids: &[Value]) {
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs xz: `cargo xtask test` runs it")]
 fn a_member_without_the_database_takes_part_in_a_recovery() {
     let mut sample = Sample::unpack("three-one-far-behind");
     let ids = [0, 1, 2].map(|at| sample.expected["nodes"][at]["id"].clone());
@@ -343,6 +350,7 @@ fn a_member_without_the_database_takes_part_in_a_recovery() {
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs xz: `cargo xtask test` runs it")]
 fn members_without_the_database_elect_no_leader_of_an_empty_cluster() {
     let mut sample = Sample::unpack("three-one-far-behind");
     // These timeouts keep the node with the database from beginning an election, and so from sending the database.
@@ -395,6 +403,7 @@ fn a_new_node_does_no_harm_to_an_rqlite_and_forms_no_cluster_beside_it() {
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs xz: `cargo xtask test` runs it")]
 fn a_check_changes_nothing_and_an_undo_brings_everything_back() {
     let mut sample = Sample::unpack("one-killed");
     let before = files(&sample.nodes[0].data_dir);
@@ -516,6 +525,7 @@ fn requests_are_replayed_by_the_rules_of_rqlite() {
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs xz: `cargo xtask test` runs it")]
 fn what_cannot_be_proved_is_refused() {
     check_refused(Sample::unpack("refused-damaged").nodes.swap_remove(0), "data.db: its checksum is wrong");
     check_refused(single(&[Entry::Command(7)]), "entry 3 of its log is a load in chunks");

@@ -97,6 +97,7 @@ fn check_request_and_backups(node: &Node, at: &str, count: u64) {
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs sqlite3: `cargo xtask test` runs it")]
 fn requests_and_backups_see_the_database_as_it_was() {
     let directory = tempfile::tempdir().unwrap();
     let (node, before, after) = mistaken(&directory);
@@ -172,6 +173,7 @@ fn a_recovery_point_is_restored_while_nobody_waits() {
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs sqlite3: `cargo xtask test` runs it")]
 fn a_node_that_does_not_know_the_log_archive_asks_the_leader() {
     let directory = tempfile::tempdir().unwrap();
     configure(&directory, "50ms");

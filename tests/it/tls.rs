@@ -92,6 +92,7 @@ fn text(output: &Output) -> String {
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs curl: `cargo xtask test` runs it")]
 fn clients_use_http_1_and_http_2() {
     let directory = tempfile::tempdir().unwrap();
     let authority = Authority::new();
@@ -143,6 +144,7 @@ fn unusual(name: &str) -> String {
 /// ring doesn't support the curve P-521, and webpki doesn't support X.509 version 1 certificates. rqlite supports both,
 /// so we have to as well.
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs curl: `cargo xtask test` runs it")]
 fn keys_on_p521_and_certificates_of_version_1_work() {
     let directory = tempfile::tempdir().unwrap();
     let ca = unusual("ca.crt");
@@ -188,6 +190,7 @@ fn keys_on_p521_and_certificates_of_version_1_work() {
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs curl: `cargo xtask test` runs it")]
 fn plain_http_gets_a_400() {
     let directory = tempfile::tempdir().unwrap();
     let authority = Authority::new();
@@ -198,6 +201,7 @@ fn plain_http_gets_a_400() {
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs curl: `cargo xtask test` runs it")]
 fn clients_have_to_show_a_certificate() {
     let directory = tempfile::tempdir().unwrap();
     let authority = Authority::new();
@@ -217,6 +221,7 @@ fn clients_have_to_show_a_certificate() {
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs curl: `cargo xtask test` runs it")]
 fn a_renewed_certificate_is_used_without_a_failed_request() {
     let directory = tempfile::tempdir().unwrap();
     let [old, new] = [Authority::new(), Authority::new()];

@@ -70,6 +70,7 @@ fn normalized(path: &Path) -> PathBuf {
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs git: `cargo xtask test` runs it")]
 fn every_reference_leads_somewhere() {
     let texts = texts();
     let mut dead = Vec::new();
@@ -117,6 +118,7 @@ fn is_meant(file: &str, cited: &str) -> bool {
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs git: `cargo xtask test` runs it")]
 fn every_cited_source_file_exists() {
     let files = files();
     let mut missing = Vec::new();
@@ -143,6 +145,7 @@ fn source_paths_are_distinguished_from_others() {
 
 /// Hazards and known bugs have numbers. In a comment a number means nothing without a link to its page.
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs git: `cargo xtask test` runs it")]
 fn no_comment_has_a_bare_number() {
     let mut bare = Vec::new();
     for (path, text) in texts().iter().filter(|(path, _)| path.extension().is_some_and(|ending| ending == "rs")) {

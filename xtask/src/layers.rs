@@ -37,7 +37,6 @@ const ORDERS: [(&str, &[&str]); 3] = [
         "base",
         &[
             "metrics",
-            "panics",
             "reload",
             "world",
             "trust",

@@ -90,6 +90,7 @@ fn pages(texts: &BTreeMap<PathBuf, String>) -> impl Iterator<Item = (&PathBuf, &
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs git: `cargo xtask test` runs it")]
 fn every_promise_names_checks_that_exist() {
     let texts = texts();
     let existing = checks(&texts);
@@ -111,6 +112,7 @@ fn every_promise_names_checks_that_exist() {
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs git: `cargo xtask test` runs it")]
 fn random_runs_check_each_promise_or_the_design_says_why_not() {
     let texts = texts();
     let all = pages(&texts).flat_map(|(_, page)| marks(page));
@@ -124,6 +126,7 @@ fn random_runs_check_each_promise_or_the_design_says_why_not() {
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs git: `cargo xtask test` runs it")]
 fn no_promise_is_overlooked() {
     let texts = texts();
     let mut missing = Vec::new();

@@ -158,6 +158,7 @@ fn backing_up_now_waits_for_the_store_or_says_why_not() {
 }
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs python3: `cargo xtask test` runs it")]
 fn a_script_rebuilds_a_base_backup_from_the_documented_format() {
     let directory = tempfile::tempdir().unwrap();
     let store = directory.path().join("store");

@@ -54,6 +54,7 @@ fn a_removal_that_fails_is_a_problem_of_its_own_until_it_works() {
 
 /// Follows the steps in `docs/guide/automatic-backups.md`.
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs age: `cargo xtask test` runs it")]
 fn after_a_change_of_keys_the_new_one_is_enough() {
     let site = Site::new();
     let directory = site.directory.path();

@@ -50,6 +50,7 @@ const ACCIDENTS: [(Kind, &str); 12] = [
 ];
 
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs sqlite3: `cargo xtask test` runs it")]
 fn accidents_are_undone_while_others_write() {
     let seeds = env::var("SEEDS").unwrap_or("0..24".into());
     let (first, end) = seeds.split_once("..").expect("SEEDS is a range such as 0..100");

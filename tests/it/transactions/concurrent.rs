@@ -173,6 +173,7 @@ struct Open {
 /// Up to four transactions are open at a time, while single writes run too. Stock SQLite then runs what was committed,
 /// in commit order. It chooses the ids of the single writes itself, and fails if an id was given out twice.
 #[test]
+#[cfg_attr(not(has_programs), ignore = "needs sqlite3: `cargo xtask test` runs it")]
 fn random_transactions_leave_what_stock_sqlite_makes_of_their_commits() {
     let node = Node::started(&[]);
     let directory = tempfile::tempdir().unwrap();

@@ -312,6 +312,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(not(has_programs), ignore = "needs git: `cargo xtask test` runs it")]
     fn each_ignored_test_belongs_to_a_slice() {
         let mut ignored = functions_with("#[ignore");
         assert!(ignored.len() > 10, "{ignored:?}");
@@ -320,6 +321,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(not(has_programs), ignore = "needs git: `cargo xtask test` runs it")]
     fn each_filter_matches_a_test() {
         let tests = functions_with("#[test]");
         let unmatched: Vec<_> = filters().filter(|filter| !tests.iter().any(|test| test.contains(filter))).collect();
