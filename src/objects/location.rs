@@ -120,6 +120,12 @@ impl Location {
 impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            // The value may be a secret in the wrong place.
+            Self::S3(s3::Settings { bucket, .. }) | Self::Gcs(gcs::Settings { bucket, .. })
+                if crate::checks::name("bucket", bucket).is_err() =>
+            {
+                f.write_str("an invalid bucket")
+            }
             Self::S3(s3::Settings { endpoint, bucket, path, .. }) if endpoint.is_empty() => {
                 write!(f, "s3://{bucket}/{path}")
             }

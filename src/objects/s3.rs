@@ -618,6 +618,8 @@ mod tests {
             let error = S3::open(&http, &wrong).err().unwrap().to_string();
             assert!(error.starts_with(want) && !error.contains("secret"), "{error}");
         }
+        let location = crate::Location::S3(Settings { bucket: "secret ".into(), ..settings() });
+        assert_eq!(location.to_string(), "an invalid bucket");
         assert!(Settings { path: "a//b".into(), ..settings() }.check().is_err());
     }
 
