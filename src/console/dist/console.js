@@ -169,6 +169,10 @@ this one stays, the problem ends about two minutes later, once a client has writ
 <p>Objects were removed or damaged <small>(docs/guide/point-in-time-recovery.md#if-objects-are-removed)</small>; <code>/status?key=auto_backups.history.gaps</code> names them. The leader has made a
 new base backup, so only the recovery points in the gap are lost. Check the lifecycle rules of the bucket.</p>
 <h2 id="help-other-work-stops" tabindex="-1">Other work stops</h2>
+<h3 id="help-a-bug-has-ended-some-work" tabindex="-1">A bug has ended some work</h3>
+<p>The server has a bug that a request, or a duty of the automatic backups, has run into. The request got a 500 <code>internal error</code>, or its response was
+cut off. A duty begins again after ten seconds. The data is unharmed, but if the request was a write, its outcome is unknown.</p>
+<p>Please report the lines with <code>panicked</code> in the log. The node shows the problem until an hour has passed without another one.</p>
 <h3 id="help-a-changed-file-is-rejected" tabindex="-1">A changed file is rejected</h3>
 <p>The users, a certificate or the backup settings were changed, and the new content is wrong. The node goes on with the old content, but
 wouldn&#39;t start again. Correct the file; the node reads it within two seconds.</p>
