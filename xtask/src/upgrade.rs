@@ -74,15 +74,16 @@ fn upgrade_and_roll_back(old: &Older, current: &Path, stop: Stop) {
     }
     cluster.step("node 5 joins", |cluster| cluster.join(current));
     cluster.check();
-    cluster.expect_streams_without_foreign_keys();
+    cluster.expect_same_foreign_keys(old_format_version);
 }
 
 /// Kills and upgrades all nodes at once, so that no node is left that could apply the last log entries with the old
 /// version.
 fn all_at_once(old: &Older, current: &Path) {
     let mut cluster = Cluster::form(NODES, &old.program, Stop::Killed);
+    let old_format_version = cluster.format_version(0);
     cluster.step("restart all nodes", |cluster| cluster.restart_all(&old.program));
     cluster.step("upgrade all nodes", |cluster| cluster.restart_all(current));
     cluster.check();
-    cluster.expect_streams_without_foreign_keys();
+    cluster.expect_same_foreign_keys(old_format_version);
 }

@@ -192,11 +192,15 @@ impl Cluster {
         self.start(at, current);
     }
 
-    /// Checks that the upgrade hasn't switched on foreign keys for streams. With foreign keys on, the statements of
-    /// existing applications could delete rows that they didn't delete before.
-    pub fn expect_streams_without_foreign_keys(&self) {
+    /// Checks that the upgrade hasn't changed whether streams enforce foreign keys. They do only in clusters that were
+    /// formed by release 0.4.0, with format version 8, or later. In an older one, the statements of existing
+    /// applications could otherwise delete rows that they didn't delete before.
+    pub fn expect_same_foreign_keys(&self, old_format_version: u64) {
         for node in &self.members.nodes {
-            assert_eq!(get(node, "/status?key=store.db_conf.stream_fk_constraints").text().trim(), "false");
+            assert_eq!(
+                get(node, "/status?key=store.db_conf.stream_fk_constraints").text().trim(),
+                (old_format_version >= 8).to_string()
+            );
         }
     }
 
