@@ -35,9 +35,12 @@ impl Metadata {
             digest,
             ..
         } = applied;
+        // A node that was recovered with an empty log has no last entry to record, but it has members without an entry.
+        let was_recovered = applied.recovered.is_some()
+            || applied.membership.log_id().is_none() && applied.membership.voter_ids().next().is_some();
         Self {
             incarnation: applied.incarnation.clone(),
-            members: applied.recovered.is_none().then(|| format!("{:?}", applied.membership)),
+            members: (!was_recovered).then(|| format!("{:?}", applied.membership)),
             others: format!(
                 "foreign keys {foreign_keys} (default {foreign_keys_default}, streams {stream_foreign_keys}), next \
                  auto-vacuum {next_auto_vacuum:?}, SQLite {fingerprint}, cluster {cluster_id}, last \
