@@ -21,6 +21,7 @@ mod layout;
 mod numbers;
 mod options;
 mod source;
+mod spellings;
 mod stats;
 mod survey;
 mod tally;

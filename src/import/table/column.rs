@@ -328,7 +328,7 @@ impl Stats {
                 _ => Point,
             },
         };
-        if !is_declared && !self.has(Sign::Negative) && self.has(Sign::Collision(decimal)) {
+        if !is_declared && !self.has(Sign::Negative) && self.may_collide(decimal) {
             return text(
                 Sign::LastZero(decimal),
                 "as numbers, versions such as 1.1 and 1.10 would be the same; --decimal makes numbers",

@@ -6,6 +6,7 @@ use super::blobs::{self, Notation};
 use super::cell::{Cell, Form, Value};
 use super::dates::{self, DATE_FORMATS, DateFormat};
 use super::numbers::{self, Decimal, Number};
+use super::spellings::Spellings;
 use super::tally::{Seen, Tally};
 
 /// Words that stand for a missing number.
@@ -13,7 +14,7 @@ const NO_NUMBERS: [&str; 15] =
     ["na", "n/a", "#n/a", "nan", "null", "none", "nil", "-", "--", ".", "?", "inf", "-inf", "infinity", "-infinity"];
 
 /// Maximum number of distinct strings in a file that are remembered, to find strings that differ only in the spaces
-/// around them.
+/// around them. As many fractions are remembered.
 const REMEMBERED_MAX: usize = 50_000;
 
 /// An observation about a single value. [`Stats`] counts how many values of a column show each sign.
@@ -42,8 +43,6 @@ pub(super) enum Sign {
     Decimals(Decimal),
     /// The decimals end with a zero. Programs write 3 as 3.0, but never 3.5 as 3.50.
     LastZero(Decimal),
-    /// An earlier value is the same number with more or fewer decimals, as 1.1 is for 1.10.
-    Collision(Decimal),
     /// The number has thousands separators. The flag says that its first group is shorter than the others, which
     /// distinguishes it from a code with groups of equal length.
     Groups(Decimal, bool),
@@ -101,8 +100,8 @@ pub(super) struct Stats {
     has_twins: bool,
     /// Whether there were too many strings to remember, so that `has_twins` may be false by mistake.
     has_forgotten: bool,
-    /// The number of decimals with which each number was first written, by its separator and its bits.
-    decimals: BTreeMap<(Decimal, u64), usize>,
+    /// How the fractions are written, if they are read with a point, and with a comma.
+    spellings: [Spellings; 2],
 }
 
 /// The statistics of a column under two interpretations: one ignores what quotes and cell types declare, and the other
@@ -158,7 +157,7 @@ impl Default for Stats {
             texts: BTreeMap::new(),
             has_twins: false,
             has_forgotten: false,
-            decimals: BTreeMap::new(),
+            spellings: Default::default(),
         }
     }
 }
@@ -190,9 +189,11 @@ impl Stats {
         if is_number {
             self.last = number_signs(&numbers, form, &mut add);
             self.sum += self.last;
-            for (decimal, number) in [Decimal::Point, Decimal::Comma].into_iter().zip(&numbers) {
-                if number.as_ref().is_some_and(|number| form.is_untyped() && self.collides(decimal, number, columns)) {
-                    self.signs.add(Sign::Collision(decimal), line, || text.into());
+            for (spellings, number) in self.spellings.iter_mut().zip(&numbers) {
+                if let Some(number) = number
+                    && form.is_untyped()
+                {
+                    spellings.add(number.real(), number.decimals, REMEMBERED_MAX / columns.max(1));
                 }
             }
         } else {
@@ -201,17 +202,6 @@ impl Stats {
         if !self.common.is_empty() {
             self.drop_properties(text, form, is_number);
         }
-    }
-
-    /// Notes how `number` is written, and returns whether an earlier value has written it with other decimals. Only the
-    /// first numbers are remembered: a column of versions has few distinct values.
-    fn collides(&mut self, decimal: Decimal, number: &Number<'_>, columns: usize) -> bool {
-        let key = (decimal, number.real().to_bits());
-        let length = number.decimals.len();
-        if length > 0 && self.decimals.len() * columns < REMEMBERED_MAX {
-            self.decimals.entry(key).or_insert(length);
-        }
-        length > 0 && self.decimals.get(&key).is_some_and(|first| *first != length)
     }
 
     /// Drops the common properties that this value lacks.
@@ -243,6 +233,11 @@ impl Stats {
         let paddings = self.signs.all().filter(|(sign, _)| matches!(sign, Sign::Padding(_))).count();
         let is_even = paddings == 1 && !self.has(Sign::Padding(None));
         self.has_twins || (self.has_forgotten && !is_even)
+    }
+
+    /// Whether two different values might be the same number, as 1.1 and 1.10 are.
+    pub(super) fn may_collide(&self, decimal: Decimal) -> bool {
+        self.spellings[usize::from(decimal == Decimal::Comma)].may_collide()
     }
 
     /// Whether the last value is the sum of several others.
