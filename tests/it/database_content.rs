@@ -39,9 +39,10 @@ impl Content {
         Self { schema, tables }
     }
 
-    /// Fails unless `other` is the same. Real numbers may differ in the last bit.
+    /// Fails unless `other` is the same. Real numbers may differ in the sign of a zero, and by `tolerance` in
+    /// their last bits.
     #[track_caller]
-    pub fn assert_almost(&self, other: &Self, what: &str) {
+    pub fn assert_almost(&self, other: &Self, tolerance: u64, what: &str) {
         assert_eq!(self.schema, other.schema, "{what}");
         assert!(self.tables.keys().eq(other.tables.keys()), "{what}");
         for (name, rows) in &self.tables {
@@ -50,7 +51,7 @@ impl Content {
             for (value, other) in rows.iter().flatten().zip(others.iter().flatten()) {
                 let is_near = match (value, other) {
                     (Value::Real(one), Value::Real(other)) => {
-                        one == other || one.to_bits().abs_diff(other.to_bits()) <= 1
+                        one == other || one.to_bits().abs_diff(other.to_bits()) <= tolerance
                     }
                     _ => value == other,
                 };

@@ -86,7 +86,8 @@ fn every_case_comes_back() {
         assert!(output.status.success(), "{name}: {}", String::from_utf8_lossy(&output.stderr));
         // Older versions drop the sign of a zero in a REAL column, and even older ones may be wrong in the last bit.
         if name.starts_with("04") && system_sqlite::version() < 3_055_000 {
-            original.assert_almost(&Content::of(&path("stock")), name);
+            let tolerance = u64::from(!system_sqlite::reads_numbers_exactly());
+            original.assert_almost(&Content::of(&path("stock")), tolerance, name);
         } else {
             assert_eq!(Content::of(&path("stock")), original, "{name}, by sqlite3");
         }

@@ -48,7 +48,7 @@ fn check(node: &Node, expected: &Path, what: &str) {
 /// of the log.
 #[track_caller]
 fn check_file(found: &Path, expected: &Path, what: &str) {
-    Content::of(expected).assert_almost(&Content::of(found), what);
+    Content::of(expected).assert_almost(&Content::of(found), 1, what);
 }
 
 /// Nothing in a data directory depends on its path or on the node's addresses. Here, both differ from when the data was
