@@ -200,3 +200,23 @@ fn a_body_of_unknown_length_is_refused_before_the_memory_ends() {
         node.execute("CREATE TABLE IF NOT EXISTS t(a)");
     }
 }
+
+/// Stacks and the allocator's reserve take most of such a limit, so far less is left than the node's budgets assume.
+#[test]
+fn a_long_statement_is_stored_or_refused_under_a_tight_limit() {
+    let mut node = Node::temporary(&[]);
+    node.set_limits(&["-d 300000"]);
+    node.start();
+    node.execute("CREATE TABLE t(a)");
+    let mut stored = 0;
+    for mebibytes in [1, 4, 7, 10, 14, 20, 40] {
+        let statement = format!("INSERT INTO t VALUES('{}');", "a".repeat(mebibytes << 20));
+        for (path, body) in [("/db/execute", format!(r#"["{statement}"]"#)), ("/db/load", statement)] {
+            // The node may close the connection before it has read a body that it refuses.
+            let answer = try_post(&node.agent(), &node.url(path), body.as_bytes());
+            stored += usize::from(answer.is_ok_and(|answer| answer.status == 200 && !answer.text().contains("error")));
+            assert_eq!(node.query("SELECT count(*) FROM t")[0][0], stored, "{mebibytes} MiB to {path}");
+        }
+    }
+    assert!(stored >= 2);
+}

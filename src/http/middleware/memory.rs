@@ -21,7 +21,7 @@ const BYTES_MIN: u64 = 16 << 20;
 /// Number of additional copies of a statement that exist while the statement runs: it is parsed, decoded, bound, and
 /// made into a row. These copies are reserved only for the largest statement of a request, because the statements run
 /// one after the other.
-const RUNNING_COPIES: usize = 4;
+pub(crate) const RUNNING_COPIES: usize = 4;
 
 /// A node's memory limit for requests, and how much of that memory is free.
 pub struct Memory {

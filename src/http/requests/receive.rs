@@ -7,7 +7,7 @@ use hyper::header::{CONTENT_TYPE, HeaderValue};
 
 use super::body;
 use crate::api::{Body, Call, Endpoint};
-use crate::middleware::memory::Reservation;
+use crate::middleware::memory::{RUNNING_COPIES, Reservation};
 use crate::responses::error::{Failure, cause};
 use crate::server::pace::TooSlow;
 use rqlite_base::sql::bytes_to_prepare;
@@ -19,6 +19,9 @@ pub(crate) const RESULT_BYTES: usize = size_of::<StatementResult>() + 64;
 
 /// A block of this size comes directly from the operating system. As much is left for the rest of the node.
 const LARGE_BYTES: usize = 16 << 20;
+
+/// A request that needs less memory than this gets it without a question to the operating system, which would be slow.
+const CHECKED_BYTES: usize = 2 << 20;
 
 /// The statements of a request, and the memory that it takes.
 pub(crate) struct Received {
@@ -65,7 +68,9 @@ pub(crate) fn reserve_for_running<'a>(
     if may_write && preparing > 0 && call.store().is_ok_and(|store| !store.can_prepare(preparing)) {
         return Err(Failure::TooLarge);
     }
-    call.api.memory.add_for_running(held, largest, preparing)
+    call.api.memory.add_for_running(held, largest, preparing)?;
+    // A read that runs out of memory fails, but a committed write stops the node. The log entry is one more copy.
+    if may_write { ensure_allocatable(call, held, (RUNNING_COPIES + 1) * largest + preparing) } else { Ok(()) }
 }
 
 /// Reserves memory for parsing `body`. Returns the size of the body plus the size of the full copies that the parser
@@ -106,7 +111,7 @@ pub(crate) async fn collect(call: &Call, body: Body) -> Result<(Bytes, Reservati
 /// Fails if the process may not allocate `bytes` more. A reservation doesn't prove that it may: `ulimit` also counts the
 /// stacks of threads, and what the allocators hold without using it.
 fn ensure_allocatable(call: &Call, held: &Reservation, bytes: usize) -> Result<(), Failure> {
-    let fits = bytes < LARGE_BYTES || call.api.world.host.memory_left() > (bytes + LARGE_BYTES) as u64;
+    let fits = bytes < CHECKED_BYTES || call.api.world.host.memory_left() > (bytes + LARGE_BYTES) as u64;
     if fits { Ok(()) } else { Err(call.api.memory.shortage(held)) }
 }
 

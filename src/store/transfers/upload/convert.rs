@@ -31,6 +31,10 @@ const HEAD: usize = 256;
 /// Maximum number of compression layers. A zip archive with a .gz file has two.
 pub(super) const LAYERS_MAX: usize = 2;
 
+/// How many times its length a statement of a SQL text may take of what `ulimit` leaves to the process. That limit also
+/// counts the unused half of a buffer that has doubled, and the old buffer beside it.
+const STATEMENT_COPIES: u64 = 8;
+
 impl Uploads {
     /// Unpacks and converts the uploaded `file`. `encoding` is the text encoding that the client has specified, if any.
     /// `permit` is held until the work has ended, even if the caller gives up before that.
@@ -46,6 +50,7 @@ impl Uploads {
             // To run a statement, a node needs twice its length in memory (`src/db/writes/load_text.rs`).
             bytes => dump::LENGTH_MAX.min(bytes as usize / 2),
         };
+        let length_max = length_max.min((self.world.host.memory_left() / STATEMENT_COPIES) as usize);
         let has_foreign_keys = self.observed.lock().foreign_keys;
         let options = Options {
             length_max,
