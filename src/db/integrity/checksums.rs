@@ -20,6 +20,7 @@ mod table;
 pub mod vfs;
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::ffi::c_int;
 use std::io;
 use std::path::Path;
@@ -59,6 +60,9 @@ pub(crate) struct Checksums {
     frames: Mutex<Frames>,
     /// Held while a page of the main file and its checksum disagree, because one of them is being written.
     changing: Mutex<()>,
+    /// The pages that a checkpoint has failed to write. They may be half written, which is no damage: readers get them
+    /// from the WAL, until a checkpoint has written them again.
+    unfinished: Mutex<BTreeSet<u32>>,
     /// The pages up to this page number have checksums. A database from an earlier release starts without any, and gets
     /// them as its pages are read in order.
     covered: AtomicU32,
@@ -112,6 +116,7 @@ impl Checksums {
             table,
             frames: Mutex::default(),
             changing: Mutex::new(()),
+            unfinished: Mutex::default(),
             covered: stored.covered_pages.into(),
             durable: stored.covered_pages.into(),
             report: report.clone(),
@@ -222,7 +227,7 @@ impl Checksums {
 
     fn first_mismatch(&self, pages: &[u8], first: u32, covered: u32) -> io::Result<Option<u32>> {
         for (number, page) in (first..=covered).zip(pages.chunks_exact(self.page_size)) {
-            if !self.algorithm.matches(page, self.table.get(number)?) {
+            if !self.algorithm.matches(page, self.table.get(number)?) && !self.unfinished.lock().contains(&number) {
                 return Ok(Some(number));
             }
         }
@@ -244,15 +249,23 @@ impl Checksums {
         let page_size = self.page_size as u64;
         assert!(page.len() == self.page_size && offset.is_multiple_of(page_size), "SQLite writes whole pages");
         let checksum = self.algorithm.checksum(page);
-        self.change_main(write, || self.table.set((offset / page_size) as u32 + 1, checksum))
+        let number = (offset / page_size) as u32 + 1;
+        let _changing = self.changing.lock();
+        let code = Self::change_main(write, || self.table.set(number, checksum));
+        if code == ffi::SQLITE_OK {
+            self.unfinished.lock().remove(&number);
+        } else {
+            self.unfinished.lock().insert(number);
+        }
+        code
     }
 
     fn truncate_main(&self, bytes: u64, truncate: impl FnOnce() -> c_int) -> c_int {
-        self.change_main(truncate, || self.table.truncate((bytes / self.page_size as u64) as u32))
+        let _changing = self.changing.lock();
+        Self::change_main(truncate, || self.table.truncate((bytes / self.page_size as u64) as u32))
     }
 
-    fn change_main(&self, file: impl FnOnce() -> c_int, table: impl FnOnce() -> io::Result<()>) -> c_int {
-        let _changing = self.changing.lock();
+    fn change_main(file: impl FnOnce() -> c_int, table: impl FnOnce() -> io::Result<()>) -> c_int {
         match file() {
             ffi::SQLITE_OK => {
                 table().map_or_else(|error| table_failed(&error, ffi::SQLITE_IOERR_WRITE), |()| ffi::SQLITE_OK)

@@ -229,3 +229,22 @@ fn a_scrub_never_takes_the_work_of_a_checkpoint_for_damage() {
     }
     assert_eq!(node.finding(), None);
 }
+
+#[test]
+fn a_page_that_a_full_disk_has_left_half_written_is_no_damage() {
+    let node = Node::checkpointed();
+    let checksums = node.database.checksums.as_ref().unwrap();
+    let (page, offset) = ([7; 4096], 9 * 4096);
+    let write = |bytes: usize, code| {
+        checksums.write_main(&page, offset as u64, || {
+            overwrite(&node.paths.main(1), offset, &page[..bytes]);
+            code
+        })
+    };
+    write(512, rusqlite::ffi::SQLITE_FULL);
+    assert_eq!((node.scrub(), node.finding()), (Scrubbed::All, None));
+
+    write(4096, rusqlite::ffi::SQLITE_OK);
+    overwrite(&node.paths.main(1), offset, b"rot");
+    assert_eq!(node.scrub(), Scrubbed::Damaged);
+}
