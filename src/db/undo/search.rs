@@ -221,8 +221,19 @@ impl Planner<'_> {
         let is_untouched = |name: &&str| states.is_untouched(BEFORE, states.after, [name; 2]);
         let is_same = |name: &&str| before.named(name) == after.named(name);
         let feeders = before.feeders(index);
-        if content.is_empty() || feeders.iter().all(is_untouched) || !feeders.iter().chain([&content]).all(is_same) {
+        if content.is_empty() || feeders.iter().all(is_untouched) {
             return Ok(false);
+        }
+        let has_same_schema = feeders.iter().chain([&content]).all(is_same);
+        if !has_same_schema {
+            // An index has no texts while their table or column is missing. If they are back by now, they are others.
+            let has_texts = |state| states.exists(&column(state, &index.name)).is_ok();
+            if !has_texts(BEFORE) || !has_texts(NOW) {
+                return Ok(false);
+            }
+            if !has_texts(states.after) {
+                return Ok(true);
+            }
         }
         for [one, other] in [[BEFORE, states.after], [states.after, BEFORE]] {
             let own = states.table(one, &index.name)?;
@@ -230,7 +241,9 @@ impl Planner<'_> {
             // If the documents have the rowids of the content table, only the rows that differ in that table need to be
             // compared.
             let mut source = format!("{} f", own.path());
-            if let Some(table) = before.table(content).filter(|table| table.is_stored()) {
+            if let Some(table) = before.table(content).filter(|table| table.is_stored())
+                && has_same_schema
+            {
                 let from = states.table(one, &table.name)?;
                 let to = states.table(other, &table.name)?;
                 let definition = VirtualTable::of(&index.sql).expect("it has a content");

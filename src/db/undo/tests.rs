@@ -530,6 +530,8 @@ fn rows_stay_with_a_full_text_index_that_has_moved_on() {
         &[
             ["DELETE FROM t", "", "t 2 0 0 0;", count, "2"],
             ["DELETE FROM t", rebuild, apart, count, "0"],
+            ["DROP TABLE t", &format!("CREATE TABLE t(a, views); {rebuild}"), apart, count, "0"],
+            ["DELETE FROM t; ALTER TABLE t ADD COLUMN b", rebuild, apart, count, "0"],
             ["UPDATE t SET views=1", rebuild, "t 0 0 2 0;", count, "2"],
             ["INSERT INTO t(a) VALUES('new words')", "VACUUM", moved, count, "3"],
         ],
