@@ -257,7 +257,8 @@ impl Machine {
             state.was_full |= self.disk.was_full();
             history.reached.note(Event::Stop);
             let is_disturbed = state.is_disturbed || history.disturbed.iter().any(|node| stops::blames(&reason, node));
-            history.record_check(stops::check(&reason, is_disturbed || state.is_left_behind));
+            let awaits_member = history.members.of(self.name()).is_to_recover && stops::finds_member_left_out(&reason);
+            history.record_check(stops::check(&reason, is_disturbed || state.is_left_behind || awaits_member));
         }
     }
 

@@ -3,6 +3,8 @@
 //! A failing disk is a good reason: after a failed fsync, a node can't know what is on its disk, and it must not skip
 //! an entry that it can't apply.
 
+const LEFT_OUT: &str = "leaves it out, so there could be two clusters";
+
 /// Checks a node that stopped or failed to start, and reported `reason`. `is_disturbed` says whether disk faults were
 /// injected since its process began.
 pub fn check(reason: &str, is_disturbed: bool) -> Result<(), String> {
@@ -15,6 +17,14 @@ pub fn check(reason: &str, is_disturbed: bool) -> Result<(), String> {
 /// starts from. A failed automatic restore stops the leader, and the next leader tries again.
 pub fn blames(reason: &str, node: &str) -> bool {
     reason.starts_with("failed to auto-restore") && reason.contains(&format!("node {node}: cannot stage the load"))
+}
+
+/// Whether a node has refused its `peers.json` because a member that the file leaves out is running. The operator leaves
+/// out members without data, and starts them too. If the network loses the answer of one, nobody knows that it is empty.
+///
+/// Source: `docs/guide/clusters.md#recover-a-cluster`.
+pub fn finds_member_left_out(reason: &str) -> bool {
+    reason.contains(LEFT_OUT)
 }
 
 /// Checks that a copy of the node `original` stopped because its id is in use at `address`, where the original runs,
@@ -31,11 +41,7 @@ pub fn check_copy(original: &str, address: &str, reason: &str) -> Result<(), Str
 pub fn check_refused_recovery(reason: &str) -> Result<(), String> {
     // The node gives the second reason if only some of the others answer, for example while one restarts for an
     // upgrade. It gives the third if it has only just joined again.
-    let refusals = [
-        "the other nodes of the cluster are running",
-        "leaves it out, so there could be two clusters",
-        "hasn't caught up",
-    ];
+    let refusals = ["the other nodes of the cluster are running", LEFT_OUT, "hasn't caught up"];
     ensure!(
         refusals.iter().any(|refusal| reason.contains(refusal)),
         "stops: a recovery next to a running cluster was not refused: {reason}"
