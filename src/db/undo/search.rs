@@ -8,7 +8,7 @@ use std::cell::OnceCell;
 use std::cmp::Ordering;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use rusqlite::Rows;
+use rusqlite::{Rows, ffi};
 
 use super::fate::{Fate, STAYS};
 use super::pairs::{Pair, Way};
@@ -33,11 +33,11 @@ pub(super) struct Search {
     documents: OnceCell<[String; 2]>,
 }
 
-impl Search {
-    fn refusal(&self, why: &str) -> Error {
-        Error::Refused(format!("the full-text index {} can't be kept in step: {why}", self.name))
-    }
+fn refusal(index: &str, why: &str) -> Error {
+    Error::Refused(format!("the full-text index {index} can't be kept in step: {why}"))
+}
 
+impl Search {
     fn name_in_plan(&self, kind: &str) -> String {
         format!("{kind}_{}", self.number)
     }
@@ -48,6 +48,14 @@ impl Search {
 }
 
 impl States {
+    /// Whether the table and the columns exist from which an index reads its texts.
+    fn has_texts(&self, state: State, index: &str) -> Result<bool> {
+        match self.exists(&column(state, index)) {
+            Err(Error::Sql(error)) if error.primary() == ffi::SQLITE_ERROR => Ok(false),
+            result => result.map(|_| true),
+        }
+    }
+
     /// Creates a virtual table that lists the position of each word in an FTS5 index, and returns its name.
     fn words(&self, state: State, index: &str) -> Result<String> {
         let name = format!("temp.{}", self.new_name());
@@ -226,12 +234,14 @@ impl Planner<'_> {
         }
         let has_same_schema = feeders.iter().chain([&content]).all(is_same);
         if !has_same_schema {
-            // An index has no texts while their table or column is missing. If they are back by now, they are others.
-            let has_texts = |state| states.exists(&column(state, &index.name)).is_ok();
-            if !has_texts(BEFORE) || !has_texts(NOW) {
+            if !states.has_texts(BEFORE, &index.name)? {
                 return Ok(false);
             }
-            if !has_texts(states.after) {
+            if !states.has_texts(states.after, &index.name)? {
+                if !states.has_texts(NOW, &index.name)? {
+                    return Err(refusal(&index.name, "it was written to while its texts were missing"));
+                }
+                // The texts that are back by now are other ones.
                 return Ok(true);
             }
         }
@@ -295,7 +305,10 @@ impl Planner<'_> {
         let states = self.states;
         if search.documents.get().is_none() {
             if !search.is_fts5 || states.schema(NOW).table(&format!("{}_docsize", search.name)).is_none() {
-                return Err(search.refusal("only a part of it would go back, which needs FTS5 with columnsize=1"));
+                return Err(refusal(
+                    &search.name,
+                    "only a part of it would go back, which needs FTS5 with columnsize=1",
+                ));
             }
             let written = states.differing_documents(search, [BEFORE, states.after])?;
             let later = states.differing_documents(search, [states.after, NOW])?;
@@ -350,9 +363,7 @@ impl Planner<'_> {
         let states = self.states;
         let target = &self.migration.target;
         for index in target.objects.iter().filter(|index| index.content().is_some()) {
-            let refuse = |why: &str| {
-                Err(Error::Refused(format!("the full-text index {} can't be kept in step: {why}", index.name)))
-            };
+            let refuse = |why: &str| Err(refusal(&index.name, why));
             let feeders = target.feeders(index);
             let is_restored = |table: &Object| self.migration.created.contains(&table);
             if is_restored(index) {
@@ -400,7 +411,10 @@ impl Planner<'_> {
                 continue;
             }
             if search.is_contentless && self.holds_rows(search)? {
-                return Err(search.refusal("some rows stay, and it doesn't tell which of its documents they are"));
+                return Err(refusal(
+                    &search.name,
+                    "some rows stay, and it doesn't tell which of its documents they are",
+                ));
             }
             let documents = self.going_documents(search)?;
             let table = self.states.table(NOW, &search.name)?;
@@ -447,7 +461,7 @@ impl Planner<'_> {
             if states.exists(&format!("{moved} WHERE doc NOT IN ({going})"))?
                 || states.exists(&format!("{left} WHERE doc IN ({owed})"))?
             {
-                return Err(search.refusal("it was changed since, or doesn't match its texts"));
+                return Err(refusal(&search.name, "it was changed since, or doesn't match its texts"));
             }
             let text = |state| {
                 format!("(SELECT {} FROM {} f WHERE f.rowid=doc)", table.print("f"), column(state, &search.name))
@@ -455,7 +469,10 @@ impl Planner<'_> {
             let wanted = format!("iif(doc IN ({going}),{},{})", text(BEFORE), text(NOW));
             let known = format!("(SELECT doc FROM {written} UNION SELECT doc FROM {later})");
             if !search.is_contentless && states.exists(&format!("{known} WHERE {} IS NOT {wanted}", text(result)))? {
-                return Err(search.refusal("its texts would go back without their documents, or the other way round"));
+                return Err(refusal(
+                    &search.name,
+                    "its texts would go back without their documents, or the other way round",
+                ));
             }
         }
         Ok(())

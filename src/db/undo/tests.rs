@@ -523,6 +523,7 @@ fn rows_stay_with_a_full_text_index_that_has_moved_on() {
         INSERT INTO t(rowid, a) VALUES(5, 'some words'), (6, 'other words'); INSERT INTO f(f) VALUES('rebuild')";
     let rebuild = "INSERT INTO f(f) VALUES('rebuild')";
     let count = "SELECT count(*) FROM t";
+    let missing = "the full-text index f can't be kept in step: it was written to while its texts were missing";
     let apart = "the full-text index f can't be kept in step: its texts would go back without their documents, or the other way round";
     let moved = "a full-text index knows the rows of t by their rowids, which a VACUUM may have changed since";
     check(
@@ -532,6 +533,13 @@ fn rows_stay_with_a_full_text_index_that_has_moved_on() {
             ["DELETE FROM t", rebuild, apart, count, "0"],
             ["DROP TABLE t", &format!("CREATE TABLE t(a, views); {rebuild}"), apart, count, "0"],
             ["DELETE FROM t; ALTER TABLE t ADD COLUMN b", rebuild, apart, count, "0"],
+            [
+                "DROP TABLE t",
+                "INSERT INTO f(f) VALUES('delete-all')",
+                missing,
+                "SELECT count(*) FROM pragma_table_list('t')",
+                "0",
+            ],
             ["UPDATE t SET views=1", rebuild, "t 0 0 2 0;", count, "2"],
             ["INSERT INTO t(a) VALUES('new words')", "VACUUM", moved, count, "3"],
         ],
