@@ -7,12 +7,10 @@ use std::collections::BTreeMap;
 pub(super) struct Spellings {
     /// By the bits of each number, as far as there is room.
     of_numbers: BTreeMap<u64, usize>,
-    /// By the number of decimals without the zeros at their end.
+    /// The other numbers, by their number of decimals without the zeros at the end. Two of them can only collide if
+    /// they have that in common and differ in their zeros, as 7.5 and 49.90 do.
     of_precisions: BTreeMap<usize, usize>,
-    has_collision: bool,
-    has_forgotten: bool,
-    /// Whether two numbers of the same precision differ in their zeros, as 7.5 and 49.90 do. Only then can any collide.
-    is_uneven: bool,
+    may_collide: bool,
 }
 
 impl Spellings {
@@ -22,16 +20,18 @@ impl Spellings {
         if length == 0 {
             return;
         }
-        self.is_uneven |= *self.of_precisions.entry(decimals.trim_end_matches('0').len()).or_insert(length) != length;
-        if !self.has_forgotten {
-            self.has_collision |= *self.of_numbers.entry(number.to_bits()).or_insert(length) != length;
-            self.has_forgotten = self.of_numbers.len() > room;
-        }
+        let has_room = self.of_precisions.is_empty() && self.of_numbers.len() < room;
+        let first = if has_room || self.of_numbers.contains_key(&number.to_bits()) {
+            self.of_numbers.entry(number.to_bits()).or_insert(length)
+        } else {
+            self.of_precisions.entry(decimals.trim_end_matches('0').len()).or_insert(length)
+        };
+        self.may_collide |= *first != length;
     }
 
     /// False only if no number is written in two ways.
     pub(super) fn may_collide(&self) -> bool {
-        self.has_collision || (self.has_forgotten && self.is_uneven)
+        self.may_collide
     }
 }
 
@@ -52,6 +52,8 @@ mod tests {
         assert!(may_collide("1.1 1.10"));
         assert!(!may_collide("49.90 7.5 49.90"));
         assert!(may_collide("2.25 3.25 4.25 5.25 1.1 1.10"));
+        assert!(may_collide("1.1 2.25 3.25 4.25 5.25 1.10"));
+        assert!(!may_collide("0.5 2.50 3.50 4.50 5.50 0.5"));
         assert!(!may_collide("2.25 3.50 4.00 5.25 1.10"));
         assert!(!may_collide("2.25 3.5 4.0 5.25 1.1"));
     }
