@@ -107,6 +107,8 @@ impl Phases {
                 }
             }
             Phase::Chaos if since > CHAOS_MAX => match lack() {
+                // With slow disks or links, a client gets only about one write done in a second.
+                Some(_) if since <= CHAOS_MAX * options.conditions.slowdown() => {}
                 Some(lack) => return Err(lack),
                 None => shared.enter(Phase::Draining),
             },
